@@ -9,6 +9,7 @@ mod memory;
 mod pipelines;
 mod pubsub;
 mod scripts;
+mod shared_memory;
 mod tags;
 mod transactions;
 mod volatile;

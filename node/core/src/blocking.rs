@@ -59,10 +59,8 @@ use std::time::Duration;
 /// Maximum number of keys that one request can block on.
 pub(crate) const KEYS_MAX: usize = 4096;
 
-/// Maximum total number of entries in a node's per-key wait queues. `BYTES_MAX` limits their memory, and each entry is
-/// charged `PLACE_BYTES` plus its key.
+/// Maximum total number of entries in a node's per-key wait queues. Each is charged `PLACE_BYTES` plus its key.
 const PLACES_MAX: usize = 1 << 20;
-const BYTES_MAX: usize = 64 << 20;
 const PLACE_BYTES: usize = 128;
 
 /// Number of per-slot counters used to check, without a lock, whether a key might have waiters.
@@ -190,6 +188,8 @@ struct WaiterQueue {
 /// The registry of this node's blocked clients, and of other nodes' clients that wait for its keys.
 pub(crate) struct Waiters {
     places: AtomicUsize,
+    /// Maximum size of the wait queues.
+    bytes_max: usize,
     next: AtomicU64,
     /// The number of wait queue entries per group of hash slots, as a fast filter for keys without waiters.
     buckets: Box<[AtomicU32]>,
@@ -223,24 +223,10 @@ impl fmt::Debug for Waiters {
     }
 }
 
-impl Default for Waiters {
-    fn default() -> Waiters {
-        Waiters {
-            places: AtomicUsize::new(0),
-            next: AtomicU64::new(1),
-            buckets: (0..BUCKETS).map(|_| AtomicU32::new(0)).collect(),
-            queues: Mutex::default(),
-            serving: Mutex::default(),
-            own_count: AtomicUsize::new(0),
-            interests_wake: OnceLock::new(),
-        }
-    }
-}
-
 impl KeyQueues {
     fn put(&mut self, registry: &Waiters, at: (u16, &[u8]), age: u64, place: QueuePlace) -> Result<(), WireError> {
         let (database, key) = at;
-        if registry.places.load(Relaxed) >= PLACES_MAX || self.bytes + key.len() > BYTES_MAX {
+        if registry.places.load(Relaxed) >= PLACES_MAX || self.bytes + key.len() > registry.bytes_max {
             return Err(WireError::Other("ERR too many blocked clients".into()));
         }
         let queue = self.keys.entry((database, key.into())).or_default();
@@ -277,6 +263,19 @@ impl KeyQueues {
 }
 
 impl Waiters {
+    pub fn new(bytes_max: usize) -> Waiters {
+        Waiters {
+            bytes_max,
+            places: AtomicUsize::new(0),
+            next: AtomicU64::new(1),
+            buckets: (0..BUCKETS).map(|_| AtomicU32::new(0)).collect(),
+            queues: Mutex::default(),
+            serving: Mutex::default(),
+            own_count: AtomicUsize::new(0),
+            interests_wake: OnceLock::new(),
+        }
+    }
+
     /// Returns `true` if any client is waiting for a key on this node.
     #[inline]
     pub fn has_waiters(&self) -> bool {

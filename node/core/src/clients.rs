@@ -6,6 +6,7 @@
 //! is killed.
 
 pub(crate) mod listener_kind;
+pub mod memory;
 pub(crate) mod order;
 pub(crate) mod push;
 pub(crate) mod subscribed;
@@ -15,6 +16,7 @@ pub mod wire_format;
 
 use crate::access::permissions::Permissions;
 use crate::clients::listener_kind::ListenerKind;
+use crate::clients::memory::{ClientMemory, Usage};
 use crate::clients::push::PushQueue;
 use crate::clients::subscribed::{Subscribed, SubscriptionKind};
 use dcache_protocol::usage::name_text;
@@ -31,10 +33,14 @@ use traced::TracedRequest;
 /// A callback that wakes a connection waiting for input, when its client is killed or has a push to deliver.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
+/// The connected clients by ID.
+type OpenClients = Arc<Mutex<BTreeMap<u64, Arc<Client>>>>;
+
 /// All clients connected to a node.
 #[derive(Debug)]
 pub struct Clients {
-    open: Mutex<BTreeMap<u64, Arc<Client>>>,
+    open: OpenClients,
+    memory: Arc<ClientMemory>,
     clients_max: usize,
     /// The node's tag, shifted by [`ID_TAG_SHIFT`], plus a counter.
     next_id: AtomicU64,
@@ -58,6 +64,8 @@ pub struct Client {
     pub listener_kind: ListenerKind,
     /// Monotonic time at which the client connected.
     pub since: Duration,
+    /// The client's part of the node's [`ClientMemory`].
+    pub usage: Usage,
     wake: Wake,
     killed: AtomicBool,
     is_ending: AtomicBool,
@@ -163,12 +171,22 @@ impl Client {
         self.killed.load(Relaxed)
     }
 
+    /// Returns `true` if the client may be disconnected to free memory.
+    pub fn is_evictable(&self) -> bool {
+        !self.is_killed() && !self.no_evict.load(Relaxed)
+    }
+
+    /// Returns the size of the push messages that are queued for the client.
+    pub fn push_bytes(&self) -> usize {
+        if self.pushes.is_waiting() { self.pushes.size().1 } else { 0 }
+    }
+
     pub(crate) fn wants_topology_pushes(&self) -> bool {
         self.wants_topology_pushes.load(Relaxed)
     }
 
     /// Wakes the client's connection task.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         (self.wake)();
     }
 
@@ -262,14 +280,21 @@ impl Client {
 }
 
 impl Clients {
-    pub(crate) fn new(clients_max: usize) -> Clients {
+    pub(crate) fn new(clients_max: usize, memory_bytes: u64) -> Clients {
+        let open = OpenClients::default();
         Clients {
-            open: Mutex::default(),
+            memory: Arc::new(ClientMemory::new(memory_bytes, Arc::clone(&open))),
+            open,
             clients_max,
             next_id: AtomicU64::new(1),
             total: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
         }
+    }
+
+    /// Returns the total of the memory that is held on behalf of clients.
+    pub fn memory(&self) -> &Arc<ClientMemory> {
+        &self.memory
     }
 
     /// Sets the tag that makes the IDs of new clients unique in the cluster.
@@ -292,6 +317,7 @@ impl Clients {
             local,
             listener_kind,
             since: now,
+            usage: Usage::default(),
             wake,
             killed: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
@@ -327,7 +353,9 @@ impl Clients {
     }
 
     pub(crate) fn unregister(&self, id: u64) {
-        self.open.lock().remove(&id);
+        if let Some(client) = self.open.lock().remove(&id) {
+            self.memory.forget(&client);
+        }
     }
 
     /// Returns `true` if another client fits within `maxclients`. Otherwise counts a rejected connection.
@@ -389,7 +417,7 @@ mod tests {
         let wake: Wake = Arc::new(move || {
             counter.fetch_add(1, Relaxed);
         });
-        (Clients::new(most), wake, woken)
+        (Clients::new(most, 64 << 20), wake, woken)
     }
 
     #[test]

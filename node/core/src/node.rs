@@ -206,6 +206,8 @@ impl Node {
             unix: Arc::clone(&time.unix),
             monotonic: config.clock.monotonic,
         };
+        let clients = Clients::new(config.clients_max, config.memory_bytes);
+        let client_memory = Arc::clone(clients.memory());
         let node = Node {
             started,
             time,
@@ -215,16 +217,16 @@ impl Node {
             in_force: AtomicU64::new(view.epoch().0),
             view: Published::new(view, threads),
             namespace_ids: Mutex::new(namespace_ids),
-            clients: Clients::new(config.clients_max),
+            clients,
             topology_pushes: TopologyPushes::default(),
-            scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2))),
+            scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2), &client_memory)),
             intents: Arc::new(Intents::new(threads)),
             rounds: Rounds::new(config.workers),
             bulk_deadline_ms: Arc::default(),
             interests: Interests::default(),
             memcached: MemcachedStats::default(),
             delayed_flush: DelayedFlush::default(),
-            blocking: Arc::default(),
+            blocking: Arc::new(blocking::Waiters::new(client_memory.buffer_limit())),
             pause: Mutex::default(),
             slow: SlowLogs::default(),
             tracer: Tracer::default(),

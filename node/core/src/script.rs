@@ -24,6 +24,7 @@ pub(crate) mod convert;
 pub(crate) mod declared;
 mod execute;
 pub(crate) mod functions;
+mod heap;
 pub(crate) mod job;
 pub(crate) mod library;
 pub(crate) mod loop_free;
@@ -41,6 +42,7 @@ pub use job::{Job, JobReply};
 pub use machine::{Machine, Outside};
 
 use crate::clients::Wake;
+use crate::clients::memory::ClientMemory;
 use crate::intent::{Denial, Holder};
 use crate::replication::commit_wait::CommitWait;
 use cache::Cache;
@@ -132,8 +134,8 @@ pub(crate) enum Killed {
 impl Scripts {
     /// Creates the state. `workers` includes the script threads. They come last in the node's worker numbering, but
     /// first in this type's arrays.
-    pub(crate) fn new(workers: usize, threads: usize) -> Scripts {
-        let cache = Cache::default();
+    pub(crate) fn new(workers: usize, threads: usize, memory: &Arc<ClientMemory>) -> Scripts {
+        let cache = Cache::new(memory);
         Scripts {
             queue: ScriptQueue::new(threads),
             flushes: Arc::clone(cache.flushes()),

@@ -30,6 +30,7 @@ mod order;
 mod pipeline;
 mod plain;
 mod replica_read;
+mod reply_size;
 mod request;
 mod scripts;
 mod span;
@@ -37,6 +38,8 @@ mod span;
 mod tests;
 mod tls;
 mod transaction;
+
+pub use reply_size::{LARGE_BYTES, ReplySize};
 
 use crate::access::Access;
 use crate::blocking::Blocked;
@@ -479,6 +482,11 @@ impl Session {
     /// Makes the session start no further request.
     pub fn close(&mut self) {
         (self.state.closing, self.state.ticket) = (true, None);
+    }
+
+    /// Returns the client's entry in the node's registry.
+    pub fn client(&self) -> &Arc<Client> {
+        &self.client
     }
 
     /// Returns the client's ID, as reported by `CLIENT ID`.

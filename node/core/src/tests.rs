@@ -1,5 +1,6 @@
-//! The crate's shared test fixture, and its tests of leases and stale-while-revalidate.
+//! The crate's shared test fixture, and its tests of client memory, leases and stale-while-revalidate.
 
+mod client_memory;
 pub(crate) mod fixture;
 mod grace;
 mod lease;

@@ -25,6 +25,7 @@ pub(crate) use footprint::Footprint;
 pub(crate) use place::{RequestPlace, TransactionPlace, place_of, shares_of};
 pub(crate) use run::{LocalTransaction, QueuedRequest};
 
+use crate::clients::memory::Charge;
 use crate::command::{self, Categories, Command, Find, Flags, Gateway, InternalFlags, KeySpec, Run};
 use crate::node::Node;
 use crate::view::View;
@@ -32,40 +33,80 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress, parse_integer};
 use parking_lot::Mutex;
+use std::borrow::Cow;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 /// Maximum number of requests in one transaction. `BYTES_MAX` limits their total size.
 const REQUESTS_MAX: usize = 1 << 20;
 const BYTES_MAX: usize = 256 << 20;
 
-/// The watched keys, as triples of database, key and fingerprint.
-pub(crate) type Watched = Arc<Mutex<Vec<(u16, Box<[u8]>, u64)>>>;
+/// Bytes charged for a queued request or a watched key in addition to its length.
+const ENTRY_BYTES: usize = 64;
+
+/// The fingerprints of the watched keys, by database and key.
+pub(crate) type Watched = Arc<Mutex<BTreeMap<(u16, Box<[u8]>), u64>>>;
 
 /// A client's transaction state, which exists from its first `MULTI` or `WATCH`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Transaction {
     /// Whether the client has sent `MULTI`.
     pub is_open: bool,
-    /// Whether a request was rejected while queuing, which makes `EXEC` fail.
+    /// Whether a request was rejected while queuing or a key could not be watched, which makes `EXEC` fail.
     pub has_failed: bool,
     pub requests: Vec<Vec<u8>>,
     bytes: usize,
     /// The database chosen by the last queued `SELECT`, in which subsequently queued requests will run.
     pub selected: Option<u16>,
     pub watched: Watched,
+    /// The memory of the requests and the watched keys.
+    charge: Charge,
 }
 
 impl Transaction {
+    pub fn new(charge: Charge) -> Transaction {
+        Transaction {
+            is_open: false,
+            has_failed: false,
+            requests: Vec::new(),
+            bytes: 0,
+            selected: None,
+            watched: Watched::default(),
+            charge,
+        }
+    }
+
+    /// Adds a request. A transaction that has failed keeps none, because they will never run.
     pub fn queue(&mut self, args: Args<'_>) -> Result<(), WireError> {
-        let request = args.encoded();
+        if self.has_failed {
+            return Ok(());
+        }
+
+        let mut request = args.encoded();
+        request.shrink_to_fit();
         self.bytes += request.len();
         if self.requests.len() >= REQUESTS_MAX || self.bytes > BYTES_MAX {
-            self.has_failed = true;
+            self.fail();
             return Err(other("ERR the transaction is too large"));
         }
+
+        self.reserve(request.len())?;
         self.requests.push(request);
         Ok(())
+    }
+
+    /// Reserves memory for a request or a watched key. The transaction fails if there is none.
+    pub fn reserve(&mut self, length: usize) -> Result<(), WireError> {
+        self.charge.try_grow(length + ENTRY_BYTES).inspect_err(|_| self.fail())
+    }
+
+    /// Makes `EXEC` fail, and frees the transaction's memory.
+    pub fn fail(&mut self) {
+        self.has_failed = true;
+        self.requests = Vec::new();
+        self.watched = Watched::default();
+        self.charge.set(0);
     }
 }
 
@@ -76,16 +117,16 @@ pub(crate) fn to_args<'a>(
     database: u16,
     watched: &Watched,
     requests: impl Iterator<Item = &'a [u8]>,
-) -> Vec<Vec<u8>> {
+) -> Vec<Cow<'a, [u8]>> {
     let watched = watched.lock();
     let mut args = vec![PeerCommand::Exec.word().to_vec(), key.to_vec(), watched.len().to_string().into_bytes()];
-    args.extend(watched.iter().flat_map(|(of, key, number)| {
+    args.extend(watched.iter().flat_map(|((of, key), number)| {
         // Keys from another database only occur in a job on this node.
         let number = if *of == database { number.to_string() } else { format!("{number} {of}") };
         [key.to_vec(), number.into_bytes()]
     }));
-    args.extend(requests.map(<[u8]>::to_vec));
-    args
+
+    args.into_iter().map(Cow::Owned).chain(requests.map(Cow::Borrowed)).collect()
 }
 
 fn other(text: impl Into<String>) -> WireError {

@@ -5,6 +5,7 @@
 
 pub mod admin_token;
 pub mod api_queue;
+pub mod buffers;
 pub mod compression;
 pub mod host;
 pub mod memory;
@@ -12,6 +13,8 @@ pub mod protected_mode;
 pub mod replica_links;
 pub mod watchdog;
 pub mod zone_traffic;
+
+pub use buffers::Buffers;
 
 use crate::net::tls::ListenerTls;
 use crate::net::tls::links::LinkTls;
@@ -229,115 +232,6 @@ impl AddressBook {
     }
 }
 
-/// Node-wide accounting of connection buffers, which hold incomplete requests and unread replies.
-///
-/// When the total exceeds the limit, a client that needs a large buffer waits until others have released theirs. It is
-/// not disconnected for that. One such client at a time may exceed the limit, which guarantees progress however large a
-/// request or reply is. Clients with small buffers continue up to twice the limit.
-#[derive(Debug)]
-pub struct Buffers {
-    held: AtomicU64,
-    limit: u64,
-    /// Maximum bytes of unread replies per client.
-    pub unread_bytes_max: usize,
-    /// Number of the account that may currently exceed the limit, or 0 if there is none.
-    turn: AtomicU64,
-    accounts: AtomicU64,
-}
-
-/// Size above which a request or reply counts as large and may have to wait for buffer space.
-pub const LARGE_BYTES: usize = 256 << 10;
-
-impl Buffers {
-    /// Derives the buffer limits from the cache's memory limit, so that the process stays close to it.
-    ///
-    /// The total is 1/8 of `memory_bytes`, clamped between 8 MiB and 4 GiB. One client's unread replies are limited to
-    /// the same fraction, clamped between 32 MiB and 256 MiB.
-    pub fn new(memory_bytes: u64) -> Buffers {
-        Buffers {
-            held: AtomicU64::new(0),
-            limit: (memory_bytes / 8).clamp(8 << 20, 4 << 30),
-            unread_bytes_max: (memory_bytes / 8).clamp(32 << 20, 256 << 20) as usize,
-            turn: AtomicU64::new(0),
-            accounts: AtomicU64::new(0),
-        }
-    }
-
-    /// Returns the total size of all connection buffers, in bytes.
-    pub fn held(&self) -> u64 {
-        self.held.load(Ordering::Relaxed)
-    }
-
-    /// Returns `true` if the total exceeds the limit.
-    pub fn is_full(&self) -> bool {
-        self.held() > self.limit
-    }
-
-    fn change(&self, before: usize, after: usize) {
-        // Adding the wrapped difference also handles a decrease.
-        self.held.fetch_add((after as u64).wrapping_sub(before as u64), Ordering::Relaxed);
-    }
-}
-
-/// One connection's usage in [`Buffers`], which is released on drop.
-pub struct BufferAccount {
-    shared: Arc<Shared>,
-    number: u64,
-    held: usize,
-}
-
-impl BufferAccount {
-    /// Creates an empty account.
-    pub fn new(shared: Arc<Shared>) -> BufferAccount {
-        let number = shared.buffers.accounts.fetch_add(1, Ordering::Relaxed) + 1;
-        BufferAccount { shared, number, held: 0 }
-    }
-
-    /// Records that this connection now holds `bytes`.
-    pub fn set(&mut self, bytes: usize) {
-        if bytes != self.held {
-            self.shared.buffers.change(self.held, bytes);
-            self.held = bytes;
-        }
-        if bytes <= LARGE_BYTES {
-            self.end_turn();
-        }
-    }
-
-    /// Returns `true` if calling [`BufferAccount::set`] with `bytes` would change nothing.
-    pub fn is_set(&self, bytes: usize) -> bool {
-        bytes == self.held && self.shared.buffers.turn.load(Ordering::Relaxed) != self.number
-    }
-
-    /// Returns `true` if this connection may buffer more data. `is_much` means that it probably needs more than
-    /// [`LARGE_BYTES`].
-    ///
-    /// Above the limit, one connection is allowed to continue. It keeps that right until its usage drops to
-    /// [`LARGE_BYTES`].
-    pub fn may_grow(&self, is_much: bool) -> bool {
-        let buffers = &self.shared.buffers;
-        let held = buffers.held();
-        if held <= buffers.limit || !is_much && held <= buffers.limit * 2 {
-            return true;
-        }
-        let taken = buffers.turn.compare_exchange(0, self.number, Ordering::Relaxed, Ordering::Relaxed);
-        taken.is_ok() || taken == Err(self.number)
-    }
-
-    fn end_turn(&self) {
-        if self.shared.buffers.turn.load(Ordering::Relaxed) == self.number {
-            self.shared.buffers.turn.store(0, Ordering::Relaxed);
-        }
-    }
-}
-
-impl Drop for BufferAccount {
-    fn drop(&mut self) {
-        self.shared.buffers.change(self.held, 0);
-        self.end_turn();
-    }
-}
-
 /// Counts of clients that this node disconnected, by reason.
 #[derive(Debug, Default)]
 pub struct CutCounters {
@@ -345,7 +239,7 @@ pub struct CutCounters {
     pub unread: AtomicU64,
     /// Clients that read none of their pending replies before the timeout.
     pub stalled: AtomicU64,
-    /// Clients that stalled in the middle of a large request while the node-wide buffer limit was reached.
+    /// Clients that held too much of the memory that all clients share.
     pub buffers_full: AtomicU64,
 }
 

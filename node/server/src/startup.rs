@@ -206,11 +206,11 @@ fn serve(
     let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("cannot start the audit log")?;
     let shared = Arc::new(Shared {
         watchdog: Watchdog::new(config.workers, process::monotonic(), core.bulk_deadline_ms()),
+        buffers: Buffers::new(&core),
         core,
         store,
         id: me.id,
         book,
-        buffers: Buffers::new(config.memory_bytes),
         memory: memory::Monitor::default(),
         cut: CutCounters::default(),
         host: host::Host::new(identity.dir.clone()),
@@ -370,6 +370,8 @@ fn start_acceptor(
 }
 
 fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
+    memory::make_room_on_demand(shared);
+
     let (core, shared) = (shared.core.clone(), shared.clone());
     threads::spawn_beside("compress", move || compression::run(&core))?;
     threads::spawn_beside("memory", move || shared.memory.watch(&shared.core, &shared.buffers)).map(drop)

@@ -4,8 +4,13 @@
 
 use crate::clients::pubsub::wire::RawClient;
 use dcache_harness::PARTITIONS;
-use dcache_harness::history::{cluster, wait_until_healthy};
+use dcache_harness::history::{cluster, formed, wait_until_healthy};
+use dcache_harness::resp::{RespClient, request};
+use dcache_harness::tls::{self, Authority};
 use dcache_harness::{Home, Node, key_of, send, status, wait_until};
+use std::io::Write;
+use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 fn trio(home: &Home) -> Vec<Node> {
@@ -226,4 +231,42 @@ fn switchover_keeps_gateway_waiters_and_redirects_cluster_clients() {
     });
     received.sort();
     assert_eq!(received, ["a", "b", "c"]);
+}
+
+#[test]
+fn client_that_left_behind_much_input_takes_nothing() {
+    let home = Home::busy();
+    let authority = Authority::new(&home, "ca");
+    let socket = home.path().join("n1.sock");
+    let tls_flags = authority.sign_node(&home, "node").flags();
+    let mut flags = vec!["--socket", socket.to_str().unwrap()];
+    flags.extend(tls_flags.iter().map(String::as_str));
+
+    let nodes = formed(&home, vec![Node::start(&home, "n1", &flags), Node::start(&home, "n2", &[])], 0);
+    let status = status(&home, &nodes[0]);
+    let gateway = &nodes[0].gateway;
+    let mut producer = RespClient::connect(gateway);
+
+    // The last size exceeds the input that a node buffers, so the node closes the connection itself.
+    for (transport, mib) in [("tcp", 8), ("tls", 2), ("unix", 2), ("tcp", 40)] {
+        let behind = request(&["SET", "result", &"x".repeat(mib << 20)]);
+        for (owner, name) in nodes.iter().zip(["n1", "n2"]) {
+            let key = key_of(&status, name, "queue");
+            let mut leaving: Box<dyn Write + Send> = match transport {
+                "tcp" => Box::new(TcpStream::connect(gateway).unwrap()),
+                "tls" => Box::new(tls::connect(gateway, &authority.client(None))),
+                _ => Box::new(UnixStream::connect(&socket).unwrap()),
+            };
+            leaving.write_all(&request(&["BLPOP", &key, "0"])).unwrap();
+            leaving.flush().unwrap();
+            until_keys(owner, 1);
+
+            let behind = behind.clone();
+            std::thread::spawn(move || leaving.write_all(&behind));
+            until_keys(owner, 0);
+
+            assert_eq!(producer.request(&["RPUSH", &key, "job"]), ":1\r\n");
+            assert_eq!(producer.request(&["LPOP", &key]), "$3\r\njob\r\n", "{transport}, {name}");
+        }
+    }
 }

@@ -23,7 +23,7 @@ fn resident_mib(node: &Node) -> u64 {
 }
 
 /// Runs `work` and returns each node's peak resident memory in MiB, sampled every 10 ms.
-fn peak_during(nodes: &[Node], work: impl FnOnce()) -> Vec<u64> {
+pub(super) fn peak_during(nodes: &[Node], work: impl FnOnce()) -> Vec<u64> {
     let is_over = AtomicBool::new(false);
     let peaks: Vec<AtomicU64> = nodes.iter().map(|_| AtomicU64::new(0)).collect();
     std::thread::scope(|scope| {
@@ -33,14 +33,17 @@ fn peak_during(nodes: &[Node], work: impl FnOnce()) -> Vec<u64> {
                 std::thread::park_timeout(Duration::from_millis(10));
             }
         });
-        work();
+        let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
         is_over.store(true, Relaxed);
+        if let Err(panic) = result {
+            std::panic::resume_unwind(panic);
+        }
     });
     peaks.into_iter().map(AtomicU64::into_inner).collect()
 }
 
 /// Returns the memory limit plus the overhead that a process is allowed, in MiB.
-fn allowed_mib(limit_mib: u64) -> u64 {
+pub(super) fn allowed_mib(limit_mib: u64) -> u64 {
     limit_mib * 115 / 100 + 28
 }
 

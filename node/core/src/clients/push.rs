@@ -6,30 +6,52 @@
 //! only in the first byte. The queue is bounded by `client-output-buffer-limit`, as in Redis, and a client that exceeds
 //! the limit is disconnected.
 
+use super::memory::{BufferCharge, ClientMemory};
 use dcache_protocol::resp::reply::Version;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Bytes charged for each push in addition to its payload.
 const PUSH_OVERHEAD: usize = 32;
 
+/// Size up to which a queue is not worth an update of the node's total.
+const UNCOUNTED_BYTES: usize = 4 << 10;
+
+/// The bytes of a push. They count towards the node's total once, however many clients receive them.
+#[derive(Debug)]
+pub(crate) struct Payload {
+    bytes: Vec<u8>,
+    charge: OnceLock<BufferCharge>,
+}
+
+impl Payload {
+    pub fn new(bytes: Vec<u8>) -> Arc<Payload> {
+        Arc::new(Payload { bytes, charge: OnceLock::new() })
+    }
+}
+
 /// An encoded out-of-band message for a client.
 #[derive(Clone, Debug)]
 pub(crate) enum Push {
     /// A RESP3 push, which is sent as an array to RESP2 clients.
-    Versioned(Arc<[u8]>),
+    Versioned(Arc<Payload>),
     /// A message with the same encoding in RESP2 and RESP3.
-    Plain(Arc<[u8]>),
+    Plain(Arc<Payload>),
 }
 
 impl Push {
     fn bytes(&self) -> &[u8] {
         match self {
-            Push::Versioned(bytes) | Push::Plain(bytes) => bytes,
+            Push::Versioned(payload) | Push::Plain(payload) => &payload.bytes,
         }
+    }
+
+    fn charge(&self, memory: &Arc<ClientMemory>) {
+        let (Push::Versioned(payload) | Push::Plain(payload)) = self;
+        payload.charge.get_or_init(|| BufferCharge::new(memory, payload.bytes.capacity() + size_of::<Payload>()));
     }
 }
 
@@ -83,6 +105,8 @@ pub(crate) struct PushQueue {
 struct WaitingPushes {
     pushes: VecDeque<Push>,
     bytes: usize,
+    /// The memory of `pushes` without their payloads.
+    charge: Option<BufferCharge>,
     /// Time at which the queue first exceeded the soft limit.
     over_since: Option<Duration>,
     is_closed: bool,
@@ -110,7 +134,7 @@ impl PushQueue {
         (waiting.pushes.len(), waiting.bytes)
     }
 
-    pub fn put(&self, push: Push, now: Duration, limit: OutputLimit) -> PushOutcome {
+    pub fn put(&self, memory: &Arc<ClientMemory>, push: Push, now: Duration, limit: OutputLimit) -> PushOutcome {
         let mut waiting = self.waiting.lock();
         if waiting.is_closed {
             return PushOutcome::More;
@@ -126,6 +150,13 @@ impl PushQueue {
             self.is_waiting.store(false, Relaxed);
             return PushOutcome::TooMuch;
         }
+
+        if waiting.bytes > UNCOUNTED_BYTES {
+            push.charge(memory);
+            let queue_bytes = waiting.pushes.capacity() * size_of::<Push>();
+            waiting.charge.get_or_insert_with(|| BufferCharge::new(memory, 0)).set(queue_bytes);
+        }
+
         waiting.pushes.push_back(push);
         let is_first = waiting.pushes.len() == 1;
         self.is_waiting.store(true, Relaxed);
@@ -148,6 +179,7 @@ impl PushQueue {
         if waiting.pushes.is_empty() {
             waiting.over_since = None;
             waiting.pushes.shrink_to(16);
+            waiting.charge = None;
             self.is_waiting.store(false, Relaxed);
         }
     }
@@ -158,16 +190,20 @@ mod tests {
     use super::*;
 
     fn push(bytes: &[u8]) -> Push {
-        Push::Versioned(bytes.into())
+        Push::Versioned(Payload::new(bytes.into()))
     }
 
     const NONE: OutputLimit = OutputLimit { hard_bytes: 0, soft_bytes: 0, soft_seconds: 0 };
 
     #[test]
     fn pushes_are_ordered_and_use_client_resp_version() {
+        let memory = ClientMemory::for_tests();
         let queue = PushQueue::default();
-        assert_eq!(queue.put(push(b">1\r\n+a\r\n"), Duration::ZERO, NONE), PushOutcome::First);
-        assert_eq!(queue.put(Push::Plain(b"+>\r\n"[..].into()), Duration::ZERO, NONE), PushOutcome::More);
+        assert_eq!(queue.put(&memory, push(b">1\r\n+a\r\n"), Duration::ZERO, NONE), PushOutcome::First);
+        assert_eq!(
+            queue.put(&memory, Push::Plain(Payload::new(b"+>\r\n".into())), Duration::ZERO, NONE),
+            PushOutcome::More
+        );
         let mut out = b"before".to_vec();
         queue.take(Version::Resp2, 1, &mut out);
         assert_eq!(out, b"before*1\r\n+a\r\n");
@@ -180,16 +216,17 @@ mod tests {
 
     #[test]
     fn queue_closes_at_hard_or_sustained_soft_limit() {
+        let memory = ClientMemory::for_tests();
         let limit = OutputLimit { hard_bytes: 200, soft_bytes: 60, soft_seconds: 10 };
         let queue = PushQueue::default();
-        assert_eq!(queue.put(push(&[0; 100]), Duration::ZERO, limit), PushOutcome::First);
-        assert_eq!(queue.put(push(&[0; 100]), Duration::ZERO, limit), PushOutcome::TooMuch);
+        assert_eq!(queue.put(&memory, push(&[0; 100]), Duration::ZERO, limit), PushOutcome::First);
+        assert_eq!(queue.put(&memory, push(&[0; 100]), Duration::ZERO, limit), PushOutcome::TooMuch);
         assert!(!queue.is_waiting());
-        assert_eq!(queue.put(push(b"x"), Duration::ZERO, limit), PushOutcome::More);
+        assert_eq!(queue.put(&memory, push(b"x"), Duration::ZERO, limit), PushOutcome::More);
         assert_eq!(queue.size(), (0, 0), "a closed queue discards pushes");
         let queue = PushQueue::default();
-        assert_eq!(queue.put(push(&[0; 50]), Duration::ZERO, limit), PushOutcome::First);
-        assert_eq!(queue.put(push(b"x"), Duration::from_secs(9), limit), PushOutcome::More);
-        assert_eq!(queue.put(push(b"x"), Duration::from_secs(10), limit), PushOutcome::TooMuch);
+        assert_eq!(queue.put(&memory, push(&[0; 50]), Duration::ZERO, limit), PushOutcome::First);
+        assert_eq!(queue.put(&memory, push(b"x"), Duration::from_secs(9), limit), PushOutcome::More);
+        assert_eq!(queue.put(&memory, push(b"x"), Duration::from_secs(10), limit), PushOutcome::TooMuch);
     }
 }

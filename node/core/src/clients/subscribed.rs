@@ -1,5 +1,6 @@
 //! A client's subscriptions. Messages are routed to subscribers in [`crate::notifications::pubsub`].
 
+use crate::clients::memory::Charge;
 use std::collections::BTreeSet;
 
 /// The kind of a subscription. The discriminants are part of a hash that nodes exchange, and must not change.
@@ -28,6 +29,8 @@ impl SubscriptionKind {
 #[derive(Debug, Default)]
 pub(crate) struct Subscribed {
     pub names: [BTreeSet<Box<[u8]>>; 3],
+    /// The memory of the subscriptions, from the first one on.
+    pub charge: Option<Charge>,
 }
 
 impl Subscribed {

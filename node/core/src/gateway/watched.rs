@@ -44,7 +44,7 @@ impl CompletedFanout<'_> {
                 Err(_) => return Err(failed()),
             };
             match fingerprint {
-                Some(fingerprint) => watched.into.lock().push((self.origin.database, key, fingerprint)),
+                Some(fingerprint) => _ = watched.into.lock().entry((self.origin.database, key)).or_insert(fingerprint),
                 None => watched.keys.push(key),
             }
         }

@@ -7,6 +7,7 @@
 use super::Context;
 use super::pubsub::broadcast;
 use crate::clients::listener_kind::ListenerKind;
+use crate::clients::memory::Charge;
 use crate::clients::traced::TraceParent;
 use crate::clients::{Client, ID_TAG_SHIFT};
 use crate::command::name_of;
@@ -302,6 +303,11 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     if requested.prefixes.len() > PREFIXES_MAX {
         return Err(other(format!("ERR a client can track at most {PREFIXES_MAX} prefixes")));
     }
+
+    // The session and the tracking table each keep a copy of the prefixes.
+    let mut charge = Charge::new(context.node.clients().memory(), Some(&client));
+    charge.try_grow(requested.prefixes.iter().map(|prefix| 2 * (prefix.len() + size_of_val(prefix))).sum())?;
+
     if requested.no_loop && context.view.level() >= WRITERS {
         let seed = context.node.config().incarnation.0 ^ context.node.random();
         requested.writer = SplitMix::new(seed).draw() | WRITER_MIN;
@@ -310,7 +316,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     client.broadcasts.store(requested.broadcasts, Relaxed);
     client.redirect.store(requested.redirect.unwrap_or(0), Relaxed);
     client.redirect_broken.store(false, Relaxed);
-    context.node.interests.tracking.lock().begin(&client, &requested);
+    context.node.interests.tracking.lock().begin(&client, &requested, charge);
     context.client.set_tracking(Some(requested));
     context.client.is_special = true;
     context.reply.ok();

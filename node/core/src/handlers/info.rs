@@ -281,7 +281,7 @@ fn stats_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("invalidated_keys", invalidated);
     let (tags, prefixes) = node.engine().invalidations().count();
     lines.add("invalidation_marks", tags + prefixes);
-    lines.add("evicted_clients", 0);
+    lines.add("evicted_clients", node.clients().memory().evicted_clients());
     lines.add("keyspace_hits", since(|t| t.hits));
     lines.add("keyspace_misses", since(|t| t.misses));
     let subscriptions = &node.interests.subscriptions;

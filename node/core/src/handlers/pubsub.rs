@@ -34,7 +34,7 @@ fn begin(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
     let node = context.node;
     let mut additions = Vec::new();
     for name in context.args.iter().skip(1) {
-        match node.interests.subscriptions.subscribe(&client, kind, name) {
+        match node.interests.subscriptions.subscribe(node.clients().memory(), &client, kind, name) {
             SubscriptionChange::Refused => {
                 let error = WireError::Other("ERR this node has reached its subscription limit".into());
                 context.reply.error(&error);

@@ -1,7 +1,8 @@
 //! Handlers for `MULTI`, `DISCARD`, `WATCH` and `UNWATCH`. `EXEC` is implemented in [`crate::transaction`].
 
 use super::Context;
-use crate::transaction::{Watched, WatchedKeys, number_of};
+use crate::clients::memory::Charge;
+use crate::transaction::{Transaction, WatchedKeys, number_of};
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,14 +11,13 @@ use std::sync::atomic::Ordering::Relaxed;
 const WATCHED_MAX: usize = 1 << 16;
 
 pub fn multi(context: &mut Context<'_>) -> Result<(), WireError> {
-    let client = &mut context.client;
-    let transaction = client.transaction.get_or_insert_default();
+    let transaction = transaction_of(context);
     if transaction.is_open {
         return Err(WireError::Other("ERR MULTI calls can not be nested".into()));
     }
     transaction.is_open = true;
-    client.is_special = true;
-    if let Some(client) = &client.client {
+    context.client.is_special = true;
+    if let Some(client) = &context.client.client {
         client.queued.store(1, Relaxed);
     }
     context.reply.ok();
@@ -39,9 +39,7 @@ pub fn exec(_: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn unwatch(context: &mut Context<'_>) -> Result<(), WireError> {
-    if let Some(transaction) = &mut context.client.transaction {
-        transaction.watched = Watched::default();
-    }
+    context.client.transaction.take_if(|transaction| !transaction.is_open);
     note_watched(context, 0);
     context.reply.ok();
     Ok(())
@@ -57,35 +55,54 @@ fn note_watched(context: &Context<'_>, count: usize) {
 /// Handles `WATCH`. Fingerprints of local keys are recorded immediately, and the session fetches those of remote keys
 /// from their owners.
 pub fn watch(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (node, database) = (context.node, context.database);
-    let transaction = context.client.transaction.get_or_insert_default();
+    let Context { node, view, database, args, .. } = *context;
+    context.client.is_special = true;
+    let transaction = transaction_of(context);
     if transaction.is_open {
         return Err(WireError::Other("ERR WATCH inside MULTI is not allowed".into()));
     }
-    let mut elsewhere = Vec::new();
+
     node.keyspace.changes.watch(&node.keyspace);
-    let count = {
-        let mut watched = transaction.watched.lock();
-        for key in context.args.iter().skip(1) {
-            if watched.len() + elsewhere.len() >= WATCHED_MAX {
-                return Err(WireError::Other("ERR too many watched keys".into()));
-            }
-            if watched.iter().any(|(of, known, _)| *of == database && **known == *key) {
-                continue;
-            }
-            match context.view.is_mine(context.view.slot_in(database, key)) {
-                true => watched.push((database, key.into(), number_of(node, context.view, database, key))),
-                false => elsewhere.push(Box::from(key)),
-            }
+    let into = Arc::clone(&transaction.watched);
+    let mut watched = into.lock();
+    let mut elsewhere = Vec::new();
+
+    for key in args.iter().skip(1) {
+        let entry = (database, Box::from(key));
+        if watched.contains_key(&entry) {
+            continue;
         }
-        watched.len() + elsewhere.len()
-    };
-    context.client.is_special = true;
-    if !elsewhere.is_empty() {
-        context.client.watch_request =
-            Some(Box::new(WatchedKeys { keys: elsewhere, into: Arc::clone(&transaction.watched) }));
+
+        // A pipelined `EXEC` must not run without its guard, so both errors make the transaction fail.
+        if watched.len() + elsewhere.len() >= WATCHED_MAX {
+            transaction.fail();
+            return Err(WireError::Other("ERR too many watched keys".into()));
+        }
+        transaction.reserve(key.len())?;
+
+        if view.is_mine(view.slot_in(database, key)) {
+            watched.insert(entry, number_of(node, view, database, key));
+        } else {
+            elsewhere.push(entry.1);
+        }
     }
+
+    let count = watched.len() + elsewhere.len();
+    drop(watched);
+    if !elsewhere.is_empty() {
+        context.client.watch_request = Some(Box::new(WatchedKeys { keys: elsewhere, into }));
+    }
+
     note_watched(context, count);
     context.reply.ok();
     Ok(())
+}
+
+/// Returns the client's transaction state, and creates it if necessary.
+fn transaction_of<'a>(context: &'a mut Context<'_>) -> &'a mut Transaction {
+    let state = &mut *context.client;
+    state.transaction.get_or_insert_with(|| {
+        let charge = Charge::new(context.node.clients().memory(), state.client.as_ref());
+        Box::new(Transaction::new(charge))
+    })
 }

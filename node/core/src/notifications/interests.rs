@@ -26,7 +26,7 @@ mod delivery;
 mod interest;
 mod peer;
 
-use crate::clients::push::{OutputLimits, Push};
+use crate::clients::push::{OutputLimits, Payload, Push};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::clients::{Client, Wake};
 use crate::node::Node;
@@ -226,7 +226,7 @@ impl Node {
             let mut push = Vec::new();
             let count = client.subscriptions_of(SubscriptionKind::Shard);
             confirmation("sunsubscribe", Some(&channel), count, &mut Reply::new(&mut push, Version::Resp3));
-            self.post(&client, Push::Versioned(push.into()));
+            self.post(&client, Push::Versioned(Payload::new(push)));
         }
     }
 

@@ -2,7 +2,7 @@
 
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
-use crate::clients::push::Push;
+use crate::clients::push::{Payload, Push};
 use crate::node::Node;
 use crate::node::slow::shown_args;
 use dcache_keyspace::events::WatchReason;
@@ -42,7 +42,7 @@ impl Node {
             crate::command::quote(if index < shown { arg } else { b"(redacted)" }, &mut line);
         }
         line.extend_from_slice(b"\r\n");
-        let push = Push::Plain(line.into());
+        let push = Push::Plain(Payload::new(line));
         let monitors: Vec<Arc<Client>> = self.interests.monitors.lock().values().cloned().collect();
         monitors
             .iter()

@@ -9,7 +9,8 @@
 
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
-use crate::clients::push::Push;
+use crate::clients::memory::{Charge, ClientMemory};
+use crate::clients::push::{Payload, Push};
 use crate::clients::subscribed::SubscriptionKind;
 use dcache_keyspace::glob::{self, Case};
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -42,18 +43,31 @@ pub(crate) enum SubscriptionChange {
     Yes,
     /// The name gained its first subscriber on this node, or lost its last one.
     Name,
-    /// The node has reached its subscription limit.
+    /// The node has reached its limit on the number or the memory of subscriptions.
     Refused,
 }
 
 impl Subscriptions {
-    pub fn subscribe(&self, client: &Arc<Client>, kind: SubscriptionKind, name: &[u8]) -> SubscriptionChange {
+    pub fn subscribe(
+        &self,
+        memory: &Arc<ClientMemory>,
+        client: &Arc<Client>,
+        kind: SubscriptionKind,
+        name: &[u8],
+    ) -> SubscriptionChange {
         let mut subscribed = client.subscribed.lock();
         if subscribed.names(kind).contains(name) {
             return SubscriptionChange::No;
         }
+
+        let charge = subscribed.charge.get_or_insert_with(|| Charge::new(memory, Some(client)));
+        if charge.try_grow(subscription_bytes(name)).is_err() {
+            return SubscriptionChange::Refused;
+        }
+
         let mut tables = self.tables.write();
         if tables.count >= SUBSCRIPTIONS_MAX {
+            charge.shrink(subscription_bytes(name));
             return SubscriptionChange::Refused;
         }
         tables.count += 1;
@@ -70,6 +84,10 @@ impl Subscriptions {
             return SubscriptionChange::No;
         }
         client.subscriptions[kind as usize].store(subscribed.names(kind).len() as u32, Relaxed);
+        if let Some(charge) = &mut subscribed.charge {
+            charge.shrink(subscription_bytes(name));
+        }
+
         let mut tables = self.tables.write();
         tables.count -= 1;
         let by_name = &mut tables.by_name[kind as usize];
@@ -144,13 +162,18 @@ impl Subscriptions {
     }
 }
 
+/// Returns the approximate memory of a subscription, whose name is stored for its client, this node and its peers.
+fn subscription_bytes(name: &[u8]) -> usize {
+    3 * name.len() + 320
+}
+
 /// Encodes `args` as a RESP3 push of bulk strings.
-pub(crate) fn push(args: &[&[u8]]) -> Arc<[u8]> {
+pub(crate) fn push(args: &[&[u8]]) -> Arc<Payload> {
     let mut bytes = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
     let mut reply = Reply::new(&mut bytes, Version::Resp3);
     reply.push(args.len());
     args.iter().for_each(|arg| reply.bulk(arg));
-    bytes.into()
+    Payload::new(bytes)
 }
 
 /// Writes the push that confirms a subscribe or unsubscribe.

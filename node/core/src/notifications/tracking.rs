@@ -10,7 +10,8 @@
 
 use crate::access::permissions::Permissions;
 use crate::clients::Client;
-use crate::clients::push::Push;
+use crate::clients::memory::{Charge, ClientMemory};
+use crate::clients::push::{Payload, Push};
 use dcache_keyspace::namespaces::Namespaces;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -20,6 +21,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// Maximum number of tracked keys, equivalent to Redis's `tracking-table-max-keys`.
 pub(crate) const KEYS_MAX: usize = 1_000_000;
+
+/// Bytes charged for a tracked key in addition to its length, and for each of its readers.
+const KEY_BYTES: usize = 192;
+const READER_BYTES: usize = 16;
 
 /// Maximum number of broadcast prefixes per client.
 pub(crate) const PREFIXES_MAX: usize = 1024;
@@ -62,6 +67,8 @@ pub(crate) struct Tracking {
     clients: BTreeMap<u64, Tracker>,
     /// The ids of the clients that have read each key.
     keys: BTreeMap<Box<[u8]>, BTreeSet<u64>>,
+    /// The memory of `keys`, from the first key on.
+    charge: Option<Charge>,
 }
 
 #[derive(Debug)]
@@ -72,6 +79,8 @@ struct Tracker {
     prefixes: Vec<Box<[u8]>>,
     no_loop: bool,
     writer: u64,
+    /// The memory of the prefixes.
+    _charge: Charge,
 }
 
 /// Pushes to deliver, each paired with its recipient.
@@ -98,7 +107,7 @@ impl Tracking {
         self.clients.values().map(|tracker| tracker.prefixes.len()).sum()
     }
 
-    pub fn begin(&mut self, client: &Arc<Client>, mode: &Mode) {
+    pub fn begin(&mut self, client: &Arc<Client>, mode: &Mode, charge: Charge) {
         let tracker = Tracker {
             client: Arc::clone(client),
             redirect: mode.redirect,
@@ -106,6 +115,7 @@ impl Tracking {
             prefixes: mode.prefixes.clone(),
             no_loop: mode.no_loop,
             writer: mode.writer,
+            _charge: charge,
         };
         self.clients.insert(client.id, tracker);
     }
@@ -115,24 +125,50 @@ impl Tracking {
         self.clients.remove(&id);
         if self.clients.is_empty() {
             self.keys.clear();
+            self.charge = None;
         }
     }
 
     /// Tracks `keys` for client `id`. Returns the invalidations for any keys evicted from the table.
-    pub fn remember<'k>(&mut self, id: u64, keys: impl Iterator<Item = &'k [u8]>, find: FindClient<'_>) -> Notices {
+    pub fn remember<'k>(
+        &mut self,
+        memory: &Arc<ClientMemory>,
+        id: u64,
+        keys: impl Iterator<Item = &'k [u8]>,
+        find: FindClient<'_>,
+    ) -> Notices {
         let mut notices = Notices::new();
+        self.charge.get_or_insert_with(|| Charge::new(memory, None));
+
         for key in keys {
-            match self.keys.get_mut(key) {
-                Some(readers) => drop(readers.insert(id)),
-                None => drop(self.keys.insert(key.into(), BTreeSet::from([id]))),
-            }
-            if self.keys.len() > KEYS_MAX
+            self.insert(key, id);
+
+            while (self.keys.len() > KEYS_MAX || self.bytes() > memory.buffer_limit())
                 && let Some(first) = self.keys.keys().next().cloned()
             {
                 notices.extend(self.forget(&first, 0, find));
             }
         }
+
         notices
+    }
+
+    fn bytes(&self) -> usize {
+        self.charge.as_ref().map_or(0, Charge::bytes)
+    }
+
+    fn insert(&mut self, key: &[u8], id: u64) {
+        let added = match self.keys.get_mut(key) {
+            Some(readers) => usize::from(readers.insert(id)) * READER_BYTES,
+            None => {
+                self.keys.insert(key.into(), BTreeSet::from([id]));
+                key.len() + KEY_BYTES + READER_BYTES
+            }
+        };
+
+        if let Some(charge) = &mut self.charge {
+            charge.set(charge.bytes() + added);
+        }
     }
 
     /// Returns the invalidations for changed keys. Each key is paired with the client id or writer id that changed it,
@@ -163,12 +199,17 @@ impl Tracking {
     /// Stops tracking `key` and returns the invalidations for the clients that read it. Broadcast clients are not
     /// included.
     pub fn forget(&mut self, key: &[u8], by: u64, find: FindClient<'_>) -> Notices {
-        let readers = self.keys.remove(key).unwrap_or_default();
+        let Some(readers) = self.keys.remove(key) else { return Notices::new() };
+        if let Some(charge) = &mut self.charge {
+            charge.shrink(key.len() + KEY_BYTES + readers.len() * READER_BYTES);
+        }
+
         let mut notices = Notices::new();
-        for tracker in readers.iter().filter_map(|id| self.clients.get(id)).filter(|tracker| !tracker.broadcasts) {
+        for id in readers {
+            let Some(tracker) = self.clients.get(&id).filter(|tracker| !tracker.broadcasts) else { continue };
             if tracker.passes_over(by) {
                 // Keep tracking the key for its `NOLOOP` writer, which may have read it again since the write.
-                self.keys.insert(key.into(), BTreeSet::from([tracker.client.id]));
+                self.insert(key, id);
             } else {
                 notices.extend(tracker.notify(Invalidated::Keys(&[key]), find));
             }
@@ -179,6 +220,7 @@ impl Tracking {
     /// Clears the table and returns an invalidation of all keys for every tracking client.
     pub fn changed_all(&mut self, find: FindClient<'_>) -> Notices {
         self.keys.clear();
+        self.charge = None;
         self.clients.values().filter_map(|tracker| tracker.notify(Invalidated::Everything, find)).collect()
     }
 
@@ -248,32 +290,32 @@ fn write_stale(reply: &mut Reply<'_>, stale: Invalidated<'_>) {
     }
 }
 
-fn invalidate(stale: Invalidated<'_>) -> Arc<[u8]> {
+fn invalidate(stale: Invalidated<'_>) -> Arc<Payload> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Version::Resp3);
     reply.push(2);
     reply.bulk("invalidate");
     write_stale(&mut reply, stale);
-    bytes.into()
+    Payload::new(bytes)
 }
 
 /// Encodes an invalidation as a pub/sub message for a RESP2 client.
-fn invalidate_message(stale: Invalidated<'_>) -> Arc<[u8]> {
+fn invalidate_message(stale: Invalidated<'_>) -> Arc<Payload> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Version::Resp2);
     reply.push(3);
     reply.bulk("message");
     reply.bulk(CHANNEL);
     write_stale(&mut reply, stale);
-    bytes.into()
+    Payload::new(bytes)
 }
 
 /// Encodes the push that reports that the redirect target `id` has disconnected.
-fn broken(id: u64) -> Arc<[u8]> {
+fn broken(id: u64) -> Arc<Payload> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Version::Resp3);
     reply.push(2);
     reply.bulk("tracking-redir-broken");
     reply.integer(i64::try_from(id).unwrap_or(i64::MAX));
-    bytes.into()
+    Payload::new(bytes)
 }

@@ -7,6 +7,7 @@ use super::apply::{Applier, Stored};
 use super::commit_wait::CommitWait;
 use super::effect::{self, Effect};
 use super::{PRIMARY, Partition, Replication};
+use crate::clients::memory::{Charge, ClientMemory};
 use crate::commit::message::take_bytes;
 use crate::commit::{Anchor, LaneId, RoundId};
 use crate::node::Node;
@@ -17,10 +18,17 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::{PartitionId, Slot};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Maximum size of one round's undo data on one node.
 const BYTES_MAX: u64 = 64 << 20;
+
+/// Size up to which undo data is kept even if the node's memory for clients is exhausted.
+const GUARANTEED_BYTES: u64 = 1 << 20;
+
+/// Size up to which undo data is not worth an update of the node's total.
+const UNCOUNTED_BYTES: u64 = 4 << 10;
 
 thread_local! {
     /// The log that receives this thread's undo data.
@@ -40,7 +48,10 @@ pub(crate) struct UndoLog {
     saved_keys: BTreeSet<u64>,
     count: u32,
     bytes: u64,
-    /// Whether changes are rejected because of [`BYTES_MAX`].
+    /// The limit of `bytes` during the current command.
+    bytes_max: u64,
+    charge: Option<Charge>,
+    /// Whether changes are rejected because of `bytes_max`.
     pub is_full: bool,
     /// Whether to apply such changes without undo data instead.
     is_best_effort: bool,
@@ -48,13 +59,41 @@ pub(crate) struct UndoLog {
 
 impl UndoLog {
     /// Runs commands and saves undo data for their changes in `log`.
-    pub fn record<T>(log: &mut Option<Box<UndoLog>>, run: impl FnOnce() -> T) -> T {
-        ACTIVE.set(Some(log.take().unwrap_or_default()));
+    pub fn record<T>(node: &Node, log: &mut Option<Box<UndoLog>>, run: impl FnOnce() -> T) -> T {
+        let memory = node.clients().memory();
+        let mut active = log.take().unwrap_or_default();
+        active.bytes_max = active.limit(memory);
+
+        ACTIVE.set(Some(active));
         set_saves_undo(true);
         let result = run();
         set_saves_undo(false);
         *log = ACTIVE.take();
+
+        if let Some(log) = log
+            && log.bytes > UNCOUNTED_BYTES
+        {
+            log.update_charge(memory);
+        }
+
         result
+    }
+
+    /// Returns the size that the log may reach. The atomicity of a strong round must not depend on other clients.
+    fn limit(&self, memory: &ClientMemory) -> u64 {
+        let bytes = match self.logged_as {
+            Some(_) => memory.limit() as u64,
+            None => (self.charge.as_ref().map_or(0, Charge::bytes) + memory.available()) as u64,
+        };
+        bytes.clamp(GUARANTEED_BYTES, BYTES_MAX)
+    }
+
+    /// Counts the data that has been saved. It exists already, so it counts even if there is no room for it.
+    fn update_charge(&mut self, memory: &Arc<ClientMemory>) {
+        let charge = self.charge.get_or_insert_with(|| Charge::new(memory, None));
+        if charge.try_cover(self.bytes as usize).is_err() {
+            charge.set(self.bytes as usize);
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -86,7 +125,7 @@ impl UndoLog {
             EntryChange::Remove { .. } => (true, 0),
             _ => (false, 0),
         };
-        self.is_full |= self.bytes + bytes > BYTES_MAX;
+        self.is_full |= self.bytes + bytes > self.bytes_max;
         if self.is_full {
             return self.is_best_effort;
         }
@@ -171,7 +210,7 @@ impl Node {
         let mut log =
             Some(Box::new(UndoLog { logged_as: Some((id, None)), is_best_effort: true, ..UndoLog::default() }));
         let (start, held) = (out.len(), commit_waits.len());
-        let mut result = UndoLog::record(&mut log, || run(out, commit_waits));
+        let mut result = UndoLog::record(self, &mut log, || run(out, commit_waits));
         for (&number, begun) in log.iter().flat_map(|log| &log.logged) {
             let is_same_term = begun.is_none_or(|begun| begun.term == self.replication.serving(number));
             match is_same_term.then(|| self.replication.log_end(number, id, true)) {

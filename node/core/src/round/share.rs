@@ -242,9 +242,9 @@ impl Share {
         let mut run = || invocation.run(state, out, &mut self.commit_waits);
         let result = match timing == Timing::Tentative && command.is_write() {
             true if node.keyspace.events.has_subscribers() => {
-                hold_back(&mut self.events, || UndoLog::record(&mut self.undo, run))
+                hold_back(&mut self.events, || UndoLog::record(node, &mut self.undo, run))
             }
-            true => UndoLog::record(&mut self.undo, run),
+            true => UndoLog::record(node, &mut self.undo, run),
             false => run(),
         };
         if command.is_write() && node.blocking.has_waiters() {

@@ -12,6 +12,7 @@
 
 use super::job::{Job, JobState};
 use super::{PEER_WAITS, Scripts};
+use crate::clients::memory::Charge;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Gateway, keys_of};
 use crate::commit::Cut;
@@ -52,9 +53,9 @@ pub(crate) struct Attempt {
     pub(super) held: Vec<u16>,
     pub(super) timing: Timing,
     pub(super) history: History,
-    /// The messages to publish after the commit, and their total size.
+    /// The messages to publish after the commit, and their memory.
     pub(super) messages: Vec<(SubscriptionKind, Vec<u8>, Vec<u8>)>,
-    pub(super) message_bytes: usize,
+    pub(super) message_charge: Option<Charge>,
     pub(super) remote_calls: u64,
 }
 
@@ -62,7 +63,7 @@ impl Attempt {
     fn new(cx: &Context<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
         let round = Round::new(cx.node, job.holder(), cx.now, history.retries.probe_timeout(cx));
         let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
-        Box::new(Attempt { round, held, timing, history, messages: Vec::new(), message_bytes: 0, remote_calls: 0 })
+        Box::new(Attempt { round, held, timing, history, messages: Vec::new(), message_charge: None, remote_calls: 0 })
     }
 
     /// Starts the first attempt by asking for the job's declared local slots.

@@ -5,6 +5,7 @@
 
 use super::declared::names_its_keys;
 use super::loop_free::is_straight;
+use crate::clients::memory::{Charge, ClientMemory};
 use data_encoding::HEXLOWER;
 use sha1::{Digest, Sha1};
 use std::collections::BTreeMap;
@@ -19,7 +20,7 @@ const EVALUATED_MAX: usize = 500;
 /// every use of a hot script.
 const USE_REFRESH_DISTANCE: u64 = EVALUATED_MAX as u64 / 10;
 
-/// Maximum total size of the cached scripts.
+/// Maximum total size of the cached scripts on a large node.
 const BYTES_MAX: usize = 64 << 20;
 
 /// Maximum length of a script's source.
@@ -53,13 +54,14 @@ const SHORT_RUNS_MAX: u32 = 256;
 /// Penalty for a long run. It does not reset the counter, because the thread may merely have been preempted.
 const LONG_COUNTS: u32 = 32;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Cache {
     scripts: BTreeMap<Sum, CachedScript>,
     /// The evictable scripts, ordered by last use.
     by_use: BTreeMap<u64, Sum>,
     uses: u64,
-    bytes: usize,
+    charge: Charge,
+    bytes_max: usize,
     /// Total size of the scripts added by `SCRIPT LOAD`.
     loaded_bytes: usize,
     /// Number of times the cache has been flushed. Read without the cache's lock.
@@ -86,6 +88,18 @@ pub(crate) fn parse_sum(text: &[u8]) -> Option<Sum> {
 }
 
 impl Cache {
+    pub fn new(memory: &Arc<ClientMemory>) -> Cache {
+        Cache {
+            scripts: BTreeMap::new(),
+            by_use: BTreeMap::new(),
+            uses: 0,
+            charge: Charge::new(memory, None),
+            bytes_max: memory.buffer_limit().min(BYTES_MAX),
+            loaded_bytes: 0,
+            flushes: Arc::default(),
+        }
+    }
+
     /// Looks up a script by digest and marks it as recently used.
     pub fn find(&mut self, sum: &Sum) -> Option<Arc<Script>> {
         let known = self.scripts.get_mut(sum)?;
@@ -130,10 +144,10 @@ impl Cache {
         let sum = script.sum;
         let bytes = script.bytes();
         script.is_kept.store(true, Relaxed);
-        if self.loaded_bytes + bytes > BYTES_MAX {
+        if self.loaded_bytes + bytes > self.bytes_max {
             return None;
         }
-        while self.by_use.len() >= EVALUATED_MAX || self.bytes + bytes > BYTES_MAX {
+        while self.by_use.len() >= EVALUATED_MAX || self.bytes() + bytes > self.bytes_max {
             let (_, oldest) = self.by_use.pop_first()?;
             self.forget(&oldest);
         }
@@ -143,21 +157,23 @@ impl Cache {
         if let Some(used) = used {
             self.by_use.insert(used, sum);
         }
-        self.bytes += bytes;
+        self.charge.set(self.bytes() + bytes);
         self.scripts.insert(sum, CachedScript { script: Arc::clone(&script), used });
         Some(script)
     }
 
     fn forget(&mut self, sum: &Sum) {
         if let Some(known) = self.scripts.remove(sum) {
-            self.bytes -= known.script.bytes();
+            self.charge.shrink(known.script.bytes());
         }
     }
 
     pub fn clear(&mut self) {
-        let flushes = Arc::clone(&self.flushes);
-        flushes.fetch_add(1, Relaxed);
-        *self = Cache { uses: self.uses, flushes, ..Cache::default() };
+        self.flushes.fetch_add(1, Relaxed);
+        self.scripts.clear();
+        self.by_use.clear();
+        self.charge.set(0);
+        self.loaded_bytes = 0;
     }
 
     pub fn flushes(&self) -> &Arc<AtomicU64> {
@@ -169,7 +185,7 @@ impl Cache {
     }
 
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.charge.bytes()
     }
 }
 
@@ -223,7 +239,7 @@ mod tests {
 
     #[test]
     fn evaluated_scripts_are_evicted_but_loaded_ones_stay() {
-        let mut cache = Cache::default();
+        let mut cache = Cache::new(&ClientMemory::for_tests());
         let loaded = sum_of(b"return 'loaded'");
         cache.add(loaded, b"return 'loaded'", true);
         let text = |n: usize| format!("return {n}").into_bytes();
@@ -244,11 +260,11 @@ mod tests {
 
     #[test]
     fn total_script_size_is_bounded() {
-        let mut cache = Cache::default();
+        let mut cache = Cache::new(&ClientMemory::for_tests());
         for n in 0..40u8 {
-            let text = vec![n; 2 << 20];
+            let text = vec![n; SCRIPT_BYTES_MAX];
             cache.add(sum_of(&text), &text, true);
         }
-        assert!(cache.bytes() <= BYTES_MAX && cache.count() > 10, "{}", cache.bytes());
+        assert!(cache.bytes() <= 8 << 20 && cache.count() > 10, "{}", cache.bytes());
     }
 }

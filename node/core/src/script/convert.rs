@@ -1,5 +1,6 @@
 //! Conversion of Lua values to RESP replies, following Redis's rules.
 
+use super::heap;
 use super::library::reply_error;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::{Lua, Result, Table, Value};
@@ -15,11 +16,16 @@ const ITEMS_KEPT: usize = 32;
 
 /// The names of the fields that give a table a special meaning. Creating a Lua string costs a protected call, so each
 /// state does it once.
-pub(super) struct ReplyFields([Value; 7]);
+pub(super) struct ReplyFields {
+    names: [Value; 7],
+    /// The state, which is charged for a large reply.
+    lua: Lua,
+}
 
 impl ReplyFields {
     pub fn new(lua: &Lua) -> Result<ReplyFields> {
-        lua.convert(["err", "ok", "double", "map", "set", "big_number", "verbatim_string"]).map(ReplyFields)
+        let names = lua.convert(["err", "ok", "double", "map", "set", "big_number", "verbatim_string"])?;
+        Ok(ReplyFields { names, lua: lua.clone() })
     }
 }
 
@@ -59,7 +65,7 @@ fn write(value: &Value, own: Version, fields: &ReplyFields, reply: &mut Reply<'_
         write_error(b"ERR reached lua stack limit", reply);
         return Ok(());
     }
-    if reply.buffered() > REPLY_BYTES_MAX {
+    if reply.buffered() > REPLY_BYTES_MAX || !heap::reserve_output(&fields.lua, reply.buffered()) {
         return Err(reply_error("ERR the script's reply is too large"));
     }
     match value {
@@ -75,7 +81,7 @@ fn write(value: &Value, own: Version, fields: &ReplyFields, reply: &mut Reply<'_
 }
 
 fn write_table(table: &Table, own: Version, fields: &ReplyFields, reply: &mut Reply<'_>, depth: usize) -> Result<()> {
-    let ReplyFields([err, ok, double, map, set, big_number, verbatim_string]) = fields;
+    let [err, ok, double, map, set, big_number, verbatim_string] = &fields.names;
     if let Value::String(text) = table.raw_get::<Value>(err)? {
         write_error(&text.as_bytes(), reply);
         return Ok(());

@@ -8,6 +8,7 @@ use super::attempt::Attempt;
 use super::job::{AbortReason, Job};
 use super::machine::{ScriptHost, stopped};
 use crate::clients::listener_kind::ListenerKind;
+use crate::clients::memory::Charge;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, InternalFlags, keys_of};
 use crate::commit::Deciders;
@@ -99,8 +100,10 @@ impl<'a> Execution<'a> {
         if self.attempt.history.is_exclusive || !self.attempt.can_undo(self.job) && self.attempt.messages.is_empty() {
             return Ok(self.host.node.publish_as(kind, channel, message));
         }
-        self.attempt.message_bytes += channel.len() + message.len() + 64;
-        if self.attempt.message_bytes > MESSAGE_BYTES_MAX {
+
+        let memory = self.host.node.clients().memory();
+        let charge = self.attempt.message_charge.get_or_insert_with(|| Charge::new(memory, None));
+        if charge.try_grow(channel.len() + message.len() + 64).is_err() || charge.bytes() > MESSAGE_BYTES_MAX {
             return self.fail(Setback::CannotUndo);
         }
         self.attempt.messages.push((kind, channel.to_vec(), message.to_vec()));

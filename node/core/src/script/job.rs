@@ -5,6 +5,7 @@ use super::attempt::Attempt;
 use super::cache::Script;
 use crate::access::permissions::Permissions;
 use crate::clients::Wake;
+use crate::clients::memory::BufferCharge;
 use crate::clients::order::RequestOrder;
 use crate::command::{Command, Gateway};
 use crate::intent::{Claim, Holder};
@@ -156,6 +157,8 @@ pub(crate) enum JobState {
 pub struct JobReply {
     is_settled: AtomicBool,
     state: Mutex<JobState>,
+    /// The memory of a large reply.
+    pub(super) charge: OnceLock<BufferCharge>,
 }
 
 impl JobReply {

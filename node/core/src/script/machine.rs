@@ -6,7 +6,7 @@
 //! An instruction hook checks periodically whether the script must be aborted. From then on it fires on every
 //! line, so that `pcall` cannot keep the script alive. A Lua library function counts as one instruction however long it
 //! runs, so the expensive ones are replaced by versions that also check ([`strings`] and the prelude). The state's
-//! memory is limited, and a state that retains too much after a script is discarded.
+//! memory is limited ([`heap`]), and a state that retains too much after a script is discarded.
 
 mod call;
 mod caller;
@@ -20,14 +20,17 @@ use super::cache::{SHORT, Sum};
 use super::convert::ReplyFields;
 use super::execute::Execution;
 use super::functions::{self, LoadedLibrary, Loading};
+use super::heap::{self, Heap};
 use super::job::{AbortReason, Job};
 use super::library::{self, reply_error};
 use super::lualib::{bits, json, msgpack, strings, structs};
 use super::stack::{Launcher, ScriptArgs};
 use crate::clients::Wake;
+use crate::clients::memory::{ClientMemory, EXHAUSTED};
 use crate::handlers::ClientState;
 use crate::node::Node;
 use crate::round::retry::Setback;
+use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::state::{GcIncParams, GcMode};
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, Result, StdLib, Table, Value, VmState};
@@ -39,11 +42,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Memory limit of one Lua state.
-pub(super) const STATE_BYTES_MAX: usize = 256 << 20;
-
-/// A state that still uses more memory than this after garbage collection is discarded.
-const STATE_BYTES_KEPT: usize = 64 << 20;
+/// Between scripts, a state keeps garbage only up to 1/`KEPT_PART` of the node's memory for clients, and at most
+/// `KEPT_BYTES_MAX`.
+const KEPT_PART: usize = 32;
+const KEPT_BYTES_MAX: usize = 64 << 20;
 
 /// Number of Lua instructions between checks for an aborted script.
 const HOOK_INTERVAL: u32 = 10_000;
@@ -135,6 +137,11 @@ impl ScriptHost {
         self.is_abandoned.get()
     }
 
+    /// Returns `true` if the script is being aborted.
+    pub fn is_ending(&self) -> bool {
+        self.is_ending.get()
+    }
+
     /// Schedules a batched wake-up of the job's client.
     pub fn note_completed(&self, job: Arc<Job>) {
         self.node.scripts.note_completed(self.thread, job, self.node.now());
@@ -212,6 +219,17 @@ impl ScriptHost {
         }
     }
 
+    /// Undoes the running script if possible. Other clients can cause a lack of memory, so it must not leave half a script.
+    fn undo_for_lack_of_memory(&self) {
+        if let Some(running) = self.running.borrow().as_ref()
+            && let Some(attempt) = self.attempt.borrow_mut().as_mut()
+            && attempt.can_undo(&running.job)
+        {
+            attempt.round.setback.get_or_insert(Setback::Failed(WireError::Other(EXHAUSTED.into())));
+            self.is_abandoned.set(true);
+        }
+    }
+
     /// Abandons a script that is too slow for a worker, unless it cannot be undone.
     fn limit_time_on_worker(&self, lua: &Lua, job: &Job) {
         let took = self.node.now().saturating_sub(job.began());
@@ -241,13 +259,19 @@ pub(super) fn stopped(job: &Job) -> &'static str {
     }
 }
 
+/// The addresses of the prelude's functions that start a script and report how it ended. They are short, scripts cannot
+/// reach them, and they are never interrupted.
+struct EntryPoints([*const std::ffi::c_void; 4]);
+
 fn install(lua: &Lua, triggers: HookTriggers) {
     let hooked = lua.set_global_hook(triggers, |lua, debug| {
         let Some(host) = lua.app_data_ref::<Rc<ScriptHost>>() else { return Ok(VmState::Continue) };
-        let error = host.reason_to_abort(lua).map(|why| host.abort(lua, why));
-        // Never interrupt the prelude (dcache's own Lua wrapper code): it is short, and it must report how the script
-        // ended.
-        error.filter(|_| debug.source().source.as_deref() != Some("=dcache")).map_or(Ok(VmState::Continue), Err)
+        let Some(why) = host.reason_to_abort(lua) else { return Ok(VmState::Continue) };
+        let error = host.abort(lua, why);
+
+        let function = debug.function().to_pointer();
+        let is_exempt = lua.app_data_ref::<EntryPoints>().is_some_and(|exempt| exempt.0.contains(&function));
+        if is_exempt { Ok(VmState::Continue) } else { Err(error) }
     });
     debug_assert!(hooked.is_ok());
 }
@@ -280,6 +304,9 @@ fn compile_error(error: Error) -> String {
 /// A Lua state with the environment that scripts run in.
 pub(super) struct Interpreter {
     pub lua: Lua,
+    heap: Heap,
+    /// The size of the state after its last collection between scripts.
+    retained_bytes: usize,
     launcher: Launcher,
     fields: ReplyFields,
     environment: Table,
@@ -368,9 +395,16 @@ impl Machine {
         }
         let (rules, code) = first_line(text)?;
         let chunk = state.lua.load(code).set_name("@user_script").set_mode(mlua::chunk::ChunkMode::Text);
-        let function = chunk.set_environment(state.environment.clone()).into_function().map_err(compile_error)?;
-        state.compiled.insert(*sum, (function, rules));
-        Ok(rules)
+        match chunk.set_environment(state.environment.clone()).into_function() {
+            Ok(function) => {
+                state.compiled.insert(*sum, (function, rules));
+                Ok(rules)
+            }
+            Err(error) => {
+                self.tidy();
+                Err(compile_error(error))
+            }
+        }
     }
 
     /// Runs a compiled script or a function, and encodes its result in RESP `version`. Returns `None` if the
@@ -389,6 +423,9 @@ impl Machine {
         host.is_ending.set(false);
         host.checks.set(0);
         let ended = self.run_in_state(target, name, args, version);
+        if ended.starts_with(b"-") && self.state.as_ref().is_some_and(|state| state.heap.was_refused()) {
+            host.undo_for_lack_of_memory();
+        }
         *host.running.borrow_mut() = None;
         self.tidy();
         (!host.is_abandoned.take()).then_some(ended)
@@ -415,10 +452,6 @@ impl Machine {
                     None => return Ok(()),
                 },
             };
-            let bytes: usize = args.request.iter().skip(3).map(|arg| arg.len() + VALUE_BYTES).sum();
-            if bytes > STATE_BYTES_MAX {
-                return Err(reply_error(NO_MEMORY));
-            }
             let (is_ok, value) = state.launcher.run(&state.lua, run, function, args)?;
             if is_ok {
                 super::convert::to_reply(&value, own.version.get(), &state.fields, &mut Reply::new(&mut out, version))?;
@@ -454,21 +487,24 @@ impl Machine {
         if self.host.reply.borrow().capacity() > BUFFER_BYTES_KEPT {
             self.host.reply.take();
         }
-        let Some(state) = &self.state else { return };
+
+        let Some(state) = &mut self.state else { return };
         json::reset(&state.lua);
+        let is_tuned = state.heap.end_script();
+        if is_tuned {
+            install(&state.lua, self.host.hook_triggers());
+        }
+
         // Restarting the collector triggers a collection, so skip it if no script can have changed the GC settings.
-        if self.host.is_gc_changed.replace(false) {
+        if self.host.is_gc_changed.replace(false) || is_tuned {
             collect_at(&state.lua, self.host.gc_pause());
         }
-        let mut used = state.lua.used_memory();
-        if used > STATE_BYTES_KEPT {
-            let is_collected = state.lua.gc_collect().is_ok();
-            used = state.lua.used_memory();
-            if !is_collected || used > STATE_BYTES_KEPT {
-                self.state = None;
-                used = 0;
-            }
+
+        if !state.trim(self.host.node.clients().memory()) {
+            self.state = None;
         }
+
+        let used = self.state.as_ref().map_or(0, |state| state.heap.used_bytes());
         if let Some(bytes) = self.host.node.scripts.memory_bytes.get(self.thread) {
             bytes.store(used as u64, Relaxed);
         }
@@ -513,15 +549,26 @@ impl Interpreter {
         })?;
         let owner = Rc::clone(host);
         let note_gc_change = lua.create_function(move |_, ()| Ok(owner.is_gc_changed.replace(true)))?;
+        let owner = Rc::clone(host);
+        let is_ending = lua.create_function(move |_, ()| Ok(owner.is_ending()))?;
+        let owner = Rc::clone(host);
+        let before_coroutine = lua.create_function(move |lua, ()| {
+            heap::shorten_hook_interval(lua);
+            owner.check(lua)
+        })?;
+
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=dcache");
-        let (environment, run, library_environment, load, run_function) =
-            prelude.call((ours, revealed, is_compiled, place, loading, note_gc_change))?;
-        lua.set_memory_limit(STATE_BYTES_MAX)?;
+        let (environment, run, library_environment, load, run_function, handle) =
+            prelude.call((ours, revealed, is_compiled, place, loading, note_gc_change, is_ending, before_coroutine))?;
+        lua.set_app_data(EntryPoints([&run, &load, &run_function, &handle].map(Function::to_pointer)));
+
         collect_at(&lua, host.gc_pause());
         install(&lua, host.hook_triggers());
         Ok(Interpreter {
             launcher: Launcher::new(&lua)?,
             fields: ReplyFields::new(&lua)?,
+            heap: Heap::new(&lua, host.node.clients().memory())?,
+            retained_bytes: 0,
             lua,
             environment,
             run,
@@ -533,10 +580,21 @@ impl Interpreter {
             flushes: 0,
         })
     }
-}
 
-/// Approximate memory overhead of a Lua string, in bytes.
-const VALUE_BYTES: usize = 64;
+    /// Frees the garbage of a large script. Returns `false` if the state is too large to keep.
+    fn trim(&mut self, memory: &ClientMemory) -> bool {
+        let kept_bytes = (memory.limit() / KEPT_PART).min(KEPT_BYTES_MAX);
+        if self.heap.used_bytes() <= self.retained_bytes + kept_bytes {
+            return true;
+        }
+
+        let is_collected = self.lua.gc_collect().is_ok();
+        self.retained_bytes = self.heap.used_bytes();
+
+        // Compiled scripts and libraries are costly to load again, so they stay while memory is plentiful.
+        is_collected && self.retained_bytes <= (memory.available() / 4).clamp(kept_bytes, KEPT_BYTES_MAX)
+    }
+}
 
 pub(super) const NO_MEMORY: &str = "ERR not enough memory for the script";
 

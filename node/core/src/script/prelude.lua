@@ -2,8 +2,9 @@
 -- for the next script. A read-only table is an empty proxy in front of the real one.
 --
 -- The arguments are the Rust libraries, functions that unwrap their errors, detect bytecode and inspect the stack, the `redis` table
--- for loading a function library, and a function that reports a use of the garbage collector.
-local libraries, revealed, is_compiled, getinfo, loading_redis, note_gc_change = ...
+-- for loading a function library, and functions that report a use of the garbage collector, detect an aborted script, and
+-- check the time limit before a coroutine is created.
+local libraries, revealed, is_compiled, getinfo, loading_redis, note_gc_change, is_ending, before_coroutine = ...
 
 local type, rawget, next, select, tostring = type, rawget, next, select, tostring
 local error = error
@@ -62,6 +63,8 @@ end
 
 function globals.xpcall(run, handle)
   return real_xpcall(run, function(value)
+    -- The handler of an error from the hook runs with hooks disabled, so nothing could stop it.
+    if is_ending() then return value end
     if type(value) == 'userdata' then value = revealed(value) end
     return handle(value)
   end)
@@ -161,47 +164,74 @@ local function copy(from)
   return to
 end
 
-local fronts = {}
 local function library(name, real)
   globals[name] = protected(real)
-  fronts[#fronts + 1] = globals[name]
 end
 
 local coroutines = copy(coroutine)
 function coroutines.resume(...)
   return only_revealed(real_resume(...))
 end
+-- Each coroutine counts its instructions from zero, so a tree of short ones would never reach the hook.
+local create, wrap = coroutine.create, coroutine.wrap
+function coroutines.create(...)
+  before_coroutine()
+  return create(...)
+end
+function coroutines.wrap(...)
+  before_coroutine()
+  return wrap(...)
+end
 library('coroutine', coroutines)
 library('math', copy(math))
 local real = copy(string)
 library('string', copy(string))
 
--- Lua does not look whether a script is to end while it sorts or moves elements, unless it calls back.
-local SORTED_AT_ONCE_MAX, MOVED_MAX = 65536, 1000000
+-- The hook cannot interrupt Lua while it sorts or moves elements, unless it calls a Lua function.
+local SORTED_AT_ONCE_MAX, MOVED_MAX = 4096, 1000000
 local tables = copy(table)
-local real_sort, real_insert = table.sort, table.insert
+local real_sort, real_insert, remove, gcinfo = table.sort, table.insert, table.remove, gcinfo
 local function is_less(one, other) return one < other end
+
 function tables.sort(list, before, ...)
-  if before == nil and type(list) == 'table' and #list > SORTED_AT_ONCE_MAX then before = is_less end
+  if type(list) == 'table' and #list > SORTED_AT_ONCE_MAX then
+    local given = before
+    if given == nil then
+      before = is_less
+    elseif type(given) == 'function' then
+      before = function(one, other) return given(one, other) end
+    end
+  end
   return real_sort(list, before, ...)
 end
--- This is the only function that can add to a proxy.
-local is_proxy_changed = false
-function tables.insert(list, ...)
-  if behind[list] then is_proxy_changed = true end
-  local count, at = select('#', ...), ...
-  -- Elements are moved from there on, whether there are any or not.
-  if count == 2 and type(at) == 'number' and at < -MOVED_MAX then
-    error("bad argument #2 to 'insert' (position out of bounds)", 2)
+
+-- Lua moves every index from the position to the length, even the empty ones, and a sparse table of 30 elements can have a
+-- length of a billion. A kilobyte holds at most 64 real elements.
+local function check_position(name, list, position)
+  local at = number_of(position)
+  if not at or type(list) ~= 'table' then return end
+  local moved = #list - at
+  if not is_int(at) or (moved > MOVED_MAX and moved > gcinfo() * 64) then
+    error("bad argument #2 to '" .. name .. "' (position out of bounds)", 3)
   end
+end
+
+function tables.insert(list, ...)
+  -- This function ignores metatables, so it could add to a proxy.
+  if behind[list] then error(READONLY, 0) end
+  if select('#', ...) == 2 then check_position('insert', list, (...)) end
   return real_insert(list, ...)
+end
+
+function tables.remove(list, position)
+  if position then check_position('remove', list, position) end
+  return remove(list, position)
 end
 library('table', tables)
 for name, real in real_pairs(libraries) do library(name, real) end
 -- Valkey's name for it.
 globals.server = globals.redis
 globals._G = environment
-fronts[#fronts + 1] = environment
 
 local of_strings = real_getmetatable('')
 of_strings.__index = globals.string
@@ -229,26 +259,11 @@ local function handle(value)
   return value
 end
 
--- Removes what a script has inserted into the proxies.
-local function tidy()
-  if not is_proxy_changed then return end
-  is_proxy_changed = false
-  for i = 1, #fronts do
-    local front = fronts[i]
-    local key = real_next(front)
-    while key ~= nil do
-      real_rawset(front, key, nil)
-      key = real_next(front)
-    end
-  end
-end
-
 local function run(script, keys, arguments)
   globals.KEYS = keys
   globals.ARGV = arguments
   local ok, value = real_xpcall(script, handle)
   globals.KEYS, globals.ARGV = nil, nil
-  tidy()
   return ok, value
 end
 
@@ -258,14 +273,11 @@ local loading_globals = real_setmetatable({ redis = loading, server = loading },
 local places = { __index = globals, __newindex = refuse, __metatable = protected({}) }
 local library_environment = real_setmetatable({}, places)
 behind[library_environment] = globals
-fronts[#fronts + 1] = library_environment
-fronts[#fronts + 1] = loading
 
 local function load_library(chunk)
   places.__index = loading_globals
   local ok, value = real_xpcall(chunk, handle)
   places.__index = globals
-  tidy()
   return ok, value
 end
 
@@ -274,8 +286,7 @@ local function run_function(registered, keys, arguments)
     local value = registered(keys, arguments)
     return value
   end, handle)
-  tidy()
   return ok, value
 end
 
-return environment, run, library_environment, load_library, run_function
+return environment, run, library_environment, load_library, run_function, handle

@@ -10,6 +10,7 @@ use super::job::{EncodedRequest, Job, JobState};
 use super::machine::{Machine, RunningScript, ScriptRules, ScriptTarget, first_line};
 use super::stack::ScriptArgs;
 use crate::access::Access;
+use crate::clients::memory::BufferCharge;
 use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::handlers::ClientState;
 use crate::intent::{Grant, OnConflict};
@@ -28,11 +29,18 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 pub(crate) const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
+/// Size from which a reply counts as a buffer before its connection has taken it.
+const COUNTED_REPLY_BYTES: usize = 16 << 10;
+
+/// Interval and maximum number of the checks for a reply's delivery.
+const DELIVERY_POLL_INTERVAL: Duration = Duration::from_micros(200);
+const DELIVERY_POLLS_MAX: usize = 100;
 
 /// The outcome of running a job's request.
 pub(super) enum ScriptOutcome {
@@ -93,9 +101,26 @@ impl Machine {
         };
         let attempt = job.attempt.lock().take();
         if attempt.is_some_and(|attempt| self.run_attempt(&node, &job, attempt, None)) {
+            let large = job.reply.charge.get().map(|_| Arc::downgrade(&job));
             self.host.note_completed(job);
+            if let Some(job) = large {
+                self.await_delivery(&job);
+            }
         }
         true
+    }
+
+    /// Waits briefly for a worker to take a large reply, so that scripts do not outrun the workers while buffers are full.
+    fn await_delivery(&self, job: &Weak<Job>) {
+        let memory = self.host.node.clients().memory();
+        for _ in 0..DELIVERY_POLLS_MAX {
+            if job.strong_count() == 0 || memory.buffered() <= memory.buffer_limit() {
+                return;
+            }
+
+            self.host.wake_completed();
+            self.host.pause(DELIVERY_POLL_INTERVAL);
+        }
     }
 
     /// Runs a job on its client's worker between two batches, if it is a known short script and its slots are local and
@@ -177,6 +202,9 @@ impl Machine {
                 // The gateway repeats the request if another node has the script.
                 if bytes.starts_with(b"-NOSCRIPT") && !view.owns_everything() {
                     job.leave_line();
+                }
+                if bytes.len() >= COUNTED_REPLY_BYTES {
+                    job.reply.charge.get_or_init(|| BufferCharge::new(node.clients().memory(), bytes.len()));
                 }
                 JobState::Finished(ScriptReply { bytes, commit_waits: Vec::new() })
             }

@@ -1,6 +1,6 @@
 //! Moves values across Lua's stack through its C API: the arguments of a script, and the calls that it makes.
 //!
-//! This is the only unsafe code in scripting. mlua's safe values each cost a reference and a protected call, which
+//! mlua's safe values each cost a reference and a protected call, which
 //! together took longer than the commands.
 //!
 //! # Safety
@@ -118,6 +118,11 @@ unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
         let arguments = (1..ffi::lua_gettop(state) + 1).map(|index| stack.argument(index));
         // Unwinding through Lua would leave its state inconsistent.
         let Some(has_run) = catch_unwind(AssertUnwindSafe(|| host.call(arguments))).ok() else { stack.malformed() };
+        // A command counts as one instruction, so the usual interval could let thousands of slow ones pass.
+        if host.is_ending() {
+            super::heap::hook_sooner(state);
+        }
+
         let mut reply = (*host.reply.as_ptr()).as_slice();
         let is_error = !has_run || reply.starts_with(b"-");
         ffi::lua_settop(state, 0);

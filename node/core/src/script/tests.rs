@@ -110,7 +110,10 @@ fn tonumber_agrees_with_arithmetic_conversion() {
 
 #[test]
 fn library_output_size_is_bounded() {
-    let cluster = Cluster::new(1);
+    let config = crate::Config { memory_bytes: 256 << 20, ..fixture::config(0) };
+    let node = Arc::new(crate::Node::new(config, Arc::new(fixture::metadata(1))));
+    fixture::lease(&node);
+    let cluster = Cluster::of(vec![node]);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let nested = "local t = string.rep('x', 2^20) for i = 1, 12 do t = {t, t} end ";
     for (call, why) in [
@@ -167,7 +170,12 @@ fn eval_runs_when_script_cache_is_full() {
 fn script_state_does_not_leak_to_next_script() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    eval(&mut client, "table.insert(redis, 1) cjson.encode_max_depth(1) collectgarbage('stop') return 1", &[]);
+    for table in ["redis", "_G", "getmetatable('')", "getmetatable(_G)", "getmetatable(getmetatable(''))"] {
+        let reply = eval(&mut client, &format!("table.insert({table}, 1)"), &[]);
+        assert!(reply.contains("Attempt to modify a readonly table"), "{table}: {reply}");
+    }
+
+    eval(&mut client, "cjson.encode_max_depth(1) collectgarbage('stop') return 1", &[]);
     assert_eq!(eval(&mut client, "return {redis[1] == nil, cjson.encode_max_depth()}", &[]), "*2|:1|:1000|");
     assert!(eval(&mut client, "return getmetatable('').__index.rep ~= nil", &[]).starts_with(":1"));
     assert!(eval(&mut client, "return string.rep('x', 2^30)", &[]).starts_with("-ERR"));
@@ -421,6 +429,8 @@ fn pattern_matching_follows_lua() {
         ("('x'):gsub('x')", "bad argument #3 to 'gsub' (string/function/table expected)"),
         ("('x'):rep(1e15)", "not enough memory"),
         ("table.insert({}, -2147483648, 'x')", "position out of bounds"),
+        ("table.insert({}, '-2000000000', 'x')", "position out of bounds"),
+        ("table.insert({}, 2^31, 'x')", "position out of bounds"),
     ] {
         let reply = eval(&mut client, &format!("local _ = {expression}"), &[]);
         assert!(reply.starts_with("-ERR user_script:1: ") && reply.contains(error), "{expression}: {reply}");
@@ -428,7 +438,7 @@ fn pattern_matching_follows_lua() {
 }
 
 #[test]
-fn catastrophic_pattern_is_aborted() {
+fn no_script_escapes_the_time_limit() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     for call in [
@@ -437,6 +447,11 @@ fn catastrophic_pattern_is_aborted() {
         "string.gsub(string.rep('a', 3000), '.-.-.-.-b', '')",
         "string.gmatch(string.rep('a', 3000), '.-.-.-.-b')()",
         "string.find(string.rep('a', 100000), string.rep('a?', 200) .. 'b')",
+        "string.gfind(string.rep('a', 3000), '.-.-.-.-b')()",
+        "loadstring('while true do end', '=dcache')()",
+        "xpcall(function() while true do end end, function() while true do end end)",
+        "(function(f) f(f, 9) end)(function(f, n) for i = 1, 9 * n do coroutine.wrap(f)(f, n - 1) end end)",
+        "(function() while true do pcall(coroutine.wrap(function() while true do end end)) end end)()",
     ] {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let script = format!("redis.log(redis.LOG_WARNING, 'begun') return {call}");

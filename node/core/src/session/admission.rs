@@ -79,7 +79,7 @@ impl<'a> Request<'a> {
 
     pub(super) fn footprint(&self, state: &ClientState, transaction: &Transaction) -> Footprint {
         let (watched, requests) = (transaction.watched.lock(), transaction.requests.iter().map(Vec::as_slice));
-        let watched = watched.iter().map(|(database, key, fingerprint)| (*database, &key[..], *fingerprint));
+        let watched = watched.iter().map(|((database, key), fingerprint)| (*database, &key[..], *fingerprint));
         Footprint::of(
             self.node,
             self.view,

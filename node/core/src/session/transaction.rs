@@ -73,7 +73,7 @@ impl Request<'_> {
         let (node, fanout) = match &place {
             TransactionPlace::Remote(there) => {
                 let args = transaction::to_args(&there.key, there.database, &transaction.watched, together());
-                let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+                let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
                 let origin = Origin {
                     command: &transaction::ROW,
                     database: there.database,
@@ -143,7 +143,7 @@ impl Request<'_> {
                 version: state.version,
                 database: state.database,
                 client: state.client.clone(),
-                watched: watched.iter().map(|(database, key, number)| (*database, &key[..], *number)).collect(),
+                watched: watched.iter().map(|((database, key), number)| (*database, &key[..], *number)).collect(),
                 requests: together_of(&transaction, &shares).collect(),
             };
             together.run(out, commit_waits, &mut |queued, out, commit_waits| {

@@ -62,7 +62,7 @@ pub(crate) fn place_of(
     transaction: &Transaction,
 ) -> Result<TransactionPlace, WireError> {
     let watched = transaction.watched.lock();
-    let mut keys: Vec<(u16, Box<[u8]>)> = watched.iter().map(|(database, key, _)| (*database, key.clone())).collect();
+    let mut keys: Vec<(u16, Box<[u8]>)> = watched.keys().cloned().collect();
     // The databases used by requests that may touch any key.
     let mut databases = Vec::new();
     let mut among = database;

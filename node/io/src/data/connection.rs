@@ -17,8 +17,8 @@
 //! A client's requests are paused while it has more than `Buffers::unread_bytes_max` of unread replies, or too many
 //! forwarded requests in flight. Its replies therefore never take more than that limit plus one reply. A client that is
 //! over the limit and reads nothing for 10 s is disconnected and counted; below the limit, the timeout is 60 s. When
-//! the buffers of all clients together reach their limit, clients that need large buffers wait, and the 10 s timeout
-//! also applies to any of them that makes no progress.
+//! the buffers of all clients together reach their limit, clients that need large buffers wait, and those that make
+//! no progress are disconnected sooner (`connection/pressure.rs`).
 //!
 //! Some clients write a whole pipeline before they read. While replies cannot be written, the connection therefore keeps
 //! reading, up to the same limit again. Beyond that, the remaining requests fail (`connection/overflow.rs`).
@@ -28,6 +28,7 @@
 
 mod closing;
 mod overflow;
+mod pressure;
 
 use crate::data::prefetch_batch;
 use crate::data::rdb_sync;
@@ -35,11 +36,13 @@ use crate::data::reply_queue::{Outbox, SLICES_MAX};
 use crate::data::worker::Worker;
 use crate::event_loop;
 use crate::net::stream::Stream;
-use crate::state::{BufferAccount, LARGE_BYTES, Shared};
+use crate::state::Shared;
+use crate::state::buffers::BufferAccount;
 use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
-use dcache_core::session::PAUSE;
+use dcache_core::session::{LARGE_BYTES, PAUSE};
 use dcache_core::{ListenerKind, Session, Step};
+use pressure::CROWDED_READ_BYTES;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -67,9 +70,6 @@ const OVERFLOW_AFTER: Duration = Duration::from_secs(1);
 /// Size in bytes at which an input buffer stops doubling, and its minimum growth step from then on. The buffer grows
 /// only as data arrives.
 const INPUT_GROWTH_MAX: usize = 1 << 20;
-
-/// Maximum bytes buffered from a client that is in a blocking command. Further input stays in the socket.
-const AHEAD_BYTES_MAX: usize = 1 << 20;
 
 /// Number of unwritten bytes at which no more push messages are queued for a client.
 const PUSH_BYTES_MAX: usize = 256 << 10;
@@ -109,7 +109,9 @@ pub async fn serve(stream: Stream, listener_kind: Option<ListenerKind>, worker: 
         is_overflowing: false,
         progress_at: Instant::now(),
         is_waiting: false,
-        account: BufferAccount::new(shared.clone()),
+        account: BufferAccount::new(shared.clone(), session.client().clone()),
+        outbox_bytes: 0,
+        input_needed: 0,
         shared,
         stream,
         session,
@@ -133,6 +135,9 @@ pub async fn serve(stream: Stream, listener_kind: Option<ListenerKind>, worker: 
     .await;
     // An I/O error means that the client has disconnected. Otherwise the node has closed the connection.
     let has_left = connection.run().await.is_err();
+    if connection.session.client().usage.is_evicted() {
+        connection.cut(&connection.shared.cut.buffers_full, "it held too much of the memory that all clients share");
+    }
     if !has_left {
         connection.session.close();
     }
@@ -150,6 +155,8 @@ struct Connection {
     input: Vec<u8>,
     /// Number of bytes at the front of `input` that have been consumed.
     input_start: usize,
+    /// Minimum length of the incomplete request at `input_start`, or 0 if it is unknown.
+    input_needed: usize,
     listener_kind: ListenerKind,
     /// Whether the client may be sent to another gateway. One that connects during the shedding has no other.
     may_shed: bool,
@@ -175,6 +182,8 @@ struct Connection {
     /// Time until which ready replies are held back, so that they can be written together with later ones.
     gathers_until: Option<Instant>,
     account: BufferAccount,
+    /// The memory of `outbox` at the last update of `account`.
+    outbox_bytes: usize,
     /// Time of the last write progress, or of the first write that blocked. Valid only while `is_waiting` is set.
     progress_at: Instant,
     /// Whether there are ready replies that the socket did not accept.
@@ -218,9 +227,15 @@ impl Connection {
                 if waited && !self.outbox.is_waiting() {
                     self.write_pushes(true)?;
                 }
+                if self.is_waiting {
+                    self.write_replies()?;
+                }
                 self.write_pushes(false)?;
                 self.write_replies()?;
-                if next_wait == NextWait::Unblock && !self.is_blocked() {
+                if self.awaits_buffer_space.get() {
+                    self.update_account();
+                }
+                if next_wait == NextWait::Unblock && !self.is_blocked(&self.input[self.input_start..]) {
                     next_wait = self.process_buffered();
                     self.write_pushes(false)?;
                     self.write_replies()?;
@@ -241,23 +256,16 @@ impl Connection {
                 if self.worker.is_stopping() {
                     return Box::pin(self.finish()).await;
                 }
-                self.account.set(self.input.capacity() + self.outbox.held_bytes());
+                self.update_account();
                 let (unread, unconfirmed) = (self.write_deadline(), self.outbox.unconfirmed_until(&self.shared.core));
                 let waiting = self.outbox.waits_until(&self.shared.core);
                 // Evaluate this once. Other threads free buffer space concurrently, so a second check could succeed and
                 // skip the retry timer after the read was already refused.
-                let may_read = self.may_read();
+                let needs_space = (next_wait == NextWait::Read || self.is_waiting) && !self.outbox.is_waiting();
+                let may_read = !needs_space || self.may_read();
                 let awaits_buffer_space = !may_read || next_wait == NextWait::Unblock && self.awaits_buffer_space.get();
-                let is_full = self.shared.buffers.is_full();
-                let retry = (awaits_buffer_space || is_full && !self.input.is_empty())
-                    .then(|| Instant::now() + BUFFER_POLL_INTERVAL);
-                if is_full && self.is_stalled() {
-                    self.cut(
-                        &self.shared.cut.buffers_full,
-                        "it stalled during a large request while other clients were waiting for buffer space",
-                    );
-                    return Ok(());
-                }
+                let retry = awaits_buffer_space.then(|| Instant::now() + BUFFER_POLL_INTERVAL);
+                self.check_stall(next_wait, may_read)?;
                 let deadline = unread
                     .into_iter()
                     .chain(unconfirmed)
@@ -282,7 +290,10 @@ impl Connection {
                     },
                 }
             };
-            if matches!(event, ConnectionEvent::Notified) && std::mem::take(&mut self.waits) && self.is_blocked() {
+            if matches!(event, ConnectionEvent::Notified)
+                && std::mem::take(&mut self.waits)
+                && self.is_blocked(&self.input[self.input_start..])
+            {
                 // Release the ticket for the next request, so that a client that does not read its replies cannot block others.
                 self.session.let_go();
             }
@@ -295,6 +306,10 @@ impl Connection {
                     next_wait = self.process_read(length).await;
                     if !self.input.is_empty() {
                         self.read_at = Instant::now();
+                        if self.is_blocked_and_too_far_ahead() {
+                            self.cut(&self.shared.cut.buffers_full, "it sent too much behind a blocking command");
+                            return Ok(());
+                        }
                     }
                     self.write_replies()?;
                 }
@@ -312,7 +327,7 @@ impl Connection {
             && !self.session.is_killed()
             && !self.session.is_ending()
             && !self.worker.is_stopping()
-            && self.account.is_set(self.input.capacity())
+            && self.account.is_idle(self.input.capacity())
     }
 
     fn poll_event(
@@ -325,7 +340,7 @@ impl Connection {
             return Poll::Ready(Ok(ConnectionEvent::Notified));
         }
         // Keep reading during a blocking command, because the client may disconnect or send more requests.
-        let waits = || self.outbox.is_waiting() && self.input.len() < AHEAD_BYTES_MAX;
+        let waits = || self.outbox.is_waiting();
         // A client that is not reading may be unable to until it has written its whole pipeline.
         let writes_first = || self.is_waiting && !self.is_far_ahead();
         if (next_wait == NextWait::Read
@@ -345,40 +360,38 @@ impl Connection {
     ///
     /// After a read that does not fill its buffer, the socket is not read again until the kernel reports more data.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        let is_crowded = self.shared.buffers.is_crowded();
         if self.input.is_empty() {
             let mut scratch = self.worker.scratch.borrow_mut();
-            let mut buffer = ReadBuf::new(&mut scratch.input);
+            let length = if is_crowded { CROWDED_READ_BYTES } else { scratch.input.len() };
+            let mut buffer = ReadBuf::new(&mut scratch.input[..length]);
             ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
             return Poll::Ready(Ok(buffer.filled().len()));
         }
         // Allocate only when data is available, and grow the buffer for a long request in small steps.
         ready!(self.stream.poll_read_ready(context))?;
         match self.input.len() < INPUT_GROWTH_MAX {
-            true => self.input.reserve(self.input.len().max(16 << 10)),
+            true => self.input.reserve(self.input.len().max(if is_crowded { CROWDED_READ_BYTES } else { 16 << 10 })),
             false if self.input.len() == self.input.capacity() => self.input.reserve_exact(self.growth_of_input()),
             false => {}
         }
-        pin!(self.stream.read_buf(&mut self.input)).poll(context)
+
+        // Reading little beyond the current request lets the client's turn end with it.
+        let length = match is_crowded {
+            true if self.account.has_turn() => {
+                (self.input_start + self.input_needed).saturating_sub(self.input.len()).max(CROWDED_READ_BYTES)
+            }
+            true => CROWDED_READ_BYTES,
+            false => usize::MAX,
+        };
+        let mut stream = (&mut self.stream).take(length as u64);
+        pin!(stream.read_buf(&mut self.input)).poll(context)
     }
 
     /// Returns the number of bytes to add to a large input buffer. Growing by at least 1/16 of its length limits how
     /// often it is copied.
     fn growth_of_input(&self) -> usize {
         (self.input.len() / 16).max(INPUT_GROWTH_MAX)
-    }
-
-    /// Returns `true` if more input may be read. A large request continues only while buffer space is available.
-    fn may_read(&self) -> bool {
-        self.input.len() <= LARGE_BYTES || self.account.may_grow(true)
-    }
-
-    /// Returns `true` if the client has stopped sending in the middle of a large request, although the node is ready to
-    /// read more.
-    fn is_stalled(&self) -> bool {
-        self.input.len() > LARGE_BYTES
-            && self.read_at.elapsed() > WRITE_STALL_OVER_BOUND
-            && self.outbox.is_empty()
-            && self.account.may_grow(true)
     }
 
     /// Returns the time by which the client must read some of its replies, or `None` if no write is blocked.
@@ -403,7 +416,8 @@ impl Connection {
     fn write_pushes(&mut self, before_last: bool) -> io::Result<()> {
         let mut iterations = 0;
         while self.session.has_pushes(&self.shared.core) && self.outbox.unwritten_bytes() < PUSH_BYTES_MAX {
-            if !before_last && self.outbox.delays_pushes() {
+            // Queued messages are shared between their recipients, whereas the outbox holds a copy.
+            if !before_last && (self.outbox.delays_pushes() || (self.is_waiting && self.shared.buffers.is_full())) {
                 break;
             }
             if iterations == PUSH_WRITES_PER_ITERATION {
@@ -425,15 +439,16 @@ impl Connection {
         Ok(())
     }
 
-    /// Returns `true` if the session must not run another request yet.
-    fn is_blocked(&self) -> bool {
-        let may_grow = || self.account.may_grow(self.replies_are_large || self.outbox.replies_are_large());
-        self.awaits_buffer_space.set(!self.waits && !may_grow());
-        self.waits
-            || self.awaits_buffer_space.get()
+    /// Returns `true` if the session must not run the requests in `input` yet.
+    fn is_blocked(&self, input: &[u8]) -> bool {
+        let buffers = &self.shared.buffers;
+        let must_wait = self.waits
             || self.paused_until.is_some_and(|until| Instant::now() < until)
             || self.outbox.must_wait()
-            || self.outbox.unwritten_bytes() > self.shared.buffers.unread_bytes_max << u8::from(self.is_overflowing)
+            || self.outbox.unwritten_bytes() > buffers.unread_bytes_max << u8::from(self.is_overflowing);
+
+        self.awaits_buffer_space.set(!must_wait && buffers.is_full() && !self.may_run(input));
+        must_wait || self.awaits_buffer_space.get()
     }
 
     /// Runs the requests in the `length` bytes that were just read.
@@ -481,9 +496,12 @@ impl Connection {
         if self.input_start >= self.input.len() - self.input_start {
             self.input.drain(..std::mem::take(&mut self.input_start));
             // Free the buffer once a large request or pipeline has finished.
-            if self.input.capacity() > 4 * self.input.len() + LARGE_BYTES
-                || self.input.is_empty() && self.input.capacity() > 64 << 10
-            {
+            let spare_max = match self.shared.buffers.has_spare() {
+                true if self.input.is_empty() => 64 << 10,
+                true => LARGE_BYTES,
+                false => 0,
+            };
+            if self.input.capacity() > 4 * self.input.len() + spare_max {
                 self.input.shrink_to_fit();
             }
         }
@@ -498,7 +516,7 @@ impl Connection {
     fn process(&mut self, input: &[u8]) -> (usize, NextWait) {
         let (mut consumed, gathers_until) = (0, self.gathers_until.take());
         loop {
-            if self.is_blocked() {
+            if self.is_blocked(&input[consumed..]) {
                 return (consumed, NextWait::Unblock);
             }
             let before = self.outbox.unwritten_bytes();
@@ -507,6 +525,7 @@ impl Connection {
                 self.session.advance_with(core, Some(&mut self.worker.machine.borrow_mut()), &input[consumed..], out);
             consumed += advance.consumed;
             if advance.consumed > 0 {
+                self.input_needed = 0;
                 self.replies_are_large = self.outbox.unwritten_bytes() > before + LARGE_BYTES;
             }
             if self.replies_are_large {
@@ -518,7 +537,10 @@ impl Connection {
             }
             self.worker.flush_replication();
             match advance.step {
-                Step::NeedInput { .. } => return (consumed, NextWait::Read),
+                Step::NeedInput { wanted } => {
+                    self.input_needed = input.len() - consumed + wanted;
+                    return (consumed, NextWait::Read);
+                }
                 Step::OutputFull => {
                     // The caller's next write reports the error.
                     if self.write().is_err() {
@@ -527,6 +549,9 @@ impl Connection {
                     // Replies behind a forwarded request cannot be written yet, so start a new buffer for later
                     // replies.
                     self.outbox.seal();
+                    if !self.outbox.is_empty() && !self.replies_are_large {
+                        self.account.set(input.len() + self.outbox.unwritten_bytes());
+                    }
                 }
                 Step::Forward(fanout) => {
                     self.outbox.push(self.worker.links.send(fanout, self.notify.clone(), &self.wake, &self.worker));

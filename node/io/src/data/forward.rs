@@ -21,10 +21,10 @@ pub use serve::serve;
 use crate::data::worker::Worker;
 use crate::event_loop;
 use crate::net::stream::Stream;
-use crate::state::BufferAccount;
 use crate::state::zone_traffic::PeerBytes;
 use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
+use dcache_core::clients::memory::BufferCharge;
 use dcache_core::gateway::{SCRIPTS, request_id};
 use dcache_core::{Fanout, ForwardError, RemoteCall, SubRequest};
 use dcache_protocol::NodeId;
@@ -411,7 +411,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
     let known = process();
     let mut input = Frames::default();
     let mut timer = event_loop::Interval::new(DEADLINE_STEP);
-    let mut account = BufferAccount::new(worker.shared.clone());
+    let mut account = BufferCharge::new(worker.shared.core.clients().memory(), 0);
     let mut opening = std::pin::pin!(worker.dialer.open(to, address, LinkKind::Data));
     let (mut stream, opened) = loop {
         tokio::select! {

@@ -159,6 +159,11 @@ impl Outbox {
 
     /// Starts a new buffer for subsequent local replies.
     pub fn seal(&mut self) {
+        // The buffer may wait for a long time, and has often just doubled for the line end after a large value.
+        if let Some(OutboxEntry::Bytes(bytes)) = self.queue.back_mut() {
+            bytes.shrink_to_fit();
+        }
+
         if self.queue.back().is_some_and(|entry| entry.len() > 0) {
             self.push_entry(OutboxEntry::Bytes(Vec::new()));
         }

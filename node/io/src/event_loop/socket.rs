@@ -87,6 +87,11 @@ impl LoopSocket {
         Ok(length)
     }
 
+    /// Makes the next write ask the kernel, even if no event has arrived.
+    pub fn assume_writable(&mut self) {
+        self.full_at = None;
+    }
+
     /// Writes without blocking.
     #[inline]
     pub fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {

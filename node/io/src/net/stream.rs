@@ -157,6 +157,17 @@ impl Stream {
         }
     }
 
+    /// Makes the next write on a worker ask the kernel, even if no event has arrived.
+    pub(crate) fn assume_writable(&mut self) {
+        let socket = match self {
+            Stream::Plain(socket) => socket,
+            Stream::Tls(encrypted) => &mut encrypted.stream,
+        };
+        if let Socket::Worker(socket) = socket {
+            socket.assume_writable();
+        }
+    }
+
     /// Writes several buffers without blocking. The retry rule of [`Stream::try_write`] applies.
     pub fn try_write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {

@@ -12,14 +12,16 @@
 //!
 //! Large writes fill buffers faster than a timer could notice. On a nearly full node, the workers therefore also take a
 //! sample as they receive data or find a replication link blocked, and subtract the excess immediately.
+//! Transactions and scripts reserve their memory, and entries are evicted before it is allocated.
 
 mod heap;
 
-use crate::state::Buffers;
+use crate::state::{Buffers, Shared};
 use crate::sys::os;
 use dcache_core::Node;
 use heap::Heap;
 use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// Interval between memory samples.
@@ -43,6 +45,12 @@ const RESTORED_BYTES_MAX: u64 = 4 << 20;
 /// Maximum number of eviction steps per sample while resident memory is close to the documented bound.
 const URGENT_TRIM_STEPS: usize = 64;
 
+/// The memory that one eviction step frees if the entries are very small.
+const TRIM_STEP_BYTES_MIN: u64 = 2 << 10;
+
+/// The amount by which eviction may fall short of a reservation, because other threads write meanwhile.
+const RESERVED_SLACK_BYTES: u64 = 1 << 20;
+
 /// The minimum distance from the documented bound that is kept for the growth between two samples.
 const HEADROOM_BYTES: u64 = 6 << 20;
 
@@ -61,6 +69,24 @@ const CODE_BYTES: u64 = 28 << 20;
 /// Minimum interval between two calls of [`os::unmap_code`].
 const UNMAP_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Minimum interval between two samples on behalf of clients that do not read.
+const STALLED_SAMPLE_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Trimming the heap on behalf of clients takes at most 1/`TRIM_TIME_PART` of the time.
+const TRIM_TIME_PART: u32 = 8;
+
+/// Time after the last such trim for which the allocator keeps little free memory.
+const SCARCITY_DURATION: Duration = Duration::from_secs(5);
+
+/// Makes the node evict entries whenever transactions, scripts and other client state need their memory.
+pub fn make_room_on_demand(shared: &Arc<Shared>) {
+    let weak = Arc::downgrade(shared);
+    let make_room = move |bytes| {
+        weak.upgrade().is_none_or(|shared| shared.memory.make_room(&shared.core, &shared.buffers, bytes as u64))
+    };
+    shared.core.clients().memory().on_growth(Box::new(make_room));
+}
+
 /// The monitor of the process's memory.
 #[derive(Debug, Default)]
 pub struct Monitor(Mutex<Deduction>);
@@ -72,6 +98,8 @@ struct Deduction {
     excess: Excess,
     burst: u64,
     unmapped_at: Option<Instant>,
+    stalled_sample_at: Option<Instant>,
+    next_trim_at: Option<Instant>,
 }
 
 impl Monitor {
@@ -79,7 +107,11 @@ impl Monitor {
     pub fn watch(&self, core: &Node, buffers: &Buffers) {
         let (mut heap, mut is_settled, mut engine_before) = (Heap::new(core.memory().1), false, u64::MAX);
         loop {
-            std::thread::sleep(if core.is_idle() && is_settled { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
+            std::thread::sleep(if core.is_idle() && is_settled && !buffers.is_full() {
+                IDLE_POLL_INTERVAL
+            } else {
+                POLL_INTERVAL
+            });
             let (resident @ (taken, _), (engine, limit)) = (os::anonymous_and_file_bytes(), core.memory());
             let mut deduction = self.0.lock();
             deduction.excess.observe(taken, engine, limit);
@@ -88,13 +120,19 @@ impl Monitor {
             let unexplained = deduction.excess.reported.saturating_sub(buffers.held());
             // A node that loads its files counts as idle.
             is_settled = std::mem::replace(&mut engine_before, engine) == engine && deduction.bytes == 0;
+            if deduction.next_trim_at.take_if(|at| at.elapsed() > SCARCITY_DURATION).is_some() {
+                heap::retain_freed_blocks(limit);
+            }
             drop(deduction);
+            buffers.evict_stalled();
             heap.maintain(core, taken.saturating_sub(engine), unexplained);
         }
     }
 
     /// Takes a sample on a worker. Returns the number of received bytes after which the next one is due.
     pub fn check_burst(&self, core: &Node, buffers: &Buffers) -> usize {
+        buffers.evict_stalled();
+
         let (engine, limit) = core.memory();
         if engine + BURST_BYTES_MAX + self.0.lock().bytes > limit {
             let resident = os::anonymous_and_file_bytes();
@@ -107,6 +145,71 @@ impl Monitor {
             }
         }
         (limit / RECEIVED_PART).max(RECEIVED_BYTES_MIN) as usize
+    }
+
+    /// Takes a sample for a client with unread replies, unless one was just taken. Replies grow without much being received.
+    pub fn check_stalled(&self, core: &Node, buffers: &Buffers) {
+        let mut deduction = self.0.lock();
+        if deduction.stalled_sample_at.is_some_and(|at| at.elapsed() < STALLED_SAMPLE_INTERVAL) {
+            return;
+        }
+        deduction.stalled_sample_at = Some(Instant::now());
+        drop(deduction);
+
+        self.resident_after_trim(core, buffers);
+        self.check_burst(core, buffers);
+    }
+
+    /// Evicts entries before `bytes` of reserved memory are allocated. Returns `false` if too few can be evicted.
+    fn make_room(&self, core: &Node, buffers: &Buffers, bytes: u64) -> bool {
+        let memory = core.clients().memory();
+        let (engine, limit) = core.memory();
+        if engine + buffers.held() + BURST_BYTES_MAX <= limit {
+            return true;
+        }
+
+        let excess = memory.reserved().saturating_sub(memory.buffer_limit()) as u64;
+        let (taken, code) = self.resident_after_trim(core, buffers);
+        let mut deduction = self.0.lock();
+        let burst_before = deduction.burst;
+        deduction.burst = burst_before.max(excess);
+        deduction.update(core, buffers, (taken + bytes, code));
+        drop(deduction);
+
+        // Other threads may keep writing, so the number of steps is limited.
+        let steps = URGENT_TRIM_STEPS as u64 + (bytes + RESERVED_SLACK_BYTES) / TRIM_STEP_BYTES_MIN;
+        let can_evict_more = (0..steps).all(|_| core.trim_step());
+        let fits = can_evict_more || core.engine().used_bytes() + excess <= limit + RESERVED_SLACK_BYTES;
+
+        let mut deduction = self.0.lock();
+        if !fits {
+            deduction.burst = burst_before;
+            deduction.update(core, buffers, (taken, code));
+        }
+        // This releases the pages of the evicted entries.
+        core.set_outside_bytes(deduction.bytes);
+
+        fits
+    }
+
+    /// Returns the resident memory. Close to the documented bound, first releases the heap that clients have freed: each
+    /// thread has its own, so a script or transaction on another thread cannot reuse it.
+    fn resident_after_trim(&self, core: &Node, buffers: &Buffers) -> (u64, u64) {
+        let (engine, limit) = core.memory();
+        let resident = os::anonymous_and_file_bytes();
+        let has_free_heap = resident.0 > engine + buffers.held() + ALLOWED_BYTES;
+        if !has_free_heap || spare_bytes(resident, limit) > 2 * HEADROOM_BYTES {
+            return resident;
+        }
+
+        let began = Instant::now();
+        if self.0.lock().next_trim_at.is_some_and(|at| began < at) {
+            return resident;
+        }
+
+        heap::release_freed_blocks();
+        self.0.lock().next_trim_at = Some(began + began.elapsed() * TRIM_TIME_PART);
+        os::anonymous_and_file_bytes()
     }
 }
 

@@ -86,7 +86,7 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
         ),
         ("dcache_memory_limit_bytes", "Memory limit for entries.", report.memory_limit_bytes),
         ("dcache_resident_bytes", "Resident memory of the process.", report.resident_bytes),
-        ("dcache_buffer_bytes", "Memory used by client and peer connection buffers.", report.buffer_bytes),
+        ("dcache_buffer_bytes", "Memory used by connection buffers, transactions and scripts.", report.buffer_bytes),
         ("dcache_items", "Number of entries stored.", report.items),
         ("dcache_connections", "Number of connected clients.", report.connections),
     ];

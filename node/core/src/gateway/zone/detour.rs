@@ -71,12 +71,15 @@ impl ZoneReader<'_> {
 }
 
 impl Fanout {
-    /// Returns the memory held by the replies that the fan-out has collected itself, in bytes.
+    /// Returns the memory held by the fan-out's requests and by the replies that it has collected itself, in bytes.
     #[inline]
     pub fn held_bytes(&self) -> usize {
-        let FanoutPlan::Detour(detour) = &self.plan else { return 0 };
+        let forwarded: usize = self.sub_requests.iter().map(|sub_request| sub_request.request.len()).sum();
+        let requests = forwarded + self.job().map_or(0, |job| job.request().bytes.len());
+        let FanoutPlan::Detour(detour) = &self.plan else { return requests };
+
         let bytes = |read: &Read| if let Stage::Done(Ok(reply)) = &read.stage { reply.capacity() } else { 0 };
-        detour.reads.lock().iter().map(bytes).sum()
+        requests + detour.reads.lock().iter().map(bytes).sum::<usize>()
     }
 
     /// Restores the plan and the sub-requests that were diverted, and returns their results.

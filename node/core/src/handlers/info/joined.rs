@@ -24,6 +24,7 @@ const ADDED: &[&str] = &[
     "dcache_round_trips",
     "dcache_served_for_peers",
     "dcache_workers",
+    "evicted_clients",
     "evicted_keys",
     "expired_keys",
     "instantaneous_input_kbps",

@@ -23,7 +23,12 @@ use std::sync::atomic::Ordering::Relaxed;
 impl Node {
     /// Queues a push for `client`, and disconnects the client if it exceeds its output buffer limit.
     pub(crate) fn post(&self, client: &Client, push: Push) {
-        match client.pushes.put(push, self.now(), self.interests.limits.of(client.is_subscriber())) {
+        match client.pushes.put(
+            self.clients().memory(),
+            push,
+            self.now(),
+            self.interests.limits.of(client.is_subscriber()),
+        ) {
             PushOutcome::First => client.wake(),
             PushOutcome::More => {}
             PushOutcome::TooMuch => {
@@ -108,8 +113,9 @@ impl Node {
 
     /// Tracks the keys of a request that a tracking client is about to run.
     pub(crate) fn remember(&self, client: u64, command: &'static Command, args: Args<'_>) {
-        let notices =
-            self.interests.tracking.lock().remember(client, keys_of(command, args), &|id| self.clients().find(id));
+        let memory = self.clients().memory();
+        let find = |id| self.clients().find(id);
+        let notices = self.interests.tracking.lock().remember(memory, client, keys_of(command, args), &find);
         self.post_all(notices);
     }
 

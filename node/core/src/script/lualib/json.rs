@@ -5,6 +5,7 @@
 //! the next one may run in a different Lua state.
 
 use super::format::general;
+use crate::script::heap;
 use crate::script::library::{MADE_BYTES_MAX, argument_error, error_at};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 use std::cell::Cell;
@@ -78,7 +79,9 @@ fn table(lua: &Lua, settings: Rc<Cell<JsonSettings>>) -> Result<Table> {
             return Err(argument_error(lua, 1, "decode", &format!("string expected, got {got}")));
         };
         let bytes = text.as_bytes();
-        let value = Decoder { lua, settings: &settings.get(), text: &bytes, at: 0, depth: 0 }.whole()?;
+        let value = heap::decode(lua, &bytes, || {
+            Decoder { lua, settings: &settings.get(), text: &bytes, at: 0, depth: 0 }.whole()
+        })?;
         Ok(MultiValue::from_vec(vec![value]))
     })?;
     set("new", |lua, _, _| {
@@ -246,7 +249,7 @@ impl Encoder<'_> {
     /// Checks the output size limit. A table can be referenced many times, so a small value can produce a huge
     /// encoding.
     fn has_capacity(&self, more: usize, out: &[u8]) -> Result<()> {
-        match out.len() + more <= MADE_BYTES_MAX {
+        match out.len() + more <= MADE_BYTES_MAX && heap::reserve_output(self.lua, out.len() + more) {
             true => Ok(()),
             false => Err(error_at(self.lua, "Cannot serialise, the output is too long")),
         }

@@ -3,6 +3,7 @@
 //! Integers use the shortest encoding, and other numbers use a 32-bit float if that is lossless. A table whose keys are
 //! 1 to n is an array. Tables nested more than 16 levels deep are encoded as nil.
 
+use crate::script::heap;
 use crate::script::library::{MADE_BYTES_MAX, argument_error, error_at, raised};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
@@ -26,7 +27,7 @@ pub(in crate::script) fn library(lua: &Lua) -> Result<Table> {
         "unpack",
         lua.create_function(|lua, args: MultiValue| {
             let text = text_of(lua, &args, "unpack")?;
-            unpack(lua, &text, 0, 0, true)
+            heap::decode(lua, &text, || unpack(lua, &text, 0, 0, true))
         })?,
     )?;
     table.raw_set(
@@ -76,7 +77,7 @@ fn integer_of(lua: &Lua, args: &MultiValue, index: usize, function: &str, usual:
 
 /// Checks the output size limit. A table can contain itself, so a small value can produce a huge encoding.
 fn is_within(lua: &Lua, more: usize, out: &[u8]) -> Result<()> {
-    match out.len() + more <= MADE_BYTES_MAX {
+    match out.len() + more <= MADE_BYTES_MAX && heap::reserve_output(lua, out.len() + more) {
         true => Ok(()),
         false => Err(error_at(lua, "MessagePack output is too long")),
     }

@@ -4,12 +4,19 @@
 //! `pattern.rs`.
 
 use super::pattern::{Capture, Matcher, PatternError, is_plain, whole};
+use crate::script::heap;
 use crate::script::library::{argument_error, error_at};
-use crate::script::machine::{NO_MEMORY, STATE_BYTES_MAX, ScriptHost};
+use crate::script::machine::{NO_MEMORY, ScriptHost};
 use memchr::memmem;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 use std::cell::Cell;
 use std::rc::Rc;
+
+/// Maximum length of a result, which is that of a string value.
+const RESULT_BYTES_MAX: usize = 512 << 20;
+
+/// Length up to which a partial result is not charged while a callback runs.
+const UNCOUNTED_BYTES: usize = 4 << 10;
 
 /// Installs the replacements in the `string` table.
 pub(in crate::script) fn install(lua: &Lua, host: &Rc<ScriptHost>) -> Result<()> {
@@ -21,6 +28,7 @@ pub(in crate::script) fn install(lua: &Lua, host: &Rc<ScriptHost>) -> Result<()>
     set("find", |lua, host, args| find(lua, host, args, true))?;
     set("match", |lua, host, args| find(lua, host, args, false))?;
     set("gmatch", each_match)?;
+    set("gfind", each_match)?;
     set("gsub", replace)?;
     set("rep", |lua, _, args| repeat(lua, args))
 }
@@ -148,6 +156,8 @@ fn replace(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<MultiV
             match &template {
                 Some(template) => fill(lua, &matcher, &template.as_bytes(), at..end, &mut out)?,
                 None => {
+                    // The callback may build results of its own, even by calling this function again.
+                    let _held = (out.len() > UNCOUNTED_BYTES).then(|| heap::hold_output(lua, out.len())).transpose()?;
                     let made = match &by {
                         Value::Table(table) => {
                             let key = captures(lua, &matcher, at..end, true)?.swap_remove(0);
@@ -171,9 +181,7 @@ fn replace(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<MultiV
                     }
                 }
             }
-            if out.len() > STATE_BYTES_MAX {
-                return Err(error_at(lua, NO_MEMORY));
-            }
+            reserve(lua, out.len())?;
         }
         match end {
             Some(end) if end > at => at = end,
@@ -215,7 +223,10 @@ fn fill(
             }
         };
         match capture.map_err(|failure| explained(lua, failure))? {
-            Capture::Text(text) => out.extend_from_slice(text),
+            Capture::Text(text) => {
+                reserve(lua, out.len() + text.len())?;
+                out.extend_from_slice(text);
+            }
             Capture::Position(at) => out.extend_from_slice(at.to_string().as_bytes()),
         }
     }
@@ -229,9 +240,12 @@ fn repeat(lua: &Lua, args: &MultiValue) -> Result<MultiValue> {
         return Err(argument_error(lua, 2, "rep", &format!("number expected, got {got}")));
     };
     let (text, count) = (text.as_bytes(), usize::try_from(count).unwrap_or(0));
-    if text.len().checked_mul(count).is_none_or(|bytes| bytes > STATE_BYTES_MAX) {
-        return Err(error_at(lua, NO_MEMORY));
-    }
+    reserve(lua, text.len().saturating_mul(count))?;
     let repeated = if text.is_empty() { Vec::new() } else { text.repeat(count) };
     Ok(MultiValue::from_vec(vec![Value::String(lua.create_string(repeated)?)]))
+}
+
+/// Fails if there is no memory for a result of `bytes`.
+fn reserve(lua: &Lua, bytes: usize) -> Result<()> {
+    if bytes <= RESULT_BYTES_MAX && heap::reserve_output(lua, bytes) { Ok(()) } else { Err(error_at(lua, NO_MEMORY)) }
 }

@@ -3,6 +3,7 @@
 //! The defaults are those of a typical 64-bit machine: little-endian, with a 4-byte `int` and an 8-byte `long` and
 //! `size_t`.
 
+use crate::script::heap;
 use crate::script::library::{MADE_BYTES_MAX, argument_error, error_at};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
@@ -180,7 +181,7 @@ fn pack(lua: &Lua, args: MultiValue) -> Result<mlua::LuaString> {
             }
             _ => format.control(option)?,
         }
-        if out.len() > MADE_BYTES_MAX {
+        if out.len() > MADE_BYTES_MAX || !heap::reserve_output(lua, out.len()) {
             return Err(error_at(lua, "packed string is too long"));
         }
     }

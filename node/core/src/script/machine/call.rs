@@ -7,6 +7,7 @@ use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::route::Route;
 use crate::script::execute::Execution;
+use crate::script::job::AbortReason;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -31,6 +32,9 @@ impl ScriptHost {
         let running = running.as_mut().ok_or("ERR redis.call/pcall can only be called inside a script invocation")?;
         if self.is_abandoned.get() {
             return Err(RESTART.into());
+        }
+        if running.job.end() != AbortReason::Not {
+            self.is_ending.set(true);
         }
         if let Some(why) = refusal(command, running.rules).or_else(|| self.denial(command, args, running)) {
             return Err(why);

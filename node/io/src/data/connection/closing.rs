@@ -81,7 +81,7 @@ impl Connection {
 
     /// Waits briefly for the next event.
     async fn pause(&mut self, next_wait: NextWait) -> io::Result<ConnectionEvent> {
-        self.account.set(self.input.capacity() + self.outbox.held_bytes());
+        self.update_account();
         self.outbox.give_up_unconfirmed(&self.shared.core);
         let event = poll_fn(|context| self.poll_event(next_wait, true, context));
         timeout(BUFFER_POLL_INTERVAL, event).await.unwrap_or(Ok(ConnectionEvent::Notified))

@@ -69,6 +69,11 @@ impl Frames {
 
     /// Calls `take` once with all complete frames, then removes them from the buffer.
     pub fn all(&mut self, take: impl FnOnce(&[&[u8]]) -> io::Result<()>) -> io::Result<()> {
+        self.leading(|frames| take(frames).map(|()| frames.len())).map(drop)
+    }
+
+    /// Calls `take` once with all complete frames, then removes as many as it returns. Returns `true` if some remain.
+    pub fn leading(&mut self, take: impl FnOnce(&[&[u8]]) -> io::Result<usize>) -> io::Result<bool> {
         let (mut frames, mut at) = (Vec::new(), 0);
         while let Some((length, rest)) = self.buffer[at..].split_first_chunk::<4>() {
             let length = u32::from_le_bytes(*length) as usize;
@@ -79,9 +84,11 @@ impl Frames {
             frames.push(frame);
             at += 4 + length;
         }
-        take(&frames)?;
-        consume(&mut self.buffer, at);
-        Ok(())
+
+        let taken = take(&frames)?;
+        let remaining: usize = frames[taken..].iter().map(|frame| 4 + frame.len()).sum();
+        consume(&mut self.buffer, at - remaining);
+        Ok(remaining > 0)
     }
 }
 

@@ -9,8 +9,8 @@ use super::frames::{Frames, consume, malformed};
 use crate::data::worker::Worker;
 use crate::event_loop;
 use crate::net::stream::Stream;
-use crate::state::BufferAccount;
 use dcache_core::clients::Wake;
+use dcache_core::clients::memory::BufferCharge;
 use dcache_core::gateway::{LINE_SHIFT, RefusedLines, SCRIPTS};
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::script::Job;
@@ -25,7 +25,7 @@ use tokio::io::Interest;
 use tokio::sync::Notify;
 
 /// Limit on the bytes of unsent replies, and on the bytes of queued requests. Above it, no more requests are read from
-/// the peer.
+/// the peer. A small node has a lower limit for replies.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
 
 /// Number of requests whose keys are prefetched together. It is small enough that the data is still in the CPU cache
@@ -50,8 +50,10 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
         Arc::new(move || settled.notify_one())
     };
     let (replies, held, jobs, lines, refused) = Default::default();
-    let mut responder = Responder { worker, wake, replies, held, jobs, lines, refused };
-    let mut account = BufferAccount::new(worker.shared.clone());
+    let replies_bytes_max = (worker.shared.core.clients().memory().buffer_limit() / 4).min(REPLIES_BYTES_MAX);
+    let mut responder = Responder { worker, wake, replies, replies_bytes_max, held, jobs, lines, refused };
+    let mut account = BufferCharge::new(worker.shared.core.clients().memory(), 0);
+    let mut has_unserved = false;
     loop {
         responder.settle();
         worker.flush_replication();
@@ -59,6 +61,12 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
         input.yield_now().await;
         account.set(responder.replies.capacity() + input.capacity() + responder.lines.waiting_bytes);
         let (is_full, has_replies) = (responder.is_full(), !responder.replies.is_empty());
+        if has_unserved && !is_full {
+            event_loop::yield_now().await;
+            has_unserved = input.leading(|frames| responder.serve_leading(frames))?;
+            continue;
+        }
+
         let interest = match (has_replies, is_full) {
             (false, _) => Interest::READABLE,
             (true, false) => Interest::READABLE | Interest::WRITABLE,
@@ -81,7 +89,7 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
                 return Ok(());
             }
             worker.shared.still_admits(peer)?;
-            input.all(|frames| responder.serve_all(frames))?;
+            has_unserved = input.leading(|frames| responder.serve_leading(frames))?;
         }
     }
 }
@@ -93,6 +101,7 @@ struct Responder<'a> {
     wake: Wake,
     /// Encoded reply frames that have not been written yet.
     replies: Vec<u8>,
+    replies_bytes_max: usize,
     held: VecDeque<HeldReply>,
     /// Requests that run as jobs or wait for their keys, with their request IDs.
     jobs: VecDeque<(u64, Arc<Job>)>,
@@ -102,14 +111,17 @@ struct Responder<'a> {
 
 impl Responder<'_> {
     fn is_full(&self) -> bool {
-        self.replies.len() > REPLIES_BYTES_MAX
+        self.replies.len() > self.replies_bytes_max
             || self.held.len() + self.jobs.len() + self.lines.waiting.len() > OPEN_MAX
             || self.lines.waiting_bytes > REPLIES_BYTES_MAX
     }
 
-    fn serve_all(&mut self, frames: &[&[u8]]) -> io::Result<()> {
+    /// Serves requests until their replies reach the limit. Returns the number served.
+    fn serve_leading(&mut self, frames: &[&[u8]]) -> io::Result<usize> {
         let core = &self.worker.shared.core;
         let mut timer = RequestTimer::new(core);
+        let mut served = 0;
+
         for frames in frames.chunks(PREFETCHED_MAX) {
             if frames.len() > 1 {
                 let requests = frames.iter().filter_map(|frame| DataHeader::decode(frame));
@@ -121,9 +133,15 @@ impl Responder<'_> {
                     true => self.lines.wait(header, request),
                     false => self.serve_one(header, request, &mut timer),
                 }
+
+                served += 1;
+                if self.replies.len() > self.replies_bytes_max {
+                    return Ok(served);
+                }
             }
         }
-        Ok(())
+
+        Ok(served)
     }
 
     /// Runs one request, or submits it to a script thread.

@@ -19,6 +19,9 @@ const RETIRED_MAX: usize = 4096;
 const MAPPED_PART: u64 = 64;
 const MAPPED_BYTES: RangeInclusive<u64> = 1 << 20..=32 << 20;
 
+/// Replaces that threshold while memory is scarce.
+const SCARCE_MAPPED_BYTES: i32 = 64 << 10;
+
 /// The schedule of heap maintenance.
 pub(super) struct Heap {
     trim: Backoff,
@@ -34,7 +37,7 @@ impl Heap {
     /// a quarter of a 256 MiB node. A lower threshold has a cost: a value above it takes twice the CPU time, because it
     /// needs fresh pages.
     pub fn new(limit: u64) -> Heap {
-        os::set_mmap_threshold((limit / MAPPED_PART).clamp(*MAPPED_BYTES.start(), *MAPPED_BYTES.end()) as i32);
+        retain_freed_blocks(limit);
         let backoff = || Backoff { ended_at: Instant::now(), interval: *INTERVAL.start() };
         Heap { trim: backoff(), defragment: backoff(), has_had_collections: false }
     }
@@ -52,6 +55,17 @@ impl Heap {
             self.defragment.attempt(core, || defragment(core));
         }
     }
+}
+
+/// Lets the allocator keep freed blocks for reuse, as it does from the start.
+pub(super) fn retain_freed_blocks(limit: u64) {
+    os::set_mmap_threshold((limit / MAPPED_PART).clamp(*MAPPED_BYTES.start(), *MAPPED_BYTES.end()) as i32);
+}
+
+/// Releases the free heap, and makes the allocator keep little of it until [`retain_freed_blocks`] is called.
+pub(super) fn release_freed_blocks() {
+    os::set_mmap_threshold(SCARCE_MAPPED_BYTES);
+    os::trim_heap();
 }
 
 struct Backoff {
