@@ -61,6 +61,12 @@ fn every_data_directory_format_opens_intact() {
             assert_eq!(client.request(&["GET", "disk:tagged"]), "$5\r\nalive\r\n");
             assert_eq!(client.request(&["EXISTS", "disk:gone"]), ":0\r\n", "it was invalidated");
         }
+        if format.ends_with("format-1-flushed") {
+            let mut client = RespClient::connect(&node.gateway);
+            assert_eq!(client.request(&["GET", "disk:1"]), "$4\r\nkept\r\n");
+            client.request(&["SELECT", "1"]);
+            assert_eq!(client.request(&["GET", "disk:1"]), "$-1\r\n");
+        }
         if format.ends_with("format-1-pinned") {
             let found = RespClient::connect(&node.gateway).request(&["EXISTS", "queue:1", "queue:2"]);
             assert_eq!(found, ":2\r\n");

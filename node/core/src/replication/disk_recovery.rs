@@ -58,7 +58,8 @@ impl Node {
         logical_time: u64,
         chunk: &[u8],
     ) -> Omissions {
-        let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return Omissions::None };
+        let view = self.view();
+        let Some(partition) = self.replication.of(number) else { return Omissions::None };
         let _order = partition.order.lock();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };

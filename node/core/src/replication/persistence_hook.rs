@@ -48,11 +48,9 @@ impl Replication {
 
     /// Marks the file of one partition, or all files, as invalid so that they are never loaded.
     pub(crate) fn discard(&self, partition: Option<PartitionId>) {
-        self.persistence_hook
-            .0
-            .get()
-            .into_iter()
-            .for_each(|persistence_hook| persistence_hook.discard(partition, None));
+        if let Some(hook) = self.persistence_hook.0.get() {
+            hook.discard(partition, None);
+        }
     }
 
     /// Marks the keys of `database` as invalid in all files.

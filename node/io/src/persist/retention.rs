@@ -22,7 +22,7 @@ impl Store {
     /// partition before this node has written one. The primary repeats its proposals.
     pub fn must_defer(&self, metadata: &Metadata, partition: PartitionId, change: &Change) -> bool {
         let moving = metadata.table.get(partition.index()).and_then(|config| config.moving.as_ref());
-        let (Change::Settle, Some(moving)) = (change, moving) else { return false };
+        let Some(moving) = moving.filter(|_| *change == Change::Settle) else { return false };
 
         let keeps_a_holder = moving.from.iter().any(|node| moving.to.contains(node));
         let is_periodic = self.rules(metadata).is_some_and(|rules| rules.every_ms.is_some());

@@ -315,6 +315,20 @@ impl Store {
         }
     }
 
+    /// Fails if this node is the last holder of a partition that it cannot save, because its copy is incomplete.
+    fn require_savable(&self, metadata: &Metadata) -> io::Result<()> {
+        let me = self.core.config().member();
+
+        for (partition, config) in (0..).map(PartitionId).zip(metadata.table.iter()) {
+            let is_last_holder = config.in_sync == [me];
+            if is_last_holder && self.core.last_position(partition).is_none() && self.core.has_entries(partition) {
+                let message = format!("partition {} is incomplete in memory and keeps its previous file", partition.0);
+                return Err(io::Error::other(message));
+            }
+        }
+        Ok(())
+    }
+
     /// Writes all changed partitions at shutdown, after the node has stopped serving. A partition that is not written
     /// within `timeout` keeps its previous file. Fails if any key that should be persisted is not on disk, unless
     /// `timeout` is zero.
@@ -413,6 +427,7 @@ impl Store {
             let message = format!("{} of {due} partitions keep their previous files: {why}", errors.len());
             return Err(io::Error::other(message));
         }
+        self.require_savable(&view.metadata)?;
         recorded.and(synced).and(self.dir.remove_forgotten())?;
         self.invalidations.check().map_err(io::Error::other)?;
 

@@ -148,8 +148,27 @@ fn move_ends_after_its_target_has_saved() {
     let saved = |node| saved_keys(&home, node, "k:");
     wait_until("all keys are on disk", || (saved("n1") + saved("n2") == KEYS).then_some(()));
 
-    nodes[0].ok(&home, &["cluster", "drain", "n2", "--yes"]);
+    // The target cannot create a draft where a directory has its name.
+    let file = files(&home, "n1").remove(0);
+    let obstacles: Vec<_> = (0..16).map(|number| file.with_file_name(format!("{number:05}.tmp"))).collect();
+    for obstacle in &obstacles {
+        wait_until("no draft is in progress", || std::fs::create_dir(obstacle).ok());
+    }
+
+    nodes[0].ok(&home, &["cluster", "drain", "n2", "--yes", "--no-wait"]);
+    wait_until("the target serves all partitions", || {
+        (nodes[0].ok(&home, &["node", "show", "n1", "-o", "json"]).json()["partitions"] == 16).then_some(())
+    });
+    wait_until("a save has failed", || nodes[0].log().contains("cannot write partitions").then_some(()));
     kill(&mut nodes);
+
+    for obstacle in &obstacles {
+        std::fs::remove_dir(obstacle).unwrap();
+    }
+    start_all(&home, &mut nodes);
+    assert_eq!(served(&nodes[0].gateway, "k:"), KEYS);
+
+    wait_until("the source has released its files", || files(&home, "n2").is_empty().then_some(()));
     assert_eq!(saved("n1"), KEYS);
 }
 
