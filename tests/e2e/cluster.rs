@@ -7,6 +7,7 @@ mod full_nodes;
 mod invalidation;
 mod joined_under_load;
 mod joining;
+mod long_commands;
 mod node_flags;
 mod replica_count;
 mod replication;

@@ -215,6 +215,9 @@ impl Intents {
     /// Waits for the commands that other threads may have started before a claim was granted. The calling thread must
     /// have no announcement, or two threads could wait for each other.
     pub fn await_announced(&self, thread: usize) {
+        const SPINS_MAX: u32 = 64;
+        const YIELDS_MAX: u32 = 1024;
+
         debug_assert_eq!(self.announcement(thread).slot.load(Relaxed), 0);
         fence(SeqCst);
         for other in &self.announcements {
@@ -226,7 +229,12 @@ impl Intents {
             let mut spins = 0u32;
             while first != 0 && is_running(other.slot.load(Acquire)) {
                 spins = spins.saturating_add(1);
-                if spins < 64 { std::hint::spin_loop() } else { std::thread::yield_now() }
+                match spins {
+                    ..SPINS_MAX => std::hint::spin_loop(),
+                    SPINS_MAX..YIELDS_MAX => std::thread::yield_now(),
+                    // The other thread may be hung. A waiter that used the CPU would look busy to the watchdog.
+                    _ => std::thread::sleep(Duration::from_micros(100) * (spins - YIELDS_MAX).min(200)),
+                }
             }
         }
     }

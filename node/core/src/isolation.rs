@@ -139,17 +139,13 @@ impl Node {
         database: u16,
     ) -> Admission<'_> {
         let is_atomic = match command.gateway {
-            Gateway::Split(_) if command.is_read() => {
-                self.announce_if_bulk(args);
-                self.spread_of(view, command, args, database).strong.is_some()
-            }
+            Gateway::Split(_) if command.is_read() => self.spread_of(view, command, args, database).strong.is_some(),
             gateway => matches!(gateway, Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn),
         };
         let needs_claim = is_atomic && key_indexes(command, args).nth(1).is_some();
         if !needs_claim && let Some(turn) = self.enter(view, thread, command, args, database) {
             return Admission::Now(turn);
         }
-        self.announce_if_bulk(args);
         let mut intents = Vec::with_capacity(args.len());
         intents.extend(self.intents_of(view, command, args, database));
         self.admit_with(thread, &intents)

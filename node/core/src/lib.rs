@@ -57,7 +57,7 @@ pub use monitoring::audited::Audited;
 pub use monitoring::held::HeldRequest;
 pub use monitoring::spans::RequestSpan;
 pub use monitoring::stages::Stages;
-pub use node::{Config, Node, PartitionStats, settings};
+pub use node::{BUSY_TIMEOUT, Config, Node, PartitionStats, settings};
 pub use round::RemoteCall;
 pub use session::{Advance, Session, Step};
 pub use sub_request::{ForwardError, SubRequest};

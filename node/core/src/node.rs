@@ -1,6 +1,6 @@
 //! The [`Node`] type: its shared state, current view, lease and background work.
 
-mod bulk;
+mod busy;
 mod clocks;
 mod compression;
 mod delayed_flush;
@@ -17,6 +17,7 @@ mod upkeep;
 mod usage;
 mod users;
 
+pub use busy::BUSY_TIMEOUT;
 pub use stats::PartitionStats;
 
 use crate::access::acl_log::AclLog;
@@ -111,7 +112,7 @@ pub struct Node {
     pub(crate) scripts: Arc<script::Scripts>,
     pub(crate) intents: Arc<Intents>,
     pub(crate) rounds: Rounds,
-    bulk_deadline_ms: Arc<AtomicU64>,
+    busy_nodes: busy::BusyNodes,
     pub(crate) interests: Interests,
     pub(crate) memcached: MemcachedStats,
     pub(crate) delayed_flush: DelayedFlush,
@@ -222,7 +223,7 @@ impl Node {
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2), &client_memory)),
             intents: Arc::new(Intents::new(threads)),
             rounds: Rounds::new(config.workers),
-            bulk_deadline_ms: Arc::default(),
+            busy_nodes: Default::default(),
             interests: Interests::default(),
             memcached: MemcachedStats::default(),
             delayed_flush: DelayedFlush::default(),

@@ -429,6 +429,10 @@ impl Cluster {
                 self.fail_back(to);
                 Response::FailingBack
             }
+            Call::Busy { node } => {
+                self.shared.core.note_busy(node);
+                Response::Waiting
+            }
             Call::Metadata { epoch } => self.metadata_after(epoch),
             Call::Receiver => match self.shared.links.receiver() {
                 Ok(public) => Response::Receiver { public },

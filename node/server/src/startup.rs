@@ -205,7 +205,7 @@ fn serve(
     }
     let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("cannot start the audit log")?;
     let shared = Arc::new(Shared {
-        watchdog: Watchdog::new(config.workers, process::monotonic(), core.bulk_deadline_ms()),
+        watchdog: Watchdog::new(config.workers, process::monotonic()),
         buffers: Buffers::new(&core),
         core,
         store,

@@ -189,7 +189,8 @@ impl CompletedFanout<'_> {
 
     /// Returns whether the retry window is still open.
     pub(super) fn has_time(&self) -> bool {
-        self.node.now().saturating_sub(self.origin.started) < self.node.failure_timeout().gateway_retry()
+        let waited = self.node.now().saturating_sub(self.origin.started);
+        !self.node.has_timed_out(None, waited, self.node.failure_timeout().gateway_retry())
     }
 
     /// Returns whether a write is safe to repeat: its effect and reply must be the same each time, and all its keys

@@ -75,7 +75,6 @@ impl Survey {
         args: Args<'_>,
         request: &[u8],
     ) -> Result<(), WireError> {
-        cx.node.announce_if_bulk(args);
         keys_of(command, args).for_each(|key| self.spread.add(cx.node, cx.view, database, key));
         self.writes |= command.is_write();
         self.flushes |= command.internal_flags.has(InternalFlags::FLUSHES);

@@ -256,7 +256,9 @@ impl Round {
         let Some(waited) = cx.since(sent).checked_sub(PROBE_AFTER) else { return false };
         // The longer a round has run, the more a needless abort costs.
         let probe_timeout = self.probe_timeout + self.allowance + sent.saturating_sub(self.since) / 4;
-        cx.node.rounds.pings.silence(cx, node, self.id(cx.node)).min(waited) >= probe_timeout
+        let silence = cx.node.rounds.pings.silence(cx, node, self.id(cx.node)).min(waited);
+
+        cx.node.has_timed_out(Some(node), silence, probe_timeout)
     }
 
     /// Asks the deciders to commit the calls before `cut`, or aborts if the round has had a setback.
@@ -389,7 +391,7 @@ impl Round {
 
     /// Returns whether the client has waited long enough for the outcome.
     pub fn is_overdue(&self, cx: &Context<'_>) -> bool {
-        cx.since(self.since) >= cx.node.failure_timeout().gateway_retry() + self.allowance
+        cx.node.has_timed_out(None, cx.since(self.since), cx.node.failure_timeout().gateway_retry() + self.allowance)
     }
 
     /// Returns the error for a round whose outcome or replies are unknown.

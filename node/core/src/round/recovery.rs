@@ -100,7 +100,9 @@ impl Task for Watch {
                     _ => ballot.promise(),
                 }
             }
-            Some(None) if cx.since(last_sign) >= probe_timeout => ballot.promise(),
+            Some(None) if cx.node.has_timed_out(Some(self.id.lane.node), cx.since(last_sign), probe_timeout) => {
+                ballot.promise()
+            }
             None if cx.since(last_sign) >= PROBE_AFTER.max(probe_timeout / 2) => {
                 (self.probe, self.probed_at) = (Some(cx.send(self.id.lane.node, &Message::Probe(self.id))), cx.now);
             }

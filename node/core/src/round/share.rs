@@ -161,7 +161,6 @@ impl Share {
             return Err(WireError::NotServing);
         }
         for call in &calls.list {
-            node.announce_if_bulk(calls.args(call));
             intents.extend(node.intents_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine));
         }
         let grant = resumed.unwrap_or_else(|| self.claim.acquire(&intents, on_conflict));

@@ -139,7 +139,9 @@ impl Confirmation {
             // A lost entry puts an error in place of the empty reply.
             return Some(self.held.bytes.is_empty());
         }
-        (cx.since(self.since) >= cx.node.failure_timeout().write_confirmation()).then_some(false)
+        cx.node
+            .has_timed_out(None, cx.since(self.since), cx.node.failure_timeout().write_confirmation())
+            .then_some(false)
     }
 }
 

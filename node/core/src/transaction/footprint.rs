@@ -42,7 +42,6 @@ impl Footprint {
             let (command, args, database) = (queued.command, queued.args, queued.database);
             let flushes =
                 command.internal_flags.has(InternalFlags::FLUSHES) && route::implied_slot(command, database).is_none();
-            node.announce_if_bulk(args);
             all.flushes |= flushes;
             all.writes |= command.may_write();
             if command.gateway != Gateway::Broadcast && !flushes {

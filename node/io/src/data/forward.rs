@@ -418,7 +418,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
             stream = &mut opening => break stream?,
             // Requests also time out while the connection is being opened.
             // The link then fails, so that a request that was reported as unsent is never sent.
-            () = timer.tick() => if !link.expire(Instant::now()) {
+            () = timer.tick() => if is_overdue(link, to, worker) {
                 return Err(io::Error::from(io::ErrorKind::TimedOut));
             },
         }
@@ -484,15 +484,19 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                 if has_sent || std::mem::take(&mut has_read) && input.is_within_frame() {
                     link.put_off(DEADLINE_STEP);
                 }
-                // The peer may be busy with its part of a bulk request, whose reply would be lost with the stream.
-                let excused = worker.shared.watchdog.excused_pause(worker.shared.core.monotonic());
-                if Instant::now().checked_sub(excused).is_some_and(|now| !link.expire(now)) {
+                if is_overdue(link, to, worker) {
                     // An overdue reply blocks all replies behind it, so abandon this stream.
                     return Err(io::Error::from(io::ErrorKind::TimedOut));
                 }
             }
         }
     }
+}
+
+/// Fails the link's overdue requests, and returns whether its stream appears to be dead. A busy node gets more time.
+fn is_overdue(link: &Link, to: NodeId, worker: &Worker) -> bool {
+    let allowance = worker.shared.core.busy_allowance(Some(to));
+    Instant::now().checked_sub(allowance).is_some_and(|now| !link.expire(now))
 }
 
 /// Waits for the next deadline check. An idle link uses the worker's slower pulse to avoid extra wake-ups.

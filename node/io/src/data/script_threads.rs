@@ -71,7 +71,7 @@ fn run(shared: &Arc<Shared>, index: usize, parked: &ParkedThreads) {
     let mut machine = Machine::new(&shared.core, index, OUTSIDE);
     loop {
         parked.sleep(index);
-        while machine.run_next() {
+        while shared.watchdog.watch_script(index, || machine.run_next()) {
             // Any other flush is left to the worker that sends the reply.
             if shared.core.replication().has_changed() && shared.core.replication().is_awaited() {
                 shared.replication_links.flush(&shared.core);

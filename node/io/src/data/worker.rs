@@ -306,6 +306,8 @@ fn run(
     mut incoming: mpsc::UnboundedReceiver<Arrival>,
     (connections, activity): (Arc<AtomicUsize>, Arc<Notify>),
 ) {
+    shared.watchdog.attach_worker(index);
+
     let machine = Machine::of_worker(&shared.core, index, script_threads::OUTSIDE);
     let worker = Rc::new(Worker {
         index,

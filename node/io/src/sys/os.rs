@@ -15,11 +15,13 @@ mod linux;
 mod macos;
 #[cfg(any(target_os = "macos", test))]
 mod posix;
+mod thread_clock;
 
 #[cfg(target_os = "linux")]
 pub use linux::*;
 #[cfg(target_os = "macos")]
 pub use macos::*;
+pub use thread_clock::ThreadClock;
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!("dcache supports Linux and macOS only");

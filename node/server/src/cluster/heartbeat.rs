@@ -9,6 +9,7 @@ use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm}
 use dcache_node_io::data::dial;
 use dcache_node_io::state::watchdog::Thread;
 use dcache_node_io::sys::{process, timers};
+use dcache_protocol::level::BUSY_NOTICES;
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -57,7 +58,13 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                 if cluster.is_leaving.load(Ordering::Acquire) {
                     continue;
                 }
-                Input::Tick { is_fit: cluster.shared.watchdog.may_renew(process::monotonic(), cluster.shared.failure_timeout()) }
+
+                let now = process::monotonic();
+                let timeout = cluster.shared.failure_timeout();
+                if cluster.shared.watchdog.check_busy(now, timeout) {
+                    announce_busy(&cluster, &peers);
+                }
+                Input::Tick { is_fit: cluster.shared.watchdog.may_renew(now, timeout) }
             }
             // This cannot fail, because the sender lives as long as `cluster`.
             _ = acting.changed() => Input::Committed(acting.borrow_and_update().clone()),
@@ -113,6 +120,25 @@ pub async fn follow_leadership(cluster: Arc<Cluster>, mut leadership: watch::Rec
             cluster.beat(Input::Leadership { leader: None, lead: None });
             return;
         }
+    }
+}
+
+/// Notifies all nodes that this one is busy, so that they keep waiting for its replies.
+fn announce_busy(cluster: &Cluster, peers: &Arc<Peers>) {
+    let me = cluster.shared.id;
+    cluster.shared.core.note_busy(me);
+
+    let metadata = cluster.metadata();
+    if metadata.level < BUSY_NOTICES {
+        return;
+    }
+
+    let timeout = cluster.shared.failure_timeout().heartbeat_reply();
+    for node in metadata.nodes.keys().copied().filter(|node| *node != me) {
+        let Some(address) = cluster.shared.book.peer_address(node) else { continue };
+        let peers = Arc::clone(peers);
+        // A lost notice is repeated at the next tick.
+        tokio::spawn(async move { _ = peers.call_node(node, &address, &Call::Busy { node: me }, timeout).await });
     }
 }
 

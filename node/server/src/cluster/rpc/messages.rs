@@ -73,6 +73,10 @@ pub enum Call {
     Failback {
         to: Member,
     },
+    /// Reports that the sender is making progress with a long command, which delays its replies.
+    Busy {
+        node: NodeId,
+    },
     /// Requests the committed metadata if it is newer than `epoch`. Used mainly by members whose own log has stopped.
     Metadata {
         epoch: Epoch,
@@ -204,6 +208,8 @@ pub enum Response {
     /// The failback request was received. Switchovers complete asynchronously.
     #[serde(rename = "givingBack")]
     FailingBack,
+    /// The responder will wait longer for the busy node.
+    Waiting,
     /// The responder's public key, for encrypting the cluster key.
     Receiver {
         public: String,
