@@ -397,7 +397,10 @@ impl Cluster {
                 self.on_heartbeat(cluster_id, node).await
             }
             Call::Propose { command } => self.propose_here(command).await,
-            Call::Identify => Response::Identity(PeerIdentity { known: self.known(), ..self.identify() }),
+            Call::Identify => {
+                let items = self.with_engine(|cluster| cluster.shared.core.items()).await;
+                Response::Identity(PeerIdentity { known: self.known(), items, ..self.identify() })
+            }
             Call::Adopt { cluster_id, cluster_name, known, drop_keys, failure_timeout } => {
                 match self.adopt(KnownMembership { cluster_id, cluster_name, failure_timeout }, known, drop_keys).await
                 {
@@ -406,8 +409,8 @@ impl Cluster {
                 }
             }
             Call::Join { node } => self.take_in(node).await,
-            Call::Report => Response::Report(Box::new(self.report())),
-            Call::Partitions => Response::Partitions(self.own_partitions()),
+            Call::Report => Response::Report(Box::new(self.with_engine(Cluster::report).await)),
+            Call::Partitions => Response::Partitions(self.with_engine(Cluster::own_partitions).await),
             call @ (Call::Usage { .. }
             | Call::LargestKeys { .. }
             | Call::SampledKeys
@@ -426,7 +429,7 @@ impl Cluster {
                 Response::Restarting
             }
             Call::Failback { to } => {
-                self.fail_back(to);
+                self.with_engine(move |cluster| cluster.fail_back(to)).await;
                 Response::FailingBack
             }
             Call::Busy { node } => {
@@ -513,9 +516,25 @@ impl Cluster {
             cluster_id: cluster.map(|c| c.cluster_id),
             cluster_name: cluster.map(|c| c.cluster_name.clone()).unwrap_or_default(),
             formed: self.metadata().is_formed(),
-            items: self.shared.core.items(),
+            items: 0,
             sentinel: self.sentinel.get().cloned(),
             known: BTreeMap::new(),
+        }
+    }
+
+    /// Runs `work`, which takes the engine's locks, on a blocking thread. A long command can hold those locks for
+    /// seconds, and must not stop Raft or the health probes.
+    pub(crate) async fn with_engine<T: Send + 'static>(
+        self: &Arc<Cluster>,
+        work: impl FnOnce(&Cluster) -> T + Send + 'static,
+    ) -> T {
+        let cluster = Arc::clone(self);
+
+        match self.runtime.spawn_blocking(move || work(&cluster)).await {
+            Ok(result) => result,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The work is cancelled only while the process exits.
+            Err(_) => std::future::pending().await,
         }
     }
 

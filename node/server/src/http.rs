@@ -181,7 +181,7 @@ async fn cluster_recover(State(cluster): ClusterState) -> ApiResult<RecoverResul
 
 /// Returns this node's identity and addresses.
 async fn node(State(cluster): ClusterState) -> ApiResult<NodeIdentity> {
-    wrap("Node", cluster.node_identity())
+    wrap("Node", cluster.with_engine(Cluster::node_identity).await)
 }
 
 /// Switches a node's partitions over to their replicas.
@@ -315,7 +315,7 @@ async fn operation_pace(
 
 /// Returns this node's statistics.
 async fn report(State(cluster): ClusterState) -> ApiResult<NodeReport> {
-    wrap("NodeReport", cluster.report())
+    wrap("NodeReport", cluster.with_engine(Cluster::report).await)
 }
 
 /// Returns the primary and replicas of every partition.

@@ -416,7 +416,7 @@ async fn control_thread(
     inputs: mpsc::UnboundedReceiver<ControlInput>,
     join: Vec<String>,
 ) {
-    tokio::spawn(watchdog::keep(Thread::Control, cluster.shared.clone()));
+    let startup_progress = tokio::spawn(watchdog::keep(Thread::Control, cluster.shared.clone()));
     threads::spawn_task("the peer listener", listener::accept(peers, cluster.clone(), pool));
     if cluster.is_member()
         && let Err(error) = cluster.open_log().await
@@ -437,5 +437,8 @@ async fn control_thread(
     threads::spawn_task("the failback task", cluster.clone().run_failback());
     threads::spawn_task("the certificate renewal task", cluster.clone().tend_certificate());
     threads::spawn_task("the function library proposer", proposer::run(cluster.clone()));
+
+    // The loop records its own progress, so that the watchdog also notices if it waits for ever.
+    startup_progress.abort();
     control_loop::run(cluster, inputs).await;
 }

@@ -1,7 +1,7 @@
 //! The control loop: receives one input at a time, steps the [`ControlMachine`], and performs its outputs.
 //!
-//! The loop has its own thread and sockets, so a busy data plane cannot delay the metadata log. Heartbeats run on a
-//! separate thread (`heartbeat.rs`).
+//! The loop has its own thread and sockets, and takes the engine's locks only on other threads, so a busy data plane
+//! cannot delay the metadata log. Heartbeats run on a separate thread (`heartbeat.rs`).
 
 use crate::cluster::Cluster;
 use crate::cluster::event_log::{EventLogger, log_event};
@@ -10,9 +10,10 @@ use dcache_cluster::control::{ControlEvent, ControlMachine, ControlOutput};
 use dcache_cluster::disk_recovery::LostSince;
 use dcache_cluster::metadata::Command;
 use dcache_cluster::repair::{Repair, Task};
+use dcache_node_io::state::watchdog::Thread;
 use dcache_node_io::sys::process;
 use dcache_node_io::telemetry::filter;
-use dcache_protocol::control::Job;
+use dcache_protocol::control::{Job, ReplicationStats};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
@@ -51,14 +52,11 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
                 None => return,
             },
             _ = sample.tick() => {
-                let core = &cluster.shared.core;
-                core.set_process_memory(process::resident_bytes(), cluster.shared.buffers.held());
-                let [system, user] = process::cpu_time();
-                core.set_cpu_time(system, user);
-                core.sample();
+                cluster.shared.watchdog.record_progress(Thread::Control, process::monotonic());
+
+                let stats = cluster.with_engine(sample_stats).await;
                 let metadata = cluster.metadata();
                 logger.events(metadata.cluster_id, &metadata.events, process::unix_ms()).into_iter().for_each(log_event);
-                let stats = core.replication_stats();
                 if stats.discarded > discarded {
                     let entries = stats.discarded - discarded;
                     tracing::warn!(entries, "discarded entries because another node was promoted without them");
@@ -78,14 +76,28 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
             }
         };
         control.step(input, &mut outputs);
-        outputs.drain(..).for_each(|output| perform(&cluster, output));
+        for output in outputs.drain(..) {
+            perform(&cluster, output).await;
+        }
     }
 }
 
-fn perform(cluster: &Arc<Cluster>, output: ControlOutput) {
+/// Samples the node's counters, and returns its replication statistics.
+fn sample_stats(cluster: &Cluster) -> ReplicationStats {
+    let core = &cluster.shared.core;
+    let [system, user] = process::cpu_time();
+
+    core.set_process_memory(process::resident_bytes(), cluster.shared.buffers.held());
+    core.set_cpu_time(system, user);
+    core.sample();
+    core.replication_stats()
+}
+
+async fn perform(cluster: &Arc<Cluster>, output: ControlOutput) {
     match output {
         ControlOutput::Publish { metadata, leader } => {
-            cluster.shared.core.publish(metadata.clone(), leader);
+            let published = Arc::clone(&metadata);
+            cluster.with_engine(move |cluster| cluster.shared.core.publish(published, leader)).await;
             cluster.acts_on(metadata);
         }
         ControlOutput::Report(event) => report(event),

@@ -124,9 +124,17 @@ pub async fn follow_leadership(cluster: Arc<Cluster>, mut leadership: watch::Rec
 }
 
 /// Notifies all nodes that this one is busy, so that they keep waiting for its replies.
-fn announce_busy(cluster: &Cluster, peers: &Arc<Peers>) {
+fn announce_busy(cluster: &Arc<Cluster>, peers: &Arc<Peers>) {
     let me = cluster.shared.id;
     cluster.shared.core.note_busy(me);
+
+    // If the command has blocked the metadata log, another voter may be the leader without this node knowing.
+    let lead = cluster.lead();
+    if lead.leader == Some(me) {
+        for voter in lead.voters.into_iter().filter(|voter| *voter != me) {
+            tokio::spawn(send(Arc::clone(cluster), Arc::clone(peers), voter));
+        }
+    }
 
     let metadata = cluster.metadata();
     if metadata.level < BUSY_NOTICES {

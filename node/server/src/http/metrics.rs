@@ -50,14 +50,16 @@ pub async fn metrics(State(cluster): State<Arc<Cluster>>) -> impl IntoResponse {
 /// Collects the current value of every metric on this node.
 pub async fn all(cluster: &Arc<Cluster>) -> Metrics {
     let mut metrics = Metrics::default();
-    let report = cluster.report();
+    let report = cluster.with_engine(Cluster::report).await;
+    let misses = cluster.with_engine(|cluster| cluster.shared.core.misses()).await;
+
     node_metrics(&mut metrics, cluster, &report);
     listener_metrics(&mut metrics, cluster);
     link_metrics(&mut metrics, cluster);
     zones::zone_metrics(&mut metrics, cluster);
     disk_metrics(&mut metrics, &report);
     command_metrics(&mut metrics, cluster);
-    namespace_metrics(&mut metrics, &report, &cluster.shared.core.misses());
+    namespace_metrics(&mut metrics, &report, &misses);
     replication_metrics(&mut metrics, &report.replication);
     failures::node_metrics(&mut metrics, &report);
     failures::lost_partition_metrics(&mut metrics, &cluster.metadata());

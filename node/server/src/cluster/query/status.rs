@@ -58,7 +58,7 @@ impl Cluster {
             cluster_name: identity.cluster_name,
             failure_timeout: self.shared.failure_timeout(),
             data_dir: self.identity.lock().dir.display().to_string(),
-            items: identity.items,
+            items: self.shared.core.items(),
             tls: self.shared.tls.as_ref().map(|tls| tls.settings.listeners).unwrap_or_default(),
         }
     }
@@ -132,7 +132,7 @@ impl Cluster {
 
     pub(crate) async fn report_of(self: &Arc<Cluster>, node: &NodeRecord) -> Result<NodeReport, String> {
         if node.id == self.shared.id {
-            return Ok(self.report());
+            return Ok(self.with_engine(Cluster::report).await);
         }
         match self.call(node.id, &Call::Report, self.status_timeout(node)).await {
             // Check the id, because a different node may have this address by now.
@@ -148,7 +148,7 @@ impl Cluster {
         let records: Vec<&NodeRecord> = metadata.nodes.values().collect();
         let calls = records.iter().map(|node| async move {
             if node.id == self.shared.id {
-                return Some(self.own_partitions());
+                return Some(self.with_engine(Cluster::own_partitions).await);
             }
             match self.call(node.id, &Call::Partitions, self.status_timeout(node)).await {
                 Ok(Response::Partitions(columns)) => Some(columns),

@@ -256,6 +256,7 @@ pub struct PeerIdentity {
     pub cluster_name: String,
     /// Whether the node has applied the entry that forms its cluster.
     pub formed: bool,
+    /// The number of entries that the node holds. 0 in the response that opens a link.
     pub items: u64,
     /// The address of the node's Sentinel port, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
