@@ -51,7 +51,7 @@ pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
             false => drop(context.node.engine().clear_database(database)),
             true => clear_own(context, Some(database))?,
         }
-        context.node.replication().discard_database(database);
+        context.node.replication().discard(None, &[Some(database)]);
     }
     context.node.stale_all();
     context.reply.ok();
@@ -82,7 +82,7 @@ pub fn flushall(context: &mut Context<'_>) -> Result<(), WireError> {
         true => clear_own(context, None)?,
     }
     context.node.stale_all();
-    context.node.replication().discard(None);
+    context.node.replication().discard(None, &[None]);
     context.reply.ok();
     Ok(())
 }

@@ -3,7 +3,9 @@
 #[cfg(test)]
 mod tests;
 
-use super::{Replication, effect};
+use super::Replication;
+use super::effect::{self, Effect};
+use bytes::Bytes;
 use dcache_cluster::replication::Body;
 use dcache_protocol::PartitionId;
 use std::sync::OnceLock;
@@ -46,29 +48,36 @@ impl Replication {
             .for_each(|persistence_hook| persistence_hook.record_invalidation(record));
     }
 
-    /// Marks the file of one partition, or all files, as invalid so that they are never loaded.
-    pub(crate) fn discard(&self, partition: Option<PartitionId>) {
-        if let Some(hook) = self.persistence_hook.0.get() {
-            hook.discard(partition, None);
-        }
-    }
-
-    /// Marks the keys of `database` as invalid in all files.
-    pub(crate) fn discard_database(&self, database: u16) {
-        if let Some(hook) = self.persistence_hook.0.get() {
-            hook.discard(None, Some(database));
+    /// Marks the keys of `databases` as invalid in the file of one partition, or in all files. `None` stands for all
+    /// databases.
+    pub(crate) fn discard(&self, partition: Option<PartitionId>, databases: &[Option<u16>]) {
+        for database in databases {
+            if let Some(hook) = self.persistence_hook.0.get() {
+                hook.discard(partition, *database);
+            }
         }
     }
 }
 
-/// Returns `true` if receiving this message invalidates the replica's file.
-pub(super) fn discards_file(body: &Body) -> bool {
+/// Returns the databases that the encoded effects flush.
+pub(super) fn flushes_in<'e>(effects: impl Iterator<Item = &'e Bytes>) -> Vec<Option<u16>> {
+    let mut databases = Vec::new();
+    for bytes in effects.filter(|bytes| effect::is_clear(bytes)) {
+        if let Some(Effect::Clear { database }) = Effect::decode(bytes) {
+            databases.push(database);
+        }
+    }
+    databases
+}
+
+/// Returns the databases that receiving this message invalidates in the replica's file.
+pub(super) fn discarded_by(body: &Body) -> Vec<Option<u16>> {
     match body {
         // The client gets the flush's reply once replicas acknowledge it, which is before they apply it.
-        Body::Append { entries, .. } => entries.iter().any(|entry| effect::is_clear(&entry.effect)),
+        Body::Append { entries, .. } => flushes_in(entries.iter().map(|entry| &entry.effect)),
         // The replica is about to be in sync, which makes its file eligible for recovery. That file may contain keys
         // that were flushed before the sync began, by a log entry that this node never received.
-        Body::Chunk { end, .. } => end.is_some(),
-        _ => false,
+        Body::Chunk { end: Some(_), .. } => vec![None],
+        _ => Vec::new(),
     }
 }

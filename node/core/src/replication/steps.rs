@@ -357,7 +357,7 @@ impl Node {
             let applied = changes
                 .iter()
                 .filter_map(|change| if let ReplicaOutput::Apply(effects) = change { Some(effects) } else { None });
-            let clears = applied.flatten().any(|effect| super::effect::is_clear(effect));
+            let flushes = persistence_hook::flushes_in(applied.flatten());
             stored = self.carry_out(partition, changes, after, &mut inventory);
             if keeps_loss {
                 stored = stored.max(Stored::LostEvictable);
@@ -365,10 +365,8 @@ impl Node {
             if partition.refused_keys.load(Relaxed) > 0 {
                 self.lost_keys().add(LossCause::NoMemory, partition.refused_keys.swap(0, Relaxed));
             }
-            if clears {
-                // A save may have started since the flush entry arrived.
-                self.replication.discard(Some(number));
-            }
+            // A save may have started since the flush entry arrived.
+            self.replication.discard(Some(number), &flushes);
         }
         if is_new_role && role == PRIMARY {
             // The old primary will not send the remaining parts, and this node sends whole values to the other replicas
@@ -423,7 +421,7 @@ impl Node {
         if let Body::Chunk { state, end, .. } = &message.body {
             self.replication.syncs.count(state, end.is_some());
         }
-        let discards_file = persistence_hook::discards_file(&message.body);
+        let discarded = persistence_hook::discarded_by(&message.body);
         let is_wanted =
             |partition: &&Partition| partition.admits(&message.body) && !self.is_too_early(partition, &message.body);
         let wanted = self.replication.of(number).filter(is_wanted);
@@ -431,9 +429,7 @@ impl Node {
             self.step_with_reservations(number, partition, |replica, reservations, now, out| {
                 // Discard the file inside the step, so that it happens before the acknowledgement and no save can
                 // finish in between.
-                if discards_file {
-                    self.replication.discard(Some(number));
-                }
+                self.replication.discard(Some(number), &discarded);
 
                 let has_protected = self.replication.has_protected.load(Relaxed);
                 if has_protected && !self.reserve_for(reservations, replica, &message.body) {
@@ -450,9 +446,7 @@ impl Node {
             })
         });
         if stepped.is_none() {
-            if discards_file {
-                self.replication.discard(Some(number));
-            }
+            self.replication.discard(Some(number), &discarded);
             wanted.into_iter().for_each(|partition| partition.note_call(from));
         }
         true
