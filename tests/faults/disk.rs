@@ -189,3 +189,31 @@ fn snapshot_waits_for_space_without_affecting_clients() {
     let dir = disk.path(&dir.file_name().unwrap().to_string_lossy());
     lab.home.ok(&["snapshot", "verify", &dir.to_string_lossy(), "--deep"]);
 }
+
+#[test]
+fn full_disk_fails_the_stop_but_keeps_files() {
+    let lab = Lab::new(1);
+    let disk = Disk::new(&lab, "n1");
+    let stop = |mut node: Node| {
+        send("TERM", node.process.id());
+        node.process.wait()
+    };
+    let swap = |node: &Node, value| {
+        node.wait_until_ready();
+        RespClient::connect(&node.gateway).request(&["GETSET", "key", value])
+    };
+
+    let node = disk.start(&lab, 0);
+    node.ok(&lab.home, &["namespace", "set", "default", "--persist", "1s"]);
+    swap(&node, "old");
+    assert_eq!(stop(node), 0);
+
+    let node = disk.start(&lab, 0);
+    disk.fill();
+    swap(&node, "new");
+    wait_until("a save fails", || node.log().contains("not enough disk space").then_some(()));
+    assert_eq!(stop(node), 1);
+
+    disk.free();
+    assert_eq!(swap(&disk.start(&lab, 0), "last"), "$3\r\nold\r\n");
+}

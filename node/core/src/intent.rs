@@ -233,6 +233,7 @@ impl Intents {
                     ..SPINS_MAX => std::hint::spin_loop(),
                     SPINS_MAX..YIELDS_MAX => std::thread::yield_now(),
                     // The other thread may be hung. A waiter that used the CPU would look busy to the watchdog.
+                    #[expect(clippy::disallowed_methods, reason = "only reached with real threads, like a lock")]
                     _ => std::thread::sleep(Duration::from_micros(100) * (spins - YIELDS_MAX).min(200)),
                 }
             }

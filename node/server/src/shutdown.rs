@@ -72,7 +72,7 @@ impl StopSignals {
 }
 
 /// Waits for a stop signal or a [`ShutdownReason`], then shuts the node down gracefully. A second signal exits the
-/// process immediately.
+/// process immediately. Also returns the result of saving the persisted keys.
 pub async fn wait_and_stop(
     mut signals: StopSignals,
     stop: watch::Sender<StopPhase>,
@@ -80,7 +80,7 @@ pub async fn wait_and_stop(
     threads: Vec<JoinHandle<()>>,
     persist_within: Duration,
     begun: Instant,
-) -> Option<ShutdownReason> {
+) -> (Option<ShutdownReason>, std::io::Result<()>) {
     let mut parts = cluster.shutdown_reason.subscribe();
     let shutdown_reason = tokio::select! {
         () = signals.recv() => None,
@@ -131,7 +131,7 @@ pub async fn wait_and_stop(
         tracing::error!("cannot save all keys: {error}");
     }
 
-    shutdown_reason
+    (shutdown_reason, saved)
 }
 
 fn force() -> ! {

@@ -279,7 +279,7 @@ fn serve(
     start_disk(&cluster)?;
     // Only threads that serve clients are joined. The others end with the process.
     let running = [http, acceptor].into_iter().chain(workers).collect();
-    let shutdown_reason =
+    let (shutdown_reason, saved) =
         main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, config.persist_within, begun));
     cluster.remember_addresses();
     export.into_iter().for_each(otlp::OtlpExporter::finish);
@@ -305,6 +305,8 @@ fn serve(
         tracing::info!(node = me.name, "stopped, restarting");
         return Ok(ExitAction::Restart);
     }
+
+    saved.context("the node stopped without saving all keys")?;
     tracing::info!(node = me.name, "stopped, bye");
     Ok(ExitAction::Stop)
 }

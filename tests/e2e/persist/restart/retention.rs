@@ -192,3 +192,17 @@ fn start_without_save_loads_and_keeps_files() {
         stop(&mut node);
     }
 }
+
+#[test]
+fn stop_that_cannot_save_exits_with_an_error() {
+    let home = Home::new();
+    let mut node = saved_node(&home, &[], VALUE);
+    restart(&home, &mut node);
+    let obstacle = files(&home, "n1")[0].with_extension("tmp");
+    std::fs::create_dir(&obstacle).unwrap();
+
+    fill(&node.gateway, "{k}:", "newer");
+    send("TERM", node.process.id());
+    assert_eq!(node.process.wait(), 1, "{}", node.log());
+    assert_eq!(saved_keys(&home, "n1", "{k}:"), KEYS);
+}
