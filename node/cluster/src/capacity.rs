@@ -74,7 +74,7 @@ pub fn check_restart(metadata: &Metadata, report: &NodeReport) -> Result<(), Sho
     let required_bytes = required_bytes(metadata, report) as u64;
     let limit_bytes = report.memory_limit_bytes;
 
-    // The same keys take slightly more or less memory when they arrive in another order.
+    // Keys take slightly more or less memory when they arrive in another order.
     if required_bytes > limit_bytes.midpoint(sync_limit(limit_bytes)) {
         return Err(Shortage { node: report.name.clone(), namespace: None, required_bytes, limit_bytes });
     }

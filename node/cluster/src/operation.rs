@@ -106,6 +106,7 @@ impl Operations {
         if self.of != Some(operation.id) {
             *self = Operations { of: Some(operation.id), calm_p99_us: pressure.p99_us, ..Operations::default() };
         }
+
         let is_down = |node: &NodeId| metadata.nodes.get(node).is_none_or(|node| node.state == NodeState::Down);
         self.away_since.retain(|node, _| is_down(node));
         let mut goals: Vec<NodeId> = operation.moves.iter().flat_map(|each| each.to.iter().copied()).collect();
@@ -116,6 +117,7 @@ impl Operations {
         }
         self.turn_interval = operation.pace.turn();
         self.adapt(now, operation, pressure);
+
         let id = operation.id;
         let steps = match operation.state {
             // These operations have no moves. The server crate proposes their steps.

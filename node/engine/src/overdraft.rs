@@ -22,7 +22,7 @@ thread_local! {
 pub enum Overdraft {
     /// A twelfth of the limit, for input of any size, such as a file.
     Small,
-    /// As much again as the limit, which is enough to copy any entry. The caller must bound the total.
+    /// The size of the limit, which is enough to copy any entry. The caller must bound the total.
     Large,
 }
 

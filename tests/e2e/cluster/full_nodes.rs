@@ -206,7 +206,7 @@ fn full_replica_makes_its_primary_refuse_writes() {
 
 #[test]
 fn replica_without_memory_leaves_the_in_sync_set() {
-    // As in Redis, a script that has written is not refused.
+    // A script that has written is not refused, as in Redis.
     const REPLACE: &str = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[1], ARGV[1])";
     let home = Home::for_busy_failover();
     let mut cluster = FullCluster::start(&home, ["64MiB", "64MiB", "16MiB"], "--eviction none");

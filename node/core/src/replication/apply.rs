@@ -101,7 +101,9 @@ impl Applier<'_> {
         if effect.place().is_some_and(|(_, slot, _)| !partition.slots().contains(&slot)) {
             return true;
         }
+
         self.stagings.note(&effect);
+
         match effect {
             Effect::Part { .. } | Effect::Elements { .. } => self.stagings.apply((tags, effect), engine, view, now_ms),
             Effect::Set { database, slot, key, value, expires_at_ms } => {

@@ -1,7 +1,7 @@
 //! The scenario of full nodes: clients keep writing keys that must not be evicted to small nodes of unequal size.
 //!
 //! Between bursts of writes, nodes switch over, stop and crash, and partitions move without a check of their size. A
-//! node goes down only if the metadata lists another in-sync copy of all its partitions, so no acknowledged key may be
+//! node goes down only if the metadata lists another in-sync node for all its partitions, so no acknowledged key may be
 //! lost. In the end the keys are deleted, and every replica must return to the in-sync set.
 
 use crate::client::Connection;
