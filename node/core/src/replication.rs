@@ -27,6 +27,7 @@ mod backpressure;
 mod capacity;
 pub mod commit_wait;
 mod comparing;
+mod dead_space;
 mod disk_recovery;
 pub mod disk_writes;
 mod due;
@@ -164,6 +165,7 @@ pub struct Replication {
     has_protected: AtomicBool,
     /// Total size of such keys in the entries that this node has acknowledged but not applied yet.
     reserved_bytes: AtomicU64,
+    dead_space: dead_space::DeadSpace,
     backpressure: backpressure::Backpressure,
     /// Number of requests that [`crate::Node::all_or_nothing`] has run.
     local_rounds: AtomicU64,
@@ -289,6 +291,8 @@ struct Partition {
     stale_until: AtomicU64,
     /// Number of unreplicated keys that arrived with a move and did not fit, and are not counted as lost yet.
     refused_keys: AtomicU64,
+    /// Number of protected keys that this replica could not store. They are lost if it ever serves without them.
+    missing_keys: AtomicU64,
     /// This partition's contribution to [`Replication::log_bytes`].
     log_bytes: AtomicU64,
     /// The sweep of stale entries in progress, if any. LOCK: taken before the stripe locks.
@@ -374,6 +378,7 @@ impl Replication {
             has_strong: AtomicBool::new(false),
             has_protected: AtomicBool::new(false),
             reserved_bytes: AtomicU64::new(0),
+            dead_space: dead_space::DeadSpace::new(),
             backpressure: Default::default(),
             local_rounds: AtomicU64::new(0),
             changed: Mutex::default(),
@@ -789,6 +794,7 @@ impl Partition {
             tick_after: AtomicU64::new(0),
             committed_by: AtomicU64::new(0),
             refused_keys: AtomicU64::new(0),
+            missing_keys: AtomicU64::new(0),
             log_bytes: AtomicU64::new(0),
             stale: Mutex::default(),
             has_stale: AtomicBool::new(false),

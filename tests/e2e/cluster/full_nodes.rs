@@ -205,6 +205,27 @@ fn full_replica_makes_its_primary_refuse_writes() {
 }
 
 #[test]
+fn space_of_deleted_keys_causes_no_refusals() {
+    let home = Home::busy();
+    let cluster = FullCluster::start(&home, ["16MiB"; 3], "--eviction none");
+    let mut client = RespClient::connect(&cluster.nodes[0].gateway);
+    let value = "v".repeat(2000);
+
+    // Every eighth key stays, so no segment becomes empty, and the nodes fill up with dead space.
+    for batch in 0..150 {
+        let keys: Vec<String> = (0..200).map(|number| format!("job:{batch}:{number}")).collect();
+        let mut requests: Vec<_> = keys.iter().map(|key| request(&["SET", key, &value])).collect();
+        requests.extend(keys.chunks(8).flat_map(|keys| &keys[1..]).map(|key| request(&["DEL", key])));
+
+        client.send(&requests.concat());
+        for _ in &requests {
+            let reply = String::from_utf8(client.reply()).unwrap();
+            assert!(!reply.starts_with('-'), "batch {batch}: {reply}");
+        }
+    }
+}
+
+#[test]
 fn replica_without_memory_leaves_the_in_sync_set() {
     // A script that has written is not refused, as in Redis.
     const REPLACE: &str = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[1], ARGV[1])";

@@ -69,7 +69,7 @@ impl Applier<'_> {
 
         let (addressee, bytes) = effect::addressed(bytes);
         match effect::decode_tagged(bytes) {
-            Some(tagged) if addressee.is_none() => self.apply_within(Overdraft::Large, tagged),
+            Some(tagged) if addressee.is_none() => self.apply_replicated(tagged),
             // This key is unreplicated, so the replica is still complete if it does not fit.
             Some(tagged) if addressee == Some(self.me) => {
                 if self.apply_within(Overdraft::Large, tagged) != Stored::All && tagged.1.ends_value() {
@@ -79,6 +79,15 @@ impl Applier<'_> {
             }
             _ => Stored::All,
         }
+    }
+
+    /// Applies an effect that this replica has acknowledged.
+    pub fn apply_replicated(&mut self, tagged: (Tags<'_>, Effect<'_>)) -> Stored {
+        let stored = self.apply_within(Overdraft::Large, tagged);
+        if stored == Stored::LostProtected {
+            self.partition.missing_keys.fetch_add(1, Relaxed);
+        }
+        stored
     }
 
     /// Applies an effect for which no memory is reserved. Returns `false` if the value did not fit, in which case the
@@ -247,6 +256,7 @@ impl Node {
                 }
                 ReplicaOutput::Clear => {
                     applier.stagings.clear();
+                    partition.missing_keys.store(0, Relaxed);
                     partition.end_tenure(false);
                     self.drop_everything(partition, changes.peek().is_none() && !after.has_data);
                 }

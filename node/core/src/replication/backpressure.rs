@@ -24,9 +24,6 @@ use std::time::Duration;
 /// Interval at which a full node repeats its report.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Interval at which a full node looks for dead space again after it found none.
-const COMPACT_INTERVAL: Duration = Duration::from_millis(50);
-
 /// The memory reports that this node has sent and received.
 #[derive(Debug, Default)]
 pub(super) struct Backpressure {
@@ -40,7 +37,6 @@ pub(super) struct Backpressure {
 struct OwnReport {
     full: Vec<NamespaceId>,
     sent_at: Duration,
-    compact_after: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -126,12 +122,22 @@ impl Node {
     }
 
     fn is_full_for_replicas(&self, view: &View, namespace: NamespaceId) -> bool {
-        let engine = self.engine();
+        if !view.has_replicas()
+            || !view.namespace(namespace).protects_keys()
+            || !self.replication.is_replicated(namespace)
+        {
+            return false;
+        }
 
-        view.has_replicas()
-            && view.namespace(namespace).protects_keys()
-            && self.replication.is_replicated(namespace)
-            && (engine.is_overdrawn(namespace) || self.committed_bytes(namespace) > write_limit(engine.limit_bytes()))
+        let limit = write_limit(self.engine().limit_bytes());
+        let overdrawn = self.engine().overdrawn_bytes(namespace);
+        if overdrawn == 0 && self.committed_and_dead_bytes(namespace) <= limit {
+            return false;
+        }
+
+        let dead_space = &self.replication.dead_space;
+        dead_space.refresh(self, view);
+        overdrawn > dead_space.bytes_of(namespace) || self.committed_bytes(namespace) > limit
     }
 
     /// Replaces the report of node `from` with the given namespaces.
@@ -164,19 +170,22 @@ impl Node {
             backpressure.is_any_full.store(!full.is_empty(), Relaxed);
         }
 
-        if !self.replication.has_protected.load(Relaxed) || !self.report_memory() {
+        if !self.replication.has_protected.load(Relaxed) {
             return self.has_full_replicas();
         }
+        let is_full = self.report_memory();
 
-        // Writes normally compact the space of deleted keys, but no write arrives now.
-        if now >= backpressure.own.lock().compact_after {
-            while self.engine().compact_step(self.compaction_ms()) {
-                if is_over() {
-                    return true;
-                }
+        // Repay an overdraft. A write compacts only its own namespace, and none may arrive.
+        let engine = self.engine();
+        while engine.used_bytes() > engine.limit_bytes()
+            && self.replication.dead_space.total_bytes() > 0
+            && engine.compact_step(self.compaction_ms())
+        {
+            if is_over() {
+                return true;
             }
-            backpressure.own.lock().compact_after = now + COMPACT_INTERVAL;
         }
-        true
+
+        is_full || self.has_full_replicas()
     }
 }

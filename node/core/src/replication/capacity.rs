@@ -144,6 +144,10 @@ impl Node {
 
     /// Returns the memory that a write to `namespace` cannot use: the unevictable entries, and those about to be applied.
     pub(super) fn committed_bytes(&self, namespace: NamespaceId) -> u64 {
+        self.committed_and_dead_bytes(namespace).saturating_sub(self.replication.dead_space.total_bytes())
+    }
+
+    pub(super) fn committed_and_dead_bytes(&self, namespace: NamespaceId) -> u64 {
         self.engine().unevictable_bytes(namespace) + self.replication.reserved_bytes.load(Relaxed)
     }
 

@@ -191,7 +191,7 @@ impl Applier<'_> {
         // A differential chunk omits entries of any kind, which only the inventory accounts for.
         let mut stored = if compared.is_none() || inventory.is_some() { Stored::All } else { Stored::LostProtected };
         for tagged in effect::decode_chunk(effects) {
-            stored = stored.max(self.apply_within(dcache_engine::Overdraft::Large, tagged));
+            stored = stored.max(self.apply_replicated(tagged));
         }
 
         self.partition.load_records(effects);

@@ -396,6 +396,7 @@ impl Node {
             }
             if replica.serves(Duration::ZERO) {
                 partition.serving.store(replica.configuration().term, Release);
+                self.lost_keys().add(LossCause::NoMemory, partition.missing_keys.swap(0, Relaxed));
             }
         }
         Some(result)
@@ -425,6 +426,7 @@ impl Node {
         let is_wanted =
             |partition: &&Partition| partition.admits(&message.body) && !self.is_too_early(partition, &message.body);
         let wanted = self.replication.of(number).filter(is_wanted);
+        let mut is_declined = false;
         let stepped = wanted.and_then(|partition| {
             self.step_with_reservations(number, partition, |replica, reservations, now, out| {
                 // Discard the file inside the step, so that it happens before the acknowledgement and no save can
@@ -433,6 +435,7 @@ impl Node {
 
                 let has_protected = self.replication.has_protected.load(Relaxed);
                 if has_protected && !self.reserve_for(reservations, replica, &message.body) {
+                    is_declined = true;
                     return replica.decline(&message, out);
                 }
 
@@ -445,6 +448,11 @@ impl Node {
                 }
             })
         });
+
+        if is_declined {
+            // The message is sent again, and may then turn out to fit.
+            self.replication.dead_space.refresh(self, &self.view());
+        }
         if stepped.is_none() {
             self.replication.discard(Some(number), &discarded);
             wanted.into_iter().for_each(|partition| partition.note_call(from));

@@ -25,9 +25,15 @@ impl Engine {
         used.saturating_sub(evictable)
     }
 
-    /// Returns whether a namespace's unevictable entries take more memory than its maximum allows for writes.
-    pub fn is_overdrawn(&self, namespace: NamespaceId) -> bool {
-        self.budget.unevictable(namespace) > soft(self.budget.of(namespace).max())
+    /// Returns the bytes by which a namespace's unevictable memory exceeds the part of its maximum that writes may use.
+    pub fn overdrawn_bytes(&self, namespace: NamespaceId) -> u64 {
+        self.budget.unevictable(namespace).saturating_sub(soft(self.budget.of(namespace).max()))
+    }
+
+    /// Returns the part of [`Engine::dead_bytes`] that counts as unevictable.
+    pub fn unevictable_dead_bytes(&self, namespace: NamespaceId) -> u64 {
+        let evictable = self.budget.bytes(namespace).saturating_sub(self.budget.unevictable(namespace));
+        self.dead_bytes(namespace).saturating_sub(evictable)
     }
 
     /// Returns the memory charged to a namespace, in bytes. Takes no lock.
@@ -35,7 +41,7 @@ impl Engine {
         self.budget.bytes(namespace)
     }
 
-    /// Returns the bytes of a namespace's deleted entries that have not been compacted yet. Scans all segments.
+    /// Returns the bytes that compaction would free in a namespace. Scans all segments.
     pub fn dead_bytes(&self, namespace: NamespaceId) -> u64 {
         self.stripes.iter().map(|stripe| stripe.lock().dead_bytes(namespace)).sum()
     }

@@ -107,11 +107,8 @@ impl Stripe {
     /// Returns the sealed segment with the most dead space, if at least a sixteenth of it is dead.
     fn most_dead(&mut self, namespace: NamespaceId) -> Option<u32> {
         let of = |(number, segment): (usize, &Option<Segment>)| {
-            let segment = segment.as_ref()?;
-            let is_one = segment.namespace == namespace && segment.state == SegmentState::Sealed;
-            // The unused end does not count, because the copy would have one too.
-            let dead = segment.len - segment.live;
-            (is_one && dead as usize * 16 >= segment.run.len() && segment.items > 1).then_some((dead, number as u32))
+            let segment = segment.as_ref().filter(|segment| segment.namespace == namespace)?;
+            Some((segment.compactable_bytes()?, number as u32))
         };
         self.segments.iter().enumerate().filter_map(of).max().map(|found| found.1)
     }

@@ -10,6 +10,15 @@ impl Segment {
         (self.len - self.live) as usize * 4 >= self.run.len()
     }
 
+    /// Returns the dead space if the segment is worth compacting, which takes at least a sixteenth of it.
+    pub(super) fn compactable_bytes(&self) -> Option<u32> {
+        // The unused end does not count, because the copy would have one too.
+        let dead = self.len - self.live;
+        let is_worthwhile = self.is_sparse || (dead as usize * 16 >= self.run.len() && self.items > 1);
+
+        (self.state == SegmentState::Sealed && is_worthwhile).then_some(dead)
+    }
+
     /// Returns the unused bytes at offset `place`, in fillers or at the end of the segment. Stops counting once
     /// `needed` is reached.
     pub(super) fn free_bytes_after(&self, place: usize, needed: usize) -> usize {
@@ -37,10 +46,10 @@ impl Stripe {
         (wanted + 1).next_power_of_two().clamp(self.budget.arena().run_bytes_min(), max)
     }
 
-    /// Returns the bytes of the deleted entries in a namespace's segments.
+    /// Returns the dead space that compaction would free in a namespace's segments, in bytes.
     pub fn dead_bytes(&self, namespace: NamespaceId) -> u64 {
         let segments = self.segments.iter().flatten().filter(|segment| segment.namespace == namespace);
-        segments.map(|segment| u64::from(segment.len - segment.live)).sum()
+        segments.filter_map(Segment::compactable_bytes).map(u64::from).sum()
     }
 
     fn pages_for(&self, bytes: usize) -> u32 {

@@ -315,7 +315,7 @@ impl Store {
         }
     }
 
-    /// Fails if this node is the last holder of a partition that it cannot save, because its copy is incomplete.
+    /// Fails if this node is the last holder of a partition that it cannot save, because it lacks some keys.
     fn require_savable(&self, metadata: &Metadata) -> io::Result<()> {
         let me = self.core.config().member();
 
