@@ -213,6 +213,15 @@ enum FragmentReply {
     OfSubRequest(usize),
 }
 
+impl FragmentReply {
+    fn held_bytes(&self) -> usize {
+        match self {
+            FragmentReply::Have(reply) => reply.capacity(),
+            FragmentReply::OfSubRequest(_) => 0,
+        }
+    }
+}
+
 impl Fragment {
     /// Returns the key positions and the reply, or `None` if the reply has not arrived.
     fn completed_reply(&self) -> Option<(&[usize], &[u8])> {

@@ -414,6 +414,11 @@ impl Node {
         self.engine().trim_step(ENTRIES, self.unix_ms()) >= ENTRIES
     }
 
+    /// Frees a little of the space that deleted entries take. Returns `true` if there may be more.
+    pub fn compact_step(&self) -> bool {
+        self.engine().compact_step(self.compaction_ms())
+    }
+
     /// Allows clients to use the `DEBUG` command.
     pub fn allow_debug(&self) {
         self.has_debug.store(true, Relaxed);

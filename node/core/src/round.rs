@@ -52,6 +52,8 @@ pub(crate) struct Rounds {
     recovery: Mutex<recovery::Recovery>,
     pings: inquiry::Pings,
     stamps: calls::Stamps,
+    /// One reference for each read that holds large partial replies, and this one.
+    large_reads: std::sync::Arc<()>,
 }
 
 impl std::fmt::Debug for Rounds {
@@ -64,7 +66,7 @@ impl Rounds {
     pub fn new(workers: usize) -> Rounds {
         let (lanes, ledger, recovery, pings, stamps) = Default::default();
         let executors = (0..workers.max(1)).map(|_| tasks::Executor::default()).collect();
-        Rounds { executors, lanes, ledger, recovery, pings, stamps }
+        Rounds { executors, lanes, ledger, recovery, pings, stamps, large_reads: Default::default() }
     }
 
     /// Stamps this node's slots when it gains a partition. A read may have seen that partition on its former primary,

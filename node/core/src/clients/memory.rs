@@ -27,6 +27,9 @@ const SMALL_SHARED_BYTES: usize = 2 << 20;
 /// The cache is asked to make room whenever the reserved bytes have grown by this much.
 const ROOM_STEP_BYTES: usize = 1 << 20;
 
+/// The total that is left to clients however full the node is, unless 1/16 of its memory is more.
+const SCARCE_BYTES_MIN: usize = 4 << 20;
+
 /// Maximum contribution of one client's buffers to [`ClientMemory::crowd`].
 const CROWD_SHARE_BYTES: usize = 512 << 10;
 
@@ -36,8 +39,12 @@ pub type MakeRoom = Box<dyn Fn(usize) -> bool + Send + Sync>;
 
 /// The total and its limits, in bytes.
 pub struct ClientMemory {
-    limit: usize,
-    buffer_limit: usize,
+    /// The limits while the cache can make room.
+    limit_max: usize,
+    buffer_limit_max: usize,
+    /// The current limits, which are lower while the cache is full of keys that must not be evicted.
+    limit: AtomicUsize,
+    buffer_limit: AtomicUsize,
     reserved: AtomicUsize,
     buffered: AtomicUsize,
     /// The sum of the clients' buffers, each counted up to `CROWD_SHARE_BYTES`.
@@ -55,9 +62,14 @@ pub struct ClientMemory {
 
 impl ClientMemory {
     pub(super) fn new(memory_bytes: u64, clients: OpenClients) -> ClientMemory {
+        let limit_max = (memory_bytes / 2).max(16 << 20) as usize;
+        let buffer_limit_max = (memory_bytes / 8).clamp(8 << 20, 4 << 30) as usize;
+
         ClientMemory {
-            limit: (memory_bytes / 2).max(16 << 20) as usize,
-            buffer_limit: (memory_bytes / 8).clamp(8 << 20, 4 << 30) as usize,
+            limit_max,
+            buffer_limit_max,
+            limit: AtomicUsize::new(limit_max),
+            buffer_limit: AtomicUsize::new(buffer_limit_max),
             reserved: AtomicUsize::new(0),
             buffered: AtomicUsize::new(0),
             crowd: AtomicUsize::new(0),
@@ -78,13 +90,30 @@ impl ClientMemory {
 
     /// Returns the limit of the total.
     pub fn limit(&self) -> usize {
-        self.limit
+        self.limit.load(Relaxed)
+    }
+
+    /// Returns the highest value of [`ClientMemory::limit`].
+    pub fn limit_max(&self) -> usize {
+        self.limit_max
+    }
+
+    /// Adjusts the limits to the bytes that the cache has free or can free. `None` means that it can evict every key.
+    pub fn follow_cache(&self, spare_bytes: Option<u64>) {
+        let guaranteed = (self.limit_max / 8).max(SCARCE_BYTES_MIN);
+        let limit = spare_bytes.map_or(self.limit_max, |spare| self.limit_max.min(guaranteed + spare as usize));
+
+        // Every request reads these, so they are written only if they change.
+        if limit != self.limit() {
+            self.limit.store(limit, Relaxed);
+            self.buffer_limit.store(self.buffer_limit_max.min(limit / 2), Relaxed);
+        }
     }
 
     /// Returns the part of the limit that buffers can use without backpressure.
     #[inline]
     pub fn buffer_limit(&self) -> usize {
-        self.buffer_limit
+        self.buffer_limit.load(Relaxed)
     }
 
     /// Returns the sum of reserved and buffered bytes.
@@ -133,8 +162,10 @@ impl ClientMemory {
 
     /// Large buffers count only in part, so that one large transfer does not make transactions fail.
     fn reserved_limit(&self) -> usize {
-        let buffers = self.buffered().min(self.buffer_limit).max(self.crowd());
-        self.limit - buffers.min(self.limit / 2)
+        let buffers = self.buffered().min(self.buffer_limit()).max(self.crowd());
+        let limit = self.limit();
+
+        limit - buffers.min(limit / 2)
     }
 
     /// Frees `missing` bytes for a requester that would hold `held`, by disconnecting a client that holds more than twice
@@ -142,13 +173,13 @@ impl ClientMemory {
     #[cold]
     fn evict_larger(&self, held: usize, is_small: bool, missing: usize) -> bool {
         // The memory is used before it is free, so only a little is granted in advance.
-        let is_granted = missing <= held.max(self.buffer_limit / 2);
+        let is_granted = missing <= held.max(self.buffer_limit() / 2);
         if self.leaving.load(Relaxed) >= missing {
             return is_granted;
         }
 
         // Clients of moderate size yield only to small ones, or each newcomer would displace one of its peers.
-        let tolerated = if is_small { 2 * held } else { (2 * held).max(self.limit / 16) };
+        let tolerated = if is_small { 2 * held } else { (2 * held).max(self.limit() / 16) };
         if self.largest.load(Relaxed) <= tolerated {
             return false;
         }
@@ -224,7 +255,7 @@ impl Charge {
 
     /// Reserves more bytes if they fit. This may evict entries, so the caller must not hold a lock of the engine.
     pub fn try_grow(&mut self, bytes: usize) -> Result<(), WireError> {
-        if bytes <= self.memory.limit {
+        if bytes <= self.memory.limit() {
             // Adding first lets concurrent requests see each other.
             let reserved = self.add(bytes);
             if self.fits(bytes, reserved) {
@@ -279,7 +310,7 @@ impl Charge {
             None => (self.bytes, SMALL_SHARED_BYTES),
         };
         let is_small = held <= small;
-        let limit = if is_small { memory.limit + memory.buffer_limit / 4 } else { memory.reserved_limit() };
+        let limit = if is_small { memory.limit() + memory.buffer_limit_max / 4 } else { memory.reserved_limit() };
         if reserved > limit && !memory.evict_larger(held, is_small, reserved - limit) {
             return false;
         }

@@ -179,7 +179,7 @@ impl Node {
         let engine = self.engine();
         while engine.used_bytes() > engine.limit_bytes()
             && self.replication.dead_space.total_bytes() > 0
-            && engine.compact_step(self.compaction_ms())
+            && self.compact_step()
         {
             if is_over() {
                 return true;

@@ -147,6 +147,19 @@ impl Node {
         self.committed_and_dead_bytes(namespace).saturating_sub(self.replication.dead_space.total_bytes())
     }
 
+    /// Limits the memory of clients to what the protected keys leave. The caller must hold no lock of the engine.
+    pub fn update_client_limits(&self) {
+        let limit = self.engine().limit_bytes();
+        let is_scarce = self.replication.has_protected.load(Relaxed)
+            && self.committed_and_dead_bytes(NamespaceId::DEFAULT) > limit / 2;
+
+        let spare_bytes = is_scarce.then(|| {
+            self.replication.dead_space.refresh(self, &self.view());
+            limit.saturating_sub(self.committed_bytes(NamespaceId::DEFAULT))
+        });
+        self.clients().memory().follow_cache(spare_bytes);
+    }
+
     pub(super) fn committed_and_dead_bytes(&self, namespace: NamespaceId) -> u64 {
         self.engine().unevictable_bytes(namespace) + self.replication.reserved_bytes.load(Relaxed)
     }

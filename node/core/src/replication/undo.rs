@@ -82,7 +82,7 @@ impl UndoLog {
     /// Returns the size that the log may reach. The atomicity of a strong round must not depend on other clients.
     fn limit(&self, memory: &ClientMemory) -> u64 {
         let bytes = match self.logged_as {
-            Some(_) => memory.limit() as u64,
+            Some(_) => memory.limit_max() as u64,
             None => (self.charge.as_ref().map_or(0, Charge::bytes) + memory.available()) as u64,
         };
         bytes.clamp(GUARANTEED_BYTES, BYTES_MAX)

@@ -10,6 +10,7 @@ use super::coordinator::{Part, Round, poll_batches};
 use super::plan::Plan;
 use super::retry::{Retries, Setback};
 use super::tasks::{Context, Task};
+use crate::clients::memory::BufferCharge;
 use crate::command::{self, Command, Gateway, InternalFlags, keys_of};
 use crate::commit::Cut;
 use crate::commit::message::{Locking, Response, Status, Timing};
@@ -38,6 +39,7 @@ pub(crate) struct AtomicRequest {
     may_read_unlocked: bool,
     may_undo: bool,
     is_transaction: bool,
+    only_reads: bool,
     attempt: Option<Attempt>,
     /// The error that replaces any other, because an earlier attempt may have taken effect.
     doubt: Option<WireError>,
@@ -52,6 +54,8 @@ struct Attempt {
     began: Duration,
     /// Whether running its writes twice does no harm.
     is_repeatable: bool,
+    /// The expected memory of the replies if they are large, and a reference that counts this attempt as such.
+    large_replies: Option<(BufferCharge, Arc<()>)>,
 }
 
 /// The properties of a request that determine how it runs.
@@ -89,7 +93,16 @@ impl Survey {
 impl AtomicRequest {
     pub fn new(job: Arc<Job>) -> AtomicRequest {
         let (retries, attempt, doubt) = Default::default();
-        AtomicRequest { job, retries, may_read_unlocked: true, may_undo: true, is_transaction: false, attempt, doubt }
+        AtomicRequest {
+            job,
+            retries,
+            may_read_unlocked: true,
+            may_undo: true,
+            is_transaction: false,
+            only_reads: false,
+            attempt,
+            doubt,
+        }
     }
 
     fn survey(&mut self, cx: &Context<'_>) -> Result<Survey, WireError> {
@@ -119,10 +132,15 @@ impl AtomicRequest {
 
     /// Plans the next attempt, or returns `None` if it must wait.
     fn begin(&mut self, cx: &Context<'_>) -> Result<Option<Attempt>, WireError> {
-        if !self.retries.is_due(cx) {
+        if !self.retries.is_due(cx) || (self.only_reads && lacks_buffer_space(cx)) {
             return Ok(None);
         }
         let Survey { plan, spread, writes, flushes, is_absolute, may_not_fit } = self.survey(cx)?;
+        self.only_reads = !writes;
+        if self.only_reads && lacks_buffer_space(cx) {
+            return Ok(None);
+        }
+
         let is_unlocked = self.may_read_unlocked && !writes && !self.is_transaction && spread.strong.is_none();
         if !is_unlocked && !self.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
             return Ok(None);
@@ -139,7 +157,15 @@ impl AtomicRequest {
         }
         let header = self.job.request().header(cx.view, plan.covers_nodes());
         let is_repeatable = is_absolute && spread.strong.is_none() && cx.view.has_replicas();
-        Ok(Some(Attempt { plan, header, mode: (locking, timing), round, began: cx.now, is_repeatable }))
+        Ok(Some(Attempt {
+            plan,
+            header,
+            mode: (locking, timing),
+            round,
+            began: cx.now,
+            is_repeatable,
+            large_replies: None,
+        }))
     }
 
     /// Returns the reply, or `None` while the request is in progress.
@@ -148,11 +174,12 @@ impl AtomicRequest {
             if self.attempt.is_none() {
                 self.attempt = self.begin(cx)?;
             }
-            let Some(result) =
-                self.attempt.as_mut().and_then(|attempt| attempt.poll(cx, self.is_transaction, &mut self.doubt))
-            else {
+            let Some(attempt) = &mut self.attempt else { return Ok(None) };
+            let Some(result) = attempt.poll(cx, self.is_transaction, &mut self.doubt) else {
+                attempt.charge_replies(cx);
                 return Ok(None);
             };
+
             self.attempt.take().and_then(|attempt| attempt.round).into_iter().for_each(|round| round.detach(cx));
             let setback = match result {
                 Ok(reply) => return Ok(Some(reply)),
@@ -226,6 +253,18 @@ impl Attempt {
         }))
     }
 
+    /// Charges the replies that wait for those of other nodes, which are expected to be about as large.
+    fn charge_replies(&mut self, cx: &Context<'_>) {
+        let responses = self.plan.parts.iter().filter_map(|part| part.result.as_ref()?.as_ref().ok());
+        let largest = responses.map(|response| response.replies.len()).max().unwrap_or(0);
+        if largest < crate::session::OUTPUT_BYTES_MAX {
+            return;
+        }
+
+        let charge = BufferCharge::new(cx.node.clients().memory(), largest * self.plan.parts.len());
+        self.large_replies = Some((charge, Arc::clone(&cx.node.rounds.large_reads)));
+    }
+
     fn unlocked_result(&self, cx: &Context<'_>) -> Result<ScriptReply, Setback> {
         self.plan.parts.iter().find_map(Part::setback).map_or(Ok(()), Err)?;
         // The margin covers a difference in the rates of the nodes' clocks.
@@ -238,6 +277,12 @@ impl Attempt {
         self.plan.merge(cx, self.header.version(), &mut reply.bytes, |_, _| {}).ok_or(Setback::Conflict)?;
         Ok(reply)
     }
+}
+
+/// Returns whether a read must wait, because others are still collecting large replies and the buffers are full.
+fn lacks_buffer_space(cx: &Context<'_>) -> bool {
+    let memory = cx.node.clients().memory();
+    Arc::strong_count(&cx.node.rounds.large_reads) > 1 && memory.buffered() > memory.limit()
 }
 
 /// Counts a command of a transaction. `SELECT` is counted when the session repeats it.

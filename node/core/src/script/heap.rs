@@ -22,6 +22,9 @@ const STEP_BYTES: usize = 64 << 10;
 /// Size up to which a state or a buffer is never refused.
 const GUARANTEED_BYTES: usize = 256 << 10;
 
+/// Size up to which a state holds only compiled scripts and small values.
+const ORDINARY_BYTES: usize = 2 << 20;
+
 /// Minimum growth between two forced collections, unless memory is scarce.
 const COLLECTION_BYTES_MIN: usize = 1 << 20;
 
@@ -252,7 +255,8 @@ impl Meter {
     /// Returns `true` if a collection could make up for the allocation, and no other state has exceeded the limit.
     fn may_overdraw(&self, wanted: usize) -> bool {
         let used = self.used.get();
-        let limit = self.memory.limit();
+        // Ordinary scripts must keep working on a full node, because they may be the ones that delete keys.
+        let limit = if used < ORDINARY_BYTES { self.memory.limit_max() } else { self.memory.limit() };
         let reserved = self.memory.reserved();
         let growth = wanted.saturating_sub(used);
 
@@ -271,7 +275,7 @@ impl Meter {
         self.charge.borrow_mut().set(used + STEP_BYTES);
         self.live.set(self.live.get().min(used));
 
-        if self.memory.available() > 0 {
+        if self.memory.available() > 0 || used < ORDINARY_BYTES {
             self.overdrafts.set(0);
         }
     }

@@ -583,7 +583,7 @@ impl Interpreter {
 
     /// Frees the garbage of a large script. Returns `false` if the state is too large to keep.
     fn trim(&mut self, memory: &ClientMemory) -> bool {
-        let kept_bytes = (memory.limit() / KEPT_PART).min(KEPT_BYTES_MAX);
+        let kept_bytes = (memory.limit_max() / KEPT_PART).min(KEPT_BYTES_MAX);
         if self.heap.used_bytes() <= self.retained_bytes + kept_bytes {
             return true;
         }

@@ -12,6 +12,9 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 /// Size above which a request or reply counts as large and may have to wait for buffer space.
 pub const LARGE_BYTES: usize = 256 << 10;
 
+/// Size above which a reply is unlikely to fit in a socket, so that a client which does not read keeps it buffered.
+const HUGE_BYTES: usize = 2 << 20;
+
 /// Maximum number of requests that one estimate looks at.
 const REQUESTS_MAX: usize = 32;
 
@@ -24,6 +27,8 @@ pub enum ReplySize {
     Unknown,
     /// The request reads more than [`LARGE_BYTES`] of local values.
     Large,
+    /// The request reads more than `HUGE_BYTES` of local values.
+    Huge,
 }
 
 impl Session {
@@ -45,7 +50,7 @@ impl Session {
             if let Some(command) = command::find(args) {
                 largest = largest.max(self.expected_reply_to(&view, command, args));
             }
-            if largest == ReplySize::Large {
+            if largest >= ReplySize::Large {
                 break;
             }
             rest = &rest[consumed..];
@@ -86,6 +91,10 @@ impl Session {
             }
         }
 
-        if total > LARGE_BYTES { ReplySize::Large } else { size }
+        match total {
+            _ if total > HUGE_BYTES => ReplySize::Huge,
+            _ if total > LARGE_BYTES => ReplySize::Large,
+            _ => size,
+        }
     }
 }

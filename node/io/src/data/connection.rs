@@ -312,6 +312,16 @@ impl Connection {
                         }
                     }
                     self.write_replies()?;
+
+                    // Hundreds of clients that each used their whole budget would delay the others for long. A client
+                    // that has received much of a request continues, so that it releases its buffer.
+                    if length >= CROWDED_READ_BYTES
+                        && self.input.len() < CROWDED_READ_BYTES
+                        && self.shared.buffers.is_crowded()
+                    {
+                        self.update_account();
+                        event_loop::yield_now().await;
+                    }
                 }
                 ConnectionEvent::Writable | ConnectionEvent::Notified => {}
             }
@@ -370,20 +380,14 @@ impl Connection {
         }
         // Allocate only when data is available, and grow the buffer for a long request in small steps.
         ready!(self.stream.poll_read_ready(context))?;
+        let length = if is_crowded { self.crowded_read_bytes() } else { usize::MAX };
         match self.input.len() < INPUT_GROWTH_MAX {
-            true => self.input.reserve(self.input.len().max(if is_crowded { CROWDED_READ_BYTES } else { 16 << 10 })),
+            true if is_crowded => self.input.reserve(length.min(LARGE_BYTES)),
+            true => self.input.reserve(self.input.len().max(16 << 10)),
             false if self.input.len() == self.input.capacity() => self.input.reserve_exact(self.growth_of_input()),
             false => {}
         }
 
-        // Reading little beyond the current request lets the client's turn end with it.
-        let length = match is_crowded {
-            true if self.account.has_turn() => {
-                (self.input_start + self.input_needed).saturating_sub(self.input.len()).max(CROWDED_READ_BYTES)
-            }
-            true => CROWDED_READ_BYTES,
-            false => usize::MAX,
-        };
         let mut stream = (&mut self.stream).take(length as u64);
         pin!(stream.read_buf(&mut self.input)).poll(context)
     }
@@ -502,7 +506,8 @@ impl Connection {
                 false => 0,
             };
             if self.input.capacity() > 4 * self.input.len() + spare_max {
-                self.input.shrink_to_fit();
+                // Shrinking in place would leave a hole that is too small for the next buffer of this size.
+                self.input = self.input.to_vec();
             }
         }
     }

@@ -228,6 +228,11 @@ impl Outbox {
         self.forwarded_max = (self.forwarded_max + 1).min(most);
     }
 
+    /// Returns `true` if the reply to a forwarded request is outstanding.
+    pub fn has_forwarded(&self) -> bool {
+        self.forwarded > 0
+    }
+
     /// Returns `true` if recent forwarded replies were large enough to push the limit below its initial value.
     pub fn replies_are_large(&self) -> bool {
         self.forwarded_max < OPEN_FANOUTS_FIRST

@@ -31,6 +31,11 @@ const GRACE: Duration = Duration::from_secs(1);
 /// Replaces `GRACE` if the total is exceeded, and shortly after an eviction, because clients often freeze together.
 const SHORT_GRACE: Duration = Duration::from_millis(200);
 
+/// `SHORT_GRACE` is halved after each series of this many evictions, up to `HALVINGS_MAX` times. Otherwise hundreds of
+/// frozen clients would each hold a turn for that long.
+const EVICTIONS_PER_HALVING: u32 = 4;
+const HALVINGS_MAX: u32 = 3;
+
 /// Minimum interval between two searches for clients to evict. Also replaces `GRACE` at twice the total.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -41,6 +46,8 @@ pub enum Need {
     Request,
     /// To run a request that is expected to have a large reply.
     LargeReply,
+    /// To run a request that is expected to have a reply of several megabytes.
+    HugeReply,
     /// To run a request whose reply may have any size.
     UnknownReply,
     /// To continue although its earlier requests or replies are still buffered.
@@ -53,10 +60,8 @@ pub struct Buffers {
     memory: Arc<ClientMemory>,
     /// Maximum bytes of unread replies per client.
     pub unread_bytes_max: usize,
-    /// The value of [`ClientMemory::crowd`] above which the buffers are crowded.
-    crowd_limit: usize,
     /// Whether the turn of each [`Need`] is taken.
-    turns: [AtomicBool; 4],
+    turns: [AtomicBool; 5],
     /// Whether a client has waited for a turn since the last search.
     has_waiter: AtomicBool,
     stalls: Mutex<Stalls>,
@@ -67,6 +72,8 @@ struct Stalls {
     by_client: BTreeMap<u64, Stall>,
     searched_at: Option<Instant>,
     evicted_at: Option<Instant>,
+    /// The number of evictions since the last pause of `GRACE` without one.
+    recent_evictions: u32,
 }
 
 #[derive(Debug)]
@@ -85,7 +92,6 @@ impl Buffers {
         let memory = Arc::clone(core.clients().memory());
         Buffers {
             unread_bytes_max: memory.buffer_limit().clamp(32 << 20, 256 << 20),
-            crowd_limit: memory.buffer_limit() / 2 * 3,
             memory,
             turns: Default::default(),
             has_waiter: AtomicBool::new(false),
@@ -112,7 +118,7 @@ impl Buffers {
     /// Returns `true` if the buffers are full because of many clients.
     #[inline]
     pub fn is_crowded(&self) -> bool {
-        self.memory.crowd() > self.crowd_limit
+        self.memory.crowd() > self.memory.buffer_limit() / 2 * 3
     }
 
     /// Returns `true` if there is no room for another client that does not read, not even for the grace period.
@@ -148,10 +154,14 @@ impl Buffers {
         let room = self.memory.limit().saturating_sub(self.memory.reserved());
         let mut excess = stalled.saturating_sub(largest + room.max(self.memory.buffer_limit()));
 
-        let is_urgent = excess > 0 || stalls.evicted_at.is_some_and(|at| now < at + GRACE);
+        if stalls.evicted_at.is_none_or(|at| now >= at + GRACE) {
+            stalls.recent_evictions = 0;
+        }
+
+        let is_urgent = excess > 0 || stalls.recent_evictions > 0;
         let grace = match is_urgent {
             true if excess > self.memory.limit() => SEARCH_INTERVAL,
-            true => SHORT_GRACE,
+            true => SHORT_GRACE / (1 << (stalls.recent_evictions / EVICTIONS_PER_HALVING).min(HALVINGS_MAX)),
             false => GRACE,
         };
         if self.has_waiter.swap(false, Relaxed) {
@@ -171,7 +181,8 @@ impl Buffers {
         }
     }
 
-    fn is_over_total(&self) -> bool {
+    /// Returns `true` if clients together hold more than their total.
+    pub fn is_over_total(&self) -> bool {
         self.memory.total() > self.memory.limit()
     }
 }
@@ -250,7 +261,11 @@ impl BufferAccount {
     /// Disconnects the client to free its buffers.
     pub fn evict(&self) {
         let buffers = &self.shared.buffers;
-        buffers.stalls.lock().evicted_at = Some(Instant::now());
+        let mut stalls = buffers.stalls.lock();
+        stalls.evicted_at = Some(Instant::now());
+        stalls.recent_evictions = stalls.recent_evictions.saturating_add(1);
+        drop(stalls);
+
         buffers.memory.evict(&self.client);
     }
 

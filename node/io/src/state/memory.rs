@@ -124,6 +124,9 @@ impl Monitor {
                 heap::retain_freed_blocks(limit);
             }
             drop(deduction);
+
+            core.update_client_limits();
+            is_settled &= core.clients().memory().limit() == core.clients().memory().limit_max();
             buffers.evict_stalled();
             heap.maintain(core, taken.saturating_sub(engine), unexplained);
         }
@@ -131,11 +134,15 @@ impl Monitor {
 
     /// Takes a sample on a worker. Returns the number of received bytes after which the next one is due.
     pub fn check_burst(&self, core: &Node, buffers: &Buffers) -> usize {
+        core.update_client_limits();
         buffers.evict_stalled();
 
         let (engine, limit) = core.memory();
         if engine + BURST_BYTES_MAX + self.0.lock().bytes > limit {
-            let resident = os::anonymous_and_file_bytes();
+            let resident = match are_clients_greedy(core, buffers) {
+                true => self.resident_after_trim(core, buffers),
+                false => os::anonymous_and_file_bytes(),
+            };
             self.0.lock().update(core, buffers, resident);
             // A gateway's buffers can grow without a write of its own.
             if core.trim_step() && spare_bytes(resident, limit) < 2 * HEADROOM_BYTES {
@@ -168,7 +175,7 @@ impl Monitor {
             return true;
         }
 
-        let excess = memory.reserved().saturating_sub(memory.buffer_limit()) as u64;
+        let excess = memory.reserved().saturating_sub(memory.limit_max() / 4) as u64;
         let (taken, code) = self.resident_after_trim(core, buffers);
         let mut deduction = self.0.lock();
         let burst_before = deduction.burst;
@@ -178,8 +185,9 @@ impl Monitor {
 
         // Other threads may keep writing, so the number of steps is limited.
         let steps = URGENT_TRIM_STEPS as u64 + (bytes + RESERVED_SLACK_BYTES) / TRIM_STEP_BYTES_MIN;
-        let can_evict_more = (0..steps).all(|_| core.trim_step());
-        let fits = can_evict_more || core.engine().used_bytes() + excess <= limit + RESERVED_SLACK_BYTES;
+        let has_room = || core.engine().used_bytes() + excess <= limit + RESERVED_SLACK_BYTES;
+        let can_free_more = (0..steps).all(|_| core.trim_step() || (!has_room() && core.compact_step()));
+        let fits = can_free_more || has_room();
 
         let mut deduction = self.0.lock();
         if !fits {
@@ -229,11 +237,21 @@ impl Deduction {
         let spare = spare_bytes((taken, code), limit);
         let is_in_the_way =
             code > CODE_BYTES + HEADROOM_BYTES && spare < CODE_BYTES || code > CODE_BYTES && spare < HEADROOM_BYTES / 2;
+        let is_in_the_way = is_in_the_way || (are_clients_greedy(core, buffers) && spare < 2 * HEADROOM_BYTES);
+
         if is_in_the_way && self.unmapped_at.is_none_or(|at| at.elapsed() > UNMAP_INTERVAL) {
             os::unmap_code();
             self.unmapped_at = Some(Instant::now());
         }
     }
+}
+
+/// Returns whether clients hold more than the buffers of an ordinary load, which justifies slower ways to free memory.
+fn are_clients_greedy(core: &Node, buffers: &Buffers) -> bool {
+    let memory = core.clients().memory();
+    let is_scarce = memory.limit() < memory.limit_max() / 2;
+
+    buffers.is_crowded() || is_scarce || memory.reserved() > memory.buffer_limit() / 2
 }
 
 /// Returns the bytes of overhead above the allowance. `taken` is the total that the process has allocated.

@@ -76,10 +76,17 @@ impl Fanout {
     pub fn held_bytes(&self) -> usize {
         let forwarded: usize = self.sub_requests.iter().map(|sub_request| sub_request.request.len()).sum();
         let requests = forwarded + self.job().map_or(0, |job| job.request().bytes.len());
-        let FanoutPlan::Detour(detour) = &self.plan else { return requests };
 
-        let bytes = |read: &Read| if let Stage::Done(Ok(reply)) = &read.stage { reply.capacity() } else { 0 };
-        requests + detour.reads.lock().iter().map(bytes).sum::<usize>()
+        match &self.plan {
+            FanoutPlan::Detour(detour) => {
+                let bytes = |read: &Read| if let Stage::Done(Ok(reply)) = &read.stage { reply.capacity() } else { 0 };
+                requests + detour.reads.lock().iter().map(bytes).sum::<usize>()
+            }
+            FanoutPlan::Split { fragments, .. } => {
+                requests + fragments.iter().map(|fragment| fragment.reply.held_bytes()).sum::<usize>()
+            }
+            _ => requests,
+        }
     }
 
     /// Restores the plan and the sub-requests that were diverted, and returns their results.

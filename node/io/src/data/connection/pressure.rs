@@ -9,7 +9,7 @@ use std::io;
 use std::time::Instant;
 
 /// Size of a read while the buffers are crowded. The rest of a client's input stays in its socket.
-pub(super) const CROWDED_READ_BYTES: usize = 4 << 10;
+pub(super) const CROWDED_READ_BYTES: usize = 2 << 10;
 
 impl Connection {
     /// Records the size of the connection's buffers.
@@ -27,7 +27,33 @@ impl Connection {
         }
 
         let is_ahead = self.is_waiting || self.outbox.is_waiting();
-        self.account.may_grow(if is_ahead { Need::Backlog } else { Need::Request })
+        match is_ahead {
+            true => self.account.may_grow(Need::Backlog),
+            false => self.has_rest_arrived() || self.account.may_grow(Need::Request),
+        }
+    }
+
+    /// Returns the number of bytes to read, and to allocate, while the buffers are crowded. Reading little beyond the
+    /// current request lets the client release its buffer with that request.
+    #[cold]
+    pub(super) fn crowded_read_bytes(&self) -> usize {
+        match self.account.has_turn() || self.has_rest_arrived() {
+            true => self.missing_bytes().max(CROWDED_READ_BYTES),
+            false => CROWDED_READ_BYTES,
+        }
+    }
+
+    /// Returns `true` if the socket holds the rest of a request of moderate size, which needs a buffer only briefly.
+    fn has_rest_arrived(&self) -> bool {
+        let missing = self.missing_bytes();
+
+        missing > 0
+            && self.input_needed <= LARGE_BYTES
+            && rustix::io::ioctl_fionread(self.stream.stream()).is_ok_and(|ready| ready >= missing as u64)
+    }
+
+    fn missing_bytes(&self) -> usize {
+        (self.input_start + self.input_needed).saturating_sub(self.input.len())
     }
 
     /// Returns `true` if the requests in `input` may run although the node's buffers are full.
@@ -37,6 +63,11 @@ impl Connection {
         let may_hold_locks = self.session.has_unfinished_work() && !self.is_waiting;
         if has_no_request || may_hold_locks {
             return true;
+        }
+
+        // Each forwarded request may bring a reply of any size.
+        if self.outbox.has_forwarded() && self.shared.buffers.is_over_total() {
+            return false;
         }
 
         let pending = self.outbox_bytes.max(self.outbox.unwritten_bytes());
@@ -49,6 +80,7 @@ impl Connection {
             ReplySize::Small => true,
             ReplySize::Unknown if !were_large => self.account.may_grow(Need::UnknownReply),
             ReplySize::Unknown | ReplySize::Large => self.account.may_grow(Need::LargeReply),
+            ReplySize::Huge => self.account.may_grow(Need::HugeReply),
         }
     }
 
