@@ -19,7 +19,11 @@ fn http_with(node: &Node, method: &str, path: &str, authorization: &str, body: &
     let login = if authorization.is_empty() { String::new() } else { format!("Authorization: {authorization}\r\n") };
     let head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{login}");
     let length = body.len();
-    write!(stream, "{head}Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
+
+    // One write: a body that arrives after the node has refused the request and closed the socket causes a reset.
+    let request = format!("{head}Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}");
+    stream.write_all(request.as_bytes()).unwrap();
+
     let text = read_all(stream);
     let status = text.split(' ').nth(1).and_then(|status| status.parse().ok());
     (status.unwrap_or_else(|| panic!("{method} {path}: {text:?}")), text)
