@@ -83,15 +83,15 @@ impl Transaction {
             return Ok(());
         }
 
-        let mut request = args.encoded();
-        request.shrink_to_fit();
+        // Shrinking the request would split off a tiny block, which keeps its neighbours from merging once they are free.
+        let request = args.encoded();
         self.bytes += request.len();
         if self.requests.len() >= REQUESTS_MAX || self.bytes > BYTES_MAX {
             self.fail();
             return Err(other("ERR the transaction is too large"));
         }
 
-        self.reserve(request.len())?;
+        self.reserve(request.capacity())?;
         self.requests.push(request);
         Ok(())
     }

@@ -22,7 +22,11 @@ struct Frozen<'a> {
 
 impl<'a> Frozen<'a> {
     fn new(node: &Node, requests: &'a [u8]) -> Frozen<'a> {
-        let stream = TcpStream::connect(&node.gateway).unwrap();
+        Frozen::at(&node.gateway, requests)
+    }
+
+    fn at(address: &str, requests: &'a [u8]) -> Frozen<'a> {
+        let stream = TcpStream::connect(address).unwrap();
         stream.set_nonblocking(true).unwrap();
         Frozen { stream, unsent: requests }
     }
@@ -124,6 +128,45 @@ fn frozen_readers_do_not_delay_others() {
         assert_eq!(client.request(&["GET", &small]), "$-1\r\n");
         assert_eq!(client.request(&["SET", &small, &"y".repeat(MIB)]), "+OK\r\n");
         assert!(client.request(&["GET", &small]).len() > MIB);
+    }
+}
+
+#[test]
+fn partial_replies_count_as_buffers() {
+    const CLIENTS: usize = 100;
+    const REPLY_MIB: usize = 8;
+
+    let home = Home::busy();
+    let flags = [&FLAGS[..], &["--memcached", "127.0.0.1:0"]].concat();
+    let nodes = formed(&home, ["n1", "n2"].map(|name| Node::start(&home, name, &flags)).into(), 0);
+    let log = nodes[0].log();
+    let memcached = log.split_whitespace().skip_while(|word| *word != "memcached").nth(1).unwrap();
+
+    let status = status(&home, &nodes[0]);
+    let [local, remote] = ["n1", "n2"].map(|owner| key_of(&status, owner, "value"));
+    let mut client = prompt_client(&nodes[0]);
+    for key in [&local, &remote] {
+        assert_eq!(client.request(&["SET", key, &"x".repeat(MIB / 8)]), "+OK\r\n");
+    }
+
+    let keys = [local.as_str(), remote.as_str()].repeat(4 * REPLY_MIB);
+    let mget = request(&[&["MGET"], &keys[..]].concat());
+    let get = format!("get {}\r\n", keys.join(" ")).into_bytes();
+
+    for (address, request) in [(nodes[0].gateway.as_str(), mget), (memcached, get)] {
+        let evicted = stat(&mut client, "evicted_clients:");
+        let mut frozen: Vec<_> = (0..CLIENTS).map(|_| Frozen::at(address, &request)).collect();
+
+        let peaks = peak_during(&nodes, || {
+            assert!(frozen.iter_mut().all(Frozen::send));
+            wait_until("a client is evicted", || (stat(&mut client, "evicted_clients:") > evicted).then_some(()));
+        });
+
+        // Only a few of the replies are collected at a time.
+        assert!((peaks[0] as usize) < CLIENTS * REPLY_MIB / 4, "{address}: {peaks:?} MiB");
+
+        drop(frozen);
+        wait_until("the memory is released", || (stat(&mut client, "mem_clients_normal:") < MIB).then_some(()));
     }
 }
 

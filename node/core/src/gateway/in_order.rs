@@ -86,6 +86,18 @@ impl Fanout {
     }
 }
 
+impl InOrder {
+    /// Returns the size of the replies that wait for those of other nodes.
+    pub(super) fn held_bytes(&self) -> usize {
+        let held = |fragment: &OrderedReply| match fragment {
+            OrderedReply::Have(reply) => reply.capacity(),
+            OrderedReply::OfSubRequest(_) => 0,
+        };
+
+        self.fragments.iter().map(held).sum()
+    }
+}
+
 impl OrderedReply {
     fn bytes(&self) -> &[u8] {
         match self {

@@ -32,6 +32,9 @@ use std::time::Duration;
 /// Size of a command above which a node may be unable to make room for its values.
 const LARGE_BYTES: usize = 1 << 20;
 
+/// Size from which one node's replies count as buffers while they wait for those of other nodes.
+const CHARGED_REPLY_BYTES: usize = 64 << 10;
+
 /// The task for one atomic request.
 pub(crate) struct AtomicRequest {
     job: Arc<Job>,
@@ -257,7 +260,7 @@ impl Attempt {
     fn charge_replies(&mut self, cx: &Context<'_>) {
         let responses = self.plan.parts.iter().filter_map(|part| part.result.as_ref()?.as_ref().ok());
         let largest = responses.map(|response| response.replies.len()).max().unwrap_or(0);
-        if largest < crate::session::OUTPUT_BYTES_MAX {
+        if largest < CHARGED_REPLY_BYTES {
             return;
         }
 

@@ -85,6 +85,7 @@ impl Fanout {
             FanoutPlan::Split { fragments, .. } => {
                 requests + fragments.iter().map(|fragment| fragment.reply.held_bytes()).sum::<usize>()
             }
+            FanoutPlan::InOrder(replies) => requests + replies.held_bytes(),
             _ => requests,
         }
     }
