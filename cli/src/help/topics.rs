@@ -33,6 +33,7 @@ const PAGES: &[(&str, &str)] = &pages![
     "sizing",
     "replication",
     "scaling",
+    "upgrade-notes",
     "persistence",
     "backup",
     "config",
