@@ -11,8 +11,10 @@ took, the resident memory of each node at its highest beyond what it was before 
 the end), and p50 and p99 of the client's requests, of those that went to keys the other two nodes served all the time."""
 
 import argparse
+import atexit
 import os
 import random
+import subprocess
 import sys
 import threading
 import time
@@ -146,6 +148,8 @@ def keys_of(cluster, name):
 
 def sync(cluster, loads, what, stop_at):
     victim = next(node for node in cluster.nodes if node["name"] == "n3")
+    with open(f"/proc/{victim['pid']}/cmdline", "rb") as file:
+        command = file.read().rstrip(b"\0").split(b"\0")
     os.kill(victim["pid"], 9)
     while any(node["state"] == "up" for node in cluster.status()["nodes"] if node["name"] == "n3"):
         time.sleep(0.05)
@@ -153,8 +157,10 @@ def sync(cluster, loads, what, stop_at):
     others = [node["pid"] for node in cluster.nodes if node["name"] != "n3"]
     before = [resident(pid) for pid in others]
     full = max(before)
-    cluster.nodes = cluster.run_json("cluster", "init", "--local", "3", "--name", "bench")["nodes"]
-    victim = next(node for node in cluster.nodes if node["name"] == "n3")
+    # `cluster init` would return only after the sync.
+    process = subprocess.Popen(command, env=cluster.environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    atexit.register(process.kill)
+    victim["pid"] = process.pid
     watch = Watch(others + [victim["pid"]])
     watch.start()
     begin = time.time()
