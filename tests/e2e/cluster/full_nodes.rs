@@ -263,3 +263,16 @@ fn two_nodes_are_warned_about_the_quorum() {
     assert!(nodes[0].run(&home, &["doctor"]).text().contains("META-05"));
     assert!(nodes[0].ok(&home, &["cluster", "maintenance", "on", "n2"]).stderr.contains("would lose the quorum"));
 }
+
+#[test]
+fn changes_are_refused_while_memory_usage_is_unknown() {
+    let home = Home::new();
+    let mut cluster = FullCluster::start(&home, ["32MiB"; 3], "--eviction none");
+    let victim = if status(&home, &cluster.nodes[0])["leader"] == "n2" { 2 } else { 1 };
+    drop(cluster.nodes.remove(victim));
+
+    for change in ["namespace set jobs --memory-max 1MiB", "cluster replicas 2 --dry-run"] {
+        let outcome = cluster.run(change);
+        assert!(outcome.stderr.contains("did not report its memory usage"), "{change}: {}", outcome.stderr);
+    }
+}

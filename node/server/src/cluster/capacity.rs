@@ -3,12 +3,17 @@
 //! This module collects the nodes' reports. The estimates are in `dcache_cluster::capacity`.
 
 use crate::cluster::Cluster;
+use crate::cluster::operations::load_from;
 use dcache_cluster::capacity;
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::NamespaceSpec;
-use dcache_protocol::control::{ApiError, ErrorCode};
+use dcache_protocol::control::{ApiError, ErrorCode, NodeReport, PartitionTable};
 use dcache_protocol::operation::{OperationKind, Plan};
+use dcache_protocol::{NamespaceSpec, NodeState};
+use std::collections::BTreeSet;
 use std::sync::Arc;
+
+/// Number of times that the nodes are queried before a missing reply fails the check.
+const QUERY_ATTEMPTS: usize = 3;
 
 impl Cluster {
     /// Checks a plan against the nodes' current memory usage.
@@ -16,7 +21,7 @@ impl Cluster {
         if !metadata.namespaces.values().any(NamespaceSpec::protects_keys) {
             return Ok(());
         }
-        let reports = self.reports().await;
+        let (table, reports) = self.memory_usage().await?;
 
         if matches!(plan.kind, OperationKind::Restart | OperationKind::Upgrade) {
             for report in &reports {
@@ -36,7 +41,7 @@ impl Cluster {
 
         // An invalid plan is refused when it is started.
         let moves = dcache_cluster::plan::check(plan, metadata).unwrap_or_default();
-        let load = self.load(metadata).await;
+        let load = load_from(metadata, &table, &reports);
         capacity::check_moves(metadata, &load, &reports, &moves).map_err(refusal)
     }
 
@@ -53,13 +58,49 @@ impl Cluster {
             return Ok(());
         }
 
-        for report in self.reports().await {
+        let (_, reports) = self.memory_usage().await?;
+        for report in reports {
             for (before, spec) in &changes {
                 spec.check_memory(before, metadata.replica_count(), &report).map_err(refusal)?;
             }
         }
         Ok(())
     }
+
+    /// Returns the partitions' sizes and the nodes' reports. Fails if a node that is up does not reply, because it
+    /// would otherwise count as empty.
+    async fn memory_usage(self: &Arc<Cluster>) -> Result<(PartitionTable, Vec<NodeReport>), ApiError> {
+        let mut silent = String::new();
+        for _ in 0..QUERY_ATTEMPTS {
+            let metadata = self.metadata();
+            let (table, reports) = tokio::join!(self.partition_table(), self.reports());
+
+            match silent_node(&metadata, &table, &reports) {
+                Some(name) => silent = name.to_owned(),
+                None => return Ok((table, reports)),
+            }
+        }
+
+        Err(ApiError {
+            code: ErrorCode::Unavailable,
+            message: format!("cannot check that the keys fit: {silent} did not report its memory usage"),
+            why: None,
+            hints: vec!["try again once the node responds or is marked down: dcache cluster status".into()],
+        })
+    }
+}
+
+/// Returns the name of a node that is up, but whose report or partition sizes are missing.
+fn silent_node<'m>(metadata: &'m Metadata, table: &PartitionTable, reports: &[NodeReport]) -> Option<&'m str> {
+    let mut replied: BTreeSet<_> = reports.iter().map(|report| report.id).collect();
+    for (config, is_served) in metadata.table.iter().zip(&table.served) {
+        if !is_served && let Some(primary) = config.primary {
+            replied.remove(&primary.node);
+        }
+    }
+
+    let silent = metadata.nodes.values().find(|node| node.state == NodeState::Up && !replied.contains(&node.id))?;
+    Some(&silent.name)
 }
 
 fn refusal(reason: impl ToString) -> ApiError {

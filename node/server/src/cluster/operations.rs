@@ -14,7 +14,7 @@ use dcache_cluster::metadata::{ChangeRefused, Command, Metadata, OperationStep, 
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::plan::{self, Load, NodeLoad, PartitionLoad, PlanError};
 use dcache_node_io::sys::process;
-use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
+use dcache_protocol::control::{ApiError, ErrorCode, NodeReport, PartitionTable};
 use dcache_protocol::operation::{
     Move, MoveState, MoveStatus, Operation, OperationId, OperationKind, OperationStatus, Pace, Plan, PlanRequest,
     StartRequest, Totals,
@@ -169,7 +169,9 @@ impl Cluster {
         if request.kind == OperationKind::Secure {
             return self.plan_secure(&metadata, request);
         }
-        let load = self.load(&metadata).await;
+        let (table, reports) = tokio::join!(self.partition_table(), self.reports());
+        let load = load_from(&metadata, &table, &reports);
+
         // A plan for a large cluster takes long enough to delay Raft or the health probes.
         let request = request.clone();
         let planned_for = Arc::clone(&metadata);
@@ -178,25 +180,6 @@ impl Cluster {
 
         self.check_plan_fits(&metadata, &plan).await?;
         Ok(plan)
-    }
-
-    pub(super) async fn load(self: &Arc<Cluster>, metadata: &Metadata) -> Load {
-        let table = self.partition_table().await;
-        let reports = self.reports().await;
-        let at = |column: &[u64], number: usize| column.get(number).copied().unwrap_or_default();
-        let partition = |number: usize| PartitionLoad {
-            bytes: at(&table.memory_bytes, number),
-            uncopied_bytes: at(&table.uncopied_bytes, number),
-            ops: at(&table.ops_a_second, number),
-        };
-        let node = |report: &NodeReport| {
-            let (memory_bytes, used_bytes) = (report.memory_limit_bytes, report.memory_used_bytes);
-            (report.id, NodeLoad { memory_bytes, used_bytes })
-        };
-        Load {
-            partitions: (0..usize::from(metadata.partitions)).map(partition).collect(),
-            nodes: reports.iter().filter(|report| metadata.nodes.contains_key(&report.id)).map(node).collect(),
-        }
     }
 
     /// Validates a plan and starts it as an operation (`POST /v1/operations`).
@@ -437,6 +420,24 @@ impl Cluster {
             }
             _ => *self.p99_rise_us.lock(),
         }
+    }
+}
+
+/// Converts the nodes' replies to the input of the planner.
+pub(super) fn load_from(metadata: &Metadata, table: &PartitionTable, reports: &[NodeReport]) -> Load {
+    let at = |column: &[u64], number: usize| column.get(number).copied().unwrap_or_default();
+    let partition = |number: usize| PartitionLoad {
+        bytes: at(&table.memory_bytes, number),
+        uncopied_bytes: at(&table.uncopied_bytes, number),
+        ops: at(&table.ops_a_second, number),
+    };
+    let node = |report: &NodeReport| {
+        let (memory_bytes, used_bytes) = (report.memory_limit_bytes, report.memory_used_bytes);
+        (report.id, NodeLoad { memory_bytes, used_bytes })
+    };
+    Load {
+        partitions: (0..usize::from(metadata.partitions)).map(partition).collect(),
+        nodes: reports.iter().filter(|report| metadata.nodes.contains_key(&report.id)).map(node).collect(),
     }
 }
 
