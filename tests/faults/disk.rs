@@ -209,6 +209,7 @@ fn full_disk_fails_the_stop_but_keeps_files() {
     assert_eq!(stop(node), 0);
 
     let node = disk.start(&lab, 0);
+    node.wait_until_ready();
     disk.fill();
     swap(&node, "new");
     wait_until("a save fails", || node.log().contains("not enough disk space").then_some(()));

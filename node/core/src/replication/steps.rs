@@ -429,13 +429,15 @@ impl Node {
         let mut is_declined = false;
         let stepped = wanted.and_then(|partition| {
             self.step_with_reservations(number, partition, |replica, reservations, now, out| {
-                // Discard the file inside the step, so that it happens before the acknowledgement and no save can
-                // finish in between.
-                self.replication.discard(Some(number), &discarded);
-
                 let has_protected = self.replication.has_protected.load(Relaxed);
-                if has_protected && !self.reserve_for(reservations, replica, &message.body) {
-                    is_declined = true;
+                is_declined = has_protected && !self.reserve_for(reservations, replica, &message.body);
+
+                // Discard the file inside the step, so that it happens before the acknowledgement and no save can
+                // finish in between. A declined chunk does not complete its sync, so it leaves the file alone.
+                if !(is_declined && matches!(message.body, Body::Chunk { .. })) {
+                    self.replication.discard(Some(number), &discarded);
+                }
+                if is_declined {
                     return replica.decline(&message, out);
                 }
 

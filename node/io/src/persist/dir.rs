@@ -85,6 +85,8 @@ struct StoreDirState {
     unreadable: BTreeMap<PartitionId, String>,
     /// The partitions in `unreadable` whose keys do not fit in memory. They are not retried.
     oversized: BTreeSet<PartitionId>,
+    /// The partitions that got their first file since the directory was last synced.
+    unsynced: BTreeSet<PartitionId>,
     flushes: Flushes,
     /// The partitions whose files were found corrupt, and have not been replaced since.
     damaged: BTreeSet<PartitionId>,
@@ -316,9 +318,10 @@ impl StoreDir {
         Ok(())
     }
 
-    /// Returns whether the partition has an intact file.
-    pub fn has_file(&self, partition: PartitionId) -> bool {
-        self.state.lock().files.contains_key(&partition)
+    /// Returns whether the partition has an intact file that survives a power failure.
+    pub fn has_durable_file(&self, partition: PartitionId) -> bool {
+        let state = self.state.lock();
+        state.files.contains_key(&partition) && !state.unsynced.contains(&partition)
     }
 
     /// Returns a summary of each partition file.
@@ -395,6 +398,9 @@ impl StoreDir {
         // If the partition was forgotten during the rename, the removal of its file is still pending.
         if state.discards_of(head.partition) != discards {
             return Ok(false);
+        }
+        if !state.files.contains_key(&partition) {
+            state.unsynced.insert(partition);
         }
         state.unlist(head.partition);
         state.files.insert(head.partition, FileSummary { head, position, bytes });
@@ -488,10 +494,14 @@ impl StoreDir {
 
     /// Syncs pending directory changes to disk and deletes discarded directories.
     pub fn sweep(&self) -> io::Result<()> {
-        if !self.is_unsynced.swap(false, Relaxed) {
+        let added = self.state.lock().unsynced.clone();
+        if !self.is_unsynced.swap(false, Relaxed) && added.is_empty() {
             return Ok(());
         }
+
         self.sync()?;
+        self.state.lock().unsynced.retain(|partition| !added.contains(partition));
+
         let void = std::mem::take(&mut self.names.lock().paths);
         void.iter().try_for_each(|aside| self.disk.remove_dir_all(aside))
     }

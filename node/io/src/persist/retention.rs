@@ -27,7 +27,7 @@ impl Store {
         let keeps_a_holder = moving.from.iter().any(|node| moving.to.contains(node));
         let is_periodic = self.rules(metadata).is_some_and(|rules| rules.every_ms.is_some());
 
-        is_periodic && !keeps_a_holder && !self.dir.has_file(partition) && self.core.has_entries(partition)
+        is_periodic && !keeps_a_holder && !self.dir.has_durable_file(partition) && self.core.has_entries(partition)
     }
 
     /// Deletes all partition files and stops writing. Called when the node has been removed from its cluster.
@@ -40,7 +40,7 @@ impl Store {
     /// Forgets all files if the operator has turned persistence off at run time.
     pub(super) fn drop_if_turned_off(&self, metadata: &Metadata) {
         if metadata.persists() || metadata.is_formed() {
-            self.is_load_only.store(false, Relaxed);
+            self.end_load_only(metadata);
         }
         if self.is_in_use(metadata) || self.locked.is_some() || self.dir.is_empty() {
             return;
@@ -50,6 +50,24 @@ impl Store {
             // Flushes are not recorded while persistence is off, so rule out the files of absent nodes now.
             self.record_flush(metadata, false);
             self.dir.forget(None);
+        }
+    }
+
+    /// Preserves the files that were only loaded, if the saves that now begin would leave out some of their keys.
+    fn end_load_only(&self, metadata: &Metadata) {
+        if !self.is_load_only.load(Relaxed) {
+            return;
+        }
+
+        // LOCK: the final save must not overtake the copies.
+        let _writing = self.writing.lock();
+        let was_load_only = self.is_load_only.swap(false, Relaxed);
+
+        if was_load_only && !metadata.is_formed() && self.rules(metadata).is_some_and(|rules| rules.has_off) {
+            for partition in self.dir.files().into_keys() {
+                self.keep_copy(partition);
+            }
+            tracing::warn!("only some namespaces are saved from now on; the earlier files stay in {KEPT_DIR}/");
         }
     }
 

@@ -191,6 +191,14 @@ fn start_without_save_loads_and_keeps_files() {
         RespClient::connect(&node.gateway).request(&["DEL", "{k}:1"]);
         stop(&mut node);
     }
+
+    // Saving another namespace rewrites the shared files.
+    let mut node = start("''");
+    node.ok(&home, &["namespace", "set", "other", "--prefix", "other:", "--persist", "1m"]);
+    stop(&mut node);
+
+    let mut kept = std::fs::read_dir(home.path().join("dcache-dump@6379/kept/first")).unwrap();
+    assert_eq!(keys_in(&kept.next().unwrap().unwrap().path(), "{k}:", VALUE), KEYS - 1);
 }
 
 #[test]
