@@ -64,7 +64,7 @@ fn whole(source: &Engine, target: &Engine) -> (Duration, Duration) {
     let (mut read, mut stored) = (Duration::ZERO, Duration::ZERO);
     let mut chunk = Vec::new();
     timed(&mut read, || {
-        source.copy_slots(0, 1, (usize::MAX, usize::MAX), &|_| true, &mut |entry, _| {
+        source.copy_slots(0, 1, (usize::MAX, usize::MAX), &|_, _| true, &mut |entry, _| {
             if entry.key == b"long" {
                 chunk = entry.value.as_string().unwrap().to_vec();
             }
@@ -80,7 +80,7 @@ fn in_parts(source: &Engine, target: &Engine) -> (Duration, Duration) {
     while let Some(at) = cursor {
         let (mut chunk, mut total) = (Vec::new(), 0);
         cursor = timed(&mut read, || {
-            source.copy_slots(at, 1, (CHUNK, PART), &|_| true, &mut |entry, part| {
+            source.copy_slots(at, 1, (CHUNK, PART), &|_, _| true, &mut |entry, part| {
                 let EntryPart::Bytes(range) = part else { return };
                 if entry.key == b"long" {
                     total = entry.value.bytes();
@@ -132,7 +132,7 @@ fn full_slot(keys: usize) {
     while let Some(at) = cursor {
         let mut chunk = Vec::new();
         cursor = timed(&mut read, || {
-            source.copy_slots(at, 1, (CHUNK, PART), &|_| true, &mut |entry, _| {
+            source.copy_slots(at, 1, (CHUNK, PART), &|_, _| true, &mut |entry, _| {
                 chunk.push((entry.key.to_vec(), entry.value.as_string().unwrap().to_vec()));
             })
         });

@@ -260,10 +260,10 @@ impl Engine {
     /// Performs one step of copying the slots below `end_slot`, in all databases. Returns the next cursor, or `None`
     /// when done.
     ///
-    /// Visits the entries of the `wanted` namespaces, including expired ones, and splits long values into parts of
-    /// `part_bytes`. A step ends after `bytes_max` bytes of keys and values, plus any entries whose hash bits collide
-    /// with the last one's. `visit` receives the entry and the part to copy. It runs under a lock and must not call the
-    /// engine.
+    /// Visits the entries whose database and key are `wanted`, including expired ones, and splits long values into
+    /// parts of `part_bytes`. A step ends after `bytes_max` bytes of keys and values, plus any entries whose hash bits
+    /// collide with the last one's. `visit` receives the entry and the part to copy. Both callbacks run under a lock
+    /// and must not call the engine.
     ///
     /// An entry that stays unchanged during the whole copy is visited exactly once, or once per part, in order. If a
     /// string changes meanwhile, any of its parts may be visited, each with the value current at that time, and the
@@ -280,7 +280,7 @@ impl Engine {
         cursor: u64,
         end_slot: u16,
         (bytes_max, part_bytes): (usize, usize),
-        wanted: &dyn Fn(NamespaceId) -> bool,
+        wanted: &dyn Fn(u16, &[u8]) -> bool,
         visit: &mut dyn FnMut(Visit<'_>, EntryPart<'_>),
     ) -> Option<u64> {
         let (bytes_max, part_bytes) = (bytes_max.max(1), part_bytes.max(1));
@@ -303,7 +303,7 @@ impl Engine {
                         let shown = same_tag.iter().map(|word| Visit::of(&stripe, slot, *word));
                         let of_order = shown.filter(|seen| self.is_of_order(seen, order, orders));
                         let mut larges = Larges { engine: self, part_bytes, bytes: &mut bytes, visit };
-                        match larges.show(part, of_order.filter(|seen| wanted(seen.namespace))) {
+                        match larges.show(part, of_order.filter(|seen| wanted(seen.database, seen.key))) {
                             Some(next) => part = next,
                             None => break,
                         }
@@ -315,7 +315,7 @@ impl Engine {
                         if !self.is_of_order(&seen, order, orders) {
                             continue;
                         }
-                        if !wanted(seen.namespace) {
+                        if !wanted(seen.database, seen.key) {
                             bytes += SKIPPED_ENTRY_BYTES;
                             continue;
                         }

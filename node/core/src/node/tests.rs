@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::clients::listener_kind::ListenerKind;
+use crate::replication::saving::SavingStep;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, Cluster, id, key_of, pass};
-use dcache_protocol::{Epoch, Eviction, Match, NamespaceSpec, NodeState, slot_of};
+use dcache_protocol::{Epoch, Eviction, Match, NamespaceSpec, NodeState, Persist, slot_of};
 
 const WHILE: Duration = Duration::from_millis(250);
 
@@ -79,6 +80,31 @@ fn stray_entries_in_lost_slots_are_dropped() {
     node.sample();
     settle(node);
     assert_eq!(node.items(), 0);
+}
+
+#[test]
+fn saves_follow_a_namespace_change_before_reclassification() {
+    for (before, after) in [(Persist::Off, Persist::Stop), (Persist::Stop, Persist::Off)] {
+        let cluster = Cluster::new(1);
+        let node = &cluster.nodes[0];
+        cluster.client(0, ListenerKind::Gateway).call(&["SET", "session:1", "v"]);
+
+        let default = NamespaceSpec { persist: Some(before), ..NamespaceSpec::default_namespace() };
+        let sessions =
+            NamespaceSpec { persist: Some(after), ..namespace("sessions", Match::Prefix("session:".into())) };
+        let mut metadata = fixture::metadata(1);
+        for spec in [default, sessions] {
+            metadata.namespaces.insert(spec.name.clone(), spec);
+        }
+        node.publish(Arc::new(metadata), None);
+
+        let held = node.savable().into_iter().find(|held| held.items > 0).unwrap();
+        let mut saving = node.begin_saving(held.partition, true).unwrap();
+        let mut file = Vec::new();
+        while node.save_on(&mut saving, &mut file) == SavingStep::More {}
+
+        assert_eq!(file.is_empty(), after == Persist::Off, "from {before:?} to {after:?}");
+    }
 }
 
 #[test]

@@ -360,7 +360,8 @@ impl Node {
         }
         let (first, end) = (partition.slots.first.number(), partition.slots.last.number() + 1);
         let (mut is_reported, mut bytes) = (true, 0);
-        let wanted = |namespace| !self.replication.is_replicated(namespace);
+        let view = self.view();
+        let wanted = |database, key: &[u8]| !self.replication.is_replicated(view.namespace_of(database, key));
         let next = self.replication.has_uncopied().then(|| {
             let cursor = rest.cursor.unwrap_or_else(|| Engine::cursor_of(first));
             walk::walk(self.engine(), cursor, end, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
@@ -396,7 +397,8 @@ impl Node {
         }
         let cursor = chunk.cursor.unwrap_or_else(|| Engine::cursor_of(partition.slots.first.number()));
         let end_slot = partition.slots.last.number() + 1;
-        let wanted = |namespace| self.replication.is_replicated(namespace);
+        let view = self.view();
+        let wanted = |database, key: &[u8]| self.replication.is_replicated(view.namespace_of(database, key));
         // LOCK: take the comparison out of `state`, because the stripe locks must be taken before `state`.
         let mut comparison = partition.state.lock().comparing.take_for(&chunk);
         let mut bytes = Vec::new();

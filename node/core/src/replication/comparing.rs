@@ -102,7 +102,7 @@ impl Inventory {
         let (mut next, end) =
             (Some(Engine::cursor_of(partition.slots.first.number())), partition.slots.last.number() + 1);
         while let Some(cursor) = next {
-            next = walk::walk(engine, cursor, end, CHUNK_BYTES, &|_| true, &mut |_, tagged| {
+            next = walk::walk(engine, cursor, end, CHUNK_BYTES, &|_, _| true, &mut |_, tagged| {
                 let key = tagged.1.place().map(|(database, _, key)| engine.hash(database, key));
                 entries.extend(fingerprinter.of(tagged).zip(key));
             });

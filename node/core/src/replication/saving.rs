@@ -281,11 +281,11 @@ impl Node {
                 (_, true) => (position, Vec::new()),
             }
         };
+
+        let wanted = |database, key: &[u8]| self.replication.is_saved(view.namespace_of(database, key), saving.wanted);
         for change in &changes {
             let Some(tagged) = effect::decode_tagged(effect::addressed(change).1) else { continue };
-            let is_wanted =
-                |(database, _, key)| self.replication.is_saved(view.namespace_of(database, key), saving.wanted);
-            if tagged.1.place().is_none_or(is_wanted) {
+            if tagged.1.place().is_none_or(|(database, _, key)| wanted(database, key)) {
                 effect::push_to_chunk(tagged, out);
             }
         }
@@ -293,7 +293,6 @@ impl Node {
             return SavingStep::All(position);
         };
         let end_slot = partition.slots.last.number() + 1;
-        let wanted = |namespace| self.replication.is_saved(namespace, saving.wanted);
         saving.cursor = walk::walk(self.engine(), cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
             // Skip invalidated entries, which would be treated as valid when the file is loaded.
             if !is_dead {

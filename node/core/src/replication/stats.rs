@@ -139,7 +139,8 @@ impl Node {
         let (mut digest, end) = (0u64, partition.slots.last.number() + 1);
         let mut next = Some(Engine::cursor_of(partition.slots.first.number()));
         while let Some(cursor) = next {
-            let wanted = |namespace| self.replication.is_replicated(namespace);
+            let view = self.view();
+            let wanted = |database, key: &[u8]| self.replication.is_replicated(view.namespace_of(database, key));
             next = walk(self.engine(), cursor, end, CHUNK_BYTES, &wanted, &mut |_, (tags, effect)| {
                 let mut hasher = DefaultHasher::new();
                 effect.hash(&mut hasher);

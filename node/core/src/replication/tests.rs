@@ -418,7 +418,7 @@ impl Source {
     }
 
     fn step(&self, cursor: u64, bytes_max: usize, emit: &mut dyn FnMut((Tags<'_>, Effect<'_>))) -> Option<u64> {
-        walk::in_parts_of(PART, &self.engine, (cursor, SLOTS), bytes_max, &|_| true, &mut |_, tagged| emit(tagged))
+        walk::in_parts_of(PART, &self.engine, (cursor, SLOTS), bytes_max, &|_, _| true, &mut |_, tagged| emit(tagged))
     }
 }
 
@@ -541,13 +541,14 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
     while cursor.is_some() || !chunks.is_empty() {
         if let Some(at) = cursor.filter(|_| chunks.len() < 4) {
             let (mut chunk, as_of) = (Vec::new(), source.log.len());
-            cursor = walk::in_parts_of(PART, &source.engine, (at, SLOTS), 1000, &|_| true, &mut |is_dead, tagged| {
-                match !is_dead && comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
-                    _ if is_dead => {}
-                    true => kept += 1,
-                    false => super::effect::push_to_chunk(tagged, &mut chunk),
-                }
-            });
+            cursor =
+                walk::in_parts_of(PART, &source.engine, (at, SLOTS), 1000, &|_, _| true, &mut |is_dead, tagged| {
+                    match !is_dead && comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
+                        _ if is_dead => {}
+                        true => kept += 1,
+                        false => super::effect::push_to_chunk(tagged, &mut chunk),
+                    }
+                });
             let steps = source.random.below(3);
             source.live_for(steps);
             let compared = comparison.as_ref().map(|comparison| comparison.chunk(&chunk, cursor.is_none()));
@@ -592,7 +593,7 @@ fn differential_sync_reproduces_source() {
             Engine::cursor_of(0),
             SLOTS,
             usize::MAX,
-            &|_| true,
+            &|_, _| true,
             &mut |is_dead, (tags, effect)| {
                 let Some((database, slot, key)) = effect.place().filter(|_| !is_dead) else { return };
                 let saved = target.engine.lock(slot).check_saved(database, key, tags, logical_time, false);

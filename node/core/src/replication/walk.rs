@@ -6,7 +6,7 @@
 //! caller decides where the effects go.
 
 use super::effect::Effect;
-use dcache_engine::{Engine, EntryPart, NamespaceId, Tags, ValueRef};
+use dcache_engine::{Engine, EntryPart, Tags, ValueRef};
 
 /// Maximum number of bytes of a value in one effect.
 pub(super) const PART_BYTES: usize = 256 << 10;
@@ -14,8 +14,8 @@ pub(super) const PART_BYTES: usize = 256 << 10;
 /// Runs one step of a scan from `cursor` up to, but excluding, `end_slot`. Returns the cursor for the next step, or
 /// `None` after the last step.
 ///
-/// The step emits entries in `wanted` namespaces until their keys and values total `bytes_max` bytes, and may exceed
-/// that by one entry or part.
+/// The step emits entries until their keys and values total `bytes_max` bytes, and may exceed that by one entry or
+/// part. `wanted` selects them by database and key, because an entry's stored namespace lags behind a namespace change.
 ///
 /// The first argument of `emit` is `true` if the entry has been invalidated. `emit` runs under the entry's stripe lock
 /// and must not call the engine. Anything that it logs is therefore ordered correctly with the entry's other changes.
@@ -24,7 +24,7 @@ pub(super) fn walk(
     cursor: u64,
     end_slot: u16,
     bytes_max: usize,
-    wanted: &dyn Fn(NamespaceId) -> bool,
+    wanted: &dyn Fn(u16, &[u8]) -> bool,
     emit: &mut dyn FnMut(bool, (Tags<'_>, Effect<'_>)),
 ) -> Option<u64> {
     in_parts_of(PART_BYTES, engine, (cursor, end_slot), bytes_max, wanted, emit)
@@ -36,7 +36,7 @@ pub(super) fn in_parts_of(
     engine: &Engine,
     (cursor, end_slot): (u64, u16),
     bytes_max: usize,
-    wanted: &dyn Fn(NamespaceId) -> bool,
+    wanted: &dyn Fn(u16, &[u8]) -> bool,
     emit: &mut dyn FnMut(bool, (Tags<'_>, Effect<'_>)),
 ) -> Option<u64> {
     engine.copy_slots(cursor, end_slot, (bytes_max, part_bytes), wanted, &mut |entry, part| {

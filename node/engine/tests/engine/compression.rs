@@ -69,7 +69,7 @@ type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn contents(engine: &Engine) -> Contents {
     let mut all = Contents::new();
-    engine.copy_slots(0, SLOTS, (usize::MAX, usize::MAX), &|_| true, &mut |entry, _| {
+    engine.copy_slots(0, SLOTS, (usize::MAX, usize::MAX), &|_, _| true, &mut |entry, _| {
         all.insert(entry.key.to_vec(), entry.value.as_string().unwrap().to_vec());
     });
     all
@@ -182,7 +182,7 @@ fn full_node_loads_without_the_background_thread() {
     {
         let target = engine(8 * MIB, policy, true);
         target.set_outside_bytes(if policy == Policy::None { 2 * MIB } else { 0 });
-        source.copy_slots(0, SLOTS, (usize::MAX, usize::MAX), &|_| true, &mut |entry, _| {
+        source.copy_slots(0, SLOTS, (usize::MAX, usize::MAX), &|_, _| true, &mut |entry, _| {
             write(&target, writer, NS, entry.key, entry.value.as_string().unwrap()).unwrap();
         });
         assert!(contents(&target) == all, "{writer:?}, {policy:?}: {:?}", target.stats());

@@ -265,7 +265,7 @@ fn copy_visits_all_entries_in_bounded_steps() {
     let (mut cursor, mut turn) = (Some(Engine::cursor_of(first)), 0);
     while let Some(at) = cursor {
         let mut bytes = 0;
-        cursor = engine.copy_slots(at, end, (64 << 10, 64 << 10), &|_| true, &mut |visit, _| {
+        cursor = engine.copy_slots(at, end, (64 << 10, 64 << 10), &|_, _| true, &mut |visit, _| {
             assert!((first..end).contains(&visit.slot));
             bytes += visit.key.len() + visit.value.bytes() as usize;
             *seen.entry(visit.key.to_vec()).or_default() += 1;

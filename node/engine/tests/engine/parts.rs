@@ -222,7 +222,7 @@ fn walk(engine: &Engine, bytes_max: usize, mut between: impl FnMut(usize)) -> Wa
     let mut steps = 0;
     while let Some(at) = cursor {
         let mut bytes = 0;
-        cursor = engine.copy_slots(at, SLOTS, (bytes_max, PART), &|_| true, &mut |visit, part| {
+        cursor = engine.copy_slots(at, SLOTS, (bytes_max, PART), &|_, _| true, &mut |visit, part| {
             let EntryPart::Bytes(range) = part else { panic!("a collection") };
             let value = visit.value.as_string().unwrap();
             assert!(range.len() == PART.min(value.len() - range.start) && range.start % PART == 0);
@@ -312,9 +312,8 @@ fn copy_skips_unwanted_entries_of_any_size() {
     let engine = new(64 * MIB);
     set(&engine, b"1", &value(10 << 20, 1), None);
     set(&engine, b"2", b"small", None);
-    engine.reclassify_slot(slot_of(b"1"), 0, &|_, _| NS1);
     let mut seen = Vec::new();
-    let next = engine.copy_slots(0, SLOTS, (10_000, PART), &|namespace| namespace == NS0, &mut |visit, _| {
+    let next = engine.copy_slots(0, SLOTS, (10_000, PART), &|_, key| key == b"2", &mut |visit, _| {
         seen.push(visit.key.to_vec());
     });
     assert_eq!((next, seen), (None, vec![b"2".to_vec()]));
