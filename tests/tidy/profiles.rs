@@ -1,42 +1,26 @@
-//! The release profile optimises every crate on the data path.
+//! `cargo test` reuses everything that `cargo build` has compiled.
 
 use crate::root;
+use std::collections::BTreeSet;
+use std::process::Command;
 
-/// The crates whose code runs for every request or key.
-const DATA_PATH: [&str; 9] = [
-    "cli/bulk",
-    "node/client",
-    "node/cluster",
-    "node/core",
-    "node/engine",
-    "node/io",
-    "node/keyspace",
-    "node/protocol",
-    "node/rdb",
-];
+/// Returns each package that `cargo tree` selects with `flags`, together with its features.
+fn packages(flags: &[&str]) -> BTreeSet<String> {
+    let mut tree = Command::new(env!("CARGO"));
+    tree.args(["tree", "--locked", "--prefix=none", "--color=never", "--format={p} {f}"]).args(flags);
 
-/// Their dependencies that are only generic code and macros, or that run only at startup or for an operator.
-const OFF_THE_DATA_PATH: &str = "clap clap_complete data-encoding dcache-app dcache-node dirs idna_adapter percent-encoding rcgen \
-    reqwest rustls-platform-verifier serde strsim tempfile thiserror time tracing tracing-appender tracing-subscriber \
-    x509-parser";
+    let output = tree.current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+}
 
 #[test]
-fn data_path_is_optimised_in_release() {
-    let read = |dir: &str| std::fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
-    let workspace = read(".");
-    let overrides = workspace.split("[profile.release.package]").nth(1).unwrap().split("\n[").next().unwrap();
-    let is_optimised =
-        |name: &str| [2, 3].iter().any(|level| overrides.contains(&format!("\n{name} = {{ opt-level = {level}")));
-    for dir in DATA_PATH {
-        let manifest = read(dir);
-        let package = manifest.split('"').nth(1).unwrap();
-        let section = manifest.split("\n[dependencies]").nth(1).unwrap().split("\n[").next().unwrap();
-        let dependencies = section.lines().filter_map(|line| Some(line.split_once(" = ")?.0));
-        for name in dependencies.chain([package]) {
-            assert!(
-                is_optimised(name) || OFF_THE_DATA_PATH.split(' ').any(|cold| cold == name),
-                "{dir} uses {name}: add it to [profile.release.package], or to OFF_THE_DATA_PATH in this test"
-            );
-        }
-    }
+fn tests_enable_no_other_features_than_the_product() {
+    let product = packages(&["--edges=normal,build"]);
+    let with_tests = packages(&["--workspace"]);
+
+    let rebuilt: Vec<_> = product.difference(&with_tests).collect();
+    assert!(rebuilt.is_empty(), "enable the features that the tests add in Cargo.toml too: {rebuilt:#?}");
 }
