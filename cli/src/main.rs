@@ -83,7 +83,7 @@ fn parse(tree: clap::Command, line: &CommandLine) -> Result<(Cli, Output), Exit>
             Err(CliError::usage("-h prints help and does not select a host").hint(suggestions::ENDPOINT))
         }
         ErrorKind::DisplayHelp => early.page(&help::usage::requested(line).unwrap_or_else(|| error.render())),
-        ErrorKind::DisplayVersion => early.page(&error.render()),
+        ErrorKind::DisplayVersion => early.page(&error.render()).inspect(|()| dcache_app::note_dev_build(&early)),
         _ => {
             let usage = usage_error(error.render().to_string().trim_end());
             Err(CliError {

@@ -4,7 +4,7 @@ use crate::auth::profile::{Profiles, Target};
 use crate::confirm::{Danger, confirm};
 use crate::error::Result;
 use crate::flags::{Format, Global};
-use crate::output::{Output, show_bytes};
+use crate::output::{Output, Style, paint, show_bytes};
 use dcache_client::{Control, Exchange};
 use std::time::Duration;
 
@@ -73,6 +73,13 @@ fn trace(out: &Output, exchange: &Exchange<'_>) {
                 out.trace(&format!("{arrow} {}", show_bytes(body)));
             }
         }
+    }
+}
+
+/// Writes a notice to stderr if this is a dev build. Stdout is the same in every build.
+pub fn note_dev_build(out: &Output) {
+    if let Some(notice) = dcache_node::DEV_BUILD_NOTICE {
+        out.status(&paint(Style::Yellow, notice));
     }
 }
 

@@ -16,4 +16,4 @@ pub mod process_title;
 pub mod signals;
 pub mod verbs;
 
-pub use app::{App, is_describing};
+pub use app::{App, is_describing, note_dev_build};

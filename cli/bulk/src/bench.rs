@@ -98,6 +98,8 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
         data: Arc::new(data),
     });
     let settings = BenchSettings::new(&plan, gateways.addresses.len());
+
+    dcache_app::note_dev_build(&app.out);
     app.out.status(&settings.to_string());
     let line = LiveLine::start(&app.out);
     if args.workload != Workload::Write {

@@ -59,6 +59,7 @@ pub async fn version(app: &App) -> Result<Exit> {
             };
             app.out.line(&format!("server  {}   {}   {fits}", clean(&server.version), clean(&server.node)))?;
         }
+        dcache_app::note_dev_build(&app.out);
     }
     if let Some(error) = unreachable {
         app.out.status(&format!("server  unreachable: {error}"));

@@ -32,6 +32,14 @@ pub use dcache_node_io::sys::xdg;
 pub use http::{HttpRoute, control_routes};
 pub use startup::{Hooks, run};
 
+/// The notice that identifies a dev build, or `None` in a release build. It is not part of the version, which nodes
+/// compare and scripts parse.
+pub const DEV_BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
+    Some("dev build: unoptimised and slow; for real use and benchmarks: cargo install --locked --path .")
+} else {
+    None
+};
+
 /// An error that prevented a node from starting, or that stopped it.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {

@@ -50,6 +50,10 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, bound: &Bound
     for line in banner.lines() {
         tracing::info!("{line}");
     }
+    if let Some(notice) = crate::DEV_BUILD_NOTICE {
+        tracing::info!("{notice}");
+    }
+
     cluster.config_warnings(&cluster.metadata());
     if let Some(tls) = &cluster.shared.tls {
         for warning in tls.expiry_warning().into_iter().chain(tls.name_warning(config.announce.as_deref())) {
