@@ -11,6 +11,7 @@ mod data;
 mod exec;
 mod exit_codes;
 mod guesses;
+mod local_nodes;
 mod operations;
 mod output;
 mod redis_server;

@@ -29,6 +29,11 @@ pub fn contexts() -> Vec<CompletionCandidate> {
     profiles.into_iter().flat_map(|profiles| profiles.contexts.into_keys()).map(CompletionCandidate::new).collect()
 }
 
+/// Returns the name of the context that applies to the line being completed.
+pub fn selected_context() -> Option<String> {
+    target()?.0.context
+}
+
 /// Returns the names of the cluster's nodes.
 pub fn nodes() -> Vec<CompletionCandidate> {
     names().nodes.into_iter().map(CompletionCandidate::new).collect()

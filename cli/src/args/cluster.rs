@@ -2,6 +2,7 @@
 
 use super::layout::{ClusterReplicas, ClusterZone};
 use super::operation::{OpCancel, OpName, OpWatch, SafetyCheck, StartFlags, WaitFlags};
+use crate::local::record::{NODES_MAX, cluster_and_node_candidates, node_candidates};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use dcache_app::candidates;
@@ -16,7 +17,7 @@ pub enum ClusterVerb {
     Init(Box<ClusterInit>),
     /// Show the cluster's health and nodes
     Status(ClusterStatusArgs),
-    /// Assign partitions to newly joined nodes
+    /// Assign partitions to newly joined nodes; with --local, start the nodes first
     Add(ClusterAdd),
     /// Move all partitions off a node; it stays in the cluster as a proxy
     Drain(ClusterDrain),
@@ -51,9 +52,9 @@ pub enum ClusterVerb {
     /// List the local clusters on this machine, with their process ids
     #[command(visible_alias = "ls")]
     List,
-    /// Start the stopped nodes of a local cluster in the background, with their existing data
+    /// Start a stopped local cluster or node in the background, with its existing data
     Start(ClusterStart),
-    /// Stop a local cluster and keep its data directories
+    /// Stop a local cluster or one of its nodes, and keep the data directories
     Stop(ClusterStop),
     /// Stop a local cluster and delete its data
     Destroy(ClusterDestroy),
@@ -84,7 +85,8 @@ pub struct JoinTokenCreate {
 #[command(group = ArgGroup::new("what").required(true).args(["local", "file"]))]
 pub struct ClusterInit {
     /// Start N nodes on this machine, or 3 if N is omitted
-    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "3", value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "3")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub local: Option<u16>,
 
     /// Create the cluster from the running nodes listed in a cluster.yaml file
@@ -165,6 +167,11 @@ pub struct ClusterAdd {
     /// Nodes to add, by name or by any of their HOST:PORT addresses [default: all newly joined nodes]
     #[arg(value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub nodes: Vec<String>,
+
+    /// Start N more nodes for the selected local cluster and add them, or 1 if N is omitted
+    #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "1", conflicts_with = "nodes")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..i64::from(NODES_MAX)))]
+    pub local: Option<u16>,
 
     #[command(flatten)]
     pub start: StartFlags,
@@ -331,11 +338,22 @@ pub struct ClusterSecure {
     pub wait: WaitFlags,
 }
 
+/// The local cluster, or the nodes of one, that a command acts on.
+#[derive(Debug, Args)]
+pub struct LocalSelection {
+    /// Name of a local cluster, or of a node in the selected one [default: the selected context]
+    #[arg(add = ArgValueCandidates::new(cluster_and_node_candidates))]
+    pub name: Option<String>,
+
+    /// Act only on this node; can be repeated [default: all nodes]
+    #[arg(long = "node", value_name = "NODE", add = ArgValueCandidates::new(node_candidates))]
+    pub nodes: Vec<String>,
+}
+
 #[derive(Debug, Args)]
 pub struct ClusterStart {
-    /// Name of the local cluster [default: the selected context]
-    #[arg(add = ArgValueCandidates::new(crate::local::record::candidates))]
-    pub name: Option<String>,
+    #[command(flatten)]
+    pub selection: LocalSelection,
 
     /// Show which nodes would be started, without making changes
     #[arg(long)]
@@ -348,9 +366,12 @@ pub struct ClusterStart {
 
 #[derive(Debug, Args)]
 pub struct ClusterStop {
-    /// Name of the local cluster [default: the selected context]
-    #[arg(add = ArgValueCandidates::new(crate::local::record::candidates))]
-    pub name: Option<String>,
+    #[command(flatten)]
+    pub selection: LocalSelection,
+
+    /// Simulate a crash: send SIGKILL, so that nothing is switched over or saved first
+    #[arg(long)]
+    pub kill: bool,
 
     /// Show which nodes would be stopped, without making changes
     #[arg(long)]

@@ -190,6 +190,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
             ("dcache cluster add cache-d1 --dry-run", "show what would move to the node"),
             ("dcache cluster add cache-d1 cache-d2", "assign partitions to both nodes"),
             ("dcache cluster add --yes", "add all newly joined nodes without confirmation"),
+            ("dcache cluster add --local 2", "start two more nodes for a local cluster, and add them"),
         ],
     ),
     (
@@ -354,6 +355,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("dcache cluster start", "start the stopped nodes of the selected local cluster"),
             ("dcache cluster start demo", "start a local cluster by name"),
+            ("dcache cluster start n2", "start one node of the selected local cluster"),
         ],
     ),
     (
@@ -361,6 +363,8 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("dcache cluster stop", "stop the selected local cluster; persisted keys are kept"),
             ("dcache cluster stop demo", "stop a local cluster by name"),
+            ("dcache cluster stop n2 --kill", "crash one node to see a failover"),
+            ("dcache cluster stop demo --node n2", "stop one node of another cluster gracefully"),
         ],
     ),
     (

@@ -89,10 +89,15 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
     ("cluster", &["show", "info", "health", "check", "doctor"], "dcache cluster status"),
     ("cluster", &["create", "form", "new", "up"], "dcache cluster init"),
     ("cluster", &["down", "shutdown"], "for a local cluster: dcache cluster stop"),
+    ("cluster", &["kill", "crash"], "in a local cluster: dcache cluster stop NODE --kill"),
     ("cluster", &["delete"], "for a local cluster: dcache cluster destroy NAME"),
     ("cluster", &["balance", "reshard"], "dcache rebalance --plan"),
     ("cluster", &["join"], "start the node with --join HOST:PORT, then run: dcache cluster add"),
-    ("node", &["stop", "shutdown", "kill", "down"], "press Ctrl-C or send SIGTERM to stop a node gracefully"),
+    (
+        "node",
+        &["stop", "shutdown", "kill", "down"],
+        "press Ctrl-C or send SIGTERM to stop a node gracefully; in a local cluster: dcache cluster stop NODE",
+    ),
     ("node", &["restart"], "dcache cluster restart NODE"),
     ("node", &["check", "validate", "test"], "dcache node check-config -f node.yaml"),
     (

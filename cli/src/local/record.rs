@@ -5,11 +5,12 @@
 use crate::local::process;
 use anyhow::Context as _;
 use clap_complete::engine::CompletionCandidate;
-use dcache_app::auth::profile::{self, Context, Profiles};
+use dcache_app::auth::profile::{self, Profiles};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
+use dcache_node::config::data_dir::Identity;
 use dcache_protocol::FailureTimeout;
-use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, default_replicas, rebuild_after_default};
+use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, NodeStatus, default_replicas, rebuild_after_default};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -20,6 +21,9 @@ use std::path::{Path, PathBuf};
 const CLUSTER_PORT: u16 = 7400;
 const CLUSTER_STEP: u16 = 10;
 pub const GATEWAY_PORT: u16 = 6379;
+
+/// Maximum number of nodes in a local cluster.
+pub const NODES_MAX: u16 = 64;
 
 /// Version of the `cluster.json` format.
 pub const FORMAT: u32 = 1;
@@ -43,6 +47,12 @@ pub struct LocalCluster {
     #[serde(default)]
     pub context_before: Option<String>,
     pub nodes: Vec<LocalNode>,
+    /// Nodes that have left the cluster. They are never started again, and their files are deleted with the cluster's.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removed: Vec<LocalNode>,
+    /// The number of nodes that the cluster was created with, if nodes have been added or removed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub initial_count: Option<usize>,
     /// Whether the cluster has been started before. If so, nodes start with `--join`, so that one that lost its data
     /// rejoins the others instead of running on its own.
     #[serde(skip)]
@@ -57,6 +67,24 @@ pub struct LocalNode {
     pub ports: Ports,
     pub data_dir: PathBuf,
     pub log: PathBuf,
+}
+
+impl LocalNode {
+    /// Returns a node of `cluster` that has not been started, with its data in a subdirectory of `data_dir`.
+    pub fn new(cluster: &str, data_dir: &Path, name: String, ports: Ports) -> Result<LocalNode> {
+        let log = LocalCluster::dir(cluster)?.join(format!("{name}.log"));
+        Ok(LocalNode { data_dir: data_dir.join(&name), name, pid: None, ports, log })
+    }
+
+    /// Returns whether `member` is this node.
+    pub fn is(&self, member: &NodeStatus) -> bool {
+        member.name == self.name && member.addresses.peers == local_address(self.ports.peers)
+    }
+
+    /// Returns the path of the node's join token, which exists while it joins a cluster with mutual TLS.
+    pub fn join_token_file(&self) -> PathBuf {
+        self.log.with_extension("token")
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,14 +163,44 @@ impl LocalCluster {
                 .why(why)
                 .hint("stop the nodes manually and remove the file's directory")
         };
-        let cluster: LocalCluster = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
+        let mut cluster: LocalCluster = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         if cluster.format != FORMAT {
             return Err(damaged(format!(
                 "the file has format {}, but this version supports format {FORMAT}",
                 cluster.format
             )));
         }
+
+        // A removal can finish while no command is watching, so only the node's own files show it.
+        cluster.retire(|node| Identity::is_removed(&node.data_dir));
         Ok(Some(LocalCluster { is_known: true, ..cluster }))
+    }
+
+    /// Appends a node and returns its index.
+    pub fn push(&mut self, node: LocalNode) -> usize {
+        self.initial_count.get_or_insert(self.nodes.len());
+        self.nodes.push(node);
+        self.nodes.len() - 1
+    }
+
+    /// Moves the stopped nodes that match `has_left` to the removed nodes. At least one node always remains.
+    pub fn retire(&mut self, has_left: impl Fn(&LocalNode) -> bool) {
+        while self.nodes.len() > 1
+            && let Some(index) = self.nodes.iter().position(|node| !LocalCluster::is_running(node) && has_left(node))
+        {
+            self.initial_count.get_or_insert(self.nodes.len());
+            self.removed.push(self.nodes.remove(index));
+        }
+    }
+
+    /// Returns the ports of all nodes, including stopped ones.
+    pub fn ports(&self) -> BTreeSet<u16> {
+        self.nodes.iter().flat_map(|node| node.ports.all()).collect()
+    }
+
+    /// Returns the control API addresses of all nodes.
+    pub fn endpoints(&self) -> Vec<String> {
+        self.nodes.iter().map(|node| local_address(node.ports.control)).collect()
     }
 
     pub fn save(&self) -> Result<()> {
@@ -177,7 +235,7 @@ impl LocalCluster {
 
     /// Removes all of the cluster's files, including the nodes' data, and its context.
     pub fn remove(&self) -> Result<()> {
-        for node in &self.nodes {
+        for node in self.nodes.iter().chain(&self.removed) {
             remove_dir(&node.data_dir)?;
         }
         // This fails if the directory is not empty, which preserves unrelated files in a user-supplied directory.
@@ -202,11 +260,18 @@ impl LocalCluster {
         profiles.save()
     }
 
-    pub fn save_context(&self) -> Result<()> {
+    /// Saves the nodes' addresses in the cluster's context, without selecting it.
+    pub fn update_context(&self) -> Result<()> {
         let mut profiles = Profiles::load()?;
-        let endpoints = self.nodes.iter().map(|node| local_address(node.ports.control)).collect();
-        let context = profiles.contexts.entry(self.name.clone()).or_default();
-        *context = Context { endpoints, ..context.clone() };
+        profiles.contexts.entry(self.name.clone()).or_default().endpoints = self.endpoints();
+        profiles.save()
+    }
+
+    /// Saves and selects the cluster's context.
+    pub fn save_context(&self) -> Result<()> {
+        self.update_context()?;
+
+        let mut profiles = Profiles::load()?;
         profiles.current = Some(self.name.clone());
         profiles.save()
     }
@@ -240,6 +305,26 @@ pub fn lock(name: &str) -> Result<File> {
 /// Returns the names of the local clusters for shell completion.
 pub fn candidates() -> Vec<CompletionCandidate> {
     names().into_iter().map(CompletionCandidate::new).collect()
+}
+
+/// Returns node names for shell completion, from the local cluster that the line names or selects. Reads only the
+/// record, so it also works while the cluster is stopped.
+pub fn node_candidates() -> Vec<CompletionCandidate> {
+    // clap does not pass the line to a completer. It is in the process arguments.
+    let named = names().into_iter().find(|name| {
+        let mut words = std::env::args_os().skip_while(|word| word != "start" && word != "stop");
+        words.any(|word| word == name.as_str())
+    });
+
+    let name = named.or_else(dcache_app::candidates::selected_context);
+    let cluster = name.and_then(|name| LocalCluster::load(&name).ok().flatten());
+    let nodes = cluster.map(|cluster| cluster.nodes).unwrap_or_default();
+    nodes.into_iter().map(|node| CompletionCandidate::new(node.name)).collect()
+}
+
+/// Returns the names of the local clusters and of the selected cluster's nodes for shell completion.
+pub fn cluster_and_node_candidates() -> Vec<CompletionCandidate> {
+    candidates().into_iter().chain(node_candidates()).collect()
 }
 
 #[cfg(test)]

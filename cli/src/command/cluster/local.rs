@@ -8,6 +8,7 @@
 //! keeps its ports unless another process has taken them. A process is signaled only if its command line identifies it
 //! as one of the cluster's nodes.
 
+pub mod add;
 pub mod manage;
 mod stay;
 
@@ -27,11 +28,11 @@ use dcache_app::output::{Style, WorkProgress, paint};
 use dcache_app::signals::CliSignals;
 use dcache_client::{Control, Login};
 use dcache_node::{expand_dir, holder_of};
-use dcache_protocol::control::{InitRequest, NodeIdentity, default_replicas, partitions_default};
+use dcache_protocol::control::{InitRequest, NodeIdentity, NodeStatus, default_replicas, partitions_default};
 use dcache_protocol::namespace::is_name;
 use dcache_protocol::text::counted;
 use serde::Serialize;
-use stay::{last_lines, stay, stop};
+use stay::{StopMode, last_lines, stay, stop};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
@@ -93,6 +94,8 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
     }
     cluster.save()?;
     let in_foreground = !args.detach && missing.len() == cluster.nodes.len();
+
+    dcache_app::note_dev_build(&app.out);
     announce(app, &cluster, is_new, &missing);
     let mut signals = CliSignals::listen()?;
     let mut children = BTreeMap::new();
@@ -135,6 +138,27 @@ pub fn start_again(name: &str) -> Option<String> {
     (!is_whole).then(|| format!("dcache cluster start {name}"))
 }
 
+/// Records that `member` has left the selected cluster, if it is a stopped node of a local cluster. A stopped node
+/// cannot record its own removal, so `cluster start` would otherwise bring it back as a new node.
+pub fn record_removal(app: &App, member: &NodeStatus) {
+    let Ok(LocalCluster { name, .. }) = manage::chosen(app, None) else { return };
+    let update = || {
+        let _guard = lock(&name)?;
+        let mut cluster = manage::chosen(app, Some(&name))?;
+        cluster.retire(|node| node.is(member));
+        cluster.save()?;
+        cluster.update_context()
+    };
+
+    if let Err(error) = update() {
+        warn(app, &format!("cannot update the record of the local cluster {name}: {}", error.message));
+    }
+}
+
+fn warn(app: &App, text: &str) {
+    app.out.status(&format!("{} {text}", paint(Style::Yellow, "▲")));
+}
+
 /// Chooses the node names, ports and directories of a new cluster without writing anything.
 fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
     let name = args.name.clone();
@@ -164,10 +188,8 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
     let mut taken = BTreeSet::new();
     let mut nodes = Vec::new();
     for number in 1..=count {
-        let node = format!("n{number}");
-        let log = LocalCluster::dir(&name)?.join(format!("{node}.log"));
         let ports = choose_ports(&mut taken, &is_free)?;
-        nodes.push(LocalNode { data_dir: data_dir.join(&node), name: node, pid: None, ports, log });
+        nodes.push(LocalNode::new(&name, &data_dir, format!("n{number}"), ports)?);
     }
     Ok(LocalCluster {
         format: FORMAT,
@@ -180,6 +202,8 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
         data_dir,
         context_before: None,
         nodes,
+        removed: Vec::new(),
+        initial_count: None,
         is_known: false,
     })
 }
@@ -188,7 +212,7 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
 fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<()> {
     let mut differences = Vec::new();
     let nodes = cluster.nodes.len();
-    if nodes != usize::from(count) {
+    if nodes != usize::from(count) && cluster.initial_count != Some(count.into()) {
         differences.push(format!("nodes: {nodes} -> {count}"));
     }
     if let Some(partitions) = args.partitions.filter(|partitions| *partitions != cluster.partitions) {
@@ -213,7 +237,13 @@ fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<
         return Ok(());
     }
     let name = &cluster.name;
-    Err(CliError::new(Exit::Conflict, format!("local cluster {name:?} already exists with different settings"))
+    let mut error =
+        CliError::new(Exit::Conflict, format!("local cluster {name:?} already exists with different settings"));
+    if let Some(more @ 1..) = usize::from(count).checked_sub(nodes) {
+        error = error.hint(format!("add nodes to it: dcache cluster add --local {more} --context {name}"));
+    }
+
+    Err(error
         .why(differences.join("; "))
         .hint(format!("start a second cluster with --name NAME, or remove this one: dcache cluster destroy {name}")))
 }
@@ -300,14 +330,8 @@ async fn start(
 ) -> Result<()> {
     let begun = Instant::now();
     let until = begun + args.wait_timeout(cluster.failure_timeout);
-    for &index in missing {
-        await_free(&cluster.nodes[index]).await;
-        if !cluster.nodes[index].ports.are_free() {
-            move_ports(cluster, index, 0)?;
-        }
-        children.insert(index, spawn(cluster, index)?);
-        cluster.save()?;
-    }
+    launch(cluster, missing, children).await?;
+
     let mut identities = Vec::new();
     for index in 0..cluster.nodes.len() {
         identities.push(await_node(app, cluster, index, children, until).await?);
@@ -344,6 +368,21 @@ async fn start(
     Ok(())
 }
 
+/// Spawns the nodes at `indexes` and records their process ids. A node whose ports are taken gets new ones.
+async fn launch(cluster: &mut LocalCluster, indexes: &[usize], children: &mut BTreeMap<usize, Child>) -> Result<()> {
+    for &index in indexes {
+        await_free(&cluster.nodes[index]).await;
+        if !cluster.nodes[index].ports.are_free() {
+            move_ports(cluster, index, 0)?;
+        }
+
+        children.insert(index, spawn(cluster, index)?);
+        cluster.save()?;
+    }
+
+    Ok(())
+}
+
 /// Waits up to a second for the node's ports to be released. A process that was just killed holds them briefly.
 async fn await_free(node: &LocalNode) {
     let until = Instant::now() + Duration::from_secs(1);
@@ -354,7 +393,7 @@ async fn await_free(node: &LocalNode) {
 
 /// Assigns new ports to a node, skipping the first `skipped` free sets. The node reports them to the cluster itself.
 fn move_ports(cluster: &mut LocalCluster, index: usize, skipped: u32) -> Result<()> {
-    let mut taken: BTreeSet<u16> = cluster.nodes.iter().flat_map(|node| node.ports.all()).collect();
+    let mut taken = cluster.ports();
     for _ in 0..=skipped {
         cluster.nodes[index].ports = choose_ports(&mut taken, &is_free)?;
     }
@@ -390,6 +429,10 @@ fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
     others.iter().for_each(|address| {
         command.args(["--join", address]);
     });
+    if node.join_token_file().exists() {
+        command.arg("--join-token-file").arg(node.join_token_file());
+    }
+
     // Environment variables intended for this command must not configure the nodes.
     for (variable, _) in std::env::vars_os() {
         if variable.to_string_lossy().starts_with("DCACHE_") && variable != "DCACHE_LOG" {
@@ -495,7 +538,7 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
 /// stopped.
 async fn undo(cluster: &mut LocalCluster, is_new: bool, missing: &[usize], signals: &mut CliSignals) -> Result<()> {
     let started: Vec<LocalNode> = missing.iter().map(|&index| cluster.nodes[index].clone()).collect();
-    stop(&started, cluster.keeps_data || !is_new, signals).await;
+    stop(&started, StopMode::keeping_data(cluster.keeps_data || !is_new), signals).await;
     match (is_new, cluster.keeps_data) {
         (false, _) => Ok(()),
         // The directory may contain earlier data, so keep it.
@@ -541,7 +584,7 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
     app.out.status(&format!("{name}: {what}"));
     app.confirm(&format!("Stop {name} and delete its data?"), Danger::Moderate, &target)?;
     let mut signals = CliSignals::listen()?;
-    stop(&cluster.nodes, false, &mut signals).await;
+    stop(&cluster.nodes, StopMode::Immediate, &mut signals).await;
     cluster.remove()?;
     app.out.status(&format!("{} {name} stopped, data deleted, context removed", paint(Style::Green, "✔")));
     if app.out.is_machine() {

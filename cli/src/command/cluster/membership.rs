@@ -4,7 +4,7 @@
 //! confirmation, and run as an operation (see `operation.rs`). The others take effect immediately.
 
 use super::operation::Confirmation;
-use super::{node, operation, plan};
+use super::{local, node, operation, plan};
 use crate::args::cluster::{
     ClusterAdd, ClusterDrain, ClusterForget, ClusterMaintenance, ClusterRemove, ClusterUndrain, OnOff,
 };
@@ -46,6 +46,10 @@ pub async fn add(app: &App, args: &ClusterAdd) -> Result<Exit> {
     if is_describing(app) {
         return describe_plan(app);
     }
+    if let Some(count) = args.local {
+        return local::add::add(app, count, &args.start).await;
+    }
+
     let control = app.control()?;
     let status = control.cluster().await?;
     let named: Vec<&NodeStatus> =
@@ -70,6 +74,9 @@ pub async fn add(app: &App, args: &ClusterAdd) -> Result<Exit> {
             _ => "all of these nodes have already been added".to_string(),
         };
         app.out.status(&text);
+        if args.nodes.is_empty() && local::manage::chosen(app, None).is_ok() {
+            app.out.next("start a new node and add it: dcache cluster add --local");
+        }
         app.out.next("check the balance: dcache rebalance --plan");
         return Ok(Exit::Ok);
     }
@@ -220,7 +227,12 @@ pub async fn remove(app: &App, args: &ClusterRemove) -> Result<Exit> {
         (format!("Move all partitions off {name} and remove it from the cluster?"), danger)
     };
     let wanted = PlanRequest { nodes: vec![args.node.clone()], ..PlanRequest::of(OperationKind::Remove) };
-    carry_out(app, &control, wanted, &args.start, running, confirm).await
+    let exit = carry_out(app, &control, wanted, &args.start, running, confirm).await?;
+
+    if exit == Exit::Ok && !args.start.dry_run && !args.start.wait.no_wait {
+        local::record_removal(app, node);
+    }
+    Ok(exit)
 }
 
 /// Finds the node `name`. If it has already been removed from the cluster, prints a message and returns `None`.
@@ -283,6 +295,8 @@ pub async fn forget(app: &App, args: &ClusterForget) -> Result<Exit> {
     };
     app.confirm(&question, danger, &app.target()?)?;
     control.forget(&args.node, loses).await?;
+    local::record_removal(app, node);
+
     app.out.status(&format!("{} {name} has been removed from the cluster", paint(Style::Green, "✔")));
     app.out.next("dcache cluster status");
     Ok(Exit::Ok)

@@ -1,7 +1,8 @@
 //! `dcache cluster list|start|stop`: manages the processes of existing local clusters. None of these deletes a file.
 
-use super::{LocalOutput, init, stay};
-use crate::args::cluster::{ClusterInit, ClusterStart, ClusterStop};
+use super::stay::{self, StopMode};
+use super::{LocalOutput, POLL_INTERVAL, announce, await_node, control, init, launch, print_plan, undo, warn};
+use crate::args::cluster::{ClusterInit, ClusterStart, ClusterStop, LocalSelection};
 use crate::local::record::{LocalCluster, LocalNode, local_address, lock, names};
 use dcache_app::auth::profile::Profiles;
 use dcache_app::confirm::Danger;
@@ -10,8 +11,15 @@ use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
+use dcache_protocol::control::ClusterStatus;
 use serde::Serialize;
+use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Maximum time to wait for one node to report the status of the cluster.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
 const COLUMNS: &[Column] = &[
     Column::new("CLUSTER", "name of the local cluster and its context"),
@@ -81,55 +89,237 @@ pub fn list(app: &App) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
+/// A locked local cluster, and the nodes of it that the command line names.
+struct SelectedNodes {
+    cluster: LocalCluster,
+    /// Indexes into the cluster's nodes.
+    indexes: Vec<usize>,
+    /// The selection in messages, such as `local` or `n2 of local`.
+    label: String,
+    guard: File,
+}
+
+impl SelectedNodes {
+    fn lock(app: &App, selection: &LocalSelection) -> Result<SelectedNodes> {
+        let mut wanted = selection.nodes.clone();
+        let name = match (chosen(app, selection.name.as_deref()), &selection.name) {
+            // A name that is not a cluster's may be that of a node in the selected cluster.
+            (Err(error), Some(name)) if error.exit == Exit::NotFound => {
+                let Ok(selected) = chosen(app, None) else { return Err(error) };
+                let known = node_names(&selected);
+                if !known.contains(&name.as_str()) {
+                    return Err(error.hint(format!("the nodes of {} are {}", selected.name, known.join(", "))));
+                }
+
+                wanted.push(name.clone());
+                selected.name
+            }
+            (found, _) => found?.name,
+        };
+
+        // Load the record again under the lock, because another command may have restarted a node.
+        let guard = lock(&name)?;
+        let cluster = chosen(app, Some(&name))?;
+        let known = node_names(&cluster);
+        if let Some(unknown) = wanted.iter().find(|node| !known.contains(&node.as_str())) {
+            return Err(CliError::no_such("local node", unknown, known));
+        }
+
+        let is_wanted = |index: &usize| wanted.is_empty() || wanted.contains(&cluster.nodes[*index].name);
+        let indexes = (0..cluster.nodes.len()).filter(is_wanted).collect();
+        let label = if wanted.is_empty() { name } else { format!("{} of {name}", wanted.join(", ")) };
+        Ok(SelectedNodes { cluster, indexes, label, guard })
+    }
+}
+
+/// Starts the selected nodes that are not running.
 pub async fn start(app: &App, args: &ClusterStart) -> Result<Exit> {
     if is_describing(app) {
         return describe(app);
     }
-    let cluster = chosen(app, args.name.as_deref())?;
+
+    let SelectedNodes { mut cluster, mut indexes, label, guard } = SelectedNodes::lock(app, &args.selection)?;
+    indexes.retain(|&index| !LocalCluster::is_running(&cluster.nodes[index]));
     let resume = ClusterInit {
-        name: cluster.name,
+        name: cluster.name.clone(),
         detach: true,
         dry_run: args.dry_run,
         wait_timeout: args.wait_timeout,
         ..ClusterInit::default()
     };
-    init(app, &resume, cluster.nodes.len() as u16).await
+
+    // If no node stays stopped, wait for the whole cluster as `init` does.
+    let running = running_count(&cluster);
+    if running + indexes.len() == cluster.nodes.len() {
+        drop(guard);
+        return init(app, &resume, cluster.nodes.len() as u16).await;
+    }
+
+    if args.dry_run {
+        return print_plan(app, &resume, &cluster, &indexes);
+    }
+    if indexes.is_empty() {
+        app.out.status(&format!("{label} is already running; nothing to do"));
+        return print_outcome(app, &cluster, "alreadyRunning");
+    }
+
+    announce(app, &cluster, false, &indexes);
+    let until = Instant::now() + resume.wait_timeout(cluster.failure_timeout);
+    let mut signals = CliSignals::listen()?;
+    let outcome = tokio::select! {
+        started = start_some(app, &mut cluster, &indexes, until) => started.map(|()| Exit::Ok),
+        exit = signals.next() => Ok(exit),
+    };
+
+    if !matches!(outcome, Ok(Exit::Ok)) {
+        undo(&mut cluster, false, &indexes, &mut signals).await?;
+        return outcome;
+    }
+
+    app.out.next(&format!("start the other nodes: dcache cluster start {}", cluster.name));
+    print_outcome(app, &cluster, "restarted")
 }
 
+/// Starts the nodes at `indexes` while others stay stopped. Waits until they have rejoined, unless there is no quorum.
+async fn start_some(app: &App, cluster: &mut LocalCluster, indexes: &[usize], until: Instant) -> Result<()> {
+    let mut children = BTreeMap::new();
+    launch(cluster, indexes, &mut children).await?;
+    for &index in indexes {
+        await_node(app, cluster, index, &mut children, until).await?;
+        app.out.status(&format!("  {} {}", paint(Style::Green, "✔"), super::describe(&cluster.nodes[index])));
+    }
+    cluster.update_context()?;
+
+    while Instant::now() < until {
+        if let Some(status) = fetch_status(app, cluster).await {
+            if let Some(warning) = quorum_loss(cluster, &status, &[]) {
+                warn(app, &warning);
+                return Ok(());
+            }
+
+            let serves = |node: &LocalNode| status.nodes.iter().any(|member| node.is(member) && member.serves());
+            if status.quorum && indexes.iter().all(|&index| serves(&cluster.nodes[index])) {
+                return Ok(());
+            }
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+
+    Err(CliError::new(Exit::Timeout, "the nodes did not rejoin the cluster in time")
+        .hint(format!("start all nodes: dcache cluster start {}", cluster.name))
+        .hint("or increase the timeout: --wait-timeout 2m"))
+}
+
+/// Stops or kills the selected nodes that are running.
 pub async fn stop(app: &App, args: &ClusterStop) -> Result<Exit> {
     if is_describing(app) {
         return describe(app);
     }
-    let name = chosen(app, args.name.as_deref())?.name;
-    let _guard = lock(&name)?;
-    // Load the record again under the lock, because another command may have restarted a node.
-    let mut cluster = chosen(app, Some(&name))?;
-    let pids = LocalClusterRow::of(&cluster).pids();
-    let outcome = if pids.is_empty() {
-        app.out.status(&format!("{name} is already stopped; nothing to do"));
-        "alreadyStopped"
-    } else if args.dry_run {
-        app.out.status(&format!("would stop {name}: processes {}", pids.join(", ")));
+
+    let SelectedNodes { mut cluster, indexes, label, guard: _guard } = SelectedNodes::lock(app, &args.selection)?;
+    let selected = indexes.iter().map(|&index| cluster.nodes[index].clone());
+    let nodes: Vec<LocalNode> = selected.filter(LocalCluster::is_running).collect();
+    if nodes.is_empty() {
+        app.out.status(&format!("{label} is already stopped; nothing to do"));
+        return print_outcome(app, &cluster, "alreadyStopped");
+    }
+
+    let stops_all = nodes.len() == running_count(&cluster);
+    if !stops_all {
+        warn_before_stop(app, &cluster, &nodes).await;
+    }
+
+    if args.dry_run {
+        let verb = if args.kill { "kill" } else { "stop" };
+        let pids: Vec<String> = nodes.iter().filter_map(|node| node.pid).map(|pid| pid.to_string()).collect();
+        let noun = if pids.len() == 1 { "process" } else { "processes" };
+        app.out.status(&format!("would {verb} {label}: {noun} {}", pids.join(", ")));
         app.out.status("no changes made");
-        "planned"
-    } else {
-        let target = Profiles::load()?.target_named(&name, &app.global).unwrap_or_default();
-        if target.protected {
-            app.confirm(&format!("Stop {name}? Keys that are not persisted are lost."), Danger::Moderate, &target)?;
-        }
+        return print_outcome(app, &cluster, "planned");
+    }
+
+    let target = Profiles::load()?.target_named(&cluster.name, &app.global).unwrap_or_default();
+    if target.protected {
+        let verb = if args.kill { "Kill" } else { "Stop" };
+        let loss = if stops_all { " Keys that are not persisted are lost." } else { "" };
+        app.confirm(&format!("{verb} {label}?{loss}"), Danger::Moderate, &target)?;
+    }
+
+    if stops_all {
         // If the cluster runs in the foreground elsewhere, Ctrl-C there must no longer delete the data.
         cluster.keeps_data = true;
         cluster.save()?;
-        stay::stop(&cluster.nodes, true, &mut CliSignals::listen()?).await;
-        let (sign, dir) = (paint(Style::Green, "✔"), cluster.data_dir.display());
-        app.out.status(&format!("{sign} {name} stopped; its settings and persisted keys are kept in {dir}"));
-        app.out.next(&format!("dcache cluster start {name}"));
-        "stopped"
-    };
-    if app.out.is_machine() {
-        let nodes = LocalClusterRow::of(&cluster).nodes;
-        app.out.object("LocalCluster", &LocalOutput { name: &name, outcome, nodes: &nodes })?;
     }
+
+    let (mode, outcome) = if args.kill { (StopMode::Kill, "killed") } else { (StopMode::Graceful, "stopped") };
+    stay::stop(&nodes, mode, &mut CliSignals::listen()?).await;
+
+    let (sign, dir) = (paint(Style::Green, "✔"), cluster.data_dir.display());
+    let kept = if args.kill { "files" } else { "settings and persisted keys" };
+    app.out.status(&format!("{sign} {label} {outcome}; its {kept} are kept in {dir}"));
+    app.out.next(&format!("dcache cluster start {}", cluster.name));
+    print_outcome(app, &cluster, outcome)
+}
+
+/// Warns if the rest of the cluster would lose its quorum, or could lose keys, without `nodes`.
+async fn warn_before_stop(app: &App, cluster: &LocalCluster, nodes: &[LocalNode]) {
+    let Some(status) = fetch_status(app, cluster).await else {
+        return warn(app, "cannot check the quorum, because no node responds");
+    };
+
+    if let Some(warning) = quorum_loss(cluster, &status, nodes) {
+        warn(app, &warning);
+    }
+
+    let stopping = status.nodes.iter().filter(|member| nodes.iter().any(|node| node.is(member)));
+    let holders = stopping.filter(|member| member.partitions > 0 || member.backups > 0).count();
+    let is_degraded = status.partitions_in_sync < status.partitions;
+    if holders > usize::from(status.replicas) || (holders > 0 && is_degraded) {
+        warn(app, "some partitions may have no in-sync replica left; they lose the keys that are not persisted");
+    }
+}
+
+/// Returns a warning if the cluster has no quorum without its stopped nodes and those in `stopping`.
+pub(super) fn quorum_loss(cluster: &LocalCluster, status: &ClusterStatus, stopping: &[LocalNode]) -> Option<String> {
+    let (mut voters, mut running) = (0, 0);
+    for voter in status.nodes.iter().filter(|member| member.voter) {
+        let is_running = match cluster.nodes.iter().find(|node| node.name == voter.name) {
+            Some(node) => LocalCluster::is_running(node) && !stopping.contains(node),
+            None => voter.reachable,
+        };
+        voters += 1;
+        running += usize::from(is_running);
+    }
+
+    let is_lost = voters > 0 && running <= voters / 2;
+    is_lost.then(|| format!("no quorum with {running} of {voters} voters running: writes fail, and nothing fails over"))
+}
+
+/// Returns the cluster's status from the first running node that responds.
+async fn fetch_status(app: &App, cluster: &LocalCluster) -> Option<ClusterStatus> {
+    for node in cluster.nodes.iter().filter(|node| LocalCluster::is_running(node)) {
+        if let Ok(status) = control(app, node, STATUS_TIMEOUT).ok()?.cluster().await {
+            return Some(status);
+        }
+    }
+
+    None
+}
+
+fn node_names(cluster: &LocalCluster) -> Vec<&str> {
+    cluster.nodes.iter().map(|node| node.name.as_str()).collect()
+}
+
+fn running_count(cluster: &LocalCluster) -> usize {
+    cluster.nodes.iter().filter(|node| LocalCluster::is_running(node)).count()
+}
+
+fn print_outcome(app: &App, cluster: &LocalCluster, outcome: &str) -> Result<Exit> {
+    if app.out.is_machine() {
+        let nodes = LocalClusterRow::of(cluster).nodes;
+        app.out.object("LocalCluster", &LocalOutput { name: &cluster.name, outcome, nodes: &nodes })?;
+    }
+
     Ok(Exit::Ok)
 }
 
@@ -151,7 +341,7 @@ fn describe(app: &App) -> Result<Exit> {
 }
 
 /// Loads the local cluster `name`, or the one that the selected context refers to.
-fn chosen(app: &App, name: Option<&str>) -> Result<LocalCluster> {
+pub fn chosen(app: &App, name: Option<&str>) -> Result<LocalCluster> {
     let name = match name {
         Some(name) => name.to_owned(),
         None => app.target()?.context.ok_or_else(|| {

@@ -6,6 +6,7 @@ use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::signals::CliSignals;
+use dcache_node::config::data_dir::Identity;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -40,20 +41,36 @@ pub(super) fn last_lines(path: &Path, count: usize) -> String {
     lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
+/// The way in which [`stop`] ends a node's process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StopMode {
+    /// One SIGTERM: the node switches its partitions over and saves its persisted keys.
+    Graceful,
+    /// Repeated SIGTERM: the node exits without waiting for either.
+    Immediate,
+    /// SIGKILL, as in a crash.
+    Kill,
+}
+
+impl StopMode {
+    /// Returns the mode for nodes whose data is kept, or is about to be deleted.
+    pub(super) fn keeping_data(keeps_data: bool) -> StopMode {
+        if keeps_data { StopMode::Graceful } else { StopMode::Immediate }
+    }
+}
+
 /// Stops `nodes`, killing any that are still running at the deadline or when another signal arrives.
-///
-/// If `keeps_data` is set, the nodes shut down gracefully and switch their partitions over. Otherwise they are sent
-/// SIGTERM repeatedly, which makes them exit immediately.
-pub(super) async fn stop(nodes: &[LocalNode], keeps_data: bool, signals: &mut CliSignals) {
+pub(super) async fn stop(nodes: &[LocalNode], mode: StopMode, signals: &mut CliSignals) {
     let running = |node: &&LocalNode| LocalCluster::is_running(node);
     let each = |end: fn(u32)| nodes.iter().filter(running).filter_map(|node| node.pid).for_each(end);
     let ports: Vec<Ports> = nodes.iter().filter(running).map(|node| node.ports).collect();
-    each(process::terminate);
+
+    each(if mode == StopMode::Kill { process::kill } else { process::terminate });
     let until = Instant::now() + STOP_DEADLINE;
     while nodes.iter().any(LocalCluster::is_running) {
         if Instant::now() >= until {
             each(process::kill);
-        } else if !keeps_data {
+        } else if mode == StopMode::Immediate {
             each(process::terminate);
         }
         tokio::select! {
@@ -87,26 +104,27 @@ pub(super) async fn stay(
     let relay = |tails: &mut Vec<Tail>| {
         tails.iter_mut().for_each(|tail| tail.lines(&mut |node, line| app.out.status(&format!("{node} {line}"))));
     };
+    let mut running = cluster.nodes.clone();
+
     loop {
         relay(&mut tails);
-        for index in children.keys().copied().collect::<Vec<_>>() {
-            let ended = children.get_mut(&index).and_then(|child| child.try_wait().ok().flatten());
-            if let Some(status) = ended {
-                children.remove(&index);
-                let node = &cluster.nodes[index];
-                app.out.status(&format!("{} exited ({status}); see its log: {}", node.name, node.log.display()));
-                if !children.is_empty() {
-                    app.out
-                        .status(&format!("  restart it from another terminal: dcache cluster start {}", cluster.name));
-                }
-            }
-        }
-        let written = LocalCluster::load(&cluster.name)?;
-        let Some(current) = written else {
+        let Some(current) = LocalCluster::load(&cluster.name)? else {
             app.out.status("the cluster was destroyed by another command");
             return Ok(Exit::Ok);
         };
-        if children.is_empty() && !current.nodes.iter().any(LocalCluster::is_running) {
+
+        // Other commands add and restart nodes, so not every node is a child of this process.
+        for node in &current.nodes {
+            if !tails.iter().any(|tail| tail.node == node.name) {
+                tails.push(Tail::at_end(node));
+            }
+            if !running.contains(node) && LocalCluster::is_running(node) {
+                running.push(node.clone());
+            }
+        }
+        running.retain(|node| !report_if_exited(app, &current, node, &mut children));
+
+        if running.is_empty() {
             return Err(CliError::failed("all nodes have exited")
                 .hint(format!("restart them: dcache cluster start {}", cluster.name))
                 .hint(format!("or remove the cluster: dcache cluster destroy {}", cluster.name)));
@@ -117,10 +135,10 @@ pub(super) async fn stay(
         }
     }
     app.out.status("stopping (Ctrl-C again to force)");
-    let _guard = lock(&cluster.name)?;
+    let _guard = await_lock(&cluster.name, &mut signals).await?;
     // Reload the record, because another command may have restarted a node.
     let current = LocalCluster::load(&cluster.name)?.unwrap_or(cluster);
-    stop(&current.nodes, current.keeps_data, &mut signals).await;
+    stop(&current.nodes, StopMode::keeping_data(current.keeps_data), &mut signals).await;
     for child in children.values_mut() {
         // Reap the process, which has already exited.
         let _ = child.wait();
@@ -135,6 +153,48 @@ pub(super) async fn stay(
         app.out.status("stopped, data deleted");
     }
     Ok(Exit::Ok)
+}
+
+/// Returns whether the process of `node` has exited, and reports the exit if so.
+fn report_if_exited(
+    app: &App,
+    cluster: &LocalCluster,
+    node: &LocalNode,
+    children: &mut BTreeMap<usize, Child>,
+) -> bool {
+    let child = children.values_mut().find(|child| Some(child.id()) == node.pid);
+    let status = match child.map(Child::try_wait) {
+        Some(Ok(Some(status))) => format!(" ({status})"),
+        None if !LocalCluster::is_running(node) => String::new(),
+        _ => return false,
+    };
+
+    let name = &node.name;
+    if Identity::is_removed(&node.data_dir) {
+        app.out.status(&format!("{name} exited, because it was removed from the cluster"));
+        return true;
+    }
+
+    app.out.status(&format!("{name} exited{status}; see its log: {}", node.log.display()));
+    if cluster.nodes.iter().any(LocalCluster::is_running) {
+        app.out.status(&format!("  restart it from another terminal: dcache cluster start {}", cluster.name));
+    }
+    true
+}
+
+/// Waits for the cluster's lock, so that nodes which another command is starting are stopped too. A signal ends the wait.
+async fn await_lock(name: &str, signals: &mut CliSignals) -> Result<File> {
+    loop {
+        let conflict = match lock(name) {
+            Err(error) if error.exit == Exit::Conflict => error,
+            result => return result,
+        };
+
+        tokio::select! {
+            _ = signals.next() => return Err(conflict.hint(format!("to stop the nodes: dcache cluster stop {name}"))),
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+    }
 }
 
 /// A reader that follows new lines in a node's log file.
