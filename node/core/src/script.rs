@@ -58,6 +58,13 @@ use std::time::Duration;
 /// usually asleep.
 pub const THREADS_MAX: usize = 16;
 
+/// Stack size of every thread that compiles or runs scripts. Pages become resident only when a script reaches them.
+///
+/// The worst case is Lua's limit of 200 nested C calls, with JSON at its depth limit in the innermost one. The other
+/// depth limits do not add to that, because the code that they bound never calls back into the script. On x86-64 it takes
+/// about 3 MiB in a release build, and 22 MiB unoptimised.
+pub const STACK_BYTES: usize = if cfg!(debug_assertions) { 64 << 20 } else { 8 << 20 };
+
 /// Running time after which a script counts as long-running. Another thread then takes over the queue, and the script
 /// can be killed.
 const LONG: Duration = Duration::from_millis(20);

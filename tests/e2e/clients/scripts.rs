@@ -266,3 +266,57 @@ fn script_that_polls_time_terminates() {
                   local later = now() + 0.05 while now() < later do end return 1";
     assert_eq!(RespClient::connect(&node.gateway).request(&["EVAL", script, "0"]), ":1\r\n");
 }
+
+/// Lua code that recurses until it reaches a depth limit, and a part of the resulting error.
+const DEEP_CALLS: &[(&str, &str)] = &[
+    ("local t = {} t[1] = t cjson.encode_max_depth(1e6) cjson.encode(t)", "excessive depth"),
+    // An object takes two of Lua's 8,000 stack slots per level, which run out just before the depth limit.
+    ("local t = {} t.a = t cjson.encode_max_depth(1e6) cjson.encode(t)", "out of Lua stack"),
+    (r#"cjson.decode_max_depth(1e6) cjson.decode(('{"a":'):rep(1e4))"#, "out of Lua stack"),
+    ("cjson.decode_max_depth(1e6) cjson.decode(('['):rep(1e4))", "too many nested"),
+    (r"cmsgpack.unpack(('\145'):rep(1e4))", "nested too deeply"),
+    (r"cmsgpack.unpack(('\129\1'):rep(1e4))", "nested too deeply"),
+    ("string.find('a', ('a-'):rep(1e4))", "pattern too complex"),
+    ("string.find('a', ('a*'):rep(1e4))", "pattern too complex"),
+    ("assert(loadstring(('function f() '):rep(1e3)))", "too many syntax levels"),
+    ("local function f() error(select(2, pcall(f)), 0) end f()", "stack overflow"),
+    ("local function f() string.gsub('a', 'a', f) end f()", "stack overflow"),
+    ("local function f() table.sort({1, 2}, f) end f()", "stack overflow"),
+    ("local function f() coroutine.wrap(f)() end f()", "stack overflow"),
+    ("return setmetatable({}, {__index = function(t, k) return t[k] end}).a", "stack overflow"),
+];
+
+#[test]
+fn depth_limits_fit_the_stack() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let mut client = RespClient::connect(&node.gateway);
+    let mut check = |command: &[&str], error: &str| {
+        let reply = client.request(command);
+        assert!(reply.contains(error), "{command:?}: {reply}");
+    };
+
+    for (code, error) in DEEP_CALLS {
+        check(&["EVAL", code, "1", "key"], error);
+
+        // `gsub` has the largest frames of the functions that call back into the script.
+        let nested = format!(
+            "local depth, reason = 0
+             local function descend()
+               depth = depth + 1
+               if depth < 190 then string.gsub('a', 'a', descend) else reason = select(2, pcall(function() {code} end)) end
+             end
+             descend()
+             return reason"
+        );
+        check(&["EVAL", &nested, "1", "key"], error);
+    }
+
+    for cycle in ["t[1] = t", "t.set = {[t] = true}", "t.map = {a = t}"] {
+        check(&["EVAL", &format!("local t = {{}} {cycle} return t"), "1", "key"], "reached lua stack limit");
+    }
+
+    let source = "function f() ".repeat(1000);
+    check(&["SCRIPT", "LOAD", &source], "too many syntax levels");
+    check(&["FUNCTION", "LOAD", &format!("#!lua name=deep\n{source}")], "too many syntax levels");
+}

@@ -4,7 +4,7 @@ mod functions;
 mod here;
 mod turns;
 
-use super::{Machine, Outside};
+use super::{Machine, Outside, STACK_BYTES};
 use crate::clients::listener_kind::ListenerKind;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of, pass};
@@ -16,6 +16,12 @@ fn eval(client: &mut Caller<'_>, script: &str, args: &[&str]) -> String {
     let keys = args.len().to_string();
     let all: Vec<&str> = ["EVAL", script, &keys].into_iter().chain(args.iter().copied()).collect();
     client.call(&all).replace("\r\n", "|")
+}
+
+/// Runs a test that reaches a depth limit. The fixture runs scripts on the calling thread.
+fn on_script_stack(test: fn()) {
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(test).expect("a thread");
+    thread.join().expect("the test thread does not panic");
 }
 
 #[test]
@@ -56,6 +62,10 @@ fn value_conversion_matches_redis() {
 
 #[test]
 fn errors_include_source_position() {
+    on_script_stack(check_error_positions);
+}
+
+fn check_error_positions() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let place = |script: &str| {
@@ -133,7 +143,7 @@ fn library_output_size_is_bounded() {
 
 #[test]
 fn recursive_table_is_written_to_depth_limit() {
-    let run = || {
+    on_script_stack(|| {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let reply = eval(&mut client, "local t = {} for i = 2, 40 do t[i] = i end t[1] = t return t", &[]);
@@ -143,10 +153,7 @@ fn recursive_table_is_written_to_depth_limit() {
         );
         assert_eq!(reply.matches("*40|").count(), 1001);
         assert_eq!(reply.matches(":40|").count(), 1000);
-    };
-    // Use the same stack size as a script thread.
-    let thread = std::thread::Builder::new().stack_size(8 << 20).spawn(run).expect("a thread");
-    thread.join().expect("the test thread does not panic");
+    });
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! the others never create a Lua state.
 
 use crate::state::Shared;
-use dcache_core::script::{Machine, Outside, THREADS_MAX};
+use dcache_core::script::{Machine, Outside, STACK_BYTES, THREADS_MAX};
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeSet;
 use std::io;
@@ -63,9 +63,6 @@ pub fn start(shared: &Arc<Shared>) -> io::Result<()> {
 
 /// The host functions that every script machine uses to sleep and to log.
 pub const OUTSIDE: Outside = Outside { pause: std::thread::park_timeout, log };
-
-/// Stack size for threads that run scripts. Deeply nested Lua tables are traversed recursively.
-pub const STACK_BYTES: usize = 8 << 20;
 
 fn run(shared: &Arc<Shared>, index: usize, parked: &ParkedThreads) {
     let mut machine = Machine::new(&shared.core, index, OUTSIDE);

@@ -18,7 +18,7 @@ use crate::sys::waker::TaskNotify;
 use crate::sys::{process, threads};
 use dcache_core::ListenerKind;
 use dcache_core::clients::Wake;
-use dcache_core::script::{Job, Machine};
+use dcache_core::script::{Job, Machine, STACK_BYTES};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
@@ -288,7 +288,7 @@ pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Resu
         let connections = Arc::new(AtomicUsize::new(0));
         pool.push(WorkerHandle { arrivals, connections: connections.clone() });
         let (shared, dialer) = (shared.clone(), dialer.clone());
-        let builder = std::thread::Builder::new().stack_size(script_threads::STACK_BYTES);
+        let builder = std::thread::Builder::new().stack_size(STACK_BYTES);
         let body = move || run(index, count, shared, dialer, incoming, (connections, activity));
         running.push(threads::spawn_by(builder, &format!("worker-{index}"), body)?);
     }
