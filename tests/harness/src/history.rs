@@ -345,7 +345,8 @@ pub fn formed_of(home: &Home, nodes: Vec<Node>, spec: &str) -> Vec<Node> {
 
 /// Waits until `node` reports a quorum and no findings other than clock skew.
 pub fn wait_until_healthy(home: &Home, node: &Node) {
-    let until = Instant::now() + DEADLINE;
+    let start = Instant::now();
+    let until = start + DEADLINE;
     loop {
         let status = status(home, node);
         let findings = status["findings"].as_array().unwrap();
@@ -354,6 +355,7 @@ pub fn wait_until_healthy(home: &Home, node: &Node) {
             return;
         }
         assert!(Instant::now() < until, "{} does not report the cluster as healthy: {}", node.name, status["findings"]);
+        crate::back_off(start);
     }
 }
 

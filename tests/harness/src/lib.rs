@@ -113,9 +113,14 @@ pub fn wait_until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
             return response;
         }
         assert!(Instant::now() < until, "timed out waiting for: {what}");
-        // Many checks start a process. Backing off leaves the CPU to the nodes that the test is waiting for.
-        std::thread::sleep((start.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(200)));
+        back_off(start);
     }
+}
+
+/// Sleeps between two polls that began at `start`. Many polls start a process, so backing off leaves the CPU to the
+/// nodes that the test is waiting for.
+fn back_off(start: Instant) {
+    std::thread::sleep((start.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(200)));
 }
 
 /// Sends the named signal to `pid`, using the shell's built-in `kill`. For `STOP`, waits until all threads have
