@@ -6,11 +6,14 @@
 //! [`paint`] represents colors as zero-width marker characters, so that table columns still align. The markers are
 //! replaced with escape codes, or removed, when the text is written. Control characters in user data are escaped before
 //! it is displayed.
+//!
+//! Values are passed as [`Printable`] trait objects, so that each type is compiled once for all output formats.
 
 mod jsonpath;
 mod progress;
 mod yaml;
 
+pub use erased_serde::Serialize as Printable;
 pub use jsonpath::Template;
 pub use progress::{Board, BoardReading, LiveLine, TransferProgress, WorkProgress};
 pub use yaml::to_yaml;
@@ -160,20 +163,28 @@ impl Output {
     }
 
     /// Writes one object to stdout, in the same envelope that the control API uses.
-    pub fn object<T: Serialize>(&self, kind: &str, body: &T) -> Result<()> {
+    pub fn object(&self, kind: &str, body: &dyn Printable) -> Result<()> {
         self.serialized(&Envelope::new(kind, body))
     }
 
     /// Writes a list to stdout: as one object with an `items` field, or as one line per item for NDJSON.
-    pub fn list<T: Serialize>(&self, kind: &str, items: &[T]) -> Result<()> {
+    pub fn list<T: Printable>(&self, kind: &str, items: &[T]) -> Result<()> {
+        let mut erased: Vec<&dyn Printable> = Vec::with_capacity(items.len());
+        for item in items {
+            erased.push(item);
+        }
+        self.erased_list(kind, erased)
+    }
+
+    fn erased_list(&self, kind: &str, items: Vec<&dyn Printable>) -> Result<()> {
         match self.format {
-            Format::Ndjson => items.iter().try_for_each(|item| self.json_line(item)),
-            _ => self.serialized(&Envelope::new(kind, List { items: items.iter().collect() })),
+            Format::Ndjson => items.into_iter().try_for_each(|item| self.json_line(item)),
+            _ => self.object(kind, &List { items }),
         }
     }
 
     /// Writes one item of a stream to stdout as a line of JSON.
-    pub fn json_line<T: Serialize>(&self, item: &T) -> Result<()> {
+    pub fn json_line(&self, item: &dyn Printable) -> Result<()> {
         if let Some(template) = &self.template {
             return self.templated(template, item, true);
         }
@@ -183,7 +194,7 @@ impl Output {
     }
 
     /// Writes the parts of `value` that `template` selects. If `ends_line` is set, adds a missing final newline.
-    fn templated<T: Serialize>(&self, template: &Template, value: &T, ends_line: bool) -> Result<()> {
+    fn templated(&self, template: &Template, value: &dyn Printable, ends_line: bool) -> Result<()> {
         let value = serde_json::to_value(value).map_err(|error| CliError::new(Exit::Bug, error.to_string()))?;
         let mut text = String::new();
         if !template.render(&value, &mut text) {
@@ -198,7 +209,7 @@ impl Output {
         }
     }
 
-    fn serialized<T: Serialize>(&self, value: &T) -> Result<()> {
+    fn serialized(&self, value: &dyn Printable) -> Result<()> {
         if let Some(template) = &self.template {
             return self.templated(template, value, self.is_terminal);
         }

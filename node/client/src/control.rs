@@ -16,11 +16,13 @@ use crate::login::Login;
 use crate::tls::{Distrust, Tls};
 use crate::{Error, root};
 use dcache_protocol::FailureTimeout;
-use dcache_protocol::control::{API_VERSION, Envelope, ErrorBody, NodeIdentity};
+use dcache_protocol::control::{API_VERSION, ErrorBody, NodeIdentity};
 use reqwest::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::pin::pin;
+use serde_json::value::RawValue;
+use std::collections::BTreeMap;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -206,23 +208,27 @@ impl Control {
     }
 
     /// Sends a request. A read is hedged across endpoints; a change is delivered at most once.
-    async fn send(
-        &self,
+    ///
+    /// The future is boxed, because an `async fn` would be compiled again in every crate that awaits it.
+    fn send<'a>(
+        &'a self,
         method: Method,
-        path: &str,
+        path: &'a str,
         body: Option<Vec<u8>>,
         is_read: bool,
-    ) -> Result<HttpResponse, Error> {
-        let deadline = Instant::now() + self.timeout;
-        let mut expired = pin!(self.expire(deadline));
-        if is_read {
-            return self.hedged_get(path, deadline, expired).await;
-        }
-        if !self.responded_recently() {
-            // Find a responsive endpoint first, using a request that has no side effects.
-            self.hedged_get("/healthz", deadline, expired.as_mut()).await?;
-        }
-        self.change_once(method, path, body.unwrap_or_default(), deadline, expired).await
+    ) -> Pin<Box<dyn Future<Output = Result<HttpResponse, Error>> + Send + 'a>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + self.timeout;
+            let mut expired = pin!(self.expire(deadline));
+            if is_read {
+                return self.hedged_get(path, deadline, expired).await;
+            }
+            if !self.responded_recently() {
+                // Find a responsive endpoint first, using a request that has no side effects.
+                self.hedged_get("/healthz", deadline, expired.as_mut()).await?;
+            }
+            self.change_once(method, path, body.unwrap_or_default(), deadline, expired).await
+        })
     }
 
     /// Completes when a call with this unscaled deadline has timed out.
@@ -457,29 +463,36 @@ async fn exchange(request: reqwest::RequestBuilder) -> Result<(u16, Vec<u8>), re
     Ok((status, body))
 }
 
-fn decode<T: DeserializeOwned>(endpoint: String, status: u16, body: &[u8]) -> Result<T, Error> {
+fn decode<T: DeserializeOwned>(endpoint: String, status: u16, response: &[u8]) -> Result<T, Error> {
     let endpoint = short(&endpoint);
-    if status >= 400 {
-        return Err(match serde_json::from_slice::<ErrorBody>(body) {
-            Ok(body) => Error::Api(body.error),
-            Err(_) => Error::Malformed { endpoint, why: format!("HTTP status {status} without a dcache error body") },
-        });
-    }
-    // Check the API version first, because another version's body may not deserialize into these types.
-    #[derive(serde::Deserialize)]
-    #[serde(rename_all = "camelCase")]
-    struct Header {
-        api_version: String,
-    }
-    match serde_json::from_slice::<Header>(body) {
-        Ok(header) if header.api_version != API_VERSION => {
-            return Err(Error::Version { endpoint, theirs: header.api_version, ours: API_VERSION.into() });
-        }
-        Ok(_) => {}
-        Err(_) => return Err(Error::Malformed { endpoint, why: "not a dcache control API response".into() }),
-    }
-    match serde_json::from_slice::<Envelope<T>>(body) {
-        Ok(envelope) => Ok(envelope.body),
+    let body = remove_envelope(&endpoint, status, response)?;
+
+    match serde_json::from_slice(&body) {
+        Ok(body) => Ok(body),
         Err(error) => Err(Error::Malformed { endpoint, why: error.to_string() }),
     }
+}
+
+/// Returns the JSON of a successful response without the envelope's fields. Deserializing an `Envelope<T>` instead would
+/// compile a second deserializer for every type in `T`.
+fn remove_envelope(endpoint: &str, status: u16, response: &[u8]) -> Result<Vec<u8>, Error> {
+    let malformed = |why: String| Error::Malformed { endpoint: endpoint.into(), why };
+    if status >= 400 {
+        return Err(match serde_json::from_slice::<ErrorBody>(response) {
+            Ok(body) => Error::Api(body.error),
+            Err(_) => malformed(format!("HTTP status {status} without a dcache error body")),
+        });
+    }
+
+    let foreign = || malformed("not a dcache control API response".into());
+    let mut fields: BTreeMap<String, &RawValue> = serde_json::from_slice(response).map_err(|_| foreign())?;
+    let version = fields.remove("apiVersion").ok_or_else(foreign)?;
+    let version: String = serde_json::from_str(version.get()).map_err(|_| foreign())?;
+    if version != API_VERSION {
+        return Err(Error::Version { endpoint: endpoint.into(), theirs: version, ours: API_VERSION.into() });
+    }
+
+    fields.remove("kind").ok_or_else(foreign)?;
+    fields.remove("warnings");
+    serde_json::to_vec(&fields).map_err(|error| malformed(error.to_string()))
 }

@@ -161,7 +161,7 @@ impl Profiles {
             current: self.current.clone(),
             contexts: self.contexts.clone(),
         };
-        let text = serde_yaml::to_string(&file)
+        let text = crate::output::to_yaml(&file)
             .map_err(|error| CliError::failed("cannot write the config file").why(error))?;
         write_private(&self.path, text.as_bytes()).map_err(|error| {
             CliError::failed(format!("cannot write {}", self.path.display())).why(error).hint("check its permissions")

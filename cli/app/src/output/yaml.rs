@@ -3,18 +3,18 @@
 //! The serializer leaves bidirectional formatting characters as they are. Only a double-quoted scalar can contain
 //! escapes, so the scalars with such characters are rewritten in that style.
 
+use super::Printable;
 use dcache_protocol::text::{escape_json, is_unsafe_to_display};
-use serde::Serialize;
 use serde_yaml::granit_parser::{Event, Parser, ScalarStyle};
 
 /// Serializes `value` as a YAML document.
-pub fn to_yaml<T: Serialize>(value: &T) -> anyhow::Result<String> {
-    let text = serde_yaml::to_string(value)?;
+pub fn to_yaml(value: &dyn Printable) -> anyhow::Result<String> {
+    let text = serde_yaml::to_string(&value)?;
     if !text.contains(|c| c != '\n' && is_unsafe_to_display(c)) {
         return Ok(text);
     }
 
-    let text = serde_yaml::to_string_with_options(value, serde_yaml::ser_options! { prefer_block_scalars: false })?;
+    let text = serde_yaml::to_string_with_options(&value, serde_yaml::ser_options! { prefer_block_scalars: false })?;
     let mut quoted = String::with_capacity(text.len());
     let mut copied = 0;
     for event in Parser::new_from_str(&text) {

@@ -6,6 +6,7 @@
 use crate::args::bundle::BundleCreate;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
+use dcache_app::output::Printable;
 use dcache_app::output::{Style, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
@@ -61,7 +62,7 @@ impl Bundle {
     ) -> io::Result<()> {
         match result {
             Ok(result) => {
-                let mut text = escape_json(&serde_json::to_vec_pretty(&result)?).into_owned();
+                let mut text = escape_json(&serde_json::to_vec_pretty::<dyn Printable>(&result)?).into_owned();
                 text.push(b'\n');
                 self.add(name, &text)
             }
