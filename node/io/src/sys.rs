@@ -5,6 +5,7 @@ pub mod os;
 pub mod paths;
 pub mod process;
 pub mod sockets;
+pub mod tasks;
 pub mod threads;
 pub mod waker;
 pub mod xdg;

@@ -38,6 +38,7 @@ use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_core::PartitionStats;
 use dcache_node_io::state::Shared;
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks;
 use dcache_node_io::telemetry;
 use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use dcache_protocol::control::{ApiError, ErrorCode};
@@ -228,7 +229,7 @@ impl Cluster {
     /// Opens the metadata log in the data directory and forwards its committed state to the control loop.
     pub async fn open_log(self: &Arc<Cluster>) -> Result<(), ApiError> {
         let log = self.make_log(false).await?;
-        self.runtime.spawn(self.clone().follow_log(log));
+        tasks::spawn_on(&self.runtime, self.clone().follow_log(log));
         Ok(())
     }
 
@@ -255,7 +256,7 @@ impl Cluster {
         };
         let log = MetadataLog::open(options).await.map_err(|error| failed(&error))?;
         *self.log.write() = Some(log.clone());
-        self.runtime.spawn(heartbeat::follow_leadership(self.clone(), log.leadership()));
+        tasks::spawn_on(&self.runtime, heartbeat::follow_leadership(self.clone(), log.leadership()));
         Ok(log)
     }
 
@@ -530,7 +531,7 @@ impl Cluster {
     ) -> T {
         let cluster = Arc::clone(self);
 
-        match self.runtime.spawn_blocking(move || work(&cluster)).await {
+        match tasks::run_blocking(&self.runtime, move || work(&cluster)).await {
             Ok(result) => result,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             // The work is cancelled only while the process exits.

@@ -36,11 +36,12 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dcache_cluster::metadata::{ChangeRefused, Command, OperationStep};
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks::{self, join_all};
 use dcache_protocol::checks::Checkup;
 use dcache_protocol::control::{
-    CallerStatus, ClusterEvent, ClusterStatus, Envelope, ErrorCode, FailoverResult, InitRequest, InitResult, List,
-    Location, MaintenanceRequest, NamespaceStatus, NodeIdentity, NodeName, NodeReport, PartitionTable, RecoverResult,
-    Reloads,
+    ApiError, CallerStatus, ClusterEvent, ClusterStatus, Envelope, ErrorCode, FailoverResult, InitRequest, InitResult,
+    List, Location, MaintenanceRequest, NamespaceStatus, NodeIdentity, NodeName, NodeReport, PartitionTable,
+    RecoverResult, Reloads,
 };
 use dcache_protocol::encoding::from_base64;
 use dcache_protocol::namespace::DATABASES;
@@ -48,9 +49,10 @@ use dcache_protocol::operation::{OperationStatus, Pace, Plan, PlanRequest, Start
 use dcache_protocol::snapshot::SnapshotRequest;
 use dcache_protocol::{NamespaceSpec, Role};
 use error::{Failure, Json, Path, Query};
-use futures_util::future::join_all;
+use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 
 type ApiResult<T> = Result<axum::Json<Envelope<T>>, Failure>;
 type ClusterState = State<Arc<Cluster>>;
@@ -141,6 +143,12 @@ fn wrap<T>(kind: &str, body: T) -> ApiResult<T> {
     Ok(axum::Json(Envelope::new(kind, body)))
 }
 
+/// Runs `work` as a task of its own, so that a client disconnect does not cancel it halfway.
+async fn run_to_completion<T: Send + 'static>(work: BoxFuture<'static, Result<T, ApiError>>) -> Result<T, ApiError> {
+    let finished = tasks::run_on(&Handle::current(), work).await;
+    finished.map_err(|error| crate::cluster::internal(error.to_string()))?
+}
+
 /// Returns the OpenAPI description of this API.
 async fn openapi() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], include_str!("http/openapi.json"))
@@ -165,18 +173,14 @@ async fn doctor(State(cluster): ClusterState) -> ApiResult<Checkup> {
 
 /// Forms a cluster from running nodes. Repeating the request changes nothing.
 async fn cluster_init(State(cluster): ClusterState, Json(request): Json<InitRequest>) -> ApiResult<InitResult> {
-    // Spawn a task, so that a client disconnect does not cancel the work halfway.
-    let forming = tokio::spawn(async move { cluster.init(request).await });
-    let result = forming.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
-    wrap("InitResult", result?)
+    let result = run_to_completion(Box::pin(async move { cluster.init(request).await })).await?;
+    wrap("InitResult", result)
 }
 
 /// Recovers from permanent loss of quorum, using the surviving nodes.
 async fn cluster_recover(State(cluster): ClusterState) -> ApiResult<RecoverResult> {
-    // Spawn a task, so that a client disconnect does not cancel the work halfway.
-    let recovering = tokio::spawn(async move { cluster.recover().await });
-    let result = recovering.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
-    wrap("RecoverResult", result?)
+    let result = run_to_completion(Box::pin(async move { cluster.recover().await })).await?;
+    wrap("RecoverResult", result)
 }
 
 /// Returns this node's identity and addresses.
@@ -186,10 +190,8 @@ async fn node(State(cluster): ClusterState) -> ApiResult<NodeIdentity> {
 
 /// Switches a node's partitions over to their replicas.
 async fn node_failover(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<FailoverResult> {
-    // Spawn a task, so that a client disconnect does not cancel the work halfway.
-    let failing_over = tokio::spawn(async move { cluster.failover(&name).await });
-    let result = failing_over.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
-    wrap("FailoverResult", result?)
+    let result = run_to_completion(Box::pin(async move { cluster.failover(&name).await })).await?;
+    wrap("FailoverResult", result)
 }
 
 #[derive(Deserialize)]
@@ -252,10 +254,8 @@ async fn operation_start(
         let message = format!("overriding a safety check requires the admin role, but your role is {}", operator.role);
         return Err(Failure::new(ErrorCode::Forbidden, message).hint("omit --force".into()));
     }
-    // Spawn a task, so that a client disconnect does not cancel the work halfway.
-    let starting = tokio::spawn(async move { cluster.start_operation(request).await });
-    let result = starting.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
-    wrap("Operation", result?)
+    let result = run_to_completion(Box::pin(async move { cluster.start_operation(request).await })).await?;
+    wrap("Operation", result)
 }
 
 /// Starts a snapshot.
@@ -263,10 +263,8 @@ async fn snapshot_create(
     State(cluster): ClusterState,
     Json(request): Json<SnapshotRequest>,
 ) -> ApiResult<OperationStatus> {
-    // Spawn a task, so that a client disconnect does not cancel the work halfway.
-    let starting = tokio::spawn(async move { cluster.start_snapshot(request).await });
-    let result = starting.await.map_err(|error| crate::cluster::internal(error.to_string()))?;
-    wrap("Operation", result?)
+    let result = run_to_completion(Box::pin(async move { cluster.start_snapshot(request).await })).await?;
+    wrap("Operation", result)
 }
 
 #[derive(Deserialize)]

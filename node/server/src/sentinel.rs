@@ -16,6 +16,7 @@ use dcache_node_io::data::tls_acceptor::{HANDSHAKE_TIMEOUT, TLS_ONLY, is_encrypt
 use dcache_node_io::data::worker::WorkerPool;
 use dcache_node_io::net::stream::{Incoming, Stream};
 use dcache_node_io::state::protected_mode;
+use dcache_node_io::sys::tasks::{self, join_all};
 use dcache_node_io::sys::{process, sockets};
 use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
@@ -23,7 +24,6 @@ use dcache_protocol::tls::TlsMode;
 use dcache_protocol::token::is_hash_of;
 use dcache_protocol::user::DEFAULT_USER;
 use dcache_protocol::{Incarnation, NodeRecord, NodeState};
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use session::Session;
 use std::collections::BTreeMap;
@@ -68,11 +68,11 @@ pub async fn serve(listener: std::net::TcpListener, cluster: Arc<Cluster>, passw
         Arc::new(Sentinel { cluster, password, addresses: Mutex::default(), topology: watch::Sender::default(), pool });
     for listener in sockets::with_beside(listener) {
         match TcpListener::from_std(listener) {
-            Ok(listener) => drop(tokio::spawn(sentinel.clone().accept(listener))),
+            Ok(listener) => drop(tasks::spawn(sentinel.clone().accept(listener))),
             Err(error) => tracing::error!("cannot accept Sentinel clients: {error}"),
         }
     }
-    tokio::spawn(sentinel.clone().find_others());
+    tasks::spawn(sentinel.clone().find_others());
     loop {
         sentinel.refresh();
         sleep(POLL_INTERVAL).await;
@@ -139,7 +139,7 @@ impl Sentinel {
         };
 
         let sentinel = self.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             // An error means that the client has gone.
             let _ = sentinel.admit(stream).await;
             drop(permit);

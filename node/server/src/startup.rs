@@ -59,6 +59,7 @@ use dcache_node_io::state::{
     AddressBook, Buffers, Connections, CutCounters, LinkCount, Shared, StopPhase, compression,
 };
 use dcache_node_io::state::{host, memory, watchdog};
+use dcache_node_io::sys::tasks;
 use dcache_node_io::sys::{os, process, sockets, threads, timers};
 use dcache_node_io::telemetry::audit;
 use dcache_node_io::telemetry::audit::Audit;
@@ -360,7 +361,7 @@ fn start_acceptor(
     let runtime = timers::Runtime::new().context("cannot create the acceptor runtime")?;
     Ok(threads::spawn("acceptor", move || {
         runtime.block_on(async {
-            tokio::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
+            tasks::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
             cluster.until_in_place().await;
             while awaits_keys && cluster.is_loading_keys() && *shared.stop.borrow() == StopPhase::No {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -418,7 +419,7 @@ async fn control_thread(
     inputs: mpsc::UnboundedReceiver<ControlInput>,
     join: Vec<String>,
 ) {
-    let startup_progress = tokio::spawn(watchdog::keep(Thread::Control, cluster.shared.clone()));
+    let startup_progress = tasks::spawn(watchdog::keep(Thread::Control, cluster.shared.clone()));
     threads::spawn_task("the peer listener", listener::accept(peers, cluster.clone(), pool));
     if cluster.is_member()
         && let Err(error) = cluster.open_log().await

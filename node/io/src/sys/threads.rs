@@ -4,7 +4,7 @@
 //! thread or a worker would keep responding as if it were healthy. A panic while serving one client or peer ends only
 //! that task.
 
-use crate::sys::process;
+use crate::sys::{process, tasks};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
@@ -27,6 +27,10 @@ pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<Joi
 
 /// Spawns a thread like [`spawn`], with the settings in `builder`, such as the stack size.
 pub fn spawn_by(builder: Builder, name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
+    spawn_boxed(builder, name, Box::new(body))
+}
+
+fn spawn_boxed(builder: Builder, name: &str, body: Box<dyn FnOnce() + Send>) -> io::Result<JoinHandle<()>> {
     let what = format!("thread {name}");
     builder.name(name.into()).spawn(move || {
         if catch_unwind(AssertUnwindSafe(body)).is_err() {
@@ -45,8 +49,8 @@ pub fn spawn_beside(name: &str, body: impl FnOnce() + Send + 'static) -> io::Res
 
 /// Spawns an essential task on the current runtime. The process exits if the task panics.
 pub fn spawn_task(name: &'static str, body: impl Future<Output = ()> + Send + 'static) {
-    let task = tokio::spawn(body);
-    tokio::spawn(async move {
+    let task = tasks::spawn(body);
+    tasks::spawn(async move {
         // The task is cancelled only when its runtime shuts down, which is not a failure.
         if task.await.is_err_and(|error| error.is_panic()) {
             end(name);

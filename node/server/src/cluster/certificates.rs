@@ -7,13 +7,13 @@ use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal, unavailable};
 use dcache_node_io::net::tls::handover::SealedKey;
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks::join_all;
 use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::Addresses;
 use dcache_protocol::control::{ApiError, ErrorCode, Job};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::tls::{CertificateStatus, TlsMode};
-use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -12,6 +12,7 @@ use dcache_cluster::metadata::Command;
 use dcache_cluster::repair::{Repair, Task};
 use dcache_node_io::state::watchdog::Thread;
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks;
 use dcache_node_io::telemetry::filter;
 use dcache_protocol::control::{Job, ReplicationStats};
 use std::sync::Arc;
@@ -71,7 +72,7 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
             _ = repairing.tick() => {
                 filter::go_back_when_due();
                 extend_invalidation_clock(&cluster);
-                tokio::spawn(run_repair(cluster.clone(), repair.clone()));
+                tasks::spawn(run_repair(cluster.clone(), repair.clone()));
                 continue;
             }
         };
@@ -122,7 +123,7 @@ fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals
 
     let command = Command::Change { from: cluster.shared.core.config().member(), changes };
     let (cluster, proposals) = (cluster.clone(), proposals.clone());
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         if let Err(error) = cluster.propose(command).await {
             tracing::debug!("failed to commit a replica set change: {}", error.message);
         }
@@ -136,7 +137,7 @@ fn extend_invalidation_clock(cluster: &Arc<Cluster>) {
     let clock = cluster.shared.core.engine().invalidations().clock();
     let Some(command) = cluster.metadata().invalidation_clock_extension(clock) else { return };
     let cluster = cluster.clone();
-    tokio::spawn(async move {
+    tasks::spawn(async move {
         if let Err(error) = cluster.propose(command).await {
             tracing::debug!("failed to extend the invalidation clock: {}", error.message);
         }

@@ -9,11 +9,11 @@ use crate::cluster::{Cluster, internal, unavailable};
 use dcache_cluster::disk_recovery::{LostSince, StoredPartition, lost};
 use dcache_cluster::failover::Member;
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks::join_all;
 use dcache_node_raft::MetadataLog;
 use dcache_protocol::NodeState;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::level::{PERSIST, RECORDED_FLUSHES};
-use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -73,8 +73,7 @@ impl Cluster {
     /// Deletes this node's unreadable files, on a thread that may block.
     pub(crate) async fn discard_own_files(&self) -> Result<(), ApiError> {
         let store = self.shared.store.clone();
-        let discarded = tokio::task::spawn_blocking(move || store.discard_unreadable()).await;
-        let discarded = discarded.map_err(|error| internal(error.to_string()))?;
+        let discarded = self.unblock(move || store.discard_unreadable()).await?;
         discarded.map(drop).map_err(|error| internal(format!("cannot delete the unreadable files: {error}")))
     }
 }

@@ -8,6 +8,7 @@ use crate::cluster::rpc::{Call, Peers, Response};
 use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
 use dcache_node_io::data::dial;
 use dcache_node_io::state::watchdog::Thread;
+use dcache_node_io::sys::tasks::{self, join_all};
 use dcache_node_io::sys::{process, timers};
 use dcache_protocol::level::BUSY_NOTICES;
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
@@ -47,7 +48,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
             probed_at = process::monotonic();
             let voters = cluster.shared.core.voters_to_probe();
             if !voters.is_empty() {
-                tokio::spawn(probe(cluster.clone(), voters));
+                tasks::spawn(probe(cluster.clone(), voters));
             }
         }
         let wait = machine.next_tick().saturating_sub(process::monotonic());
@@ -88,11 +89,11 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                     }
                 }
                 HeartbeatOutput::Lease { until } => cluster.shared.core.renew_lease(until),
-                HeartbeatOutput::Send { to } => drop(tokio::spawn(send(cluster.clone(), peers.clone(), to))),
-                HeartbeatOutput::Confirm { round } => drop(tokio::spawn(confirm(cluster.clone(), round))),
+                HeartbeatOutput::Send { to } => drop(tasks::spawn(send(cluster.clone(), peers.clone(), to))),
+                HeartbeatOutput::Confirm { round } => drop(tasks::spawn(confirm(cluster.clone(), round))),
                 HeartbeatOutput::Propose(command) => {
                     let cluster = cluster.clone();
-                    tokio::spawn(async move {
+                    tasks::spawn(async move {
                         // Never forward this proposal. A new leader may have granted leases that invalidate this node's
                         // decision.
                         let Some(log) = cluster.log() else { return };
@@ -132,7 +133,7 @@ fn announce_busy(cluster: &Arc<Cluster>, peers: &Arc<Peers>) {
     let lead = cluster.lead();
     if lead.leader == Some(me) {
         for voter in lead.voters.into_iter().filter(|voter| *voter != me) {
-            tokio::spawn(send(Arc::clone(cluster), Arc::clone(peers), voter));
+            tasks::spawn(send(Arc::clone(cluster), Arc::clone(peers), voter));
         }
     }
 
@@ -146,7 +147,7 @@ fn announce_busy(cluster: &Arc<Cluster>, peers: &Arc<Peers>) {
         let Some(address) = cluster.shared.book.peer_address(node) else { continue };
         let peers = Arc::clone(peers);
         // A lost notice is repeated at the next tick.
-        tokio::spawn(async move { _ = peers.call_node(node, &address, &Call::Busy { node: me }, timeout).await });
+        tasks::spawn(async move { _ = peers.call_node(node, &address, &Call::Busy { node: me }, timeout).await });
     }
 }
 
@@ -180,13 +181,12 @@ async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
 /// unreachable.
 async fn probe(cluster: Arc<Cluster>, voters: Vec<NodeId>) {
     let (since, timeout) = (process::monotonic(), cluster.shared.failure_timeout());
-    let mut attempts = tokio::task::JoinSet::new();
-    for address in voters.into_iter().filter_map(|voter| cluster.shared.book.peer_address(voter)) {
-        attempts.spawn(async move {
-            dial::connect(&address, timeout).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
-        });
-    }
-    let stopped = attempts.join_all().await.into_iter().filter(|is_refused| *is_refused).count();
+    let addresses = voters.into_iter().filter_map(|voter| cluster.shared.book.peer_address(voter));
+    let attempts = addresses.map(|address| async move {
+        dial::connect(&address, timeout).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    });
+
+    let stopped = join_all(attempts).await.into_iter().filter(|is_refused| *is_refused).count();
     cluster.shared.core.note_stopped_voters(stopped, since);
 }
 

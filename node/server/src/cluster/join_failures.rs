@@ -2,6 +2,7 @@
 //!
 //! The node keeps retrying, because another address may work, or the cluster may still be starting.
 
+use dcache_node_io::sys::tasks;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -25,7 +26,7 @@ impl JoinFailures {
         }
         tracing::warn!(door = address, "cannot join the cluster yet: {why}");
         let address = address.to_owned();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if let Ok(Some(port)) = tokio::time::timeout(PROBE_TIMEOUT, identify_port(&address)).await {
                 tracing::warn!("{address} is {port}, but --join needs a node's peer port, which is 7402 by default");
             }

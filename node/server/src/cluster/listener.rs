@@ -22,6 +22,7 @@ use dcache_node_io::data::worker::{Arrival, WorkerPool};
 use dcache_node_io::net::stream::{Incoming, Stream};
 use dcache_node_io::net::tls::links::peer_of;
 use dcache_node_io::state::protected_mode::is_remote;
+use dcache_node_io::sys::tasks;
 use dcache_node_io::sys::{sockets, threads};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::{Addressee, Hello, LinkKind, WELCOME};
@@ -84,7 +85,7 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
                 let (cluster, pool, stop) = (cluster.clone(), pool.clone(), stop.clone());
                 let handshakes = handshakes.clone();
                 let lost_place = arriving.take_place(pool.room());
-                tokio::spawn(async move {
+                tasks::spawn(async move {
                     let greeted = tokio::select! {
                         greeted = greet(stream, &cluster, &handshakes) => greeted,
                         _ = lost_place => Err(io::Error::other("evicted by newer connections before it identified itself")),
@@ -224,7 +225,7 @@ async fn serve(
         LinkKind::Control => serve_calls(incoming, cluster, stop).await,
         LinkKind::Heartbeat => {
             let runtime = cluster.heartbeats.clone();
-            runtime.spawn(serve_calls(incoming, cluster, stop)).await.map_err(io::Error::other)?
+            tasks::run_on(&runtime, Box::pin(serve_calls(incoming, cluster, stop))).await.map_err(io::Error::other)?
         }
         // A stopping node accepts no more links. Dropping the `Arrival` closes the socket.
         LinkKind::Replication => pool.give(Arrival::Replication(incoming)).map_err(|_| io::Error::other("stopping")),
@@ -288,7 +289,7 @@ async fn serve_calls(
             let call: Call = serde_json::from_slice(&body)?;
             let (cluster, responses) = (cluster.clone(), responses.clone());
             let permit = in_progress.clone().acquire_owned().await.map_err(io::Error::other)?;
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 let _permit = permit;
                 let response = match call {
                     // Omit the addresses. They are unused, and in an election every node opens a link to each voter.

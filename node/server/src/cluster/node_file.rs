@@ -8,6 +8,7 @@ use crate::config::data_dir::{Identity, IdentityFile};
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{ChangeRefused, Command};
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks;
 use dcache_protocol::Epoch;
 use dcache_protocol::control::{ApiError, Job};
 use parking_lot::{Mutex, MutexGuard};
@@ -65,7 +66,7 @@ impl Cluster {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ApiError> {
-        self.runtime.spawn_blocking(work).await.map_err(|error| internal(error.to_string()))
+        tasks::run_blocking(&self.runtime, work).await.map_err(|error| internal(error.to_string()))
     }
 
     /// Records this node's removal and requests a shutdown. A removed node must not rejoin as if it had only been down.

@@ -14,13 +14,13 @@ use dcache_cluster::metadata::{ChangeRefused, Command, Metadata, OperationStep, 
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::plan::{self, Load, NodeLoad, PartitionLoad, PlanError};
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks::{self, join_all};
 use dcache_protocol::control::{ApiError, ErrorCode, NodeReport, PartitionTable};
 use dcache_protocol::operation::{
     Move, MoveState, MoveStatus, Operation, OperationId, OperationKind, OperationStatus, Pace, Plan, PlanRequest,
     StartRequest, Totals,
 };
 use dcache_protocol::{Epoch, NodeId, NodeState, Share};
-use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -59,7 +59,7 @@ pub async fn drive(cluster: Arc<Cluster>) {
             if felt_at.is_none_or(|at: Instant| at.elapsed() >= SAMPLE_INTERVAL) {
                 felt_at = Some(Instant::now());
                 let (cluster, felt) = (cluster.clone(), felt.clone());
-                tokio::spawn(async move { felt.send_replace(cluster.feel().await) });
+                tasks::spawn(async move { _ = felt.send_replace(cluster.feel().await) });
             }
             let pressure = &pressure.borrow().clone();
             for command in operations.step(process::monotonic(), &metadata, pressure) {

@@ -3,6 +3,7 @@
 use crate::cluster::Cluster;
 use dcache_cluster::metadata::ChangeRefused;
 use dcache_core::script::Proposal;
+use dcache_node_io::sys::tasks;
 use dcache_protocol::Epoch;
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ pub async fn run(cluster: Arc<Cluster>) {
     core.scripts().on_proposal(Arc::new(move || notify.notify_one()));
     loop {
         for proposal in core.scripts().take_proposals() {
-            tokio::spawn(carry(cluster.clone(), proposal));
+            tasks::spawn(carry(cluster.clone(), proposal));
         }
         due.notified().await;
     }

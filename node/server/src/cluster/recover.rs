@@ -6,10 +6,10 @@
 use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal, unavailable};
 use dcache_cluster::metadata::Metadata;
+use dcache_node_io::sys::tasks::join_all;
 use dcache_node_raft;
 use dcache_protocol::control::{ApiError, ErrorCode, RecoverResult};
 use dcache_protocol::{Epoch, NodeId};
-use futures_util::future::join_all;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -66,11 +66,11 @@ impl Cluster {
         self.shared.core.distrust_invalidations();
         log.shutdown().await;
         let (dir, me) = (self.identity.lock().raft_dir(), self.shared.id);
-        let rewriting = tokio::task::spawn_blocking(move || {
+        let rewriting = self.unblock(move || {
             let disk = dcache_node_raft::LogDirectory::open(&dir).map_err(|error| error.to_string())?;
             dcache_node_raft::vote_alone(disk, me).map_err(|error| error.to_string())
         });
-        let rewritten = rewriting.await.map_err(|error| internal(error.to_string()))?;
+        let rewritten = rewriting.await?;
         // Reopen the log from disk even if the rewrite failed.
         self.open_log().await?;
         rewritten.map_err(|why| internal(format!("cannot rewrite the metadata log: {why}")))?;

@@ -15,6 +15,7 @@ use dcache_node_io::data::dial;
 use dcache_node_io::net::stream::Stream;
 use dcache_node_io::net::tls::links::OpenLink;
 use dcache_node_io::state::Shared;
+use dcache_node_io::sys::tasks;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::{Hello, LinkKind};
 use dcache_protocol::{NodeId, NodeRecord};
@@ -159,7 +160,7 @@ impl Peers {
         let link = ControlLink { frames, next_id: Arc::new(AtomicU64::new(IDENTIFY_ID + 1)) };
         links.insert(address.to_string(), link.clone());
         let (shared, address, kind) = (self.shared.clone(), address.to_string(), self.kind);
-        self.runtime.spawn(async move {
+        tasks::spawn_on(&self.runtime, async move {
             if let Err(error) = carry(&shared, &address, kind, outgoing).await {
                 tracing::debug!(peer = address, "control link failed: {error}");
             }

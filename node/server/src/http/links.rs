@@ -3,7 +3,6 @@
 use super::error::{Failure, Json};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, wrap};
-use crate::cluster::internal;
 use axum::extract::State;
 use dcache_protocol::Role;
 use dcache_protocol::control::List;
@@ -29,9 +28,7 @@ async fn certificate_list(State(cluster): ClusterState) -> ApiResult<List<Certif
 
 /// Issues new peer certificates to the nodes.
 async fn certificate_rotate(State(cluster): ClusterState) -> ApiResult<List<CertificateStatus>> {
-    // Spawn a task, so that a client disconnect does not cancel the work halfway.
-    let rotating = tokio::spawn(async move { cluster.rotate_certificates().await });
-    let items = rotating.await.map_err(|error| internal(error.to_string()))??;
+    let items = super::run_to_completion(Box::pin(async move { cluster.rotate_certificates().await })).await?;
     wrap("CertificateList", List { items })
 }
 

@@ -14,6 +14,7 @@ use dcache_node_io::data::tls_acceptor::{HANDSHAKE_TIMEOUT, is_encrypted};
 use dcache_node_io::net::tls::{common_name, explain_handshake_error};
 use dcache_node_io::state::protected_mode;
 use dcache_node_io::sys::sockets;
+use dcache_node_io::sys::tasks;
 use dcache_protocol::tls::TlsMode;
 use hyper::Request;
 use hyper::body::Incoming;
@@ -72,7 +73,7 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>,
             host_names: host_names.clone(),
         };
         let uses = ConnectionUse { used: used.clone(), uses: uses.clone() };
-        let task = tokio::spawn(carry(stream, router.clone(), caller, uses));
+        let task = tasks::spawn(carry(stream, router.clone(), caller, uses));
         open.insert(number, OpenConnections { used, task });
     }
 }

@@ -28,13 +28,13 @@ use dcache_cluster::metadata::authority::{Authority, AuthorityChange, Renewal};
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_node_io::net::tls::authority::{ClusterKey, fingerprint, make_root};
 use dcache_node_io::net::tls::handover::seal_for;
+use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
 use dcache_protocol::level::SECURE_LINKS;
 use dcache_protocol::operation::{Balance, Operation, OperationKind, OperationState, Plan, PlanRequest};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkStats, NEW_ROOT, TlsMode};
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
-use futures_util::future::join_all;
 use std::sync::Arc;
 
 impl Cluster {

@@ -11,13 +11,13 @@ use crate::cluster::operations::conflict;
 use crate::cluster::rpc::{Call, Response};
 use dcache_cluster::metadata::Start;
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::level::SNAPSHOTS;
 use dcache_protocol::operation::{Move, MoveState, OperationKind, OperationStatus, Pace};
 use dcache_protocol::snapshot::{SnapshotRequest, check_dir};
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::{NodeRecord, NodeState, PartitionId};
-use futures_util::future::join_all;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 

@@ -13,13 +13,13 @@ use crate::cluster::failback::is_failback_pending;
 use crate::cluster::rpc::Call;
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{
     Balance, Operation, OperationKind, OperationState, Plan, PlanRequest, Upgrade, UpgradePhase, UpgradeStatus,
 };
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
-use futures_util::future::join_all;
 use std::sync::Arc;
 
 /// Time after which a rolling restart fails if the current node has not returned, in milliseconds.

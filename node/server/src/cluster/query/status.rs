@@ -10,6 +10,7 @@ use dcache_cluster::health::{self, ClusterSnapshot, ReplicaHealth};
 use dcache_cluster::metadata::Metadata;
 use dcache_core::monitoring::usage::Question;
 use dcache_node_io::sys::process;
+use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::checks::{CHECKS, Checkup};
 use dcache_protocol::control::{
     ApiError, ClusterStatus, ErrorCode, Location, NamespaceStats, NamespaceStatus, NodeIdentity, NodeReport,
@@ -20,7 +21,7 @@ use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use dcache_protocol::usage::UsageBy;
 use dcache_protocol::{FailureTimeout, Incarnation, NodeId, NodeRecord, NodeState, PartitionId, Slot, SlotRange};
-use futures_util::future::{join_all, join5};
+use futures_util::future::join5;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -6,6 +6,7 @@ use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
 use dcache_core::monitoring::usage::advice::{self, ClusterSetup};
 use dcache_core::monitoring::usage::{self, Question, errors, groups, keys, misses};
+use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{ApiError, ErrorCode};
@@ -18,7 +19,7 @@ use dcache_protocol::usage::{
     KeySample, LIMIT_MAX, LargestKeys, ROWS_MAX, SampledKeys, SlowLogReason, SlowRequest, SlowRequests, Usage, UsageBy,
 };
 use dcache_protocol::{NodeRecord, NodeState, PartitionId};
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use std::sync::Arc;
 use std::time::Duration;
 
