@@ -18,12 +18,15 @@ use crate::args::Cli;
 use clap::{Command, CommandFactory};
 use dcache_app::exit::Exit;
 use examples::{EXAMPLES, Example};
-use layout::wrapped;
+use layout::{beside, commented, wrapped};
 use std::fmt::Write as _;
+
+/// The column at which the top-level page describes a command.
+const ABOUT_COLUMN: usize = 15;
 
 /// Getting-started examples for the top-level help page.
 const FIRST_STEPS: &[(&str, &str)] = &[
-    ("dcache cluster init --local 3 --detach", "start three local nodes in the background"),
+    ("dcache cluster init --local 3 --detach", "start three nodes in the background"),
     ("dcache set greeting hello --ttl 10m", "cache a value for ten minutes"),
     ("dcache get greeting", "read it back"),
     ("dcache cluster status", "check the cluster's health"),
@@ -44,15 +47,11 @@ fn with_examples(mut command: Command, path: &str) -> Command {
         command = command.mut_subcommand(name, |sub| with_examples(sub, &path));
     }
     let Some(examples) = examples_of(path) else { return command };
-    let width = examples.iter().map(|(line, _)| line.len()).filter(|&length| length <= 60).max().unwrap_or(0);
-    let mut text = String::from("Examples:\n");
-    for (line, about) in examples {
-        let _ = writeln!(text, "  {line:width$}  # {about}");
-    }
+    let mut text = format!("Examples:\n{}", commented(examples));
     if path == "top" {
         text.push_str("\nKeys:\n");
         for (keys, about) in dcache_tui::keys() {
-            let _ = writeln!(text, "  {keys:15}  {about}");
+            text += &beside(" ", &keys, &about, 19);
         }
     }
     command.after_help(text.trim_end().to_string())
@@ -66,32 +65,26 @@ pub fn examples_of(path: &str) -> Option<&'static [Example]> {
 /// Returns the top-level help page, which `dcache` prints when run without arguments.
 pub fn top_page(tree: &Command) -> String {
     let about = tree.get_about().map(ToString::to_string).unwrap_or_default();
-    let mut page = format!("{about}\n\nUsage: dcache [OPTIONS] <COMMAND>\n");
+    let mut page = format!("{}\nUsage: dcache [OPTIONS] <COMMAND>\n", wrapped(&about, 0));
     for (group, names) in GROUPS {
         let _ = writeln!(page, "\n{group}");
         for name in *names {
             let Some(command) = tree.find_subcommand(name) else { continue };
-            let verbs: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
-            let words = if verbs.is_empty() { (*name).to_string() } else { format!("{name} {}", verbs.join("|")) };
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            match words.len() <= 22 {
-                true => {
-                    let _ = writeln!(page, "  {words:22}  {about}");
-                }
-                false => {
-                    let _ = writeln!(page, "  {words}\n  {:22}  {about}", "");
-                }
+            page += &beside(" ", name, &about, ABOUT_COLUMN);
+
+            let verbs: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
+            if !verbs.is_empty() {
+                page += &wrapped(&verbs.join(", "), ABOUT_COLUMN + 2);
             }
         }
     }
-    page.push_str("\nExamples\n");
-    for (line, about) in FIRST_STEPS {
-        let _ = writeln!(page, "  {line:40}  # {about}");
-    }
+
+    let _ = writeln!(page, "\nExamples\n{}", commented(FIRST_STEPS));
     page.push_str(
-        "\nGlobal options: -c CONTEXT, --endpoint HOST:PORT, -o table|wide|json|yaml|ndjson|name,\n-q, -v, \
-             -y, --timeout DUR, --color WHEN; for the full list, run dcache help options\n\nTopics (dcache \
-             help TOPIC)\n",
+        "Global options (for the full list, run dcache help options)\n  \
+         -c CONTEXT, --endpoint HOST:PORT, -o table|wide|json|yaml|ndjson|name,\n  \
+         -q, -v, -y, --timeout DUR, --color WHEN\n\nTopics (dcache help TOPIC)\n",
     );
     page.push_str(&wrapped(&topics::listing(), 2));
     page
@@ -114,16 +107,19 @@ pub fn topic(name: &str) -> Option<String> {
 fn exit_codes() -> String {
     let mut text = String::from("Exit codes\n\n");
     for exit in Exit::ALL {
-        let _ = writeln!(text, "  {:>3}  {:12}  {}", exit.code(), exit.name(), exit.meaning());
+        text += &beside(" ", &format!("{:>3}  {}", exit.code(), exit.name()), exit.meaning(), 21);
     }
-    text.push_str(
-        "\nA node or a foreground local cluster exits with 0 after a graceful shutdown on SIGINT or \
-             SIGTERM.\nAny other command is terminated by the signal, which a shell reports as 130 or 143. A \
-             command that\nis watching an operation exits with 130 on Ctrl-C, and the operation \
-             continues.\ncluster status --check never exits with 0 if a replica is missing (COPY-01, COPY-02), \
-             a node is\nunreachable (NODE-01, NODE-02), a lost voter has not been replaced (META-04) or an \
-             operation is\nunfinished (OPER-01, OPER-02). Other warnings fail the check only with --strict.\n",
-    );
+
+    text.push('\n');
+    text.push_str(&wrapped(
+        "A node or a foreground local cluster exits with 0 after a graceful shutdown on SIGINT or \
+             SIGTERM. Any other command is terminated by the signal, which a shell reports as 130 or 143. A \
+             command that is watching an operation exits with 130 on Ctrl-C, and the operation \
+             continues. cluster status --check never exits with 0 if a replica is missing (COPY-01, COPY-02), \
+             a node is unreachable (NODE-01, NODE-02), a lost voter has not been replaced (META-04) or an \
+             operation is unfinished (OPER-01, OPER-02). Other warnings fail the check only with --strict.",
+        0,
+    ));
     text
 }
 
@@ -132,7 +128,7 @@ fn environment() -> String {
     let tree = Cli::command();
     let mut text = String::from("Environment variables (flags take precedence)\n\n");
     let mut line = |name: &str, about: &str| {
-        let _ = writeln!(text, "  {name:18}  {about}");
+        text += &beside(" ", name, about, 22);
     };
     line("DCACHE_CONTEXT", "named cluster to use; same as --context");
     line("DCACHE_ENDPOINTS", "comma-separated control API addresses; overrides DCACHE_CONTEXT");
@@ -159,8 +155,7 @@ fn environment() -> String {
     );
     line("DCACHE_LOG", "log level of a node: error, warn, info, debug, or module=level");
     text.push_str(
-        "\nFor dcache cluster init\n\n  DCACHE_FAILURE_TIMEOUT  same as --failure-timeout; overrides the \
-             cluster file\n",
+        "\nFor dcache cluster init\n\n  DCACHE_FAILURE_TIMEOUT  same as --failure-timeout; overrides the file\n",
     );
     text.push_str("\nFor dcache node start\n\n");
     let start = tree.find_subcommand("node").and_then(|node| node.find_subcommand("start"));
@@ -177,25 +172,31 @@ Output formats (-o)
 
   table    aligned columns, in color only on a terminal
   wide     a table with additional columns
-  json     one object with apiVersion, kind, the result's fields and warnings; lists are under items
+  json     one object with apiVersion, kind, the result's fields and warnings;
+           lists are under items
   yaml     the same object as YAML
-  ndjson   one JSON object per line, for each list item or each refresh of --watch
+  ndjson   one JSON object per line, for each list item or each refresh of
+           --watch
   name     names only, one per line
   help     a description of the command's columns and fields
 
--o jsonpath=TEMPLATE prints parts of the JSON object, as kubectl does. A template is text with {PATH},
-{\"literal\"} and {range PATH}...{end}. A path consists of .field, ['field'], [N], [*] and
-[?(@.field==VALUE)], or !=. For example: -o jsonpath='{.items[*].name}'
+-o jsonpath=TEMPLATE prints parts of the JSON object, as kubectl does. A
+template is text with {PATH}, {\"literal\"} and {range PATH}...{end}. A path
+consists of .field, ['field'], [N], [*] and [?(@.field==VALUE)], or !=. For
+example: -o jsonpath='{.items[*].name}'
 
-Some names are kept for existing scripts. In JSON, copies and backups count replicas, and opsASecond
-means opsPerSecond. --columns accepts REPLICAS for a node's COPIES, and EXPIRES for ENDS.
+Some names are kept for existing scripts. In JSON, copies and backups count
+replicas, and opsASecond means opsPerSecond. --columns also accepts former
+names, such as COPIES for REPLICAS and ITEMS for KEYS; -o help lists them.
 
-Data is written to stdout and everything else to stderr. Numbers in JSON are unformatted bytes,
-milliseconds or counts. With json and ndjson, an error is written to stderr as one JSON object:
+Data is written to stdout and everything else to stderr. Numbers in JSON are
+unformatted bytes, milliseconds or counts. With json and ndjson, an error is
+written to stderr as one JSON object:
 {\"error\":{\"code\":...,\"exit\":...,\"message\":...,\"hint\":...,\"details\":...}}
 
-get writes the value byte for byte. On a terminal, it adds a newline after text, and prints binary
-values only with --raw. In JSON, a value is either text (encoding utf8) or base64 (encoding base64).
+get writes the value byte for byte. On a terminal, it adds a newline after text,
+and prints binary values only with --raw. In JSON, a value is either text
+(encoding utf8) or base64 (encoding base64).
 ";
 
 const PATTERNS: &str = "\
@@ -203,35 +204,44 @@ Patterns (scan, del --pattern)
 
   *       matches zero or more bytes
   ?       matches one byte
-  [abc]   matches one of the listed bytes; [a-z] matches a range, and [^a] any byte except a
+  [abc]   matches one of the listed bytes; [a-z] matches a range, and [^a] any
+          byte except a
   \\       escapes the next character
 
-Quote patterns so that the shell does not expand them. A key that exists for the whole scan is
-returned at least once. A key that is added or deleted during the scan may or may not be returned.
+Quote patterns so that the shell does not expand them. A key that exists for the
+whole scan is returned at least once. A key that is added or deleted during the
+scan may or may not be returned.
 ";
 
 const GLOSSARY: &str = "\
 Glossary
 
   node         one dcache process
-  gateway      the port on which a node acts as one standalone Redis server for the whole cluster
+  gateway      the port on which a node acts as one standalone Redis server for
+               the whole cluster
   slot         one of the 16384 hash slots that keys map to
   partition    a range of slots; the unit of replication and rebalancing
   primary      the node that executes a partition's writes
-  replica      another node that holds a partition; an in-sync replica can be promoted
+  replica      another node that holds a partition; an in-sync replica can be
+               promoted
   failover     promotion of a replica after its primary has failed
   switchover   a planned change of primary, which loses no writes
   failback     the return of a partition to its preferred primary
   lease        a node's time-limited permission to act as a primary
-  metadata     membership, partition assignments, namespaces, users and settings, stored in a Raft log
+  metadata     membership, partition assignments, namespaces, users and
+               settings, stored in a Raft log
   voter        a node that votes in Raft elections and on metadata changes
-  quorum       a majority of the voters, needed for a failover or any other metadata change
-  epoch        a number that increases with every metadata change that clients can see
+  quorum       a majority of the voters, needed for a failover or any other
+               metadata change
+  epoch        a number that increases with every metadata change that clients
+               can see
   operation    a long-running change such as a rebalance; one runs at a time
-  namespace    a set of keys, selected by prefix or database, with its own limits and policies
-  eviction     removal of an entry to free memory, as opposed to expiry at the end of its TTL
-  policy       the rule that chooses entries to evict: auto, lru, lfu, fifo, s3-fifo, w-tinylfu, lhd,
-               cost, random or none
+  namespace    a set of keys, selected by prefix or database, with its own
+               limits and policies
+  eviction     removal of an entry to free memory, as opposed to expiry at the
+               end of its TTL
+  policy       the rule that chooses entries to evict: auto, lru, lfu, fifo,
+               s3-fifo, w-tinylfu, lhd, cost, random or none
   context      a named cluster in the CLI's config file
   finding      a problem reported by a health check, with a stable ID
 ";
@@ -295,9 +305,18 @@ mod tests {
     #[test]
     fn topics_exist_and_list_all_exit_codes() {
         assert!(topics::names().all(|name| topic(name).is_some()));
-        let text = exit_codes();
+        let text = exit_codes().split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(Exit::ALL.iter().all(|exit| text.contains(exit.name()) && text.contains(exit.meaning())));
         assert!(environment().contains("DCACHE_TIMEOUT") && environment().contains("DCACHE_DATA_DIR"));
+    }
+
+    #[test]
+    fn top_page_and_topics_fit_the_terminal() {
+        let topics = ["exit-codes", "environment", "formats", "patterns", "glossary"].map(|name| topic(name).unwrap());
+
+        for line in top_page(&tree()).lines().chain(topics.concat().lines()) {
+            assert!(line.chars().count() <= layout::WIDTH, "{line}");
+        }
     }
 
     #[test]

@@ -146,8 +146,8 @@ pub struct NodeStart {
     #[arg(long, env = "DCACHE_ZONE", value_name = "ZONE")]
     pub zone: Option<String>,
 
-    /// Host to listen on, for every port that has no host of its own; 0.0.0.0 also needs --announce [default:
-    /// 127.0.0.1]
+    /// Host to listen on; applies to every port that has no host of its own; 0.0.0.0 also needs --announce
+    /// [default: 127.0.0.1]
     #[arg(long, env = "DCACHE_BIND", value_name = "HOST")]
     pub bind: Option<String>,
 

@@ -39,3 +39,21 @@ pub fn beside(mark: &str, what: &str, about: &str, at: usize) -> String {
         false => format!("{mark} {}{about}", wrapped(what, 6).trim_start()),
     }
 }
+
+/// Formats command lines with their comments: beside them if all fit, and otherwise above them.
+pub fn commented(examples: &[(&str, &str)]) -> String {
+    let width = examples.iter().map(|(line, _)| line.len()).max().unwrap_or(0);
+    let aligned: Vec<String> = examples.iter().map(|(line, about)| format!("  {line:width$}  # {about}")).collect();
+    if aligned.iter().all(|line| line.chars().count() <= WIDTH) {
+        return aligned.join("\n") + "\n";
+    }
+
+    let mut text = String::new();
+    for (line, about) in examples {
+        for comment in wrapped(about, 4).lines() {
+            let _ = writeln!(text, "  # {}", comment.trim_start());
+        }
+        let _ = writeln!(text, "  {line}");
+    }
+    text
+}

@@ -10,6 +10,14 @@ use clap::{Arg, Command};
 /// Maximum number of lines of `-h`, which leaves one for the prompt.
 const LINES_MAX: usize = 23;
 
+/// The entries that `-h` describes first, for the commands that have more than fit.
+const ESSENTIALS: &[(&str, &[&str])] = &[
+    ("node start", &["--file", "--memory", "--join", "--bind", "--gateway", "--data-dir"]),
+    ("cluster", &["init", "status", "add", "remove", "list", "start", "stop", "destroy"]),
+    ("namespace set", &["--prefix", "--eviction", "--memory-max", "--default-ttl", "--consistency", "--persist"]),
+    ("import", &["--format", "--dry-run", "--live", "--switch"]),
+];
+
 /// Returns the page that `line` requests, or `None` for the top-level page.
 pub fn requested(line: &CommandLine) -> Option<StyledStr> {
     let mut tree = super::tree();
@@ -24,7 +32,16 @@ pub fn long(command: &Command) -> StyledStr {
     let examples = command.get_after_help().map(|text| format!("\n{text}")).unwrap_or_default();
     let footer = format!("Global options (see dcache help options):\n{}{examples}", wrapped(&globals.join(", "), 2));
     let hide_global = |arg: Arg| if arg.is_global_set() { arg.hide_long_help(true) } else { arg };
-    command.clone().mut_args(hide_global).after_help(footer).render_long_help()
+    let mut command = command.clone().mut_args(hide_global).after_help(footer);
+
+    // clap wraps everything except the usage line.
+    let usage = command.render_usage().to_string();
+    if usage.lines().count() == 1 && usage.len() > WIDTH {
+        let usage = wrapped(usage.trim_start_matches("Usage:"), "Usage: ".len());
+        command = command.override_usage(usage.trim().to_string());
+    }
+
+    command.render_long_help()
 }
 
 /// Returns the `-h` page. It describes as many entries as fit, and only names the others.
@@ -39,7 +56,12 @@ fn short(command: &Command, path: &str) -> String {
         let short = arg.get_short().map(|short| format!("-{short}, ")).unwrap_or_default();
         (name(arg), format!("{short}{arg}"), arg.get_help())
     });
-    let entries: Vec<(String, String, _)> = subcommands.chain(flags).collect();
+    let mut entries: Vec<(String, String, _)> = subcommands.chain(flags).collect();
+    if let Some((_, essentials)) = ESSENTIALS.iter().find(|(of, _)| *of == path) {
+        let is_positional = |name: &str| name.starts_with(['<', '[']);
+        entries.sort_by_key(|(name, ..)| !is_positional(name) && !essentials.contains(&name.as_str()));
+    }
+
     let text = |text: Option<&StyledStr>| text.map(ToString::to_string).unwrap_or_default();
     let head =
         wrapped(&text(command.get_about()), 0) + &wrapped_after(&command.clone().render_usage().to_string(), 0, 7);
@@ -79,6 +101,21 @@ mod tests {
         for sub in command.get_subcommands() {
             assert!(page.contains(sub.get_name()), "{page}");
             check(sub, &format!("{path} {}", sub.get_name()));
+        }
+    }
+
+    #[test]
+    fn short_help_describes_the_essentials() {
+        let mut tree = crate::help::tree();
+        tree.build();
+
+        for (path, essentials) in ESSENTIALS {
+            let command = path.split(' ').try_fold(&tree, |command, name| command.find_subcommand(name));
+            let page = short(command.expect("the command exists"), path);
+            let described = page.split("Also:").next().unwrap_or_default();
+            for name in *essentials {
+                assert!(described.split([' ', '[']).any(|word| word == *name), "{name}: {page}");
+            }
         }
     }
 
