@@ -9,7 +9,7 @@ use dcache_client::Value;
 use dcache_protocol::control::{ClusterStatus, FailoverResult, NamespaceStatus, NodeStatus};
 use dcache_protocol::operation::{OperationId, OperationKind, OperationState, OperationStatus, Pace, Plan};
 use dcache_protocol::size::{format_duration_ms, format_size};
-use dcache_protocol::text::quoted;
+use dcache_protocol::text::{counted, counted_as, quoted};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterChange {
@@ -159,8 +159,11 @@ fn limit(bytes: Option<u64>) -> String {
 pub fn plan_notice(plan: &Plan) -> Notice {
     let pace = Pace::default();
     let of_those = |text| (Meaning::Plain, text);
-    let mut notice =
-        vec![of_those(format!("moves   {} partitions, {} to copy", plan.moves.len(), format_size(plan.bytes)))];
+    let mut notice = vec![of_those(format!(
+        "moves   {}, {} to copy",
+        counted(plan.moves.len(), "partition"),
+        format_size(plan.bytes)
+    ))];
     let fullness = |used: u64, of: u64| used as f64 / of as f64 * 100.0;
     let fullest = plan
         .shares
@@ -188,7 +191,10 @@ pub fn plan_notice(plan: &Plan) -> Notice {
 
 pub fn failover_notice(status: &ClusterStatus, node: &NodeStatus) -> Notice {
     let mut notice = vec![
-        (Meaning::Plain, format!("moves   {} partitions from {} to their replicas", node.partitions, node.name)),
+        (
+            Meaning::Plain,
+            format!("moves   {} from {} to their replicas", counted(node.partitions, "partition"), node.name),
+        ),
         (Meaning::Plain, "after   it stays in the cluster as a replica".into()),
     ];
     if status.replicas == 0 {
@@ -197,7 +203,11 @@ pub fn failover_notice(status: &ClusterStatus, node: &NodeStatus) -> Notice {
         let late = status.partitions - status.partitions_in_sync;
         notice.push((
             Meaning::Warning,
-            format!("{late} partitions are not fully in sync; those on {} may not move", node.name),
+            format!(
+                "{} not fully in sync; those on {} may not move",
+                counted_as(late, "partition is", "partitions are"),
+                node.name
+            ),
         ));
     }
     notice
@@ -208,10 +218,10 @@ pub fn steering_notice(change: &ClusterChange, operation: &OperationStatus) -> N
     let plain = |text: String| (Meaning::Plain, text);
     let moving = operation.moving.len();
     let mut notice = vec![plain(format!(
-        "{}  {} of {} moves done, {moving} in progress",
+        "{}  {} of {} done, {moving} in progress",
         named(operation),
         operation.moves_done,
-        operation.moves_total
+        counted(operation.moves_total, "move")
     ))];
     match change {
         ClusterChange::Pause { .. } => notice.push(plain("no new moves start; running moves will finish".into())),
@@ -254,10 +264,14 @@ pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
             let mut notice = Vec::new();
             let seconds = *took_ms as f64 / 1000.0;
             if *moved > 0 || *kept == 0 {
-                notice.push((Meaning::Good, format!("{moved} partitions moved off {node} in {seconds:.2} s")));
+                notice.push((
+                    Meaning::Good,
+                    format!("{} moved off {node} in {seconds:.2} s", counted(moved, "partition")),
+                ));
             }
             if *kept > 0 {
-                notice.push((Meaning::Warning, format!("{kept} partitions not moved: no in-sync replica")));
+                notice
+                    .push((Meaning::Warning, format!("{} not moved: no in-sync replica", counted(kept, "partition"))));
             }
             notice
         }

@@ -66,7 +66,9 @@ impl History {
                 namespaces.entry(&stats.name).or_default().add(counters, stats.memory_used_bytes, limit);
             }
         }
-        let worst_p99 = reports().filter_map(|(_, report)| p99_us(report)).reduce(f64::max);
+
+        let of_clients = reports().map(|(_, report)| &report.latency).filter(|latency| latency.count > 0);
+        let worst_p99 = of_clients.map(|latency| latency.p99_us).reduce(f64::max);
         self.cluster.push(at, cluster.counters, worst_p99, fraction(cluster.used, cluster.limit));
         self.namespaces.retain(|name, _| namespaces.contains_key(name));
         for (name, totals) in namespaces {
@@ -272,7 +274,7 @@ impl SampleRing {
 
 /// Returns the node's p99 latency in microseconds, or `None` if it had no requests in the last 10 s.
 pub fn p99_us(report: &NodeReport) -> Option<f64> {
-    (report.latency.count > 0).then_some(report.latency.p99_us)
+    report.recent_latency().map(|latency| latency.p99_us)
 }
 
 /// Returns the node's memory usage as a fraction of its limit.

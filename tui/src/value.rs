@@ -2,7 +2,7 @@
 
 use crate::table::width_of;
 use dcache_client::Value;
-use dcache_protocol::text::escape_unsafe;
+use dcache_protocol::text::{counted, escape_unsafe};
 use serde::de::IgnoredAny;
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 pub const PAGE_BYTES: usize = 32 << 10;
 
 /// Maximum number of bytes of a name or an element in one table cell.
-const CELL_BYTES: usize = 256;
+pub const CELL_BYTES: usize = 256;
 
 /// Size at which the text of an array reply is truncated.
 const REPLY_BYTES_MAX: usize = 256 << 10;
@@ -148,7 +148,11 @@ fn write_reply(value: &Value, indent: usize, out: &mut String) {
             let digits = items.len().to_string().len();
             for (index, item) in items.iter().enumerate() {
                 if out.len() > REPLY_BYTES_MAX {
-                    let _ = writeln!(out, "({} more elements; dcache exec prints them all)", items.len() - index);
+                    let _ = writeln!(
+                        out,
+                        "({}; dcache exec prints them all)",
+                        counted(items.len() - index, "more element")
+                    );
                     break;
                 }
                 let _ = write!(out, "{:>1$}) ", index + 1, if index == 0 { digits } else { indent + digits });

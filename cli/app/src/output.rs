@@ -513,7 +513,7 @@ impl Column {
         Column { is_wide: true, ..self }
     }
 
-    /// Adds a second name for `--columns`. The default header stays, because scripts may parse it.
+    /// Adds a former name. A script that passes it to `--columns` also gets it as the header.
     pub const fn alias(self, alias: &'static str) -> Column {
         Column { alias: Some(alias), ..self }
     }

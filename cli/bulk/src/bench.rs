@@ -32,6 +32,7 @@ use dcache_app::{App, is_describing};
 use dcache_client::Value;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::text::counted;
 use report::{BenchReport, BenchSettings};
 use requests::{Dataset, TTL_EXTRA};
 use std::sync::Arc;
@@ -212,7 +213,7 @@ async fn measure(
         BenchWorker { plan, gateways, thread, orders: ordered.clone(), reports: reports.clone() }.start()?;
     }
     drop(reports);
-    line.show(format!("connecting {} clients", plan.clients));
+    line.show(format!("connecting {}", counted(plan.clients, "client")));
     let mut measured = BenchCounts::default();
     let (mut ready, mut done) = (0, 0);
     let mut end = Instant::now();
@@ -262,9 +263,10 @@ fn progress(plan: &BenchPlan, measured: &BenchCounts) -> String {
     let p99 = measured.tally.waits.quantile(0.99).map_or_else(|| "-".into(), |p99| format_us(p99.as_secs_f64() * 1e6));
     let errors = measured.tally.errors.values().sum::<u64>();
     format!(
-        "{} s of {}   {}/s   p99 {p99}   {errors} errors",
+        "{} s of {}   {}/s   p99 {p99}   {}",
         passed.as_secs(),
         format_duration_ms(plan.duration.as_millis() as u64),
-        format_count(rate)
+        format_count(rate),
+        counted(errors, "error")
     )
 }

@@ -33,7 +33,7 @@ pub enum Section {
     Rates,
     /// Request latency
     Latency,
-    /// Memory, items and evictions
+    /// Memory, keys and evictions
     Memory,
     /// Calls by command
     Commands,

@@ -13,6 +13,7 @@ use dcache_protocol::checks::finding;
 use dcache_protocol::control::{Finding, Health, NodeStatus, OperationBrief, Severity};
 use dcache_protocol::operation::{OperationKind, OperationState};
 use dcache_protocol::sort::ColdSort;
+use dcache_protocol::text::{counted, counted_as};
 use dcache_protocol::{Eviction, Share, SlotRange};
 use std::collections::BTreeSet;
 
@@ -75,7 +76,10 @@ impl ReplicaHealth {
     fn findings(self, all_up: bool) -> impl Iterator<Item = Finding> {
         let finding = |check, message, hint: &str| finding(check, None, message, Some(hint.into()));
         let waiting = (self.waiting > 0).then(|| {
-            let message = format!("{} partitions are unavailable until an in-sync node returns", self.waiting);
+            let message = format!(
+                "{} unavailable until an in-sync node returns",
+                counted_as(self.waiting, "partition is", "partitions are")
+            );
             finding("COPY-01", message, "restart the nodes that are down, using their existing data directories")
         });
         let behind = self.behind();
@@ -174,7 +178,14 @@ fn lost(node: &NodeStatus) -> Finding {
     let what = node.absence();
     let (check, slots) = match node.slots {
         0 => ("NODE-02", String::new()),
-        count => ("NODE-01", format!("; {count} slots ({}) are unavailable", list(&node.slot_ranges))),
+        count => (
+            "NODE-01",
+            format!(
+                "; {count} slots ({}) {} unavailable",
+                list(&node.slot_ranges),
+                if count == 1 { "is" } else { "are" }
+            ),
+        ),
     };
     let hint = (!node.restarted).then(|| {
         let (name, address) = (&node.name, &node.addresses.cluster);
@@ -274,7 +285,7 @@ fn mostly_protected(node: &NodeStatus) -> Option<Finding> {
 fn list(ranges: &[SlotRange]) -> String {
     let mut text: Vec<String> = ranges.iter().take(8).map(ToString::to_string).collect();
     if ranges.len() > 8 {
-        text.push(format!("and {} more ranges", ranges.len() - 8));
+        text.push(format!("and {}", counted(ranges.len() - 8, "more range")));
     }
     text.join(", ")
 }

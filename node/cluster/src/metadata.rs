@@ -400,7 +400,7 @@ pub enum ChangeRefused {
         kind: OperationKind,
     },
     /// The topology has changed since the plan was made.
-    #[error("the plan was made for epoch {}, but the cluster is at epoch {}", planned.0, now.0)]
+    #[error("the plan was made for the topology of epoch {}, which changed at epoch {}", planned.0, now.0)]
     Stale {
         /// The topology epoch that the plan was made for.
         planned: Epoch,
@@ -430,7 +430,7 @@ pub enum ChangeRefused {
     #[error("node {0} does not exist")]
     NoSuchNode(NodeId),
     /// Removing the node would lose data.
-    #[error("{name} is the last in-sync holder of {partitions} partitions")]
+    #[error("{name} is the last in-sync holder of {}", dcache_protocol::text::counted(.partitions, "partition"))]
     #[serde(rename = "LastCopies")]
     LastReplicas {
         /// The node's name.

@@ -30,6 +30,7 @@ use crate::metadata::{Command, Metadata, OperationStep};
 use crate::snapshot;
 use dcache_protocol::operation::{Move, MoveState, Operation, OperationId, OperationKind, OperationState, Pace};
 use dcache_protocol::sort::ColdSort;
+use dcache_protocol::text::{counted, counted_as};
 use dcache_protocol::{NodeId, NodeState, PartitionId, Share};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -390,9 +391,11 @@ fn end(operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
     let left: usize = operation.nodes.iter().filter(|_| is_emptied).map(lacks).sum();
     let why = match (failed, left) {
         (0, 0) => None,
-        (_, 0) => Some(format!("{failed} of {} moves failed", operation.moves.len())),
+        (_, 0) => Some(format!("{failed} of {} failed", counted(operation.moves.len(), "move"))),
         // A move failed, or the plan missed partitions, such as those assigned by a concurrent failover or repair.
-        (_, left) => Some(format!("{left} partitions remain on the drained nodes")),
+        (_, left) => {
+            Some(format!("{} on the drained nodes", counted_as(left, "partition remains", "partitions remain")))
+        }
     };
     let state = if why.is_some() { OperationState::Failed } else { OperationState::Done };
     let mut steps = Vec::new();

@@ -156,7 +156,7 @@ fn did_you_mean(near: &[String]) -> String {
 fn stale(planned: Epoch, now: Epoch, partition: Option<PartitionId>) -> String {
     let what = match partition {
         Some(partition) => format!("partition {} is not on the nodes that the plan expects", partition.0),
-        None => format!("the plan was made for topology epoch {}, but the cluster is at {}", planned.0, now.0),
+        None => format!("the plan was made for the topology of epoch {}, which changed at epoch {}", planned.0, now.0),
     };
     format!("{what}: create a new plan")
 }

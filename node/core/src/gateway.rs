@@ -150,6 +150,8 @@ pub(crate) struct Origin {
     pub host: u64,
     /// The ID by which a `NOLOOP` tracking client recognizes its own writes. See [`DataHeader::writer`].
     pub writer: u64,
+    /// Whether reads leave the eviction order unchanged. See [`DataHeader::no_touch`].
+    pub no_touch: bool,
     /// Whether the client has suppressed the reply to this request.
     pub is_silent: bool,
     /// Start time on the monotonic clock.
@@ -550,8 +552,8 @@ impl Origin {
     }
 
     fn encoded_sub_request(&self, to: NodeId, request: Vec<u8>) -> SubRequest {
-        let DataHeader { database, resp, user, host, writer, .. } = self.header();
-        SubRequest { user, host, writer, ..SubRequest::new(to, database, resp, request) }
+        let DataHeader { database, resp, user, host, writer, no_touch, .. } = self.header();
+        SubRequest { user, host, writer, no_touch, ..SubRequest::new(to, database, resp, request) }
     }
 
     /// Builds a sub-request that covers all of a node's slots. The receiver runs it only if its view is at least as new
@@ -571,6 +573,7 @@ impl Origin {
             user,
             host: self.host,
             writer: self.writer,
+            no_touch: self.no_touch,
             ..DataHeader::new(self.database, self.version.number())
         }
     }

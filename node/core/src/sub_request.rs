@@ -25,6 +25,8 @@ pub struct SubRequest {
     pub host: u64,
     /// The ID by which a `NOLOOP` tracking client recognizes its own writes. See [`DataHeader::writer`].
     pub writer: u64,
+    /// Whether reads leave the eviction order unchanged. See [`DataHeader::no_touch`].
+    pub no_touch: bool,
     /// Time allowed in addition to the normal forwarding timeout.
     pub extra_timeout: Duration,
 }
@@ -32,7 +34,18 @@ pub struct SubRequest {
 impl SubRequest {
     /// Creates a sub-request with no user restriction, no minimum epoch and the normal timeout.
     pub fn new(to: NodeId, database: u16, resp: u8, request: Vec<u8>) -> SubRequest {
-        SubRequest { to, database, resp, request, user: 0, epoch: 0, host: 0, writer: 0, extra_timeout: Duration::ZERO }
+        SubRequest {
+            to,
+            database,
+            resp,
+            request,
+            user: 0,
+            epoch: 0,
+            host: 0,
+            writer: 0,
+            no_touch: false,
+            extra_timeout: Duration::ZERO,
+        }
     }
 
     /// Returns the header that precedes this request on a peer connection.
@@ -45,6 +58,7 @@ impl SubRequest {
             epoch: self.epoch,
             host: self.host,
             writer: self.writer,
+            no_touch: self.no_touch,
         }
     }
 }

@@ -135,6 +135,9 @@ pub const MEMORY_REPORTS: u16 = 10;
 /// The first level at which a node announces that it is busy with a long command.
 pub const BUSY_NOTICES: u16 = 10;
 
+/// The first level at which `CLIENT NO-TOUCH` applies to forwarded requests.
+pub const FORWARDED_NO_TOUCH: u16 = 10;
+
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;
 

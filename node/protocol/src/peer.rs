@@ -184,6 +184,8 @@ pub struct DataHeader {
     /// An ID that lets a client that tracks keys with `NOLOOP` recognise its own writes in change notifications. 0 for
     /// other clients and below level [`crate::level::WRITERS`].
     pub writer: u64,
+    /// Whether the client has set `CLIENT NO-TOUCH`. Sent from level [`crate::level::FORWARDED_NO_TOUCH`] on.
+    pub no_touch: bool,
 }
 
 impl DataHeader {
@@ -204,9 +206,15 @@ impl DataHeader {
     /// Flag in the RESP version byte: `writer` is present, after `host`.
     const HAS_WRITER: u8 = 0x10;
 
+    /// Flag in the RESP version byte: `no_touch` is set.
+    const NO_TOUCH: u8 = 0x08;
+
+    /// The bits of the RESP version byte that are not flags.
+    const VERSION_MASK: u8 = 0x07;
+
     /// Creates a header with no user restriction and no minimum epoch.
     pub fn new(database: u16, resp: u8) -> DataHeader {
-        DataHeader { id: 0, database, resp, user: 0, epoch: 0, host: 0, writer: 0 }
+        DataHeader { id: 0, database, resp, user: 0, epoch: 0, host: 0, writer: 0, no_touch: false }
     }
 
     /// Returns the RESP version in which to encode the reply.
@@ -227,7 +235,9 @@ impl DataHeader {
         out.extend_from_slice(&((bytes + request.len()) as u32).to_le_bytes());
         out.extend_from_slice(&self.id.to_le_bytes());
         out.extend_from_slice(&self.database.to_le_bytes());
-        out.push(further.clone().fold(self.resp, |byte, (flag, _)| byte | flag));
+
+        let resp = if self.no_touch { self.resp | DataHeader::NO_TOUCH } else { self.resp };
+        out.push(further.clone().fold(resp, |byte, (flag, _)| byte | flag));
         further.for_each(|(_, number)| out.extend_from_slice(&number.to_le_bytes()));
         out.extend_from_slice(request);
     }
@@ -248,10 +258,11 @@ impl DataHeader {
         };
         let (user, epoch) = (further(DataHeader::HAS_USER)?, further(DataHeader::HAS_EPOCH)?);
         let (host, writer) = (further(DataHeader::HAS_HOST)?, further(DataHeader::HAS_WRITER)?);
-        let resp =
-            resp & !(DataHeader::HAS_USER | DataHeader::HAS_EPOCH | DataHeader::HAS_HOST | DataHeader::HAS_WRITER);
+        let no_touch = resp & DataHeader::NO_TOUCH != 0;
+        let resp = resp & DataHeader::VERSION_MASK;
+
         let (id, database) = (u64::from_le_bytes(*id), u16::from_le_bytes(*database));
-        let header = DataHeader { id, database, resp, user, epoch, host, writer };
+        let header = DataHeader { id, database, resp, user, epoch, host, writer, no_touch };
         matches!(resp, 2 | 3).then_some((header, request))
     }
 }
@@ -513,7 +524,7 @@ mod tests {
             [[0; 4], [1 << 40, 0, 0, 0], [0, 9, 0, 0], [0, 0, 5, 0], [0, 0, 0, 8], [1, 1 << 50, u64::MAX, 1 << 63]]
         {
             let mut out = Vec::new();
-            let header = DataHeader { id: 7, database: 3, resp: 3, user, epoch, host, writer };
+            let header = DataHeader { id: 7, database: 3, resp: 3, user, epoch, host, writer, no_touch: user != 0 };
             header.encode_frame(b"PING\r\n", &mut out);
             assert_eq!(u32::from_le_bytes([out[0], out[1], out[2], out[3]]) as usize, out.len() - 4);
             assert_eq!(DataHeader::decode(&out[4..]), Some((header, &b"PING\r\n"[..])));

@@ -66,8 +66,13 @@ pub fn escape_word(bytes: &[u8]) -> String {
 
 /// Returns `count` followed by `noun`, which gets an `s` unless the count is 1.
 pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    counted_as(count, noun, &format!("{noun}s"))
+}
+
+/// Returns `count` followed by `singular` if it is 1, and by `plural` otherwise.
+pub fn counted_as(count: impl std::fmt::Display, singular: &str, plural: &str) -> String {
     let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+    format!("{count} {}", if count == "1" { singular } else { plural })
 }
 
 /// Quotes `word` for a POSIX shell, if it needs quoting.

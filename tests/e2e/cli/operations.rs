@@ -201,7 +201,10 @@ fn plan_file_is_valid_for_one_topology() {
     assert_eq!(of(&status(&home, first), "n2").unwrap()["partitions"], 10, "a third of 32 partitions");
     let stale = first.run(&home, &["rebalance", "apply", path, "--yes"]);
     assert_eq!(stale.code, 7, "{stale:?}");
-    assert!(stale.stderr.contains("was created at epoch") && stale.stderr.contains("create a new plan"), "{stale:?}");
+    assert!(
+        stale.stderr.contains("the topology changed at epoch") && stale.stderr.contains("create a new plan"),
+        "{stale:?}"
+    );
     assert_eq!(first.ok(&home, &["rebalance", "list", "-o", "name"]).text(), "0002\n", "the drain is not listed");
     assert_eq!(count(first), ":100\r\n");
 }
@@ -474,7 +477,7 @@ fn upgrade_plans_order_waits_and_can_be_cancelled() {
     let quiet = upgrade(&["plan", "--to", "99.0.0", "--exit-code", "-q"]);
     assert!(quiet.code == 10 && quiet.stdout.is_empty() && quiet.stderr.is_empty(), "{quiet:?}");
     let dry = upgrade(&["start", "--to", "99.0.0", "--dry-run"]);
-    assert!(dry.code == 0 && dry.stderr.contains("no changes made") && dry.text().contains("RUNS"), "{dry:?}");
+    assert!(dry.code == 0 && dry.stderr.contains("no changes made") && dry.text().contains("VERSION"), "{dry:?}");
     let output = upgrade(&["start", "--to", "99.0.0"]);
     assert!(output.code == 2 && output.stderr.contains("--yes"), "{output:?}");
     let declined = at_a_terminal(&home, first, "cluster upgrade start --to 99.0.0", "n\n");

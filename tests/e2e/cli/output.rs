@@ -1,6 +1,6 @@
 //! CLI output: formats, colours, machine-readable errors and help.
 
-use dcache_harness::{Home, Node, fake, run};
+use dcache_harness::{Home, Local, Node, fake, run, wait_until};
 
 #[test]
 fn colour_follows_flag_environment_and_terminal() {
@@ -178,4 +178,27 @@ fn verbose_logs_requests_to_stderr() {
     assert!(output.stderr.contains("/v1/node: 200") && output.stderr.contains("RESP GET"), "{output:?}");
     let more = node.ok(&home, &["node", "list", "-vv"]);
     assert!(more.stderr.contains("\"apiVersion\""), "{more:?}");
+}
+
+#[test]
+fn tables_count_keys_apart_from_replicas() {
+    let home = Home::new();
+    let _local = Local::start(&home, "counts", 2);
+    let run = |line: &str| {
+        let output = home.ok(&super::exec::words(line));
+        output.text().split_whitespace().collect::<Vec<_>>().join(" ")
+    };
+
+    run("set greeting hello");
+    assert!(run("stats memory").contains(" 1 key "));
+
+    run("namespace set single --prefix single: --replicas 0");
+    run("set single:1 hello");
+    wait_until("the replica has the key", || {
+        run("stats namespaces --columns NAMESPACE,KEYS,ITEMS").ends_with("default 1 2 single 1 1").then_some(())
+    });
+
+    assert_eq!(run("namespace list --columns KEYS"), "KEYS 1 1");
+    assert!(run("node list").contains("PRIM REPLICAS KEYS"));
+    assert!(run("node list --columns COPIES,ITEMS").starts_with("COPIES ITEMS"));
 }

@@ -5,6 +5,8 @@ use dcache_harness::PARTITIONS;
 use dcache_harness::history::formed;
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, key_of, send, status, wait_until};
+use std::io::{Write, read_to_string};
+use std::net::TcpStream;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -312,8 +314,14 @@ fn depth_limits_fit_the_stack() {
         check(&["EVAL", &nested, "1", "key"], error);
     }
 
+    // These replies are too deep for the test client's parser.
     for cycle in ["t[1] = t", "t.set = {[t] = true}", "t.map = {a = t}"] {
-        check(&["EVAL", &format!("local t = {{}} {cycle} return t"), "1", "key"], "reached lua stack limit");
+        let mut stream = TcpStream::connect(&node.gateway).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        stream.write_all(&request(&["EVAL", &format!("local t = {{}} {cycle} return t"), "1", "key"])).unwrap();
+        stream.write_all(&request(&["QUIT"])).unwrap();
+
+        assert!(read_to_string(stream).unwrap().contains("reached lua stack limit"), "{cycle}");
     }
 
     let source = "function f() ".repeat(1000);

@@ -79,3 +79,20 @@ fn read_behind_a_script_reports_queue_time() {
     });
     assert!(found["stages"]["runUs"].as_u64() < found["stages"]["queueUs"].as_u64(), "{found}");
 }
+
+#[test]
+fn node_without_clients_shows_forwarded_latency() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let key = key_of(&status(&home, &nodes[0]), "n2", "far");
+    let mut client = RespClient::connect(&nodes[0].gateway);
+
+    wait_until("n2 has a p99", || {
+        client.request(&["GET", &key]);
+        let listed = nodes[0].ok(&home, &["node", "list", "--columns", "NODE,P99"]);
+        listed.text().lines().any(|row| row.starts_with("n2") && row.ends_with('s')).then_some(())
+    });
+
+    let stats = nodes[0].ok(&home, &["stats", "latency", "--node", "n2", "-o", "json"]).json();
+    assert_eq!(stats["count"], 0, "the JSON field covers only the node's own clients");
+}

@@ -83,7 +83,7 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
         ("twice.csv", b"key,value,Value\na,1,2\n", "more than one value column"),
         ("thousands.csv", b"key;value;ttl\na;1;6.000\n", "write a whole number"),
         ("rounded.csv", b"key,value,expiresAtMs\na,1,4.10244E+12\n", "write a whole number"),
-        ("short.csv", b"key,value\na\n", "the row has 1 fields, but the header has 2"),
+        ("short.csv", b"key,value\na\n", "the row has 1 field, but the header has 2"),
     ] {
         let output = import(name, text, 2, &[]);
         assert!(output.contains(why), "{name}: {output}");

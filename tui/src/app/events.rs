@@ -6,6 +6,7 @@
 use super::App;
 use crate::theme::Meaning;
 use dcache_protocol::control::{ClusterEvent, ClusterStatus, NodeStatus, Severity};
+use dcache_protocol::text::{counted, counted_as};
 
 /// Maximum number of locally observed events to keep.
 const EVENTS_MAX: usize = 200;
@@ -55,7 +56,11 @@ impl App {
             let name = &node.name;
             match (old.serves(), node.serves()) {
                 (true, false) if node.slots > 0 => {
-                    let text = format!("{name} {}: its {} slots are not served", node.absence(), node.slots);
+                    let text = format!(
+                        "{name} {}: its {} not served",
+                        node.absence(),
+                        counted_as(node.slots, "slot is", "slots are")
+                    );
                     self.see(Meaning::Critical, text);
                 }
                 (true, false) => self.see(Meaning::Warning, format!("{name} {}", node.absence())),
@@ -81,7 +86,10 @@ impl App {
         }
         let count: i32 = gone.iter().map(|node| before_of(node) - i32::from(node.partitions)).sum();
         let gone: Vec<&str> = gone.iter().map(|node| node.name.as_str()).collect();
-        self.see(Meaning::Good, format!("{} took over {count} partitions of {}", names(&heirs), names(&gone)));
+        self.see(
+            Meaning::Good,
+            format!("{} took over {} of {}", names(&heirs), counted(count, "partition"), names(&gone)),
+        );
     }
 
     pub(super) fn see(&mut self, meaning: Meaning, text: String) {

@@ -1,6 +1,6 @@
 //! Lists keys in small `SCAN` steps with pauses between them, so that other clients hardly notice.
 
-use super::{KeyRef, QueryResult, call, check_key_names, connect, describe, scanned, text};
+use super::{KeyRef, Preview, QueryResult, call, check_key_names, connect, describe, preview, scanned, text};
 use crate::cluster::Cluster;
 use dcache_client::Data;
 use dcache_protocol::NamespaceSpec;
@@ -37,6 +37,7 @@ pub struct ListedKey {
     /// The reply of `PTTL`.
     pub ttl_ms: Option<i64>,
     pub bytes: Option<i64>,
+    pub preview: Option<Preview>,
 }
 
 impl ScanFilter {
@@ -45,7 +46,13 @@ impl ScanFilter {
     }
 }
 
-pub async fn keys(cluster: &Cluster, filter: &ScanFilter, cursor: String, count: usize) -> Result<QueryResult, String> {
+pub async fn keys(
+    cluster: &Cluster,
+    filter: &ScanFilter,
+    cursor: String,
+    count: usize,
+    with_previews: bool,
+) -> Result<QueryResult, String> {
     check_key_names(cluster).await?;
     let mut data = connect(cluster, filter.database).await?;
     let is_inside = |key: &Vec<u8>| {
@@ -65,7 +72,12 @@ pub async fn keys(cluster: &Cluster, filter: &ScanFilter, cursor: String, count:
         }
         tokio::time::sleep(STEP_PAUSE).await;
     }
-    Ok(QueryResult::Keys(attributes(&mut data, filter.database, &names).await?, next))
+
+    let mut keys = attributes(&mut data, filter.database, &names).await?;
+    if with_previews {
+        preview::read(&mut data, &mut keys).await?;
+    }
+    Ok(QueryResult::Keys(keys, next))
 }
 
 /// Reads the type, TTL and size of each key.
@@ -80,6 +92,7 @@ pub async fn attributes(data: &mut Data, database: u16, names: &[Vec<u8>]) -> Re
         kind: super::checked(replies[0].clone()).ok().map(|kind| text(&kind)),
         ttl_ms: replies[1].as_integer(),
         bytes: replies[2].as_integer(),
+        preview: None,
     });
     Ok(keys.collect())
 }

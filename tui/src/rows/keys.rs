@@ -1,19 +1,25 @@
 //! The tables of keys, key groups and the elements of a collection. Estimates are shown with their margin of error.
 
 use super::{duration, or_dash, percent, size};
-use crate::query::ListedKey;
+use crate::query::{ListedKey, Preview};
 use crate::table::{Builder, Cell, Table, Target};
 use crate::theme::{Meaning, Theme};
 use crate::value::preview;
 use dcache_protocol::size::format_count;
+use dcache_protocol::text::counted;
 use dcache_protocol::usage::{LargestKeys, Usage, UsageRow};
 
 pub fn hot(theme: &Theme, usage: &Usage) -> Table {
     let sample = match format_count(usage.sampled as f64) {
+        sampled if usage.requests == 1 => sampled,
         sampled if usage.sampled == usage.requests => format!("all {sampled}"),
         sampled => format!("{sampled} of {}", format_count(usage.requests as f64)),
     };
-    let title = format!("Hottest, from {sample} requests in the last {} s (dcache keys hot)", usage.window_ms / 1000);
+    let title = format!(
+        "Hottest, from {} in the last {} s (dcache keys hot)",
+        counted(sample, "request"),
+        usage.window_ms / 1000
+    );
     requests(theme, &title, "KEY", usage)
         .number("OUT/S", 6, size, |row| Some(row.bytes_out_a_second))
         .text("NODE", 5, |row| or_dash(row.node.as_deref()))
@@ -27,7 +33,7 @@ pub fn hot(theme: &Theme, usage: &Usage) -> Table {
 pub fn groups(theme: &Theme, usage: &Usage) -> Table {
     requests(theme, "Groups (dcache keys groups)", "GROUP", usage)
         .number("KEYS", 4, format_count, |row| Some(row.keys? as f64))
-        .number("MEMORY", 4, size, |row| Some(row.memory_bytes? as f64))
+        .number("KEY+VALUE", 4, size, |row| Some(row.memory_bytes? as f64))
         .number("TTL", 5, duration, |row| Some(row.ttl_ms? as f64))
         .targets(|row| (row.name.clone(), Target::Group(row.name.clone())))
         .or_else("none found")
@@ -37,7 +43,7 @@ pub fn groups(theme: &Theme, usage: &Usage) -> Table {
 pub fn largest(largest: &LargestKeys) -> Table {
     Table::of("Largest (dcache keys big)", &largest.items)
         .text("KEY", 0, |key| key.name.clone())
-        .number("SIZE", 1, size, |key| Some(key.bytes as f64))
+        .number("KEY+VALUE", 1, size, |key| Some(key.bytes as f64))
         .text_cells("TYPE", 2, &|key| kind(&key.kind))
         .number("TTL", 4, duration, |key| Some(key.ttl_ms? as f64))
         .text("NODE", 3, |key| or_dash(key.node.as_deref()))
@@ -46,14 +52,13 @@ pub fn largest(largest: &LargestKeys) -> Table {
         .without(&largest.missing)
 }
 
-pub fn listed(theme: &Theme, title: String, keys: &[ListedKey], placeholder: &str) -> Table {
-    let largest = keys.iter().filter_map(|key| key.bytes).max().unwrap_or(1) as f64;
+pub fn listed(title: String, keys: &[ListedKey], placeholder: &str) -> Table {
     Table::of(title, keys)
         .text("KEY", 0, |key| preview(&key.key.name))
         .text_cells("TYPE", 1, &|key| kind(key.kind.as_deref().unwrap_or("-")))
-        .number("SIZE", 2, size, |key| Some(key.bytes? as f64))
+        .number("MEMORY", 2, size, |key| Some(key.bytes? as f64))
         .number_cells("TTL", 3, &ttl)
-        .number_cells("OF LARGEST", 4, &|key| super::meter(theme, key.bytes.map(|bytes| bytes as f64 / largest), 40))
+        .text_cells("VALUE", 4, &value)
         .targets(|key| (preview(&key.key.name), Target::Key(key.key.clone())))
         .or_else(placeholder)
 }
@@ -96,6 +101,14 @@ pub(super) fn requests<'a>(theme: &Theme, title: &str, name: &str, usage: &'a Us
                 .styled(Meaning::Series(0))
         })
         .number("HIT%", 3, percent, |row| row.hit_ratio)
+}
+
+fn value(key: &ListedKey) -> Cell {
+    match &key.preview {
+        Some(Preview::Prefix(bytes)) => Cell::text(&preview(bytes)),
+        Some(Preview::Length(text)) => Cell::text(text).styled(Meaning::Dim),
+        None => Cell::text("-").styled(Meaning::Dim),
+    }
 }
 
 fn kind(kind: &str) -> Cell {

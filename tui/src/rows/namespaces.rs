@@ -4,7 +4,7 @@ use super::{alarming, duration, meter, percent, size};
 use crate::app::App;
 use crate::table::{Cell, Table, Target};
 use crate::theme::Meaning;
-use dcache_protocol::control::{NamespaceStats, NamespaceStatus, NodeReport};
+use dcache_protocol::control::{KeyCounts, NamespaceStats, NamespaceStatus, NodeReport};
 use dcache_protocol::namespace::Match;
 use dcache_protocol::size::format_count;
 
@@ -22,6 +22,8 @@ pub fn of_cluster(app: &App, namespaces: &[NamespaceStatus]) -> Table {
         Some(_) => Cell::text("ok").styled(Meaning::Good),
         None => Cell::text("-"),
     };
+    let keys = app.status.as_ref().map(|status| KeyCounts::new(status, namespaces));
+
     let mut table = Table::of("Namespaces (dcache namespace list)", namespaces)
         .text("NAME", 0, |ns| ns.spec.name.clone())
         .text_cells("STATE", 1, &state)
@@ -31,7 +33,8 @@ pub fn of_cluster(app: &App, namespaces: &[NamespaceStatus]) -> Table {
         .number_cells("EVICT/S", 1, &|ns| alarming(sample(ns).map(|sample| sample.evictions_per_second)))
         .number_cells("OOM/S", 5, &|ns| alarming(sample(ns).map(|sample| sample.errors_per_second)))
         .number("EVICTED", 10, format_count, |ns| Some(ns.stats.evictions as f64))
-        .number("ENTRIES", 8, format_count, |ns| Some(ns.stats.items as f64))
+        .number("KEYS", 8, format_count, |ns| Some(keys.as_ref()?.get(&ns.spec.name) as f64))
+        .number("WITH REPLICAS", 13, format_count, |ns| Some(ns.stats.items as f64))
         .number("MEMORY", 6, size, |ns| Some(ns.stats.memory_used_bytes as f64))
         .number("MAX/NODE", 2, size, |ns| Some(ns.spec.memory_max_bytes? as f64))
         .number_cells("USED", 2, &|ns| meter(&app.theme, sample(ns).map(|sample| sample.memory), 4));
@@ -52,7 +55,7 @@ pub fn of_cluster(app: &App, namespaces: &[NamespaceStatus]) -> Table {
 pub fn of_node(report: &NodeReport) -> Table {
     let mut namespaces: Vec<_> = report.namespaces.iter().collect();
     namespaces.sort_by_key(|namespace| std::cmp::Reverse(namespace.memory_used_bytes));
-    Table::of("Memory by namespace", &namespaces)
+    Table::of("Memory by namespace, with replicas", &namespaces)
         .text("NAME", 0, |ns| ns.name.clone())
         .text("EVICTION", 4, |ns| policy(ns))
         .number("ENTRIES", 3, format_count, |ns| Some(ns.items as f64))

@@ -8,6 +8,7 @@ use crate::theme::Meaning;
 use crate::widget::bars::sparkline;
 use dcache_protocol::control::{LinkLag, NodeReport, NodeStatus};
 use dcache_protocol::size::format_count;
+use dcache_protocol::text::counted;
 use dcache_protocol::{NodeState, Share};
 
 /// Lag at which a link is highlighted, because a failover could lose a significant number of writes to an eventual
@@ -41,7 +42,7 @@ pub fn nodes(app: &App) -> Table {
         .number("OPS/S", 4, format_count, |node| Some(sample(node)?.ops_per_second))
         .number_cells("TREND", 6, &trend)
         .number("HIT%", 3, percent, |node| sample(node)?.hit_ratio)
-        .number("P50ms", 11, ms, |node| app.report(node).filter(|r| r.latency.count > 0).map(|r| r.latency.p50_us))
+        .number("P50ms", 11, ms, |node| Some(app.report(node)?.recent_latency()?.p50_us))
         .number("P99ms", 2, ms, |node| p99_us(app.report(node)?))
         .number("MEMORY", 9, size, |node| Some(app.report(node)?.memory_used_bytes as f64))
         .number_cells("USED", 5, &|node| meter(&app.theme, app.report(node).map(memory_share), meter_width))
@@ -106,7 +107,9 @@ pub fn replicas(app: &App) -> Table {
 
 pub fn commands(report: &NodeReport) -> Table {
     let each = report.commands.iter().map(|command| (command.name.as_str(), &command.latency));
-    let recent: Vec<_> = [("all", &report.latency)].into_iter().chain(each).filter(|row| row.1.count > 0).collect();
+    let mut recent: Vec<_> = [("all", &report.latency)].into_iter().chain(each).filter(|row| row.1.count > 0).collect();
+    recent.extend(report.forwarded_latency.as_ref().map(|latency| ("forwarded", latency)));
+
     Table::of("Latency by command, last 10 s (ms)", &recent)
         .text("COMMAND", 0, |row| row.0.into())
         .number("P50", 2, ms, |row| Some(row.1.p50_us))
@@ -146,9 +149,11 @@ pub fn describe_state(node: &NodeStatus) -> Option<String> {
     match node.share {
         Share::Full => None,
         Share::Joined => Some("joined, no partitions yet: dcache cluster add".into()),
-        Share::Drained if node.partitions > 0 || node.backups > 0 => {
-            Some(format!("draining: still holds {} partitions and {} replicas", node.partitions, node.backups))
-        }
+        Share::Drained if node.partitions > 0 || node.backups > 0 => Some(format!(
+            "draining: still holds {} and {}",
+            counted(node.partitions, "partition"),
+            counted(node.backups, "replica")
+        )),
         Share::Drained => Some("drained: acts only as a proxy".into()),
     }
 }

@@ -5,6 +5,7 @@ use crate::app::{App, Click, Playing, Screen};
 use crate::keymap::Action;
 use crate::theme::Meaning;
 use dcache_protocol::control::Severity;
+use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339_seconds;
 use ratatui::Frame;
 use ratatui::layout::Rect;
@@ -110,9 +111,4 @@ pub fn draw_tabs(app: &App, frame: &mut Frame<'_>, area: Rect) {
         app.on_click(place, Click::Action(Action::Show(screen)));
         x += width;
     }
-}
-
-/// Formats a count with its noun, such as `1 warning` or `2 warnings`.
-fn counted(count: usize, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }

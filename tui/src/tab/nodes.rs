@@ -9,6 +9,7 @@ use crate::widget::chart::{self, Metric, Series};
 use crate::widget::table;
 use dcache_protocol::control::{NodeReport, NodeStatus};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::text::counted_as;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::Line;
@@ -102,7 +103,11 @@ fn lost(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
     }
     let ranges: Vec<String> = node.slot_ranges.iter().take(8).map(ToString::to_string).collect();
     if node.slots > 0 {
-        lines.push(Line::from(format!("   {} slots are not served: {}", node.slots, ranges.join(", "))));
+        lines.push(Line::from(format!(
+            "   {} not served: {}",
+            counted_as(node.slots, "slot is", "slots are"),
+            ranges.join(", ")
+        )));
     }
     if !node.restarted {
         lines.push(Line::from("   restart it with its data directory"));

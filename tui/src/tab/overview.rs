@@ -13,6 +13,7 @@ use crate::widget::chart::{self, Metric, Series};
 use crate::widget::wrap::wrap;
 use dcache_protocol::control::{ClusterStatus, Latency, Severity};
 use dcache_protocol::size::{format_count, format_size};
+use dcache_protocol::text::counted;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::{Line, Span};
@@ -78,7 +79,7 @@ fn tile_texts(app: &App, status: &ClusterStatus) -> [Tile; 4] {
     [
         (chart::OPS, format!("ops/s {ops}"), format!("errors {}/s", rate(|s| s.errors_per_second))),
         (chart::P99, format!("p50 {p50} p99 {p99} ms"), format!("p99.9 {}  (p99 of worst node)", worst(|l| l.p999_us))),
-        (chart::HITS, format!("hit {} %", percent(hit)), format!("{items} keys in {used}")),
+        (chart::HITS, format!("hit {} %", percent(hit)), format!("{} in {used}", counted(items, "key"))),
         (chart::MEMORY, format!("mem {share} % of {limit}"), format!("evict {evicted}/s  expire {expired}/s")),
     ]
     .map(|(metric, short, more)| Tile { metric, short, more })
@@ -101,7 +102,7 @@ fn draw_tile(app: &App, Tile { metric, short, more }: &Tile, colour: usize, fram
 pub fn operation(status: &ClusterStatus) -> Option<(Meaning, String)> {
     let moving = match status.partitions_moving {
         0 => String::new(),
-        moving => format!(", {moving} partitions moving"),
+        moving => format!(", {} moving", counted(moving, "partition")),
     };
     let Some(brief) = &status.operation else {
         let text = moving.strip_prefix(", ").map(str::to_string);

@@ -7,6 +7,7 @@ use super::{centre, short};
 use crate::app::{App, PendingChange, Stage};
 use crate::theme::Meaning;
 use crate::widget::wrap::wrap;
+use dcache_protocol::text::counted_as;
 use ratatui::Frame;
 use ratatui::layout::Rect;
 use ratatui::text::Line;
@@ -31,7 +32,10 @@ pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect
     if lines.len() > available {
         let hidden = lines.len() - available.saturating_sub(1);
         lines.truncate(available.saturating_sub(1));
-        lines.push((Meaning::Warning, format!("{hidden} more lines need a larger terminal")));
+        lines.push((
+            Meaning::Warning,
+            format!("{} a larger terminal", counted_as(hidden, "more line needs", "more lines need")),
+        ));
     }
     lines.extend(below);
     let height = u16::try_from(lines.len() + 2).unwrap_or(u16::MAX);

@@ -12,6 +12,7 @@ use crate::widget::chart;
 use dcache_protocol::control::ClusterStatus;
 use dcache_protocol::operation::{MoveStatus, OperationState, OperationStatus};
 use dcache_protocol::size::{format_duration_ms, format_size};
+use dcache_protocol::text::counted_as;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::Line;
@@ -96,7 +97,10 @@ impl RebalanceView<'_> {
     fn draw_idle(&self, operations: &OperationPoll, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
         let mut lines = vec![(Meaning::Plain, "no moves are scheduled".into())];
         if status.partitions_moving > 0 {
-            lines.push((Meaning::Plain, format!("{} partitions are still moving", status.partitions_moving)));
+            lines.push((
+                Meaning::Plain,
+                format!("{} still moving", counted_as(status.partitions_moving, "partition is", "partitions are")),
+            ));
         }
         lines.push((Meaning::Dim, "preview a rebalance: dcache rebalance --plan".into()));
         if !self.app.read_only {

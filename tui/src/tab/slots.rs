@@ -5,6 +5,7 @@ use crate::table::Pane;
 use crate::theme::Meaning;
 use crate::widget::slot_map::{self, Grid};
 use dcache_protocol::size::{format_count, format_size};
+use dcache_protocol::text::counted;
 use dcache_protocol::{PartitionId, SLOTS};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -165,12 +166,12 @@ fn short_details(partitions: &PartitionPoll, partition: usize) -> String {
         return format!("owner {}: not served", owner(partitions, partition));
     }
     format!(
-        "owner {}{}  {}  {} keys  {}",
+        "owner {}{}  {}  {}  {}",
         owner(partitions, partition),
         if is_moving(partitions, partition) { ", moving" } else { "" },
         rate(partitions, partition),
-        keys(partitions, partition),
-        memory(partitions, partition),
+        counted(keys(partitions, partition), "key"),
+        memory(partitions, partition)
     )
 }
 

@@ -2,6 +2,7 @@
 
 use crate::keymap::{Place, bindings};
 use crate::theme::{Meaning, Theme};
+use dcache_protocol::text::counted_as;
 use ratatui::text::{Line, Span};
 
 /// Returns the help for `place`: one line per binding, followed by a legend. If that exceeds `available` lines, the
@@ -24,7 +25,10 @@ pub fn lines(place: Place, theme: Theme, available: usize) -> Vec<Line<'static>>
     if lines.len() > available {
         let hidden = lines.len() - available.saturating_sub(1);
         lines.truncate(available.saturating_sub(1));
-        lines.push(Line::from(format!("  {hidden} more lines need a taller terminal; all keys: dcache top --help")));
+        lines.push(Line::from(format!(
+            "  {} a taller terminal; all keys: dcache top --help",
+            counted_as(hidden, "more line needs", "more lines need")
+        )));
     }
     lines
 }

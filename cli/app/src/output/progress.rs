@@ -2,6 +2,7 @@
 
 use super::Output;
 use dcache_protocol::size::format_count;
+use dcache_protocol::text::counted;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::{Duration, Instant};
 
@@ -178,7 +179,7 @@ impl TransferProgress {
     pub fn show(&self, bytes: u64, keys: u64, skipped: u64) {
         if let Some(bar) = &self.0 {
             let skipped = if skipped > 0 { format!("  {skipped} skipped") } else { String::new() };
-            bar.set_message(format!("{} keys{skipped}", format_count(keys as f64)));
+            bar.set_message(format!("{}{skipped}", counted(format_count(keys as f64), "key")));
             bar.set_position(bytes);
         }
     }

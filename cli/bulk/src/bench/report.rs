@@ -8,6 +8,7 @@ use dcache_app::output::format_us;
 use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_protocol::control::Envelope;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::text::{counted, counted_as};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +21,7 @@ pub const KIND: &str = "BenchReport";
 
 /// The columns of the report table. The last two appear only with `--compare`.
 pub const COLUMNS: &[Column] = &[
-    Column::new("FIGURE", "name of the metric"),
+    Column::new("METRIC", "name of the metric").alias("FIGURE"),
     Column::new("NOW", "value in this run").number(),
     Column::new("BEFORE", "with --compare: value in the saved run").number(),
     Column::new("CHANGE", "with --compare: change since the saved run").number(),
@@ -100,8 +101,8 @@ impl fmt::Display for BenchSettings {
         let order = if self.zipf > 0.0 { format!("Zipf {}", self.zipf) } else { "uniform".into() };
         let duration = format_duration_ms(self.duration_ms);
         let (clients, pipeline, gateways) = (self.clients, self.pipeline, self.gateways);
-        writeln!(f, "{workload}, {keys} keys of {size} ({order}), {duration}")?;
-        writeln!(f, "{clients} clients, pipeline {pipeline}, gateways: {gateways}")?;
+        writeln!(f, "{workload}, {} of {size} ({order}), {duration}", counted(keys, "key"))?;
+        writeln!(f, "{}, pipeline {pipeline}, gateways: {gateways}", counted(clients, "client"))?;
         match self.rate {
             Some(rate) => {
                 write!(
@@ -281,9 +282,9 @@ impl BenchReport {
         }
         if self.unsent > 0 {
             notes.push(format!(
-                "{} requests were due but never sent because all clients were waiting for replies; the \
+                "{} due but never sent because all clients were waiting for replies; the \
                      latencies include their delay",
-                self.unsent
+                counted_as(self.unsent, "request was", "requests were")
             ));
         }
         if before.is_some_and(|before| before.settings != self.settings) {

@@ -46,6 +46,7 @@ use dcache_app::exit::Exit;
 use dcache_app::output::{LiveLine, Style, clean, paint, show_bytes};
 use dcache_app::signals::CliSignals;
 use dcache_protocol::size::format_size;
+use dcache_protocol::text::{counted, counted_as};
 use guard::Guard;
 use keys::{KeyTable, SourceKey};
 use refresh::StaleKeys;
@@ -172,7 +173,9 @@ impl<'a> Live<'a> {
             return self.refresh_all().await;
         }
         let (name, keys) = (self.source.server.name.clone(), self.report.keys());
-        self.app.out.status(&format!("{keys} keys from {name} are here; replicating its writes until Ctrl-C"));
+        self.app
+            .out
+            .status(&format!("copied {} from {name}; replicating its writes until Ctrl-C", counted(keys, "key")));
         if !self.report.is_whole() {
             self.warn(&format!("{}; --switch will fail", self.failure().unwrap_or_default()));
         }
@@ -246,8 +249,10 @@ impl<'a> Live<'a> {
         let moved = self.slots.as_ref().map_or(0, |slots| slots.moved_away.len());
         match (self.behind(), self.stale.len(), moved) {
             (0, 0, 0) => None,
-            (0, 0, _) => Some(format!("{moved} keys moved to another primary, and no import of it has copied them")),
-            (0, stale, _) => Some(format!("{stale} keys must be read from the source again")),
+            (0, 0, _) => {
+                Some(format!("{} moved to another primary, and no import of it has copied them", counted(moved, "key")))
+            }
+            (0, stale, _) => Some(format!("{} must be read from the source again", counted(stale, "key"))),
             (bytes, ..) => Some(format!("behind by {}", format_size(bytes))),
         }
     }
@@ -257,7 +262,12 @@ impl<'a> Live<'a> {
         let Some((reason, group)) = self.report.skipped.first_key_value() else {
             return (self.report.checksum == Some(false)).then(|| "the source's RDB file was corrupt".into());
         };
-        Some(format!("{} keys were not imported ({}): {}", group.keys, group.first.join(", "), clean(reason)))
+        Some(format!(
+            "{} not imported ({}): {}",
+            counted_as(group.keys, "key was", "keys were"),
+            group.first.join(", "),
+            clean(reason)
+        ))
     }
 
     /// Publishes the import's progress to the terminal, to `--switch` and to the source.
@@ -267,7 +277,7 @@ impl<'a> Live<'a> {
             stream.acknowledge();
         }
         let backlog = backlog.unwrap_or_else(|| "behind by 0 B".into());
-        self.line.show(format!("{backlog}, {} commands applied", self.report.commands));
+        self.line.show(format!("{backlog}, {} applied", counted(self.report.commands, "command")));
         self.mailbox.borrow_mut().status = self.failure().map_or(Status::Following(backlog), Status::Failed);
     }
 

@@ -7,6 +7,7 @@
 use super::requests::{ImportBatch, ImportRequests};
 use super::whole_rows::WholeRows;
 use crate::rows::Row;
+use dcache_protocol::text::counted;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::file::Bookmark;
 use serde_json::{Map, Value};
@@ -286,7 +287,7 @@ fn whole_number(text: &str) -> Option<u64> {
 /// as missing, except in the `value` column.
 fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec<&'a str>) -> Result<Row, String> {
     if record.len() != columns.len() {
-        return Err(format!("the row has {} fields, but the header has {}", record.len(), columns.len()));
+        return Err(format!("the row has {}, but the header has {}", counted(record.len(), "field"), columns.len()));
     }
     let mut fields = Map::new();
     for (column, field) in columns.iter().zip(record) {

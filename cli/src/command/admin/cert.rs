@@ -6,6 +6,7 @@ use dcache_app::error::Result;
 use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
+use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::tls::CertificateStatus;
 
@@ -36,7 +37,11 @@ pub async fn run(app: &App, verb: Cert) -> Result<Exit> {
     print(app, &all)?;
     let failed = all.iter().filter(|status| status.error.is_some()).count();
     if failed > 0 {
-        app.out.status(&format!("{} the request failed on {failed} of {} nodes", paint(Style::Yellow, "▲"), all.len()));
+        app.out.status(&format!(
+            "{} the request failed on {failed} of {}",
+            paint(Style::Yellow, "▲"),
+            counted(all.len(), "node")
+        ));
         return Ok(Exit::Partial);
     }
     if all.iter().all(|status| status.certificate.is_none()) {

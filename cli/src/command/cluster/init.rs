@@ -13,6 +13,7 @@ use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, Finding, InitOutcome, InitRequest, InitResult};
+use dcache_protocol::text::counted;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -42,7 +43,7 @@ const COLUMNS: &[Column] = &[
     Column::new("ZONE", "zone of the node"),
     Column::new("ADDRESS", "address for cluster-aware Redis clients"),
     Column::new("PARTITIONS", "number of partitions that the node will serve as primary").number(),
-    Column::new("COPIES", "number of replicas that the node will hold").alias("REPLICAS").number(),
+    Column::new("REPLICAS", "number of replicas that the node will hold").alias("COPIES").number(),
 ];
 
 async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
@@ -102,7 +103,7 @@ fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitRe
     }
     let (name, partitions, nodes) = (clean(&spec.name), spec.partitions, spec.nodes.len());
     let nodes = if nodes == 1 { "on 1 node".into() } else { format!("across {nodes} nodes") };
-    app.out.status(&format!("Plan for {name}: {partitions} partitions {nodes}"));
+    app.out.status(&format!("Plan for {name}: {} {nodes}", counted(partitions, "partition")));
     if !spec.failure_timeout.is_default() {
         app.out.status(&format!("failure-timeout: {}", spec.failure_timeout));
     }

@@ -27,7 +27,7 @@ const COLUMNS: &[Column] = &[
 
 const FILTER_COLUMNS: &[Column] = &[
     Column::new("NODE", "node name"),
-    Column::new("TAKES", "current log filter, in DCACHE_LOG syntax").alias("FILTER"),
+    Column::new("FILTER", "current log filter, in DCACHE_LOG syntax").alias("TAKES"),
     Column::new("UNTIL", "time until the startup filter is restored, or - if it is in effect"),
 ];
 

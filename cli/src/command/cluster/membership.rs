@@ -17,6 +17,7 @@ use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{ClusterStatus, EventKind, NodeStatus};
 use dcache_protocol::operation::{OperationKind, OperationStatus, Pace, Plan, PlanRequest, StartRequest};
+use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::{NodeState, Share};
 use std::collections::BTreeSet;
@@ -345,8 +346,9 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
     let serves = if node.serves() { node.partitions } else { 0 };
     if args.dry_run {
         app.out.status(&format!(
-            "would put {name} in maintenance until {} and switch over the {serves} partitions that it serves",
-            rfc3339_seconds(until)
+            "would put {name} in maintenance until {} and switch over the {} that it serves",
+            rfc3339_seconds(until),
+            counted(serves, "partition")
         ));
         app.out.status("no changes made");
         return Ok(Exit::Ok);

@@ -11,10 +11,10 @@ use dcache_app::flags::Format;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
-use dcache_protocol::control::{ClusterStatus, NamespaceStatus, PolicyChoice};
+use dcache_protocol::control::{KeyCounts, NamespaceStatus, PolicyChoice};
 use dcache_protocol::namespace::{ClusterShape, DEFAULT, Match, Reads};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
-use dcache_protocol::text::counted;
+use dcache_protocol::text::{counted, counted_as};
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::{Consistency, NamespaceSpec, Placement};
 use placement::lost_keys;
@@ -42,7 +42,9 @@ const COLUMNS: &[Column] = &[
     Column::new("CONSISTENCY", "consistency level"),
     Column::new("READS", "read mode, which sets the nodes that serve reads and their freshness guarantee").wide(),
     Column::new("REPLICAS", "number of replicas, or - for the cluster's replica count").number().wide(),
-    Column::new("ITEMS", "number of keys, excluding replicas; approximate while replicas are syncing").number(),
+    Column::new("KEYS", "number of keys, excluding replicas; approximate while replicas are syncing")
+        .alias("ITEMS")
+        .number(),
     Column::new("STORED", "size of keys and values, including replicas").number().wide(),
     Column::new("MEM", "memory used on all nodes, including replicas").number(),
     Column::new("MAX", "memory limit per node").number(),
@@ -70,17 +72,16 @@ const COLUMNS: &[Column] = &[
     Column::new("REFUSED", "number of writes rejected for lack of memory").number().wide(),
 ];
 
-/// Formats a namespace as a table row. `held` is the average number of nodes that hold an entry in a namespace with the
-/// cluster's replica count.
-fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
+/// Formats a namespace as a table row.
+fn cells(namespace: &NamespaceStatus, keys: u64) -> Vec<String> {
     let (spec, stats) = (&namespace.spec, &namespace.stats);
     let none = || "-".to_string();
-    let held = spec.replicas.map_or(held, |replicas| held.min(1.0 + f64::from(replicas)));
     let lookups = stats.hits + stats.misses;
     let hit = match lookups {
         0 => none(),
         _ => format!("{:.1}%", stats.hits as f64 * 100.0 / lookups as f64),
     };
+
     vec![
         clean(&spec.name),
         spec.matches.as_ref().map_or_else(|| "everything else".into(), |matches| clean(&matches.to_string())),
@@ -88,7 +89,7 @@ fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
         spec.consistency.to_string(),
         reads(spec),
         spec.replicas.map_or_else(none, |replicas| replicas.to_string()),
-        format_count((stats.items as f64 / held).ceil()),
+        format_count(keys as f64),
         format_size(stats.stored_bytes),
         format_size(stats.memory_used_bytes),
         spec.memory_max_bytes.map_or_else(none, a_node),
@@ -110,10 +111,9 @@ fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
     ]
 }
 
-/// Returns the average number of nodes that hold an entry: the primary plus the in-sync replicas.
-fn held(status: &ClusterStatus) -> f64 {
-    let replicas: u64 = status.nodes.iter().map(|node| u64::from(node.backups_in_sync)).sum();
-    1.0 + replicas as f64 / f64::from(status.partitions.max(1))
+async fn count_keys(control: &Control, name: &str) -> Result<u64> {
+    let (status, namespaces) = tokio::try_join!(control.cluster(), control.namespaces())?;
+    Ok(KeyCounts::new(&status, &namespaces).get(name))
 }
 
 /// Formats a per-node limit, labeled to distinguish it from the cluster-wide memory usage next to it.
@@ -136,8 +136,11 @@ async fn list(app: &App, control: &Control) -> Result<Exit> {
     if app.out.is_machine() {
         app.out.list("NamespaceList", &namespaces)?;
     } else {
-        let (mut table, held) = (Table::new(COLUMNS), held(&control.cluster().await?));
-        namespaces.iter().for_each(|namespace| table.row(cells(namespace, held)));
+        let keys = KeyCounts::new(&control.cluster().await?, &namespaces);
+        let mut table = Table::new(COLUMNS);
+        for namespace in &namespaces {
+            table.row(cells(namespace, keys.get(&namespace.spec.name)));
+        }
         app.out.table(&table)?;
     }
     Ok(namespaces.first().map_or(Exit::Ok, |first| warn_missing_nodes(app, first)))
@@ -160,8 +163,8 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
         app.out.line(&clean(name))?;
     } else {
         app.out.line(&paint(Style::Bold, &clean(name)))?;
-        let held = held(&control.cluster().await?);
-        for (column, value) in COLUMNS.iter().zip(cells(&namespace, held)).skip(1) {
+        let keys = count_keys(control, name).await?;
+        for (column, value) in COLUMNS.iter().zip(cells(&namespace, keys)).skip(1) {
             app.out.line(&format!("  {:11}  {value}", column.name.to_lowercase()))?;
         }
         if namespace.spec.evict == dcache_protocol::EvictionScope::Expiring {
@@ -189,7 +192,11 @@ fn compression(namespace: &NamespaceStatus) -> Vec<String> {
         [stats.compress_cpu_us, stats.decompress_cpu_us, stats.train_cpu_us].map(|us| us as f64 / 1e6);
     vec![
         format!("{mode}, ratio {:.2}: {original} stored in {stored}", stats.ratio),
-        format!("  {:11}  {compressed} of {items} entries; {dictionaries} of dictionaries", ""),
+        format!(
+            "  {:11}  {compressed} of {}, including replicas; {dictionaries} of dictionaries",
+            "",
+            counted_as(items, "entry", "entries")
+        ),
         format!("  {:11}  CPU: {compress:.2}s to compress, {decompress:.2}s to decompress, {train:.2}s to train", ""),
     ]
 }
@@ -446,8 +453,9 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
 
 async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> Result<Exit> {
     let namespace = find(control, name).await?;
-    let (items, size) = (namespace.stats.items, format_size(namespace.stats.memory_used_bytes));
-    let what = format!("namespace {} with {} ({size})", clean(name), counted(items, "key"));
+    let keys = count_keys(control, name).await?;
+    let size = format_size(namespace.stats.memory_used_bytes);
+    let what = format!("namespace {} with {} ({size})", clean(name), counted(keys, "key"));
     if name == DEFAULT {
         return Err(CliError::usage("namespace `default` cannot be deleted")
             .why("every key must belong to a namespace, and this one holds the keys that match no other"));

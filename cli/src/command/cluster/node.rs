@@ -13,6 +13,7 @@ use dcache_app::{App, is_describing};
 use dcache_node::{Config, ExitAction, Hooks, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskStats, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::{NodeState, Share};
 use std::os::unix::net::UnixStream;
@@ -192,14 +193,15 @@ pub const COLUMNS: &[Column] = &[
         "up, silent (marked up but not responding) or down; also joined, draining, drained or maint; * marks the metadata leader",
     ),
     Column::new("PRIM", "number of partitions that the node serves as primary").number(),
-    Column::new("COPIES", "number of replicas that the node holds; in sync/total if some are not in sync")
-        .alias("REPLICAS")
+    Column::new("REPLICAS", "number of replicas that the node holds; in sync/total if some are not in sync")
+        .alias("COPIES")
         .number(),
-    Column::new("ITEMS", "number of keys that the node holds").number(),
+    Column::new("KEYS", "number of keys that the node serves as primary").alias("ITEMS").number(),
     Column::new("MEM", "memory used by cached data, and the limit").number(),
     Column::new("OPS/S", "requests per second that the node currently serves, including forwarded ones").number(),
     Column::new("HIT", "hit ratio over the last minute").number(),
-    Column::new("P99", "99th percentile request latency").number(),
+    Column::new("P99", "99th percentile latency of the node's clients or, if they are idle, of forwarded requests")
+        .number(),
     Column::new("UPTIME", "time since the node started").number(),
     Column::new("GATEWAY", "address for any Redis client").wide(),
     Column::new("CLUSTER", "address for cluster-aware Redis clients").wide(),
@@ -244,7 +246,7 @@ fn cells(node: &NodeStatus, now_ms: u64) -> Vec<String> {
         window("now")
             .map_or_else(unknown, |window| format_count(window.served_per_second.unwrap_or(window.ops_per_second))),
         recent.and_then(Window::hit_ratio).map_or_else(unknown, |ratio| format!("{:.1}%", ratio * 100.0)),
-        report.filter(|r| r.latency.count > 0).map_or_else(unknown, |report| format_us(report.latency.p99_us)),
+        report.and_then(|report| report.recent_latency()).map_or_else(unknown, |latency| format_us(latency.p99_us)),
         report.map_or_else(unknown, |report| format_duration_ms(report.uptime_ms)),
         clean(&node.addresses.gateway),
         clean(&node.addresses.cluster),
@@ -273,7 +275,7 @@ fn on_disk(disk: &DiskStats) -> String {
         0 => format!("no keys yet{read}"),
         count => {
             let oldest = format_duration_ms(disk.oldest_ms);
-            format!("{count} partitions, {}, oldest written {oldest} ago{read}", format_size(disk.bytes))
+            format!("{}, {}, oldest written {oldest} ago{read}", counted(count, "partition"), format_size(disk.bytes))
         }
     }
 }
@@ -397,9 +399,9 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
         ("cluster", cell("CLUSTER")),
         ("control", cell("CONTROL")),
         ("peers", cell("PEERS")),
-        ("partitions", format!("{} with {} slots", node.partitions, node.slots)),
+        ("partitions", format!("{} with {}", node.partitions, counted(node.slots, "slot"))),
         ("slots", cell("SLOTS")),
-        ("replicas", format!("{} partitions, {} in sync", node.backups, node.backups_in_sync)),
+        ("replicas", format!("{}, {} in sync", counted(node.backups, "partition"), node.backups_in_sync)),
         ("share", share(node.share).into()),
         ("memory", cell("MEM")),
         ("metadata", if node.voter { "votes" } else { "follows" }.into()),
@@ -424,7 +426,7 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
     }));
     match &node.report {
         Some(report) => facts.extend([
-            ("items", report.items.to_string()),
+            ("keys", report.items.to_string()),
             ("resident", format_size(report.resident_bytes)),
             ("clients", format!("{} connected, {} in total", report.connections, report.connections_total)),
             ("ops/s", cell("OPS/S")),

@@ -17,6 +17,7 @@ use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::operation::{MoveState, MoveStatus, OperationKind, OperationState, OperationStatus, Pace};
 use dcache_protocol::size::format_size;
+use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339_seconds;
 pub use describe::{how_far, named, took, upgrade_step};
 use describe::{moves_nothing, next, outcome};
@@ -42,7 +43,7 @@ const COLUMNS: &[Column] = &[
     Column::new("STARTED", "start time, by the metadata leader's clock"),
     Column::new("TOOK", "duration, or elapsed time if still in progress").number(),
     Column::new("PLAN", "id of the plan being executed").wide(),
-    Column::new("WHY", "reason why the operation failed, was cancelled or is waiting").wide(),
+    Column::new("REASON", "reason why the operation failed, was cancelled or is waiting").alias("WHY").wide(),
 ];
 
 const MOVE_COLUMNS: &[Column] = &[
@@ -330,7 +331,10 @@ pub async fn pause(app: &App, args: &OpName, kinds: &[OperationKind]) -> Result<
         }
         _ if status.kind == OperationKind::Snapshot => "paused: nothing is written until it is resumed".into(),
         _ if status.moving.is_empty() => "paused: no new moves will start".into(),
-        _ => format!("paused: the {} moves in progress will finish, and no new moves will start", status.moving.len()),
+        _ => format!(
+            "paused: the {} in progress will finish, and no new moves will start",
+            counted(status.moving.len(), "move")
+        ),
     };
     steered(app, &status, &so, Some(format!("dcache op resume {}", status.id)))
 }

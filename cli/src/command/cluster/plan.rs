@@ -10,7 +10,7 @@ use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_protocol::control::{API_VERSION, Envelope};
 use dcache_protocol::operation::{OperationKind, Pace, Plan, PlannedMove, PlannedShare};
 use dcache_protocol::size::{format_duration_ms, format_size};
-use dcache_protocol::text::counted;
+use dcache_protocol::text::{counted, counted_as};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
@@ -18,7 +18,7 @@ use std::path::Path;
 pub const COLUMNS: &[Column] = &[
     Column::new("FROM", "node that gives up a replica or the primary role, or - if a missing replica is being added"),
     Column::new("TO", "node that receives it, or - if a surplus replica is being dropped"),
-    Column::new("COPIES", "number of partitions whose data moves from FROM to TO").number(),
+    Column::new("PARTITIONS", "number of partitions whose data moves from FROM to TO").alias("COPIES").number(),
     Column::new("PRIM", "number of partitions whose primary changes from FROM to TO").number(),
     Column::new("BYTES", "bytes to transfer to the target").number(),
     Column::new(
@@ -132,9 +132,8 @@ pub fn partitions(count: u64) -> String {
 /// Formats a rebalance plan for a confirmation prompt or for `--plan` output.
 pub fn rebalance_text(out: &Output, plan: &Plan, pace: &Pace) -> Result<String> {
     let mut text = format!(
-        "cluster {}   epoch {}   plan {}   imbalance by {} {:.1} % -> {:.1} %\n",
+        "cluster {}   plan {}   imbalance by {} {:.1} % -> {:.1} %\n",
         paint(Style::Bold, &clean(&plan.cluster)),
-        plan.epoch,
         clean(&plan.id),
         plan.by,
         plan.imbalance_before,
@@ -212,7 +211,9 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
         let targets: BTreeSet<&str> = plan.moves.iter().flat_map(new_holders).collect();
         let further = replicas.saturating_sub(primaries);
         lines.push(format!(
-            "  holds   {primaries} primaries and {further} replicas, moving to {}",
+            "  holds   {} and {}, moving to {}",
+            counted_as(primaries, "primary", "primaries"),
+            counted(further, "replica"),
             counted(targets.len(), "node")
         ));
     }
@@ -226,7 +227,7 @@ fn after(plan: &Plan) -> Option<String> {
     let holding: Vec<&PlannedShare> = plan.shares.iter().filter(|share| share.replicas_after > 0).collect();
     let primaries = || holding.iter().map(|share| share.primaries_after);
     let each = match (primaries().min()?, primaries().max()?) {
-        (least, most) if least == most => format!("{most} primaries each"),
+        (least, most) if least == most => format!("{} each", counted_as(most, "primary", "primaries")),
         (least, most) => format!("{least} to {most} primaries each"),
     };
     let sum = |of: fn(&PlannedShare) -> (u64, u64), is_counted: fn(&PlannedShare) -> bool| {
@@ -290,12 +291,9 @@ fn parse(text: &str) -> std::result::Result<Plan, String> {
 /// Returns the error for a plan that was computed for a different cluster epoch.
 pub fn stale(plan: &Plan, now: dcache_protocol::Epoch) -> CliError {
     let id = clean(&plan.id);
-    CliError::new(
-        Exit::Conflict,
-        format!("plan {id} was created at epoch {}, but the cluster is now at epoch {now}", plan.epoch),
-    )
-    .why("the nodes, their roles or the partition placement have changed since then")
-    .hint("create a new plan: dcache rebalance --plan --out plan.yaml")
+    CliError::new(Exit::Conflict, format!("plan {id} is out of date: the topology changed at epoch {now}"))
+        .why("the nodes, their roles or the partition placement have changed since the plan was made")
+        .hint("create a new plan: dcache rebalance --plan --out plan.yaml")
 }
 
 #[cfg(test)]

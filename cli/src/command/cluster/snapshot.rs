@@ -141,10 +141,10 @@ fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
     for snapshot in &all {
         if let missing @ 1.. = missing_files(snapshot) {
             app.out.status(&format!(
-                "{} {} lacks {missing} of its {} files; merge the nodes' directories first: dcache help backup",
+                "{} {} lacks {missing} of its {}; merge the nodes' directories first: dcache help backup",
                 paint(Style::Yellow, "▲"),
                 clean(&snapshot.dir.display().to_string()),
-                snapshot.manifest.files.len()
+                counted(snapshot.manifest.files.len(), "file")
             ));
         }
     }
@@ -207,11 +207,11 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
     let keys = if args.deep { counted(entries, "key") } else { format!("about {}", counted(of.entries, "key")) };
     let sealed = if snapshot.is_sealed() { ", encrypted" } else { "" };
     app.out.status(&format!(
-        "{} snapshot is intact: {} files, {}, {keys}{sealed}, taken at {}",
+        "{} snapshot is intact: {}, {}, {keys}{sealed}, taken at {}",
         paint(Style::Green, "✔"),
-        of.files.len(),
+        counted(of.files.len(), "file"),
         format_size(of.bytes),
-        rfc3339_seconds(of.begun_unix_ms),
+        rfc3339_seconds(of.begun_unix_ms)
     ));
     Ok(Exit::Ok)
 }

@@ -17,6 +17,7 @@ use dcache_protocol::control::{
     ClusterStatus, DiskStats, Envelope, FailoverResult, Finding, Health, NodeStatus, OperationBrief, Severity,
 };
 use dcache_protocol::size::format_duration_ms;
+use dcache_protocol::text::{counted, counted_as};
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use std::time::Duration;
 
@@ -94,13 +95,14 @@ pub async fn failover(app: &App, args: &ClusterFailover) -> Result<Exit> {
         app.out.status(&format!("{name} is not the primary of any partition"));
     } else if args.dry_run {
         app.out.status(&format!(
-            "would switch over the {} partitions that {name} serves, except those without an in-sync replica",
-            node.partitions
+            "would switch over the {} that {name} serves, except those without an in-sync replica",
+            counted(node.partitions, "partition")
         ));
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     } else {
-        let question = format!("Switch the {} partitions that {name} serves over to other nodes?", node.partitions);
+        let question =
+            format!("Switch the {} that {name} serves over to other nodes?", counted(node.partitions, "partition"));
         let target = app.target()?;
         if target.protected {
             app.confirm(&question, Danger::Moderate, &target)?;
@@ -118,13 +120,16 @@ pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
     let (name, seconds) = (clean(&result.node), result.took_ms as f64 / 1000.0);
     if result.moved > 0 {
         let sign = paint(Style::Green, "✔");
-        app.out.status(&format!("{sign} {} partitions of {name} switched over in {seconds:.2} s", result.moved));
+        app.out.status(&format!(
+            "{sign} {} of {name} switched over in {seconds:.2} s",
+            counted(result.moved, "partition")
+        ));
     }
     if result.kept > 0 {
         app.out.status(&format!(
-            "{} {} partitions were not switched over: they have no in-sync replica",
+            "{} {} not switched over: no in-sync replica",
             paint(Style::Yellow, "▲"),
-            result.kept
+            counted_as(result.kept, "partition was", "partitions were")
         ));
         return Exit::Partial;
     }
@@ -185,7 +190,10 @@ pub fn print(app: &App, status: &ClusterStatus) -> Result<()> {
     }
     for (node, share) in status.idle_nodes() {
         let (name, partitions) = (clean(&node.name), node.partitions);
-        out.line(&format!("{name} serves only {partitions} partitions instead of {share}; to fix: dcache rebalance"))?;
+        out.line(&format!(
+            "{name} serves only {} instead of {share}; to fix: dcache rebalance",
+            counted(partitions, "partition")
+        ))?;
     }
     for node in status.nodes.iter().filter(|node| node.share == Share::Joined && node.serves()) {
         out.line(&format!(
@@ -241,7 +249,7 @@ fn disks_line(status: &ClusterStatus) -> Option<String> {
         }
         None => "none yet".into(),
     };
-    let by = |(name, disk): &(String, DiskStats)| format!("{} partitions on {name}", disk.partitions_read);
+    let by = |(name, disk): &(String, DiskStats)| format!("{} on {name}", counted(disk.partitions_read, "partition"));
     let read: Vec<String> = disks.iter().filter(|(_, disk)| disk.partitions_read > 0).map(by).collect();
     let read = if read.is_empty() { String::new() } else { format!("; loaded at startup: {}", read.join(", ")) };
     let locked = disks.iter().filter(|(_, disk)| disk.locked.is_some()).map(|(name, _)| name.as_str());

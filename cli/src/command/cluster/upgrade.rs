@@ -21,6 +21,7 @@ use dcache_protocol::operation::{
     OperationId, OperationKind, OperationState, OperationStatus, Pace, Plan, PlanRequest, StartRequest, UpgradePhase,
     UpgradeStatus,
 };
+use dcache_protocol::text::counted;
 use serde::Serialize;
 
 const KINDS: &[OperationKind] = &[OperationKind::Upgrade];
@@ -28,14 +29,16 @@ const KINDS: &[OperationKind] = &[OperationKind::Upgrade];
 const PLAN_COLUMNS: &[Column] = &[
     Column::new("TURN", "position in the upgrade order, or - if the node already runs the target version").number(),
     Column::new("NODE", "node name"),
-    Column::new("RUNS", "current version"),
+    Column::new("VERSION", "current version").alias("RUNS"),
     Column::new("STATE", "up or down; the metadata leader is upgraded last"),
-    Column::new("SERVES", "number of partitions that the node serves as primary and will switch over").number(),
+    Column::new("PRIM", "number of partitions that the node serves as primary and will switch over")
+        .alias("SERVES")
+        .number(),
 ];
 
 const STATUS_COLUMNS: &[Column] = &[
     Column::new("NODE", "node name"),
-    Column::new("RUNS", "current version"),
+    Column::new("VERSION", "current version").alias("RUNS"),
     Column::new("STATE", "up or down"),
     Column::new("TURN", "done, now or waits; - if the node is not part of the upgrade"),
 ];
@@ -93,9 +96,8 @@ fn print_plan(app: &App, made: &Plan, status: &ClusterStatus, to: &str) -> Resul
 
 fn plan_text(app: &App, made: &Plan, status: &ClusterStatus, to: &str) -> Result<String> {
     let mut text = format!(
-        "cluster {}   epoch {}   plan {}   upgrade to {}\n",
+        "cluster {}   plan {}   upgrade to {}\n",
         paint(Style::Bold, &clean(&made.cluster)),
-        made.epoch,
         clean(&made.id),
         clean(to)
     );
@@ -167,9 +169,9 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
                 format!("Switch the partitions of {} over, so that you can restart it with {}?", clean(one), args.to)
             }
             all => format!(
-                "Switch the partitions of {} nodes over one node at a time, so that you can restart each \
+                "Switch the partitions of {} over one node at a time, so that you can restart each \
                      with {}?",
-                all.len(),
+                counted(all.len(), "node"),
                 args.to
             ),
         };

@@ -358,7 +358,7 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
             Deleted { deleted: count(found.there), missing: count(found.missing), failed: count(found.failed) };
         app.out.object("Deleted", &deleted)?;
     } else if found.there < keys.len() && keys.len() > 1 {
-        app.out.status(&format!("dcache: deleted {} of {} keys", found.there, keys.len()));
+        app.out.status(&format!("dcache: deleted {} of {}", found.there, counted(keys.len(), "key")));
     }
     // Deleting a key that does not exist counts as success.
     KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()

@@ -12,8 +12,8 @@ use dcache_protocol::control::{Finding, Severity};
 const COLUMNS: &[Column] = &[
     Column::new("CHECK", "stable id of the check"),
     Column::new("LEVEL", "severity"),
-    Column::new("FINDS", "problem that the check detects"),
-    Column::new("WHY", "impact of the problem"),
+    Column::new("PROBLEM", "problem that the check detects").alias("FINDS"),
+    Column::new("IMPACT", "impact of the problem").alias("WHY"),
 ];
 
 fn level(level: Severity) -> &'static str {

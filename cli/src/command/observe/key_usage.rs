@@ -43,7 +43,7 @@ const GROUP_COLUMNS: &[Column] = &[
     HIT,
     OUT,
     Column::new("KEYS", "number of keys").number(),
-    Column::new("MEMORY", "memory used by keys and values").number(),
+    Column::new("KEY+VALUE", "total size of the keys and values, without overhead").alias("MEMORY").number(),
     Column::new("TTL", "median TTL of the keys that expire").number(),
 ];
 
@@ -52,7 +52,7 @@ const CLIENT_COLUMNS: &[Column] =
 
 const BIG_COLUMNS: &[Column] = &[
     Column::new("KEY", "key name"),
-    Column::new("SIZE", "size of the key and its value").number(),
+    Column::new("KEY+VALUE", "size of the key and its value").alias("SIZE").number(),
     Column::new("TYPE", "type of the value"),
     Column::new("TTL", "remaining TTL").number(),
     NAMESPACE,
@@ -62,7 +62,7 @@ const BIG_COLUMNS: &[Column] = &[
 const SAMPLE_COLUMNS: &[Column] = &[
     Column::new("NAMESPACE", "namespace name"),
     Column::new("KEYS", "estimated number of keys").number(),
-    Column::new("MEMORY", "estimated memory used by keys and values").number(),
+    Column::new("KEY+VALUE", "estimated total size of the keys and values, without overhead").alias("MEMORY").number(),
     Column::new("SIZE P50", "median size").number(),
     Column::new("SIZE P99", "99th percentile size").number(),
     Column::new("EXPIRE", "percentage of keys that have a TTL").number(),
@@ -96,8 +96,11 @@ fn print_sampling_note(app: &App, usage: &Usage) {
     let (sampled, requests) = (format_count(usage.sampled as f64), format_count(usage.requests as f64));
     app.out.status(&match usage.sampled {
         0 => format!("no requests in the last {seconds} s"),
-        _ if usage.sampled == usage.requests => format!("based on all {requests} requests in the last {seconds} s"),
-        _ => format!("estimated from {sampled} of {requests} requests in the last {seconds} s"),
+        _ if usage.requests == 1 => format!("based on the only request in the last {seconds} s"),
+        _ if usage.sampled == usage.requests => {
+            format!("based on all {} in the last {seconds} s", counted(requests, "request"))
+        }
+        _ => format!("estimated from {sampled} of {} in the last {seconds} s", counted(requests, "request")),
     });
 }
 

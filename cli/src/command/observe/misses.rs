@@ -7,6 +7,7 @@ use dcache_app::output::{Column, Table, clean};
 use dcache_app::{App, is_describing};
 use dcache_protocol::misses::Fraction;
 use dcache_protocol::size::{format_count, format_duration_ms};
+use dcache_protocol::text::counted_as;
 
 const COLUMNS: &[Column] = &[
     Column::new("NAMESPACE", "namespace name"),
@@ -47,7 +48,10 @@ pub async fn run(app: &App) -> Result<Exit> {
     let (window, sampled) = (format_duration_ms(misses.window_ms), misses.items.iter().map(|one| one.sampled).sum());
     app.out.status(&match sampled {
         0u64 => format!("no misses in the last {window}"),
-        _ => format!("estimated from {} sampled misses in the last {window}", format_count(sampled as f64)),
+        _ => format!(
+            "estimated from {} in the last {window}",
+            counted_as(format_count(sampled as f64), "sampled miss", "sampled misses")
+        ),
     });
     Ok(key_usage::warn_missing_nodes(app, &misses.missing))
 }

@@ -15,10 +15,11 @@ use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::control::{
-    ClusterStatus, CommandSummary, Envelope, Latency, LinkLag, NamespaceStats, NodeReport, NodeStatus, ReplicaLag,
-    ReplicationStats, Window,
+    ClusterStatus, CommandSummary, Envelope, KeyCounts, Latency, LinkLag, NamespaceStats, NodeReport, NodeStatus,
+    ReplicaLag, ReplicationStats, Window,
 };
 use dcache_protocol::size::{format_count, format_size};
+use dcache_protocol::text::counted;
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -64,12 +65,24 @@ pub async fn stats(app: &App, args: &Args) -> Result<Exit> {
         return prometheus(app, &control, args.node.as_deref()).await;
     }
     let Some(interval) = args.watch else {
-        let status = control.cluster().await?;
-        let summary = Summary::of(&status, args.node.as_deref())?;
+        let (status, keys) = fetch(app, args, &control).await?;
+        let summary = Summary::of(&status, keys, args.node.as_deref())?;
         print(app, args, &summary, false)?;
         return Ok(warn_missing_nodes(app, &summary));
     };
     watch(app, args, &control, interval).await
+}
+
+/// Fetches the status and, if the cluster's namespace table will be printed, its key counts.
+async fn fetch(app: &App, args: &Args, control: &Control) -> Result<(ClusterStatus, Option<KeyCounts>)> {
+    let has_namespaces = args.sections.is_empty() || args.sections.contains(&Section::Namespaces);
+    if !has_namespaces || app.out.is_machine() || args.node.is_some() {
+        return Ok((control.cluster().await?, None));
+    }
+
+    let (status, namespaces) = tokio::try_join!(control.cluster(), control.namespaces())?;
+    let keys = KeyCounts::new(&status, &namespaces);
+    Ok((status, Some(keys)))
 }
 
 async fn prometheus(app: &App, control: &Control, node: Option<&str>) -> Result<Exit> {
@@ -87,17 +100,17 @@ async fn prometheus(app: &App, control: &Control, node: Option<&str>) -> Result<
 
 async fn watch(app: &App, args: &Args, control: &Control, interval: Duration) -> Result<Exit> {
     loop {
-        match control.cluster().await {
-            Ok(status) => {
+        match fetch(app, args, control).await {
+            Ok((status, keys)) => {
                 if app.out.is_terminal && !app.out.is_machine() {
                     // Move the cursor to the top left and clear the screen.
                     app.out.data(b"\x1b[H\x1b[2J")?;
                 }
-                let summary = Summary::of(&status, args.node.as_deref())?;
+                let summary = Summary::of(&status, keys, args.node.as_deref())?;
                 print(app, args, &summary, true)?;
                 warn_missing_nodes(app, &summary);
             }
-            Err(error) => app.out.error(&error.into()),
+            Err(error) => app.out.error(&error),
         }
         tokio::time::sleep(interval).await;
     }
@@ -129,6 +142,10 @@ struct Summary {
     namespaces: Vec<NamespaceStats>,
     /// Nodes whose statistics are not included.
     missing: Vec<String>,
+    #[serde(skip)]
+    keys: Option<KeyCounts>,
+    #[serde(skip)]
+    forwarded_latency: Latency,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -219,7 +236,7 @@ struct Calls {
 }
 
 impl Summary {
-    fn of(status: &ClusterStatus, name: Option<&str>) -> Result<Summary> {
+    fn of(status: &ClusterStatus, keys: Option<KeyCounts>, name: Option<&str>) -> Result<Summary> {
         let nodes: Vec<&NodeStatus> = match name {
             Some(name) => vec![node::find(status, name)?],
             None => status.nodes.iter().collect(),
@@ -227,6 +244,7 @@ impl Summary {
         let reports: Vec<&NodeReport> = nodes.iter().filter_map(|node| node.report.as_ref()).collect();
         let missing = nodes.iter().filter(|node| node.report.is_none()).map(|node| node.name.clone()).collect();
         let sum = |metric: fn(&NodeReport) -> u64| reports.iter().map(|report| metric(report)).sum();
+
         Ok(Summary {
             cluster: status.name.clone(),
             node: name.map(Into::into),
@@ -251,6 +269,8 @@ impl Summary {
             commands: calls(&reports),
             namespaces: namespaces(&reports),
             missing,
+            keys,
+            forwarded_latency: slowest(reports.iter().filter_map(|report| report.forwarded_latency.as_ref())),
         })
     }
 }
@@ -361,7 +381,7 @@ fn print_text(out: &Output, args: &Args, summary: &Summary) -> Result<()> {
         Section::Memory => print_memory(out, summary),
         Section::Replication => print_replication(out, &summary.replication),
         Section::Commands => print_calls(out, &summary.commands),
-        Section::Namespaces => print_namespaces(out, &summary.namespaces),
+        Section::Namespaces => print_namespaces(out, summary),
         // These sections are handled separately in `stats`.
         Section::Clients | Section::Misses | Section::Errors => Ok(()),
     })
@@ -390,8 +410,11 @@ fn print_rates(out: &Output, summary: &Summary) -> Result<()> {
 }
 
 fn print_latency(out: &Output, summary: &Summary) -> Result<()> {
-    let latency = &summary.latency;
-    let whose = if summary.node.is_some() { "" } else { "   (slowest node)" };
+    let (latency, whose) = match summary.node {
+        None => (&summary.latency, "   (slowest node)"),
+        Some(_) if summary.latency.count == 0 => (&summary.forwarded_latency, "   (forwarded requests)"),
+        Some(_) => (&summary.latency, ""),
+    };
     if latency.count == 0 {
         return out.line("latency     no requests in the last 10 s");
     }
@@ -412,10 +435,10 @@ fn print_memory(out: &Output, summary: &Summary) -> Result<()> {
         limit => memory.used_bytes as f64 * 100.0 / limit as f64,
     };
     out.line(&format!(
-        "memory      {} / {}   {share:.0}%   {} items   evicted {}   expired {}   resident {}",
+        "memory      {} / {}   {share:.0}%   {}   evicted {}   expired {}   resident {}",
         format_size(memory.used_bytes),
         format_size(memory.limit_bytes),
-        format_count(memory.items as f64),
+        counted(format_count(memory.items as f64), "key"),
         format_count(memory.evictions as f64),
         format_count(memory.expirations as f64),
         format_size(memory.resident_bytes)
@@ -433,7 +456,7 @@ const LINK_COLUMNS: &[Column] = &[
     Column::new("FROM", "primary node"),
     Column::new("TO", "replica node"),
     Column::new("IN SYNC", "number of in-sync replicas, which can be promoted").number(),
-    Column::new("BUILDING", "number of replicas that are still syncing").number(),
+    Column::new("SYNCING", "number of replicas that are still syncing").alias("BUILDING").number(),
     Column::new("BEHIND", "log entries that in-sync replicas have not acknowledged").number(),
     Column::new("LAG", "age of the oldest unacknowledged entry").number(),
 ];
@@ -482,7 +505,7 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
             lag.partition.to_string(),
             clean(from),
             clean(&lag.node),
-            if lag.in_sync { "in sync" } else { "being built" }.into(),
+            if lag.in_sync { "in sync" } else { "syncing" }.into(),
             format_count(lag.entries as f64),
             format!("{} ms", lag.lag_ms),
         ]);
@@ -497,7 +520,7 @@ const REPLICA_COLUMNS: &[Column] = &[
     Column::new("PARTITION", "partition number; lists up to 10, most lagging first"),
     Column::new("FROM", "primary node"),
     Column::new("TO", "replica node"),
-    Column::new("COPY", "whether the replica is in sync"),
+    Column::new("STATE", "whether the replica is in sync").alias("COPY"),
     Column::new("BEHIND", "log entries that the replica has not acknowledged").number(),
     Column::new("LAG", "age of the oldest unacknowledged entry").number(),
 ];
@@ -520,7 +543,8 @@ fn print_calls(out: &Output, calls: &[Calls]) -> Result<()> {
 
 const NAMESPACE_COLUMNS: &[Column] = &[
     Column::new("NAMESPACE", "namespace name"),
-    Column::new("ITEMS", "number of keys, including replicas").number(),
+    Column::new("KEYS", "number of keys, excluding replicas; - with --node").number(),
+    Column::new("WITH REPLICAS", "number of keys, including replicas").alias("ITEMS").number(),
     Column::new("MEM", "memory used, including replicas").number(),
     Column::new("HITS", "number of cache hits").number(),
     Column::new("MISSES", "number of cache misses").number(),
@@ -530,11 +554,12 @@ const NAMESPACE_COLUMNS: &[Column] = &[
     Column::new("LEASES", "number of refresh leases granted to clients").number().wide(),
 ];
 
-fn print_namespaces(out: &Output, namespaces: &[NamespaceStats]) -> Result<()> {
+fn print_namespaces(out: &Output, summary: &Summary) -> Result<()> {
     let mut table = Table::new(NAMESPACE_COLUMNS);
-    for one in namespaces {
+    for one in &summary.namespaces {
         table.row(vec![
             clean(&one.name),
+            summary.keys.as_ref().map_or_else(|| "-".into(), |keys| format_count(keys.get(&one.name) as f64)),
             format_count(one.items as f64),
             format_size(one.memory_used_bytes),
             format_count(one.hits as f64),

@@ -10,6 +10,7 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::{App, is_describing};
 use dcache_protocol::size::format_size;
+use dcache_protocol::text::counted;
 use dcache_tui::{LeftBy, Options, ReplayOptions, Screen, Theme};
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -68,7 +69,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
     };
     if let (Some(path), Some(recorded)) = (&args.record, left.recorded) {
         let path = path.display();
-        app.out.status(&format!("recorded {} polls, {}", recorded.polls, format_size(recorded.bytes)));
+        app.out.status(&format!("recorded {}, {}", counted(recorded.polls, "poll"), format_size(recorded.bytes)));
         if let Some(why) = recorded.broke_off {
             return Err(CliError::failed(format!("the recording stopped early: cannot write {path}")).why(why));
         }

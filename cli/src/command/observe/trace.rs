@@ -102,7 +102,10 @@ fn show(app: &App, found: &TracedRequests, lines: &mut TraceLines) -> Result<()>
         }
     }
     if left_out > 0 {
-        app.out.status(&format!("{left_out} requests skipped: a trace is limited to {A_SECOND} requests per second"));
+        app.out.status(&format!(
+            "{} skipped: a trace is limited to {A_SECOND} requests per second",
+            dcache_protocol::text::counted(left_out, "request")
+        ));
     }
     Ok(())
 }

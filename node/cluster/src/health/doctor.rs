@@ -9,6 +9,7 @@ use dcache_protocol::control::{
 use dcache_protocol::misses::{Misses, NamespaceMisses};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::sort::ColdSort;
+use dcache_protocol::text::counted;
 use dcache_protocol::usage::{LargestKeys, Usage};
 use std::collections::BTreeMap;
 
@@ -91,7 +92,8 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
     let mut findings = evidence.status.findings.clone();
     findings.extend(super::namespaces::strong_without_replicas(evidence.metadata));
     findings.extend(evidence.status.idle_nodes().into_iter().map(|(node, share)| {
-        let message = format!("{} serves {} partitions but should serve {share}", node.name, node.partitions);
+        let message =
+            format!("{} serves {} but should serve {share}", node.name, counted(node.partitions, "partition"));
         finding("LOAD-01", Some(&node.name), message, "rebalance the cluster: dcache rebalance")
     }));
     findings.extend(

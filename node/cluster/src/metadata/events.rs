@@ -255,18 +255,22 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
         OperationStep::Held(Some(why)) => (Severity::Warning, format!("is waiting: {why}")),
         OperationStep::Held(None) => (Severity::Info, "is no longer waiting".to_string()),
         OperationStep::CancelMoves { moves, why, .. } => {
-            (Severity::Warning, format!("{} moves rolled back: {why}", moves.len()))
+            (Severity::Warning, format!("{} rolled back: {why}", counted(moves.len(), "move")))
         }
-        OperationStep::GiveUp { moves, why } => (Severity::Warning, format!("{} moves abandoned: {why}", moves.len())),
+        OperationStep::GiveUp { moves, why } => {
+            (Severity::Warning, format!("{} abandoned: {why}", counted(moves.len(), "move")))
+        }
         OperationStep::End { state, why } => {
             let level = if *state == OperationState::Failed { Severity::Warning } else { Severity::Info };
             let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
             let (Totals { done, moves, .. }, nodes) = (operation.totals, operation.nodes.len());
             let how_far = match &operation.upgrade {
-                Some(upgrade) if upgrade.to.is_empty() => format!("{} of {nodes} nodes restarted", upgrade.done.len()),
+                Some(upgrade) if upgrade.to.is_empty() => {
+                    format!("{} of {} restarted", upgrade.done.len(), counted(nodes, "node"))
+                }
                 Some(upgrade) => format!("{} of {nodes} nodes run {}", upgrade.done.len(), upgrade.to),
                 None if operation.snapshot.is_some() => format!("{done} of {moves} partitions written"),
-                None => format!("{done} of {moves} moves completed"),
+                None => format!("{done} of {} completed", counted(moves, "move")),
             };
             (level, format!("{state}, {how_far}{why}"))
         }

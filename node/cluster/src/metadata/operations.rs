@@ -11,6 +11,7 @@ use dcache_protocol::operation::{
     Move, MoveState, Note, Operation, OperationId, OperationKind, OperationState, Pace, Totals, Upgrade,
 };
 use dcache_protocol::snapshot::{Snapshot, SnapshotFile};
+use dcache_protocol::text::counted;
 use dcache_protocol::{Epoch, Incarnation, NodeId, NodeState, PartitionId, Share};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -423,7 +424,7 @@ impl Metadata {
         }
         let held: Vec<usize> = (0..self.table.len()).filter(|p| self.table[*p].replicas.contains(&node)).collect();
         if is_up && !held.is_empty() {
-            return Err(ChangeRefused::Invalid(format!("{name} still holds {} partitions", held.len())));
+            return Err(ChangeRefused::Invalid(format!("{name} still holds {}", counted(held.len(), "partition"))));
         }
         let is_last = |p: &&usize| self.table[**p].in_sync.iter().all(|member| member.node == node);
         let last = held.iter().filter(is_last).count();
@@ -488,7 +489,9 @@ fn describe_partitions(partitions: &[PartitionId], what: &str, why: &str) -> Opt
     match partitions {
         [] => None,
         [one] => Some(format!("move of partition {one} {what}: {why}")),
-        [first, ..] => Some(format!("{} moves {what} (partition {first} and others): {why}", partitions.len())),
+        [first, ..] => {
+            Some(format!("{} {what} (partition {first} and others): {why}", counted(partitions.len(), "move")))
+        }
     }
 }
 

@@ -106,7 +106,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "client|no-evict",
         "Has no effect except on the flags in CLIENT LIST, because clients are never evicted to free memory.",
     ),
-    ("client|no-touch", "Applies only to keys on the receiving node, not to requests that the gateway forwards."),
+    ("client|no-touch", "The client's reads also count as neither hits nor misses."),
     (
         "client|pause",
         "Pauses only clients of the receiving node, for at most 24 hours. Keys still expire during the pause.",

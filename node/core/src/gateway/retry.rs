@@ -159,7 +159,7 @@ impl CompletedFanout<'_> {
             client: 0,
             host: self.origin.host,
             writer: self.origin.writer,
-            no_touch: false,
+            no_touch: self.origin.no_touch,
             permissions: self.view.users.of_scripts(self.origin.user),
             tracks: false,
             remote: None,

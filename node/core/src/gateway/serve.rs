@@ -124,6 +124,7 @@ pub(super) fn dispatch(
     }
     let mut state = ClientState::of_peer(database, version);
     (state.host, state.writer) = (header.host, header.writer);
+    state.no_touch = header.no_touch;
     if header.user != 0 {
         match view.users.numbered(header.user) {
             Some(permissions) => state.access = Access::checked(Some(permissions)),

@@ -241,8 +241,7 @@ pub fn client_no_evict(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Handles `CLIENT NO-TOUCH`. It applies only to this node's keys: a forwarded request still counts as an access on the
-/// owner.
+/// Handles `CLIENT NO-TOUCH`.
 pub fn client_no_touch(context: &mut Context<'_>) -> Result<(), WireError> {
     let on = switch(context.arg(2))?;
     context.client.no_touch = on;

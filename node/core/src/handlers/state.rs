@@ -22,6 +22,7 @@ use crate::transaction::WatchedKeys;
 use crate::transaction::steps::UnfinishedExec;
 use crate::view::View;
 use dcache_keyspace::WaitsFor;
+use dcache_protocol::level::FORWARDED_NO_TOUCH;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::token;
@@ -155,6 +156,11 @@ impl ClientState {
     /// to match writes to earlier misses (the fill guard), because nodes on the previous release cannot parse it.
     pub(crate) fn forwarded_host(&self, view: &View) -> u64 {
         if view.by_key().has_fills() { self.host } else { 0 }
+    }
+
+    /// Returns whether to forward `CLIENT NO-TOUCH` with a request. Nodes of earlier releases cannot parse the flag.
+    pub(crate) fn forwarded_no_touch(&self, view: &View) -> bool {
+        self.no_touch && view.level() >= FORWARDED_NO_TOUCH
     }
 
     /// Returns `true` if any of the client's requests is still waiting for its reply.

@@ -65,6 +65,7 @@ pub struct History {
     seconds: VecDeque<TotalsAt>,
     minutes: VecDeque<TotalsAt>,
     latencies: Vec<LatencyRing>,
+    forwarded_latencies: LatencyRing,
     /// Cumulative request counts per partition, sampled every [`PARTITION_SAMPLE_INTERVAL`].
     partitions: VecDeque<(Duration, Vec<u64>)>,
 }
@@ -77,6 +78,7 @@ impl History {
             seconds: VecDeque::from([first]),
             minutes: VecDeque::from([first]),
             latencies: (0..commands).map(|_| LatencyRing::default()).collect(),
+            forwarded_latencies: LatencyRing::default(),
             partitions: VecDeque::from([(started, Vec::new())]),
         }
     }
@@ -86,6 +88,8 @@ impl History {
         for (command, ring) in self.latencies.iter_mut().enumerate() {
             ring.push(stats.latencies(command));
         }
+        self.forwarded_latencies.push(Some(stats.forwarded_latencies()));
+
         let latency = self.latencies_of_all().report();
         let sample =
             TotalsAt { at: now, totals, p99_us: (latency.count > 0).then_some(latency.p99_us), memory_used_bytes };
@@ -150,6 +154,13 @@ impl History {
     pub fn latencies(&self, command: usize) -> Latencies {
         let mut sum = Latencies::default();
         self.latencies[command].add_to(&mut sum);
+        sum
+    }
+
+    /// Returns the latencies of the requests served for other nodes over the last [`LATENCY_SECONDS`] samples.
+    pub fn forwarded_latencies(&self) -> Latencies {
+        let mut sum = Latencies::default();
+        self.forwarded_latencies.add_to(&mut sum);
         sum
     }
 

@@ -103,6 +103,7 @@ pub struct WorkerStats {
     pub zone_reads_unanswered: Counter,
     /// Nanoseconds that requests spent waiting in queues, for other nodes, and for replicas.
     waited: [Counter; 3],
+    forwarded_latencies: Box<Histogram>,
     commands: Box<[CommandStats]>,
     partition_ops: Box<[Counter]>,
     errors: Mutex<BTreeMap<Box<str>, u64>>,
@@ -248,13 +249,12 @@ impl Stats {
     pub fn latencies(&self, command: usize) -> Option<Latencies> {
         let mut histograms = self.active().filter_map(|w| w.commands[command].histogram.get()).peekable();
         histograms.peek()?;
-        let mut sum = Latencies::default();
-        for histogram in histograms {
-            for (total, bucket) in sum.buckets.iter_mut().zip(&histogram.buckets) {
-                *total += bucket.read();
-            }
-        }
-        Some(sum)
+        Some(Latencies::sum(histograms.map(Box::as_ref)))
+    }
+
+    /// Returns the latencies of the requests served for other nodes since the node started.
+    pub fn forwarded_latencies(&self) -> Latencies {
+        Latencies::sum(self.active().map(|worker| &*worker.forwarded_latencies))
     }
 
     /// Returns the total time that all requests spent in each stage.
@@ -308,6 +308,7 @@ impl WorkerStats {
             zone_reads_refused: Counter::default(),
             zone_reads_unanswered: Counter::default(),
             waited: Default::default(),
+            forwarded_latencies: Box::default(),
             commands: (0..commands).map(|_| CommandStats::default()).collect(),
             partition_ops: (0..PARTITIONS_MAX).map(|_| Counter::default()).collect(),
             errors: Mutex::default(),
@@ -342,6 +343,12 @@ impl WorkerStats {
         for (counter, time) in self.waited.iter().zip([stages.queue, stages.node, stages.replication]) {
             counter.add((time.as_nanos() as u64).wrapping_mul(count));
         }
+    }
+
+    /// Records the latency of a request that was served for another node.
+    #[inline]
+    pub fn time_forwarded(&self, took: Duration) {
+        self.forwarded_latencies.record(took.as_nanos() as u64, 1);
     }
 
     /// Marks `count` requests that were counted as successful as having failed.
@@ -435,6 +442,16 @@ impl Default for Latencies {
 }
 
 impl Latencies {
+    fn sum<'a>(histograms: impl Iterator<Item = &'a Histogram>) -> Latencies {
+        let mut sum = Latencies::default();
+        for histogram in histograms {
+            for (total, bucket) in sum.buckets.iter_mut().zip(&histogram.buckets) {
+                *total += bucket.read();
+            }
+        }
+        sum
+    }
+
     /// Returns the number of requests in the histogram.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()

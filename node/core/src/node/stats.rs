@@ -82,6 +82,8 @@ impl Node {
             let history = self.history.lock();
             (history.latencies_of_all().report(), history.windows())
         };
+        let forwarded = self.history.lock().forwarded_latencies().report();
+
         NodeReport {
             id: self.config.id,
             incarnation: self.config.incarnation,
@@ -118,6 +120,7 @@ impl Node {
             disk: None,
             moves: self.move_progress(),
             windows,
+            forwarded_latency: (forwarded.count > 0).then_some(forwarded),
         }
     }
 

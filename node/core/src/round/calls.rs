@@ -191,6 +191,7 @@ pub(super) fn state_of(cx: &Context<'_>, header: DataHeader) -> Option<ClientSta
     let mut state = ClientState::of_peer(0, header.version());
     // Only for a local client is the header's ID that of the client.
     (state.id, state.host, state.writer) = (header.id, header.host, header.writer);
+    state.no_touch = header.no_touch;
     if header.user != 0 {
         state.access = Access::checked(Some(cx.view.users.numbered(header.user)?));
     }

@@ -63,11 +63,12 @@ impl<'a> Context<'a> {
         message: &Message<'_>,
         extra_timeout: Duration,
     ) -> Arc<RemoteCall> {
-        let DataHeader { user, host, writer, epoch, resp, .. } = header;
+        let DataHeader { user, host, writer, no_touch, epoch, resp, .. } = header;
         self.call(SubRequest {
             user,
             host,
             writer,
+            no_touch,
             epoch,
             extra_timeout,
             ..SubRequest::new(to, 0, resp, message.encode())

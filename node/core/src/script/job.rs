@@ -18,6 +18,7 @@ use crate::route;
 use crate::transaction::{self, Footprint};
 use crate::view::View;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::FORWARDED_NO_TOUCH;
 use dcache_protocol::peer::{DataHeader, PeerCommand};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
@@ -77,7 +78,7 @@ impl EncodedRequest {
             client: 0,
             host: header.host,
             writer: header.writer,
-            no_touch: false,
+            no_touch: header.no_touch,
             permissions: None,
             tracks: false,
             remote: None,
@@ -92,6 +93,7 @@ impl EncodedRequest {
             epoch: if covers_nodes { view.epoch_named() } else { 0 },
             host: if view.by_key().has_fills() { self.host } else { 0 },
             writer: self.writer,
+            no_touch: self.no_touch && view.level() >= FORWARDED_NO_TOUCH,
             ..DataHeader::new(self.database, self.version.number())
         }
     }

@@ -81,6 +81,7 @@ impl Execution<'_> {
             user: self.job.request().user(),
             host: self.state.forwarded_host(view),
             writer: self.state.writer,
+            no_touch: self.state.forwarded_no_touch(view),
             is_silent: false,
             is_memcached: false,
             started: node.now(),

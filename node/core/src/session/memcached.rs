@@ -397,6 +397,7 @@ impl Session {
             user: 0,
             host: self.state.forwarded_host(view),
             writer: 0,
+            no_touch: false,
             is_silent,
             started,
             queue: self.paused_since.map_or(Duration::ZERO, |since| started.saturating_sub(since)),

@@ -440,6 +440,7 @@ impl Request<'_> {
             user: state.access.number(),
             host: state.forwarded_host(self.view),
             writer: state.writer,
+            no_touch: state.forwarded_no_touch(self.view),
             is_silent: self.is_silent(state),
             started: self.started,
             queue: self.queue,

@@ -27,6 +27,7 @@ pub use files::{common_name, explain_handshake_error, is_good_for};
 use crate::error::ConfigError;
 use dcache_core::ListenerKind;
 use dcache_protocol::control::Job;
+use dcache_protocol::text::counted;
 use dcache_protocol::tls::{ListenerModes, TlsMode};
 use std::path::PathBuf;
 
@@ -138,7 +139,7 @@ impl ListenerTls {
         let path = self.settings.cert.display();
         (0..RUNS_OUT_SOON_S)
             .contains(&left)
-            .then(|| format!("the certificate {path} expires in {} days", left / (24 * 3600)))
+            .then(|| format!("the certificate {path} expires in {}", counted(left / (24 * 3600), "day")))
     }
 
     /// Requests an immediate check of the certificate files by the [`watch`] task.

@@ -8,6 +8,7 @@ use dcache_cluster::failover::DiskRecovery;
 use dcache_cluster::metadata::Metadata;
 use dcache_core::replication::saving::Omissions;
 use dcache_protocol::PartitionId;
+use dcache_protocol::text::counted;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -129,7 +130,7 @@ impl Store {
         let returned = returned.into_inner();
         self.counts.partitions_read.fetch_add(returned as u64, Relaxed);
         if returned > 0 {
-            tracing::info!("read {returned} replicas from disk in {} ms", begun.elapsed().as_millis());
+            tracing::info!("read {} from disk in {} ms", counted(returned, "replica"), begun.elapsed().as_millis());
         }
     }
 }

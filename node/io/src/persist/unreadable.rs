@@ -61,7 +61,7 @@ impl Store {
         match (&self.locked, files.values().next()) {
             (Some(why), _) if is_unlockable => Some(format!("{why}; this has been fixed, so restart the node")),
             (Some(why), _) => Some(why.clone()),
-            (None, Some(why)) if files.len() > 1 => Some(format!("{why}, and {} more files", files.len() - 1)),
+            (None, Some(why)) if files.len() > 1 => Some(format!("{why}, and {} more", files.len() - 1)),
             (None, why) => why.cloned(),
         }
     }

@@ -15,6 +15,7 @@ use dcache_cluster::replication::Position;
 use dcache_core::replication::saving::{Savable, Saving, SavingStep};
 use dcache_protocol::PartitionId;
 use dcache_protocol::control::Job;
+use dcache_protocol::text::counted;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -432,7 +433,7 @@ impl Store {
         self.invalidations.check().map_err(io::Error::other)?;
 
         let took_ms = begun.elapsed().as_millis();
-        tracing::info!("wrote {due} partitions to disk in {took_ms} ms; the others were unchanged");
+        tracing::info!("wrote {} to disk in {took_ms} ms; the others were unchanged", counted(due, "partition"));
         Ok(())
     }
 }

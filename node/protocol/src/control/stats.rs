@@ -1,9 +1,11 @@
 //! Control API bodies for node and namespace statistics: counters since the node started, and recent rates.
 
 mod jobs;
+mod key_counts;
 mod lost_keys;
 
 pub use jobs::*;
+pub use key_counts::*;
 pub use lost_keys::*;
 
 use super::*;
@@ -88,6 +90,16 @@ pub struct NodeReport {
     /// Recent rates for the windows `now` (the last 5 s), `1m`, `1h` and `24h`. Except for `now`, a window longer than
     /// the uptime is omitted.
     pub windows: Vec<Window>,
+    /// The time taken to serve requests from other nodes over the last 10 seconds, if there were any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub forwarded_latency: Option<Latency>,
+}
+
+impl NodeReport {
+    /// Returns the latency of the node's own clients or, if they were idle, of the requests forwarded to it.
+    pub fn recent_latency(&self) -> Option<&Latency> {
+        if self.latency.count > 0 { Some(&self.latency) } else { self.forwarded_latency.as_ref() }
+    }
 }
 
 /// The runs of scripts that used keys on other nodes.

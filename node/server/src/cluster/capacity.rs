@@ -8,6 +8,7 @@ use dcache_cluster::capacity;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::control::{ApiError, ErrorCode, NodeReport, PartitionTable};
 use dcache_protocol::operation::{OperationKind, Plan};
+use dcache_protocol::text::counted;
 use dcache_protocol::{NamespaceSpec, NodeState};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +30,8 @@ impl Cluster {
                 if count > 0 {
                     let name = &report.name;
                     return Err(refusal(format!(
-                        "{name} has no memory for {count} replicas, so a restart would lose keys"
+                        "{name} has no memory for {}, so a restart would lose keys",
+                        counted(count, "replica")
                     )));
                 }
                 if plan.nodes.contains(&report.name) {

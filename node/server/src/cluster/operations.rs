@@ -20,6 +20,7 @@ use dcache_protocol::operation::{
     Move, MoveState, MoveStatus, Operation, OperationId, OperationKind, OperationStatus, Pace, Plan, PlanRequest,
     StartRequest, Totals,
 };
+use dcache_protocol::text::counted;
 use dcache_protocol::{Epoch, NodeId, NodeState, Share};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -204,7 +205,7 @@ impl Cluster {
             }
             return Err(ApiError {
                 code: ErrorCode::Conflict,
-                message: format!("{alone} partitions would be left without a replica"),
+                message: format!("{} would be left without a replica", counted(alone, "partition")),
                 why: Some("no other node would be available to hold a replica".into()),
                 hints: vec![
                     "add a node first: dcache cluster add".into(),

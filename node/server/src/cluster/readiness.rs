@@ -10,6 +10,7 @@ use dcache_cluster::disk_recovery::Unserved;
 use dcache_cluster::metadata::Metadata;
 use dcache_node_io::sys::process;
 use dcache_protocol::NodeState;
+use dcache_protocol::text::counted_as;
 use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering::Acquire;
@@ -109,9 +110,14 @@ impl Cluster {
         match self.unserved() {
             Unserved { reading: 0, waiting: 0 } => {}
             Unserved { reading: 0, waiting } => {
-                return Some(format!("{waiting} partitions are not served yet: other nodes may have them on disk"));
+                return Some(format!(
+                    "{} not served yet: other nodes may have them on disk",
+                    counted_as(waiting, "partition is", "partitions are")
+                ));
             }
-            Unserved { reading, .. } => return Some(format!("{reading} partitions are loading from disk")),
+            Unserved { reading, .. } => {
+                return Some(format!("{} loading from disk", counted_as(reading, "partition is", "partitions are")));
+            }
         }
         if !metadata.is_formed() {
             return None;

@@ -9,6 +9,7 @@ use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ErrorCode, FailoverResult};
+use dcache_protocol::text::counted;
 use dcache_protocol::{Epoch, FailureTimeout, NodeId, NodeRecord, NodeState, PartitionId};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -84,7 +85,10 @@ impl Cluster {
             let stopping =
                 propose(stopping).await.map_err(|error| error.message)?.map_err(|refusal| refusal.to_string())?;
             let FailoverResult { moved, kept, took_ms, .. } = self.hand_over_with_timeout(timeout).await;
-            tracing::info!("switched over {moved} partitions in {took_ms} ms; {kept} have no replica to promote");
+            tracing::info!(
+                "switched over {} in {took_ms} ms; {kept} had no replica to promote",
+                counted(moved, "partition")
+            );
             self.shed_clients(stopping).await;
             self.until_voters_are_whole().await;
             // Partitions that only this node holds would be dropped once it is marked down. Keep them so that they can

@@ -133,3 +133,23 @@ fn scan_spends_no_steps_on_replicas() {
     });
     assert!(steps <= Some(1000 / 50 + 3), "{steps:?}");
 }
+
+#[test]
+fn browser_previews_values_without_counting_hits() {
+    let home = Home::new();
+    let local = Local::start(&home, "previews", 2);
+    let mut client = client(&local, "web");
+
+    // The keys `a` and `b` are on different nodes.
+    client.request(&["SET", "a", "before\x1b[2Jafter"]);
+    client.request(&["SET", "b", &"long".repeat(100_000)]);
+    client.request(&["HSET", "c", "field", "value"]);
+    open(&home, "").press("0", &["before", "[2Jafter", "longlong", "1 field"]);
+
+    client.request(&["CLIENT", "NO-TOUCH", "ON"]);
+    client.request(&["MGET", "a", "b"]);
+    client.request(&["EVAL", "redis.call('get', 'a') redis.call('get', 'b')", "2", "a", "b"]);
+
+    let stats = &home.ok(&words("namespace show default -o json")).json()["figures"];
+    assert_eq!((&stats["hits"], &stats["misses"]), (&0.into(), &0.into()));
+}

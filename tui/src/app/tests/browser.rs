@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::Effect;
-use crate::query::{KEYS_PER_PAGE, KeyRef, ListedKey, Query, QueryResult};
+use crate::query::{KEYS_PER_PAGE, KeyRef, ListedKey, Preview, Query, QueryResult};
 use crossterm::event::{MouseButton, MouseEvent, MouseEventKind};
 
 fn scanned(app: &mut App, names: impl Iterator<Item = String>, next: Option<&str>) {
@@ -11,6 +11,7 @@ fn scanned(app: &mut App, names: impl Iterator<Item = String>, next: Option<&str
         kind: Some("string".into()),
         ttl_ms: Some(60_000),
         bytes: Some(700),
+        preview: Some(Preview::Prefix(b"line\n\x1b[2J\xff".repeat(30))),
     };
     app.update(Event::Queried(Ok(QueryResult::Keys(names.map(listed).collect(), next.map(String::from)))));
 }

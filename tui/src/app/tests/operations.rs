@@ -427,7 +427,7 @@ fn failover_targets_open_node_and_shows_result() {
     assert!(frame(&app, 80, 24).contains("340 partitions moved off cache-2 in 0.21 s"));
     press(&mut app, "Fy");
     changed(&mut app, ClusterChange::Failover { node: "cache-2".into() }, Ok(Accepted::Failover(result)));
-    assert!(frame(&app, 80, 24).contains("▲ 1 partitions not moved"));
+    assert!(frame(&app, 80, 24).contains("▲ 1 partition not moved"));
 
     let mut serves_nothing = status(32);
     serves_nothing.nodes[1].partitions = 0;

@@ -19,6 +19,7 @@ use crate::import::pipeline::Pipeline;
 use dcache_app::error::{CliError, Result};
 use dcache_client::Value;
 use dcache_protocol::resp::value::owned_args;
+use dcache_protocol::text::counted;
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
 
@@ -164,7 +165,7 @@ impl Live<'_> {
     pub(super) async fn refresh(&mut self, follows: bool) -> Result<()> {
         let keys = self.stale.start_round();
         if self.app.out.verbose > 0 {
-            self.app.out.trace(&format!("reading {} keys from the source", keys.len()));
+            self.app.out.trace(&format!("reading {} from the source", counted(keys.len(), "key")));
         }
         self.update_slots().await?;
         let (states, [before, after]) = self.read_source(&keys).await?;

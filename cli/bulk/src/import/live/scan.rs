@@ -15,6 +15,7 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_client::Value;
 use dcache_protocol::resp::value::owned_args;
+use dcache_protocol::text::counted;
 use dcache_rdb::payload::{PayloadReader, body_of};
 use std::collections::{BTreeSet, HashSet};
 
@@ -113,7 +114,7 @@ impl Live<'_> {
             while !self.stale.is_empty() {
                 self.refresh(true).await?;
             }
-            self.line.show(format!("copied {} keys", self.report.keys()));
+            self.line.show(format!("copied {}", counted(self.report.keys(), "key")));
         }
         let ledger = self.scan.as_mut().and_then(|scan| scan.ledger.take()).unwrap_or_default();
         ledger.verify(self.app, self.cluster.gateway().await?, &self.rules, &mut self.report).await

@@ -14,6 +14,7 @@ use dcache_app::exit::Exit;
 use dcache_app::output::{Style, paint};
 use dcache_app::signals::CliSignals;
 use dcache_client::Value;
+use dcache_protocol::text::counted_as;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
@@ -71,7 +72,8 @@ pub async fn switch(app: &App, server: SourceServer, time: Duration, pauses: boo
     };
     let sign = paint(Style::Green, "✔");
     app.out.status(&format!(
-        "{sign} the cluster has caught up with all writes to {name}, and {compared} sampled keys are equal"
+        "{sign} the cluster has caught up with all writes to {name}, and {} equal",
+        counted_as(compared, "sampled key is", "sampled keys are")
     ));
     let pause = if pauses { format!("writes on the source stay paused for {left} s more: ") } else { String::new() };
     let others = if source.is_cluster { "run --switch for every other primary, then " } else { "" };

@@ -10,6 +10,7 @@ use dcache_app::output::{Style, clean, paint};
 use dcache_client::Control;
 use dcache_node::config::acl_file;
 use dcache_protocol::control::UserChange;
+use dcache_protocol::text::counted;
 use dcache_protocol::user::{DEFAULT_USER, User, any_command};
 use std::io::Read;
 
@@ -28,7 +29,7 @@ pub async fn run(app: &App, control: &Control, args: &UserImport) -> Result<Exit
             .hint("to export the users of a running Redis server: redis-cli ACL LIST > users.acl"));
     }
     if file.skipped > 0 {
-        app.out.status(&format!("skipped {} line(s) of {shown} with other settings", file.skipped));
+        app.out.status(&format!("skipped {} of {shown} with other settings", counted(file.skipped, "line")));
     }
     let names = file.users.keys().map(|name| clean(name)).collect::<Vec<_>>().join(", ");
     let mut question = format!("Import {names}? Any existing rules of these users will be replaced.");

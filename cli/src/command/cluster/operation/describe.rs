@@ -5,6 +5,7 @@ use dcache_protocol::operation::{
     MoveStatus, OperationKind, OperationState, OperationStatus, UpgradePhase, UpgradeStatus,
 };
 use dcache_protocol::size::{format_duration_ms, format_size};
+use dcache_protocol::text::counted;
 
 /// Returns a short label for an operation, such as `drain 0b58 of n2`.
 pub fn named(status: &OperationStatus) -> String {
@@ -18,7 +19,7 @@ pub fn named(status: &OperationStatus) -> String {
 pub fn how_far(status: &OperationStatus) -> String {
     match &status.upgrade {
         Some(upgrade) if upgrade.to.is_empty() => {
-            format!("{} of {} nodes restarted", upgrade.done.len(), status.nodes.len())
+            format!("{} of {} restarted", upgrade.done.len(), counted(status.nodes.len(), "node"))
         }
         Some(upgrade) => {
             format!("{} of {} nodes run {}", upgrade.done.len(), status.nodes.len(), clean(&upgrade.to))
@@ -29,7 +30,7 @@ pub fn how_far(status: &OperationStatus) -> String {
         None if status.kind == OperationKind::Snapshot => {
             format!("{} of {} partitions written", status.moves_done, status.moves_total)
         }
-        None => format!("{} of {} moves done", status.moves_done, status.moves_total),
+        None => format!("{} of {} done", status.moves_done, counted(status.moves_total, "move")),
     }
 }
 
@@ -144,7 +145,7 @@ pub(super) fn outcome(status: &OperationStatus) -> String {
     match status.planned_kind() {
         OperationKind::Snapshot => {
             let dir = status.snapshot.as_deref().map(clean).unwrap_or_default();
-            format!("all {} partitions written to {dir} in {took}", status.moves_total)
+            format!("all {} written to {dir} in {took}", counted(status.moves_total, "partition"))
         }
         OperationKind::Rebalance => format!("{moved}, in {took}"),
         OperationKind::Replicas => format!("the replica count is {to}: {moved}, in {took}"),

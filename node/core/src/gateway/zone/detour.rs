@@ -128,6 +128,8 @@ impl DetourTask {
             Stage::Planned(Some(source)) if source.node == cx.view.me => {
                 let (mut state, mut reply) =
                     (ClientState::of_peer(request.database, request.header(0).version()), Vec::new());
+                state.no_touch = request.no_touch;
+
                 let has_run =
                     with_args(&request.request, |args| replica::run(cx, args, source.max_lag, &mut state, &mut reply));
                 if has_run == Some(true) {

@@ -12,6 +12,7 @@ use crate::net::stream::Stream;
 use dcache_core::clients::Wake;
 use dcache_core::clients::memory::BufferCharge;
 use dcache_core::gateway::{LINE_SHIFT, RefusedLines, SCRIPTS};
+use dcache_core::monitoring::stats::WorkerStats;
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::script::Job;
 use dcache_core::{Served, Settled, Stages};
@@ -51,7 +52,8 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
     };
     let (replies, held, jobs, lines, refused) = Default::default();
     let replies_bytes_max = (worker.shared.core.clients().memory().buffer_limit() / 4).min(REPLIES_BYTES_MAX);
-    let mut responder = Responder { worker, wake, replies, replies_bytes_max, held, jobs, lines, refused };
+    let stats = worker.shared.core.stats().worker(worker.index);
+    let mut responder = Responder { worker, stats, wake, replies, replies_bytes_max, held, jobs, lines, refused };
     let mut account = BufferCharge::new(worker.shared.core.clients().memory(), 0);
     let mut has_unserved = false;
     loop {
@@ -97,6 +99,7 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
 /// The unfinished requests and unsent replies of one incoming data link.
 struct Responder<'a> {
     worker: &'a Rc<Worker>,
+    stats: &'a WorkerStats,
     /// Callback that wakes the link's task when a pending reply may be ready.
     wake: Wake,
     /// Encoded reply frames that have not been written yet.
@@ -171,7 +174,7 @@ impl Responder<'_> {
             return close_data_reply(start, status, &mut self.replies);
         }
         if commit_waits.is_empty() {
-            return close_reply(timer.report_threshold, start, stages, &mut self.replies);
+            return close_reply(self.stats, timer.report_threshold, start, stages, &mut self.replies);
         }
         let bytes = self.replies.split_off(begin);
         self.replies.truncate(start);
@@ -201,7 +204,7 @@ impl Responder<'_> {
                 let start = open_data_reply(reply.id, &mut self.replies);
                 self.replies.extend_from_slice(&reply.held.bytes);
                 let stages = Stages { replication: reply.since.elapsed(), ..reply.stages };
-                close_reply(core.report_threshold(), start, stages, &mut self.replies);
+                close_reply(self.stats, core.report_threshold(), start, stages, &mut self.replies);
             }
             waits
         });
@@ -224,7 +227,7 @@ impl Responder<'_> {
                 self.replies.extend_from_slice(&bytes);
                 match status {
                     DataStatus::Replied => {
-                        close_reply(core.report_threshold(), start, core.stages_of(&job), &mut self.replies)
+                        close_reply(self.stats, core.report_threshold(), start, core.stages_of(&job), &mut self.replies)
                     }
                     DataStatus::NotOwner => close_data_reply(start, status, &mut self.replies),
                 }
@@ -273,9 +276,13 @@ impl RequestTimer {
     }
 }
 
-/// Finishes a reply frame. The frame includes the request's timings if their total is at least `report_threshold`.
-fn close_reply(report_threshold: Duration, start: usize, stages: Stages, replies: &mut Vec<u8>) {
-    match stages.total() >= report_threshold {
+/// Records a request's latency and finishes its reply frame. The frame includes the timings if their total is at least
+/// `report_threshold`.
+fn close_reply(stats: &WorkerStats, report_threshold: Duration, start: usize, stages: Stages, replies: &mut Vec<u8>) {
+    let took = stages.total();
+    stats.time_forwarded(took);
+
+    match took >= report_threshold {
         true => close_timed_reply(start, stages.served_times(), replies),
         false => close_data_reply(start, DataStatus::Replied, replies),
     }

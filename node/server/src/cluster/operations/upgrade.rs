@@ -19,6 +19,7 @@ use dcache_protocol::operation::{
     Balance, Operation, OperationKind, OperationState, Plan, PlanRequest, Upgrade, UpgradePhase, UpgradeStatus,
 };
 use dcache_protocol::sort::ColdSort;
+use dcache_protocol::text::counted_as;
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use std::sync::Arc;
 
@@ -117,8 +118,9 @@ impl Cluster {
         let alone = metadata.table.iter().filter(|partition| partition.in_sync.len() < 2).count();
         if alone > 0 {
             warnings.push(format!(
-                "{alone} partitions have no in-sync replica: they will be unavailable while their node \
-                     restarts, and will come back empty"
+                "{} no in-sync replica: they will be unavailable while their node \
+                     restarts, and will come back empty",
+                counted_as(alone, "partition has", "partitions have")
             ));
         }
         for namespace in metadata.namespaces.values().filter(|namespace| namespace.replicas == Some(0)) {
