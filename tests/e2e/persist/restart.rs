@@ -286,6 +286,21 @@ fn graceful_cluster_shutdown_preserves_every_key() {
 }
 
 #[test]
+fn strong_writes_need_no_election_after_leader_stops() {
+    // The survivor cannot elect a leader on its own, and its lease outlasts the test.
+    let home = Home::new();
+    let nodes = ["n1", "n2"].map(|name| Node::start(&home, name, &[])).into();
+    let spec = "copies: 1\nnamespaces:\n  - {name: default, persist: stop, consistency: strong}\n";
+    let mut nodes = formed_of(&home, nodes, spec);
+
+    let status = status(&home, &nodes[0]);
+    let leader = nodes.iter().position(|node| status["leader"] == node.name.as_str()).unwrap();
+    stop(&mut nodes[leader]);
+
+    fill(&nodes[1 - leader].gateway, "s:", "v");
+}
+
+#[test]
 fn restarted_node_resumes_from_its_own_files() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);
@@ -303,11 +318,11 @@ fn restarted_node_resumes_from_its_own_files() {
         }
         nodes[restarted] = nodes[restarted].again(&home, binary());
         let name = nodes[restarted].name.clone();
-        let read = wait_until("it has read its files", || {
+        // The count grows in batches, because a file is read only once its partition's primary has made contact.
+        wait_until("it has read more than 10 of its about 42 files", || {
             let node = nodes[other].run(&home, &["node", "show", &name, "-o", "json"]);
-            node.json()["report"]["disk"]["partitionsRead"].as_u64().filter(|read| *read > 0)
+            node.json()["report"]["disk"]["partitionsRead"].as_u64().filter(|read| *read > 10)
         });
-        assert!(read > 10, "{read} of about 42 partitions");
         wait_until_healthy(&home, &nodes[restarted]);
     }
     // Each replica must be complete, whichever node fails.
