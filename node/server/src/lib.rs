@@ -35,7 +35,7 @@ pub use startup::{Hooks, run};
 /// The notice that identifies a dev build, or `None` in a release build. It is not part of the version, which nodes
 /// compare and scripts parse.
 pub const DEV_BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
-    Some("dev build: unoptimised and slow; for real use and benchmarks: cargo install --locked --path .")
+    Some("dev build: unoptimised and slow; for real use and benchmarks, see dcache help install")
 } else {
     None
 };

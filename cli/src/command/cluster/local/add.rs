@@ -5,7 +5,7 @@
 //! record, so `cluster stop` and `cluster destroy` find it.
 
 use super::stay::{StopMode, last_lines, stop};
-use super::{LocalOutput, POLL_INTERVAL, await_node, describe, launch, manage, warn};
+use super::{LocalOutput, POLL_INTERVAL, await_node, describe, launch, manage, start_again, warn};
 use crate::args::operation::StartFlags;
 use crate::command::cluster::operation::{self, Confirmation};
 use crate::command::cluster::plan;
@@ -50,6 +50,10 @@ pub async fn add(app: &App, count: u16, flags: &StartFlags) -> Result<Exit> {
     if status.nodes.iter().any(|member| !member.zone.is_empty()) {
         warn(app, "new nodes have no zone; assign one afterwards: dcache cluster zone NODE ZONE");
     }
+    if let Some(command) = start_again(&name) {
+        warn(app, &format!("moves to and from stopped nodes will wait; to start those nodes: {command}"));
+    }
+
     if flags.dry_run {
         return print_plan(app, &cluster, &nodes);
     }
@@ -79,7 +83,7 @@ pub async fn add(app: &App, count: u16, flags: &StartFlags) -> Result<Exit> {
     drop(guard);
 
     let names: Vec<String> = cluster.nodes[first_new..].iter().map(|node| node.name.clone()).collect();
-    let retry = format!("the new nodes keep running; to finish: dcache cluster add {}", names.join(" "));
+    let retry = format!("the new nodes have joined; to finish: dcache cluster add {}", names.join(" "));
     assign_partitions(app, &control, names, flags).await.map_err(|error| error.hint(retry))
 }
 

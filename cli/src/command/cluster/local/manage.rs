@@ -254,7 +254,8 @@ pub async fn stop(app: &App, args: &ClusterStop) -> Result<Exit> {
     let (mode, outcome) = if args.kill { (StopMode::Kill, "killed") } else { (StopMode::Graceful, "stopped") };
     stay::stop(&nodes, mode, &mut CliSignals::listen()?).await;
 
-    let (sign, dir) = (paint(Style::Green, "✔"), cluster.data_dir.display());
+    let sign = paint(Style::Green, "✔");
+    let dir = cluster.data_dir.display();
     let kept = if args.kill { "files" } else { "settings and persisted keys" };
     app.out.status(&format!("{sign} {label} {outcome}; its {kept} are kept in {dir}"));
     app.out.next(&format!("dcache cluster start {}", cluster.name));
@@ -281,7 +282,8 @@ async fn warn_before_stop(app: &App, cluster: &LocalCluster, nodes: &[LocalNode]
 
 /// Returns a warning if the cluster has no quorum without its stopped nodes and those in `stopping`.
 pub(super) fn quorum_loss(cluster: &LocalCluster, status: &ClusterStatus, stopping: &[LocalNode]) -> Option<String> {
-    let (mut voters, mut running) = (0, 0);
+    let mut voters = 0;
+    let mut running = 0;
     for voter in status.nodes.iter().filter(|member| member.voter) {
         let is_running = match cluster.nodes.iter().find(|node| node.name == voter.name) {
             Some(node) => LocalCluster::is_running(node) && !stopping.contains(node),
