@@ -17,19 +17,22 @@ fn added_node_is_managed_with_its_cluster() {
     assert_eq!(home.run(&["cluster", "add", "--local", "4"]).code, 2, "more nodes than partitions");
     assert_eq!(pids(&home).len(), 1);
 
-    assert_eq!(ok(&home, "cluster add --local -o json").json()["state"], "done");
+    assert_eq!(ok(&home, "cluster add --local 2 -o json").json()["state"], "done");
     let added = member(&home, "n2");
-    assert_eq!(added["partitions"], 2);
+    assert_eq!(added["partitions"], 1);
     assert_eq!(added["memoryLimitBytes"], 64 << 20);
     assert_eq!(ok(&home, "get k").stdout, b"v");
 
-    for count in [1, 2] {
+    for count in [1, 3] {
         let again = ok(&home, &format!("cluster init --local {count} --name grown -o json"));
         assert_eq!(again.json()["outcome"], "alreadyRunning");
     }
 
-    ok(&home, "cluster remove n2 --drain --force=last-replica --yes --confirm n2");
-    wait_until("the removed node is no longer listed", || (pids(&home).len() == 1).then_some(()));
+    wait_until("every node votes", || {
+        ["n2", "n3"].iter().all(|name| member(&home, name)["voter"] == true).then_some(())
+    });
+    ok(&home, "cluster remove n2 --drain --yes --confirm n2 --wait-timeout 1m");
+    wait_until("the removed node is no longer listed", || (pids(&home).len() == 2).then_some(()));
     assert_eq!(ok(&home, "cluster start -o json").json()["outcome"], "alreadyRunning");
 
     ok(&home, "cluster destroy grown --yes");
