@@ -276,9 +276,14 @@ impl View {
     /// Returns the slots that satisfy `is_so`, for comparing this view with `other`. The predicate is called once per
     /// partition of the view with the smaller partitions, and its result applies to all slots of that partition.
     pub(crate) fn slots_where(&self, other: &View, is_so: impl Fn(Slot) -> bool) -> impl Iterator<Item = Slot> {
-        let width = usize::from(SLOTS / self.metadata.partitions.max(other.metadata.partitions));
-        let parts = Slot::all().step_by(width).filter(move |slot| is_so(*slot));
-        parts.flat_map(move |first| (first.number()..).take(width).filter_map(Slot::new))
+        let ranges = self.common_ranges(other).filter(move |range| is_so(range.first));
+        ranges.flat_map(|range| (range.first.number()..=range.last.number()).filter_map(Slot::new))
+    }
+
+    /// Divides the slots into ranges that each lie within one partition of this view, and one of `other`.
+    pub(crate) fn common_ranges(&self, other: &View) -> impl Iterator<Item = SlotRange> + use<> {
+        let partitions = self.metadata.partitions.max(other.metadata.partitions);
+        (0..partitions).map(move |number| PartitionId(number).slots(partitions))
     }
 
     /// Returns all nodes of the cluster, sorted by id.

@@ -215,7 +215,7 @@ impl Node {
             // The tracking table does not record a key's database, so any key may be in a pinned database that moved.
             let is_any_other = next.pinned_slots().any(is_other);
             let has_moved = |key: &[u8]| is_any_other || is_other(slot_of(key));
-            if Slot::all().any(is_other) {
+            if next.slots_where(before, is_other).next().is_some() {
                 let notices = self.interests.tracking.lock().changed_where(&has_moved, &|id| self.clients.find(id));
                 self.post_all(notices);
             }

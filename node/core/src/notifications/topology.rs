@@ -15,7 +15,7 @@
 
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::{NodeId, Slot, SlotRange};
+use dcache_protocol::{NodeId, SlotRange};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -62,16 +62,16 @@ pub(crate) fn between(before: &View, next: &View) -> Option<Vec<u8>> {
     if next.nodes().iter().all(|node| node.is_up) {
         return None;
     }
-    let mut moved: BTreeMap<(NodeId, NodeId), Vec<Slot>> = BTreeMap::new();
-    for slot in Slot::all() {
-        let (Owner::Other(from) | Owner::Down(from)) = before.owner(slot) else { continue };
-        let to = match next.owner(slot) {
+    let mut moved: BTreeMap<(NodeId, NodeId), Vec<SlotRange>> = BTreeMap::new();
+    for range in next.common_ranges(before) {
+        let (Owner::Other(from) | Owner::Down(from)) = before.owner(range.first) else { continue };
+        let to = match next.owner(range.first) {
             Owner::Me => next.me,
             Owner::Other(to) => to.id,
             Owner::Down(_) | Owner::Unassigned => continue,
         };
         if from.id != to && next.node(from.id).is_some_and(|from| !from.is_up) {
-            moved.entry((from.id, to)).or_default().push(slot);
+            moved.entry((from.id, to)).or_default().push(range);
         }
     }
     if moved.is_empty() {

@@ -20,7 +20,7 @@ use dcache_protocol::operation::{MoveState, Operation};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use dcache_protocol::usage::UsageBy;
-use dcache_protocol::{FailureTimeout, Incarnation, NodeId, NodeRecord, NodeState, PartitionId, Slot, SlotRange};
+use dcache_protocol::{FailureTimeout, Incarnation, NodeId, NodeRecord, NodeState, PartitionId, SlotRange};
 use futures_util::future::join5;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -332,5 +332,6 @@ fn brief(metadata: &Metadata, operation: &Operation) -> OperationBrief {
 }
 
 fn slots_where(metadata: &Metadata, mut wanted: impl FnMut(Option<&NodeRecord>) -> bool) -> Vec<SlotRange> {
-    SlotRange::join(Slot::all().filter(|slot| wanted(metadata.holder_of(*slot))))
+    let ranges = (0..metadata.partitions).map(|number| PartitionId(number).slots(metadata.partitions));
+    SlotRange::join(ranges.filter(|range| wanted(metadata.holder_of(range.first))))
 }
