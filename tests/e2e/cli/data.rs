@@ -10,7 +10,7 @@ fn random_binary_values_round_trip() {
     const BYTES_MAX: f64 = (8 << 20) as f64;
     const THREADS: u64 = 2;
     // Each value needs two processes, so the default is low. `.ci/run` tests 1,000 values with the release binary.
-    let values = dcache_harness::history::number("DCACHE_RANDOM_VALUES", 100);
+    let values = dcache_harness::history::number("DCACHE_RANDOM_VALUES", dcache_harness::sized(20, 1000));
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     std::thread::scope(|scope| {

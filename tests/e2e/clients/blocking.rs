@@ -3,8 +3,8 @@
 //! Covers clients that are served, disconnect or are killed, and failures of the node that has the key.
 
 use crate::clients::pubsub::wire::RawClient;
-use dcache_harness::PARTITIONS;
 use dcache_harness::history::{cluster, formed, wait_until_healthy};
+use dcache_harness::partitions;
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::tls::{self, Authority};
 use dcache_harness::{Home, Node, key_of, send, status, wait_until};
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 fn trio(home: &Home) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &["--workers", "2"])).collect();
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: trio\npartitions: {PARTITIONS}\nnodes:\n{list}"));
+    let file = home.file("cluster.yaml", format!("name: trio\npartitions: {}\nnodes:\n{list}", partitions()));
     nodes[0].ok(home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     nodes
 }

@@ -1,7 +1,7 @@
 //! Pub/sub, keyspace notifications, client tracking, transactions and the memcached protocol, checked byte for byte
 //! against real nodes.
 
-use dcache_harness::PARTITIONS;
+use dcache_harness::partitions;
 use dcache_harness::{Home, Node, key_of, status, wait_until};
 use wire::RawClient;
 
@@ -82,7 +82,7 @@ pub mod wire {
 pub fn three(home: &Home, args: &[&str]) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), args)).collect();
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: trio\npartitions: {PARTITIONS}\nnodes:\n{list}"));
+    let file = home.file("cluster.yaml", format!("name: trio\npartitions: {}\nnodes:\n{list}", partitions()));
     nodes[0].ok(home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     nodes
 }

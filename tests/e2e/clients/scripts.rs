@@ -1,8 +1,8 @@
 //! Lua scripts and functions on real nodes: endless scripts, `SCRIPT KILL`, the time limit, `EVALSHA` through any node,
 //! and libraries that reach all nodes and survive a restart.
 
-use dcache_harness::PARTITIONS;
 use dcache_harness::history::formed;
+use dcache_harness::partitions;
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use std::io::{Write, read_to_string};
@@ -24,12 +24,12 @@ fn endless_script_blocks_only_its_slot_until_killed() {
             .then_some(())
     });
     let begun = Instant::now();
-    for n in 0..1000 {
+    for n in 0..dcache_harness::sized(20, 1000) {
         assert_eq!(other.request(&["SET", &format!("free:{n}"), "1"]), "+OK\r\n");
         let keys = format!("free:{n}");
         assert_eq!(other.request(&["EVAL", "return redis.call('incr', KEYS[1])", "1", &keys]), ":2\r\n");
     }
-    assert!(begun.elapsed() < Duration::from_secs(8), "2000 requests took {:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_secs(8), "the requests took {:?}", begun.elapsed());
     assert_eq!(other.request(&["SCRIPT", "KILL"]), "+OK\r\n");
     let reply = String::from_utf8(endless.reply()).unwrap();
     assert!(reply.starts_with("-ERR Script killed by user with SCRIPT KILL."), "{reply}");
@@ -59,7 +59,7 @@ fn scripts_are_routed_and_cached_cluster_wide() {
     let home = Home::new();
     let nodes = ["n1", "n2", "n3"].map(|name| Node::start(&home, name, &[]));
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: sums\npartitions: {PARTITIONS}\nnodes:\n{list}"));
+    let file = home.file("cluster.yaml", format!("name: sums\npartitions: {}\nnodes:\n{list}", partitions()));
     nodes[0].ok(&home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     let status = status(&home, &nodes[0]);
     let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
@@ -109,7 +109,7 @@ fn library_reaches_all_nodes_and_survives_restart() {
     let home = Home::new();
     let mut nodes = ["n1", "n2", "n3"].map(|name| Node::start(&home, name, &[]));
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: functions\npartitions: {PARTITIONS}\nnodes:\n{list}"));
+    let file = home.file("cluster.yaml", format!("name: functions\npartitions: {}\nnodes:\n{list}", partitions()));
     nodes[0].ok(&home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     let status = status(&home, &nodes[0]);
     let keys = ["n1", "n2", "n3"].map(|name| key_of(&status, name, "counted"));
@@ -192,14 +192,15 @@ fn pipelined_scripts_and_commands_reply_in_order() {
 /// Covers a race: a script can find its slot locked, then find it free a moment later and run on the client's worker
 /// after all.
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn contending_short_scripts_all_get_replies() {
     const CLIENTS: usize = 8;
-    const PIPELINES: usize = 200;
+    let pipelines: usize = dcache_harness::sized(10, 200);
     let home = Home::new();
     let node = Node::start(&home, "alone", &["--workers", "2"]);
     let count = |client: usize| {
         let mut connection = RespClient::connect(&node.gateway);
-        for round in 0..PIPELINES {
+        for round in 0..pipelines {
             let script = |at| {
                 request(&[
                     "EVAL",
@@ -215,7 +216,7 @@ fn contending_short_scripts_all_get_replies() {
     std::thread::scope(|scope| (0..CLIENTS).for_each(|client| _ = scope.spawn(move || count(client))));
     assert_eq!(
         RespClient::connect(&node.gateway).request(&["GET", "k0"]),
-        format!("$4\r\n{}\r\n", CLIENTS * PIPELINES * 2)
+        format!("$4\r\n{}\r\n", CLIENTS * pipelines * 2)
     );
 }
 

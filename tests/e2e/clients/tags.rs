@@ -186,6 +186,7 @@ fn tracking_clients_are_notified_of_unread_invalidated_keys() {
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn values_written_after_invalidation_survive_restarts() {
     let home = Home::new();
     let mut nodes = cluster(&home);
@@ -203,7 +204,7 @@ fn values_written_after_invalidation_survive_restarts() {
         nodes[restarted].wait_until_ready();
         wait_until("it serves most of its partitions again", || {
             (status(&home, &nodes[0])["nodes"][restarted]["partitions"].as_u64()?
-                > u64::from(dcache_harness::PARTITIONS / 4))
+                > u64::from(dcache_harness::partitions() / 4))
             .then_some(())
         });
         wait_until_healthy(&home, &nodes[0]);

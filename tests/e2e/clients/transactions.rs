@@ -11,12 +11,13 @@ fn transfers_are_atomic_between_workers_of_one_node() {
     let home = Home::new();
     let nodes = [Node::start(&home, "n1", &[])];
     let transfers = Transfers::new("", &nodes);
-    transfers.run(|| transfers.wait_for(300));
+    transfers.run(|| transfers.wait_for(sized(10, 300)));
     transfers.must_be_atomic(&nodes[0].gateway);
     assert_eq!(*transfers.errors.lock().unwrap(), [""; 0]);
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn transfers_are_atomic_while_partitions_switch_over() {
     let home = Home::busy();
     let nodes = cluster(&home);
@@ -33,6 +34,7 @@ fn transfers_are_atomic_while_partitions_switch_over() {
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn strong_transfers_are_atomic_through_kills() {
     let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);

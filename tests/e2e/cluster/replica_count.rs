@@ -11,7 +11,7 @@ fn three(home: &Home) -> Vec<Node> {
 }
 
 fn wait_for_count(node: &Node, count: u8) {
-    let (admin, replicas) = (Admin::of([node]), u16::from(count) * PARTITIONS);
+    let (admin, replicas) = (Admin::of([node]), u16::from(count) * partitions());
     wait_until("every partition has its replicas in sync", || {
         let status = admin.status();
         let held = status.nodes.iter().fold((0, 0), |sum, node| (sum.0 + node.backups, sum.1 + node.backups_in_sync));
@@ -37,11 +37,13 @@ fn change_under_load(counts: [u8; 2], flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn one_to_two_and_back_is_invisible_to_clients() {
     change_under_load([2, 1], &[]);
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn one_to_zero_and_back_is_invisible_to_clients() {
     change_under_load([0, 1], &["--force=last-replica"]);
 }

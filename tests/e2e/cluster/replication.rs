@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn strong_writes_survive_node_kills() {
     survive("killed", |home, victim, time| {
         send("KILL", victim.process.id());
@@ -24,6 +25,7 @@ fn strong_writes_survive_node_kills() {
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn strong_writes_survive_node_pauses() {
     survive("stopped", |_, victim, time| {
         let until = Instant::now() + Duration::from_millis(4500);
@@ -35,6 +37,7 @@ fn strong_writes_survive_node_pauses() {
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn eventual_loss_on_kill_is_within_reported_lag() {
     let home = Home::for_busy_failover();
     let nodes = cluster(&home);
@@ -51,6 +54,7 @@ fn eventual_loss_on_kill_is_within_reported_lag() {
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn eventual_loss_on_pause_is_within_reported_lag() {
     let home = Home::for_busy_failover();
     let nodes = cluster(&home);
@@ -67,6 +71,7 @@ fn eventual_loss_on_pause_is_within_reported_lag() {
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn switchover_causes_no_loss_or_client_errors() {
     let home = Home::busy();
     let nodes = cluster(&home);
@@ -168,7 +173,7 @@ fn stats_report_replication_lag() {
     let stats = || nodes[0].ok(&home, &["stats", "replication", "--node", "n1", "-o", "json"]).json();
     let links = || stats()["links"].clone();
     let all_in_sync: u64 = links().as_array().unwrap().iter().map(|link| link["inSync"].as_u64().unwrap()).sum();
-    assert!(all_in_sync >= u64::from(PARTITIONS / 3), "{}", links());
+    assert!(all_in_sync >= u64::from(partitions() / 3), "{}", links());
     let before = status(&home, &nodes[0]);
     let mut client = RespClient::connect(&nodes[0].gateway);
     send("STOP", nodes[1].process.id());

@@ -5,13 +5,16 @@ use dcache_harness::history::{cluster, wait_until_healthy};
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
 
-const KEYS: usize = 12_000;
 const VALUE_BYTES: usize = 4_000;
 
-/// Writes `KEYS` keys with `prefix` through the gateway at `address`.
+fn key_count() -> usize {
+    sized(500, 12_000)
+}
+
+/// Writes [`key_count`] keys with `prefix` through the gateway at `address`.
 fn fill(address: &str, prefix: &str) {
     let (mut client, value) = (RespClient::connect(address), "v".repeat(VALUE_BYTES));
-    for batch in (0..KEYS).collect::<Vec<_>>().chunks(500) {
+    for batch in (0..key_count()).collect::<Vec<_>>().chunks(500) {
         let requests: Vec<u8> = batch.iter().flat_map(|n| request(&["SET", &format!("{prefix}{n}"), &value])).collect();
         client.send(&requests);
         batch.iter().for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
@@ -20,7 +23,7 @@ fn fill(address: &str, prefix: &str) {
 
 fn kept(address: &str, prefix: &str) -> usize {
     let mut client = RespClient::connect(address);
-    let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
+    let keys: Vec<String> = (0..key_count()).map(|n| format!("{prefix}{n}")).collect();
     let count = |keys: &[String]| {
         let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
         let reply = client.request(&args);
@@ -52,7 +55,7 @@ fn rolling_restart_keeps_data_and_fails_back() {
         node.wait_until_ready();
     }
     for prefix in ["e:", "s:"] {
-        assert_eq!(kept(&nodes[0].gateway, prefix), KEYS, "{prefix}");
+        assert_eq!(kept(&nodes[0].gateway, prefix), key_count(), "{prefix}");
     }
     wait_until("each node has its original partition count", || (served(&nodes) == before).then_some(()));
 }
@@ -67,7 +70,7 @@ fn back_to_back_restarts_wait_for_replicas() {
         restart(&home, node);
     }
     wait_until_healthy(&home, &nodes[0]);
-    assert_eq!(kept(&nodes[0].gateway, "s:"), KEYS);
+    assert_eq!(kept(&nodes[0].gateway, "s:"), key_count());
 }
 
 /// Returns the node's uptime in whole seconds.
@@ -132,6 +135,7 @@ fn cluster_restart_restarts_all_nodes_without_loss() {
 }
 
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn restarted_node_never_reports_unserved_slots() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);

@@ -2,7 +2,7 @@
 //! with their node.
 
 use dcache_harness::resp::{RespClient, request};
-use dcache_harness::{Home, Node, key_of, status, wait_until};
+use dcache_harness::{Home, Node, key_of, sized, status, wait_until};
 use dcache_protocol::slot_of;
 
 /// Starts three nodes and forms a cluster.
@@ -23,7 +23,8 @@ fn three_without_replicas(home: &Home) -> Vec<Node> {
 /// Forms a cluster from running nodes. `spec` holds additional lines for `cluster.yaml`.
 fn form(home: &Home, nodes: &[Node], spec: &str) {
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let file = home.file("cluster.yaml", format!("name: trio\n{spec}nodes:\n{list}"));
+    let partitions = sized(16, 1024);
+    let file = home.file("cluster.yaml", format!("name: trio\npartitions: {partitions}\n{spec}nodes:\n{list}"));
     nodes[0].ok(home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
 }
 

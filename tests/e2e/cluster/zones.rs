@@ -42,7 +42,9 @@ fn assigned_zone_spreads_replicas_and_survives_restart() {
     let admin = Admin::of(&nodes[..1]);
     assert_eq!(nodes[0].run(&home, &["cluster", "zone", "n3", "b c", "--yes"]).code, 2);
     nodes[0].ok(&home, &["cluster", "zone", "n3", "b", "--yes"]);
-    wait_until("the only node in zone b holds every partition", || (admin.held()["n3"].1 == PARTITIONS).then_some(()));
+    wait_until("the only node in zone b holds every partition", || {
+        (admin.held()["n3"].1 == partitions()).then_some(())
+    });
     let mut moved = nodes.remove(2);
     send("TERM", moved.process.id());
     moved.process.wait();

@@ -134,6 +134,7 @@ fn snapshot_restores_into_a_different_topology() {
 
 /// Simulates a separate disk per node: `/proc/self/cwd` resolves to a different directory on each.
 #[test]
+#[ignore = "heavy load: run by tests/volume"]
 fn snapshot_is_complete_despite_a_killed_node() {
     const KEYS: usize = 240;
     let home = Home::for_failover();

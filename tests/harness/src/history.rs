@@ -336,7 +336,8 @@ pub fn formed(home: &Home, nodes: Vec<Node>, replicas: usize) -> Vec<Node> {
 /// Forms a cluster from running nodes and waits until it is healthy. `spec` holds additional lines for `cluster.yaml`.
 pub fn formed_of(home: &Home, nodes: Vec<Node>, spec: &str) -> Vec<Node> {
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
-    let partitions = if spec.contains("partitions:") { String::new() } else { format!("partitions: {PARTITIONS}\n") };
+    let partitions =
+        if spec.contains("partitions:") { String::new() } else { format!("partitions: {}\n", partitions()) };
     let file = home.file("cluster.yaml", format!("name: trio\n{partitions}nodes:\n{list}{spec}"));
     nodes[0].ok(home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
     wait_until_healthy(home, &nodes[0]);

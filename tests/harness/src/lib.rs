@@ -30,9 +30,16 @@ use std::time::{Duration, Instant};
 /// The time after which a wait counts as hung. It is generous because test machines are busy.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// The partition count of test clusters. Forming a cluster with the default of 1024 takes seconds of CPU time in an
-/// unoptimised build, so only a few end-to-end tests and the suites that run on the release binary use it.
-pub const PARTITIONS: u16 = 128;
+/// Returns `small` if the binary under test is unoptimised, and `full` otherwise.
+pub fn sized<T>(small: T, full: T) -> T {
+    if home::is_debug_binary() { small } else { full }
+}
+
+/// Returns the partition count of test clusters. A cluster's CPU time grows with it, so only a few tests use the
+/// default of 1024.
+pub fn partitions() -> u16 {
+    sized(16, 128)
+}
 
 /// The log messages that show a node's ports are open. The node may become ready only later, depending on its cluster
 /// and its disk.
@@ -328,9 +335,9 @@ pub struct LocalNode {
 }
 
 impl<'a> Local<'a> {
-    /// Starts a local cluster of `count` nodes with [`PARTITIONS`] partitions.
+    /// Starts a local cluster of `count` nodes with [`partitions`] partitions.
     pub fn start(home: &'a Home, name: &str, count: usize) -> Local<'a> {
-        Local::start_with(home, name, count, &["--partitions", &PARTITIONS.to_string()])
+        Local::start_with(home, name, count, &["--partitions", &partitions().to_string()])
     }
 
     /// Starts a local cluster of `count` nodes, with extra `args` for `dcache cluster init`.

@@ -57,7 +57,7 @@ fn op_or_clear() -> impl Strategy<Value = Op> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 60,
+        cases: if std::env::var_os("DCACHE_SWEEPS").is_some() { 60 } else { 10 },
         failure_persistence: Some(Box::new(FileFailurePersistence::WithSource("regressions"))),
         ..ProptestConfig::default()
     })]
@@ -76,6 +76,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "heavy load: run by tests/volume"]
     fn larger_kernel_pages_preserve_entries(
         page_bytes in prop::sample::select(vec![16 << 10, 64 << 10]),
         policy in prop::sample::select(Policy::ALL.to_vec()),
