@@ -697,7 +697,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "heavy load: run by tests/volume"]
+    #[cfg(feature = "volume")]
     fn purging_respects_kernel_page_size() {
         [4 << 10, 16 << 10, 64 << 10].into_iter().for_each(neighbours_stay_when_memory_goes_back);
     }

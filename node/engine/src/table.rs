@@ -802,7 +802,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "heavy load: run by tests/volume"]
+    #[cfg(feature = "volume")]
     fn load_factor_is_high_at_every_size() {
         for per_slot in [3, 4, 20, 61, 122, 250, 610, 1100] {
             if cfg!(miri) && per_slot > 4 {

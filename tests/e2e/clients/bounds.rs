@@ -13,7 +13,7 @@ fn resident_mib(pid: u32) -> u64 {
 }
 
 #[test]
-#[ignore = "long wait: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn non_reading_client_is_closed_at_output_limit() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);

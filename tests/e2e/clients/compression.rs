@@ -56,7 +56,7 @@ fn advice_predicts_the_reported_ratio() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn full_cluster_keeps_its_keys_when_nodes_reload() {
     let home = Home::busy();
     let nodes = (1..=3).map(|number| Node::start(&home, &format!("n{number}"), &[])).collect();

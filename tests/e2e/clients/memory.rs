@@ -67,7 +67,7 @@ fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Rng) -> (Vec<St
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn replicated_nodes_stay_near_their_memory_limit() {
     const LIMIT_MIB: u64 = 64;
     let home = Home::busy();
@@ -91,7 +91,7 @@ fn replicated_nodes_stay_near_their_memory_limit() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn memory_freed_by_collections_is_reused_for_strings() {
     const LIMIT_MIB: u64 = 96;
     let home = Home::busy();
@@ -116,7 +116,7 @@ fn memory_freed_by_collections_is_reused_for_strings() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn surviving_collections_do_not_pin_freed_memory() {
     const LIMIT_MIB: u64 = 128;
     let home = Home::busy();
@@ -150,7 +150,7 @@ fn transparent_huge_pages_are_disabled() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn value_larger_than_buffer_budget_round_trips() {
     const LENGTH: usize = 80 << 20;
     let home = Home::busy();
@@ -177,7 +177,7 @@ fn large_request_buffers_are_returned_to_the_os() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn concurrent_large_reads_are_all_served() {
     const READERS: usize = 40;
     let home = Home::busy();
@@ -207,7 +207,7 @@ fn concurrent_large_reads_are_all_served() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn forwarded_replies_wait_for_a_slow_reader() {
     const PAGES: usize = 1000;
     let home = Home::busy();
@@ -225,7 +225,7 @@ fn forwarded_replies_wait_for_a_slow_reader() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn append_does_not_copy_a_large_value() {
     let home = Home::busy();
     let node = Node::start(&home, "n1", &[]);

@@ -6,7 +6,7 @@ use dcache_harness::*;
 use std::io::{Read, Write};
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn pipeline_written_before_any_read_gets_all_replies() {
     const COUNT: usize = 100_000;
     let home = Home::new();
@@ -71,7 +71,7 @@ fn binary_memcached_overflow_ends_with_an_error_frame() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn one_request_deletes_over_a_million_keys() {
     let home = Home::new();
     let nodes = cluster(&home);

@@ -192,7 +192,7 @@ fn pipelined_scripts_and_commands_reply_in_order() {
 /// Covers a race: a script can find its slot locked, then find it free a moment later and run on the client's worker
 /// after all.
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn contending_short_scripts_all_get_replies() {
     const CLIENTS: usize = 8;
     let pipelines: usize = dcache_harness::sized(10, 200);

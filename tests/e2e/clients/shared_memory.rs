@@ -63,7 +63,7 @@ fn fill(client: &mut RespClient) {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn thousand_greedy_clients_stay_within_the_bound() {
     let home = Home::busy();
     let nodes = [Node::start(&home, "n1", &FLAGS)];
@@ -133,7 +133,7 @@ fn frozen_readers_do_not_delay_others() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn partial_replies_count_as_buffers() {
     const CLIENTS: usize = 100;
     const REPLY_MIB: usize = 8;

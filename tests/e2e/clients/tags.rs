@@ -186,7 +186,7 @@ fn tracking_clients_are_notified_of_unread_invalidated_keys() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn values_written_after_invalidation_survive_restarts() {
     let home = Home::new();
     let mut nodes = cluster(&home);

@@ -17,7 +17,7 @@ fn transfers_are_atomic_between_workers_of_one_node() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn transfers_are_atomic_while_partitions_switch_over() {
     let home = Home::busy();
     let nodes = cluster(&home);
@@ -34,7 +34,7 @@ fn transfers_are_atomic_while_partitions_switch_over() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn strong_transfers_are_atomic_through_kills() {
     let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);

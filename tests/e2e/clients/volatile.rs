@@ -5,7 +5,7 @@ use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn keys_without_ttl_survive_pressure_and_failover() {
     let home = Home::for_busy_failover();
     let mut nodes = three(&home, &["--memory", "16MiB"]);

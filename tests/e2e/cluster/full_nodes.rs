@@ -152,7 +152,7 @@ impl<'a> FullCluster<'a> {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn every_operation_keeps_the_keys_or_is_refused() {
     // The cases without a maximum fill the nodes themselves.
     for settings in [
@@ -206,7 +206,7 @@ fn full_replica_makes_its_primary_refuse_writes() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn space_of_deleted_keys_causes_no_refusals() {
     let home = Home::busy();
     let cluster = FullCluster::start(&home, ["16MiB"; 3], "--eviction none");
@@ -228,7 +228,7 @@ fn space_of_deleted_keys_causes_no_refusals() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn replica_without_memory_leaves_the_in_sync_set() {
     // A script that has written is not refused, as in Redis.
     const REPLACE: &str = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[1], ARGV[1])";

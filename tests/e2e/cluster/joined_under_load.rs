@@ -16,7 +16,7 @@ fn health(node: &Node) -> String {
 
 /// The new node's id sorts first, so it shifts every entry in each node's list of peers.
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn join_under_large_writes_stalls_no_node() {
     const WRITERS: usize = 4;
     let home = Home::busy();

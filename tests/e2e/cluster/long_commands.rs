@@ -11,7 +11,7 @@ const MEMBERS: usize = 10_000;
 const LONG: Duration = Duration::from_secs(3);
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn long_command_causes_no_failover() {
     let home = Home::for_busy_failover();
     let nodes = formed(&home, (1..=3).map(|n| Node::start(&home, &format!("n{n}"), &[])).collect(), 1);

@@ -37,13 +37,13 @@ fn change_under_load(counts: [u8; 2], flags: &[&str]) {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn one_to_two_and_back_is_invisible_to_clients() {
     change_under_load([2, 1], &[]);
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn one_to_zero_and_back_is_invisible_to_clients() {
     change_under_load([0, 1], &["--force=last-replica"]);
 }

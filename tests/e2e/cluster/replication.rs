@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn strong_writes_survive_node_kills() {
     survive("killed", |home, victim, time| {
         send("KILL", victim.process.id());
@@ -25,7 +25,7 @@ fn strong_writes_survive_node_kills() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn strong_writes_survive_node_pauses() {
     survive("stopped", |_, victim, time| {
         let until = Instant::now() + Duration::from_millis(4500);
@@ -37,7 +37,7 @@ fn strong_writes_survive_node_pauses() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn eventual_loss_on_kill_is_within_reported_lag() {
     let home = Home::for_busy_failover();
     let nodes = cluster(&home);
@@ -54,7 +54,7 @@ fn eventual_loss_on_kill_is_within_reported_lag() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn eventual_loss_on_pause_is_within_reported_lag() {
     let home = Home::for_busy_failover();
     let nodes = cluster(&home);
@@ -71,7 +71,7 @@ fn eventual_loss_on_pause_is_within_reported_lag() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn switchover_causes_no_loss_or_client_errors() {
     let home = Home::busy();
     let nodes = cluster(&home);

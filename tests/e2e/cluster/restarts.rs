@@ -61,6 +61,7 @@ fn rolling_restart_keeps_data_and_fails_back() {
 }
 
 #[test]
+#[cfg(feature = "volume")]
 fn back_to_back_restarts_wait_for_replicas() {
     let home = Home::busy();
     let mut nodes = cluster(&home);
@@ -135,7 +136,7 @@ fn cluster_restart_restarts_all_nodes_without_loss() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn restarted_node_never_reports_unserved_slots() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);

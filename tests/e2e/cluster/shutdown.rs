@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn sigterm_switches_over_without_client_errors() {
     let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);

@@ -76,6 +76,7 @@ fn wait_until_reads_stay(nodes: &[Node]) {
 }
 
 #[test]
+#[cfg(feature = "volume")]
 fn reads_stay_in_their_zone() {
     let home = Home::busy();
     let nodes = start(&home);
@@ -131,6 +132,7 @@ fn zone_reads_see_own_writes_and_invalidations() {
 }
 
 #[test]
+#[cfg(feature = "volume")]
 fn primary_serves_reads_when_zone_replica_fails() {
     let home = Home::busy();
     let nodes = start(&home);

@@ -195,6 +195,7 @@ fn is_valid(metric: &Metric) {
 }
 
 #[test]
+#[cfg(feature = "volume")]
 fn unavailable_collector_does_not_block_requests() {
     const REQUESTS: usize = 6000;
     let home = Home::new();

@@ -113,7 +113,7 @@ fn truncated_corrupt_and_foreign_files_are_reported() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn interrupted_import_resumes() {
     const KEYS: usize = 300_000;
     let home = Home::new();
@@ -234,7 +234,7 @@ fn sync_streams_an_rdb_file_to_authorized_clients() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn keys_evicted_while_loading_are_reported() {
     const KEYS: u64 = 150;
     let home = Home::new();

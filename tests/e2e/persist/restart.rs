@@ -170,7 +170,7 @@ fn periodic_persistence_runs_while_serving_clients() {
 /// The keys of one partition are rewritten in order, round after round. The restored state must be a prefix of one
 /// round, followed by the values from before that round.
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn partition_file_is_a_point_in_time_snapshot() {
     let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
@@ -342,7 +342,7 @@ fn restarted_node_resumes_from_its_own_files() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn node_behind_the_log_receives_only_differences() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);

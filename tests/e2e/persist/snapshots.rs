@@ -134,7 +134,7 @@ fn snapshot_restores_into_a_different_topology() {
 
 /// Simulates a separate disk per node: `/proc/self/cwd` resolves to a different directory on each.
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn snapshot_is_complete_despite_a_killed_node() {
     const KEYS: usize = 240;
     let home = Home::for_failover();
@@ -162,6 +162,7 @@ fn snapshot_is_complete_despite_a_killed_node() {
 }
 
 #[test]
+#[cfg(feature = "volume")]
 fn snapshot_pauses_and_cancel_removes_its_files() {
     let home = Home::new();
     let nodes = trio(&home, |name| Node::start(&home, name, &[]));

@@ -59,7 +59,7 @@ fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn peer_tls_is_enabled_without_client_errors() {
     let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);
@@ -185,7 +185,7 @@ fn enabling_peer_tls_can_be_cancelled_and_retried() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn strong_writes_survive_kills_with_peer_tls() {
     let home = Home::for_busy_failover();
     let nodes = cluster(&home);

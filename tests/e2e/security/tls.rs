@@ -99,7 +99,7 @@ fn large_replies_pipelines_and_pushes_arrive_intact() {
 }
 
 #[test]
-#[ignore = "long wait: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn slow_tls_reader_is_closed_at_output_limit() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);

@@ -295,7 +295,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "heavy load: run by tests/volume"]
     fn full_day_fills_all_windows_in_bounded_memory() {
         let stats = Stats::new(1, 1);
         let mut history = History::new(at(0), 1);

@@ -157,7 +157,6 @@ fn lowered_memory_limit_is_enforced_without_writes() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
 fn auto_policy_reports_choice_and_reason() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];

@@ -259,7 +259,6 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "heavy load: run by tests/volume"]
     fn total_script_size_is_bounded() {
         let mut cache = Cache::new(&ClientMemory::for_tests());
         for n in 0..40u8 {

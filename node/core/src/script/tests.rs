@@ -157,7 +157,6 @@ fn recursive_table_is_written_to_depth_limit() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
 fn eval_runs_when_script_cache_is_full() {
     let cluster = Cluster::new(1);
     {

@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "heavy load: run by tests/volume"]
+    #[cfg(feature = "volume")]
     fn switches_from_lru_when_sizes_differ() {
         let [auto, lru] = [Policy::Auto, Policy::Lru].map(|policy| Trial::two_sizes(policy, 20_000, 2_000_000));
         assert!(auto.misses as f32 <= lru.misses as f32 * 0.75, "{} {}", auto.misses, lru.misses);
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "heavy load: run by tests/volume"]
+    #[cfg(feature = "volume")]
     fn stays_on_lru_with_few_entries() {
         let [auto, lru] = [Policy::Auto, Policy::Lru].map(|policy| Trial::two_sizes(policy, 300, 30_000));
         let choice = auto.shared.choice();
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "heavy load: run by tests/volume"]
+    #[cfg(feature = "volume")]
     fn matches_lru_on_recency_biased_workload() {
         // A window of 1,500 keys that advances by one every three requests. The cache holds 1,000 keys.
         let run = |policy| {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "heavy load: run by tests/volume"]
+    #[cfg(feature = "volume")]
     fn memory_is_bounded_and_freed_with_last_stripe() {
         let mut trial = Trial::new(Policy::Auto, 20_000_000);
         let mut most = 0;

@@ -71,7 +71,7 @@ fn members_of(engine: &Engine, key: &[u8], now_ms: u64) -> Option<Vec<Vec<u8>>> 
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn eviction_removes_whole_collections_within_limit() {
     for policy in [Policy::Lru, Policy::S3Fifo, Policy::Cost, Policy::Auto] {
         let engine = engine(1 << 20, policy);
@@ -356,7 +356,7 @@ fn collection_grows_after_limit_drops_sharply() {
 
 /// Some collections are alone in a segment with dead space, which must be compacted rather than requeued whole.
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn collections_evict_each_other_after_limit_drops() {
     let config = EngineConfig { memory_bytes: 96 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) };
     let engine = Engine::with_seed(config, 3);

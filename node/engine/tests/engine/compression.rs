@@ -96,7 +96,7 @@ fn stored_values_shrink_as_predicted() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn dictionary_follows_drift_and_is_released() {
     let engine = engine(64 * MIB, Policy::Lru, true);
     for schema in 1..=3 {
@@ -141,7 +141,7 @@ fn full_namespace_gains_space_when_compressed() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn namespace_is_full_once_clients_are_refused() {
     let engine = engine(8 * MIB, Policy::None, true);
     let count = fill(&engine, "k:", usize::MAX, |random| random.record(1));
@@ -153,7 +153,7 @@ fn namespace_is_full_once_clients_are_refused() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn load_leaves_the_headroom_for_buffers() {
     let load = |writer, count| {
         let (engine, mut random) = (engine(16 * MIB, Policy::None, true), Random(1));
@@ -174,7 +174,7 @@ fn load_leaves_the_headroom_for_buffers() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn full_node_loads_without_the_background_thread() {
     let source = engine(8 * MIB, Policy::None, true);
     fill(&source, "a:", 15_000, |random| random.record(1));
@@ -227,7 +227,7 @@ fn patch(value: &mut Vec<u8>, at: usize, bytes: &[u8]) {
 
 /// Mixes writes, appends, range writes and expiry changes with steps of the job, while the schema drifts.
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn values_survive_dictionary_replacement_under_eviction() {
     for seed in 0..if std::env::var_os("DCACHE_SWEEPS").is_some() { 12 } else { 3 } {
         let policy = [Policy::Auto, Policy::Lru, Policy::S3Fifo][seed as usize % 3];

@@ -72,7 +72,7 @@ fn settled(memory_bytes: u64, policy: Policy, life_ms: Option<u64>) -> (f64, Cli
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn curve_predicts_misses_at_other_sizes() {
     let (half, twice) = ((2, 16 << 20), (8, 64 << 20));
     let mut cases = vec![(Policy::Auto, None, vec![half])];

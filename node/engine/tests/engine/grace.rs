@@ -260,7 +260,7 @@ fn lease_reports_freshness_and_grants_one_token() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn stale_entries_are_evicted_before_fresh_ones() {
     let engine = new(REFRESH);
     let config = NamespaceConfig { policy: Policy::Lfu, refresh: REFRESH, ..NamespaceConfig::default() };

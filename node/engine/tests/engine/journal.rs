@@ -219,7 +219,7 @@ fn numbered(numbers: std::ops::Range<u32>, slots: impl Fn(u16) -> bool) -> Vec<I
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn replica_entries_survive_expiry_and_eviction() {
     for policy in Policy::ALL.into_iter().filter(|policy| *policy != Policy::None) {
         let (engine, replica) = new(2 << 20, policy);
@@ -242,7 +242,7 @@ fn replica_entries_survive_expiry_and_eviction() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn last_resort_eviction_of_replica_entries_is_journaled() {
     let (engine, replica) = new(2 << 20, Policy::Lru);
     let ids = numbered(0..16_000, |slot| role_of(slot) == SlotRole::Kept);

@@ -1,5 +1,6 @@
 //! Tests of the engine through its public API, built as one binary.
 
+#![cfg_attr(not(feature = "volume"), allow(dead_code, unused_imports, reason = "the volume tests use the rest"))]
 #![allow(clippy::unwrap_used)]
 
 mod collections;

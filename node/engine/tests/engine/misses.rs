@@ -74,7 +74,7 @@ fn flushed_keys_count_as_deleted() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn causes_are_estimated_from_sample_for_many_keys() {
     const KEYS: u32 = 100_000;
     let engine = engine(64 << 20);
@@ -119,7 +119,7 @@ fn misses_soon_after_eviction_are_counted() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn old_records_are_replaced_by_new_ones() {
     let engine = engine(64 << 20);
     for hour in 0..40u64 {

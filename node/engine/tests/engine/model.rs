@@ -76,7 +76,7 @@ proptest! {
     }
 
     #[test]
-    #[ignore = "heavy load: run by tests/volume"]
+    #[cfg(feature = "volume")]
     fn larger_kernel_pages_preserve_entries(
         page_bytes in prop::sample::select(vec![16 << 10, 64 << 10]),
         policy in prop::sample::select(Policy::ALL.to_vec()),

@@ -124,7 +124,7 @@ fn write_larger_than_limit_evicts_nothing() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn namespace_under_its_minimum_is_not_evicted() {
     let engine = engine(4 * MIB);
     let safe = NamespaceConfig { memory_min_bytes: MIB, ..config(Policy::Lru) };
@@ -156,7 +156,7 @@ fn namespace_at_its_maximum_evicts_own_entries() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn namespace_reaches_its_maximum_in_a_full_engine() {
     let engine = engine(8 * MIB);
     let bounded = NamespaceConfig { memory_max_bytes: Some(3 * MIB), ..config(Policy::None) };
@@ -174,7 +174,7 @@ fn namespace_reaches_its_maximum_in_a_full_engine() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn largest_namespace_is_evicted_first() {
     let engine = engine(8 * MIB);
     engine.configure(&[Some(config(Policy::Lru)), Some(config(Policy::Lru)), Some(config(Policy::None))]);
@@ -206,7 +206,7 @@ fn trimming_enforces_lowered_maximum() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn trimming_frees_memory_for_outside_use() {
     let engine = engine(8 * MIB);
     engine.configure(&[Some(config(Policy::Lru)), Some(config(Policy::None))]);
@@ -222,7 +222,7 @@ fn trimming_frees_memory_for_outside_use() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn outside_memory_use_does_not_reject_writes() {
     let engine = engine(64 * MIB);
     for key in 0..600_000_u32 {

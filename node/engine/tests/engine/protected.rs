@@ -36,7 +36,7 @@ fn flood(engine: &Engine) {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn every_policy_keeps_entries_without_expiry() {
     for policy in Policy::ALL.into_iter().filter(|policy| *policy != Policy::None) {
         let engine = engine(policy, false);

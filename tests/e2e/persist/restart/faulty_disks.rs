@@ -65,6 +65,7 @@ fn strong_keys_survive_a_crash_before_shutdown() {
 }
 
 #[test]
+#[cfg(feature = "volume")]
 fn hung_disk_delays_only_the_flush() {
     let home = Home::for_failover();
     let nodes = trio(&home);

@@ -317,7 +317,7 @@ fn copy_with_concurrent_changes_reproduces_stream() {
 }
 
 #[test]
-#[ignore = "heavy load: run by tests/volume"]
+#[cfg(feature = "volume")]
 fn pending_entries_are_copied_in_bounded_steps() {
     let summary_of = |stream: &Stream| {
         let mut describe = Vec::new();
