@@ -50,6 +50,8 @@
 //! | a namespace's policy state, shared by all stripes | a leaf lock, taken after a stripe lock |
 //! | the arena's free ranges | a leaf lock, taken after a stripe lock |
 
+#![cfg_attr(all(test, not(feature = "volume")), allow(dead_code, reason = "the volume tests use the rest"))]
+
 mod budget;
 mod compression;
 mod guard;

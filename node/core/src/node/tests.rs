@@ -98,8 +98,8 @@ fn saves_follow_a_namespace_change_before_reclassification() {
         }
         node.publish(Arc::new(metadata), None);
 
-        let held = node.savable().into_iter().find(|held| held.items > 0).unwrap();
-        let mut saving = node.begin_saving(held.partition, true).unwrap();
+        let held = node.savable().into_iter().find(|held| held.items > 0).expect("one key is stored");
+        let mut saving = node.begin_saving(held.partition, true).expect("the node has all data");
         let mut file = Vec::new();
         while node.save_on(&mut saving, &mut file) == SavingStep::More {}
 
