@@ -293,12 +293,15 @@ impl Cluster {
             self.note_level(metadata.level);
         }
         let leadership = ControlInput::Leadership { leader };
-        // A reopened log starts from an older state than the one in effect, so ignore older epochs.
+        // A reopened log starts from an older state than the one in effect, so ignore older epochs. A standalone
+        // node's epoch is unrelated to the log's, and stays in effect until the control loop has applied the reset.
         let acting = self.metadata();
+        let is_outdated = acting.is_formed() && metadata.epoch < acting.epoch;
+
         // A new member replays the log from its start. Acting on a state from before it joined would restore old users
         // and an old CA, and make it reject a leader that joined after that state.
         let is_before_join = !acting.is_formed() && !metadata.nodes.contains_key(&self.shared.id);
-        let has_changed = metadata.is_formed() && metadata.epoch >= acting.epoch && !is_before_join;
+        let has_changed = metadata.is_formed() && !is_outdated && !is_before_join;
         let committed = has_changed.then(|| ControlInput::Committed(metadata.clone()));
         for input in committed.into_iter().chain([leadership]) {
             // The send fails only if the process is exiting.
