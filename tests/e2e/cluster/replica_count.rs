@@ -5,13 +5,16 @@ use dcache_harness::history::formed_of;
 use dcache_harness::load::{Load, NAMESPACES};
 use dcache_harness::*;
 
+/// Enough partitions for a slow operation to be cancelled before it ends.
+const PARTITIONS: u16 = 128;
+
 fn three(home: &Home) -> Vec<Node> {
     let nodes = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
-    formed_of(home, nodes, &format!("replicas: 1\n{NAMESPACES}"))
+    formed_of(home, nodes, &format!("partitions: {PARTITIONS}\nreplicas: 1\n{NAMESPACES}"))
 }
 
 fn wait_for_count(node: &Node, count: u8) {
-    let (admin, replicas) = (Admin::of([node]), u16::from(count) * partitions());
+    let (admin, replicas) = (Admin::of([node]), u16::from(count) * PARTITIONS);
     wait_until("every partition has its replicas in sync", || {
         let status = admin.status();
         let held = status.nodes.iter().fold((0, 0), |sum, node| (sum.0 + node.backups, sum.1 + node.backups_in_sync));
