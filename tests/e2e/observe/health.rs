@@ -65,7 +65,9 @@ fn unhealthy_while_a_replica_is_missing() {
 #[test]
 fn unhealthy_only_while_an_operation_is_paused() {
     let home = Home::new();
-    let nodes = cluster(&home);
+    // With fewer partitions, the operation could end before it is paused.
+    let nodes = ["n1", "n2", "n3"].map(|name| Node::start(&home, name, &[]));
+    let nodes = dcache_harness::history::formed_of(&home, nodes.into(), "partitions: 128\n");
     let newcomer = Node::start(&home, "n4", &["--join", &nodes[0].peers]);
     let admin = Admin::of(&nodes[..1]);
     newcomer.wait_until_ready();

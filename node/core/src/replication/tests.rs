@@ -490,9 +490,9 @@ fn check(source: &Source, target: &Target, seed: u64) {
     assert_eq!(held.len(), expected.len(), "seed {seed}");
 }
 
-/// Returns `all` if `DCACHE_SWEEPS` is set, as `tests/volume` does, and a sixteenth of it otherwise.
+/// Returns `all` if `DCACHE_SWEEPS` is set, as `tests/volume` does, and a quarter of it otherwise.
 fn seeds(all: u64) -> u64 {
-    if std::env::var_os("DCACHE_SWEEPS").is_some() { all } else { all.div_ceil(16) }
+    if std::env::var_os("DCACHE_SWEEPS").is_some() { all } else { all / 4 }
 }
 
 #[test]
