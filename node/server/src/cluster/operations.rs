@@ -433,7 +433,8 @@ pub(super) fn load_from(metadata: &Metadata, table: &PartitionTable, reports: &[
         ops: at(&table.ops_a_second, number),
     };
     let node = |report: &NodeReport| {
-        let (memory_bytes, used_bytes) = (report.memory_limit_bytes, report.memory_used_bytes);
+        let memory_bytes = report.memory_limit_bytes;
+        let used_bytes = report.memory_used_bytes;
         (report.id, NodeLoad { memory_bytes, used_bytes })
     };
     Load {
