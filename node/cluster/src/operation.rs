@@ -27,6 +27,7 @@
 
 use crate::failover::Configuration;
 use crate::metadata::{Command, Metadata, OperationStep};
+use crate::repair::{Members, leaving_nodes, quorum_depends_on};
 use crate::snapshot;
 use dcache_protocol::operation::{Move, MoveState, Operation, OperationId, OperationKind, OperationState, Pace};
 use dcache_protocol::sort::ColdSort;
@@ -99,7 +100,7 @@ impl Operations {
 
     /// Returns the commands to propose now. While an operation is in progress, call this frequently and after every
     /// metadata change.
-    pub fn step(&mut self, now: Duration, metadata: &Metadata, pressure: &Pressure) -> Vec<Command> {
+    pub fn step(&mut self, now: Duration, metadata: &Metadata, members: &Members, pressure: &Pressure) -> Vec<Command> {
         let Some(operation) = metadata.operation() else {
             self.follow();
             return Vec::new();
@@ -131,7 +132,7 @@ impl Operations {
             _ if operation.kind == OperationKind::Snapshot => {
                 self.snapshot.step(now, metadata, operation).map(NextAction::Step).into_iter().collect()
             }
-            _ => self.resume(now, operation, metadata, pressure),
+            _ => self.resume(now, operation, metadata, members, pressure),
         };
         steps.into_iter().map(|step| self.command(id, step)).collect()
     }
@@ -167,6 +168,7 @@ impl Operations {
         now: Duration,
         operation: &Operation,
         metadata: &Metadata,
+        members: &Members,
         pressure: &Pressure,
     ) -> Vec<NextAction> {
         let mut steps = self.fail_moves_to_full_nodes(now, operation, metadata, pressure);
@@ -203,6 +205,16 @@ impl Operations {
         if !steps.is_empty() {
             return steps;
         }
+
+        let is_in_progress = |each: &Move| matches!(each.state, MoveState::Waiting | MoveState::Moving);
+        let has_moves = operation.moves.iter().any(is_in_progress);
+        if !has_moves && let Some(why) = quorum_hold(metadata, members) {
+            if operation.held.as_ref() != Some(&why) {
+                steps.push(NextAction::Step(OperationStep::Held(Some(why))));
+            }
+            return steps;
+        }
+
         if operation.state == OperationState::Running {
             let (begin, held) = self.begin(now, operation, metadata, pressure);
             if !begin.is_empty() {
@@ -213,8 +225,7 @@ impl Operations {
                 steps.push(NextAction::Step(OperationStep::Held(held)));
             }
         }
-        let is_in_progress = |each: &Move| matches!(each.state, MoveState::Waiting | MoveState::Moving);
-        if !operation.moves.iter().any(is_in_progress) {
+        if !has_moves {
             steps.extend(end(operation, metadata));
         }
         steps
@@ -383,6 +394,17 @@ fn push_give_up(steps: &mut Vec<NextAction>, partition: PartitionId, reason: Str
     }
 }
 
+/// Returns the reason why the drained nodes cannot be removed yet, if their votes are still needed.
+fn quorum_hold(metadata: &Metadata, members: &Members) -> Option<String> {
+    let leaving = leaving_nodes(metadata);
+    if !quorum_depends_on(&leaving, metadata, members) {
+        return None;
+    }
+
+    let names: Vec<&str> = leaving.iter().map(|node| metadata.nodes[node].name.as_str()).collect();
+    Some(format!("the quorum still depends on {}", names.join(", ")))
+}
+
 /// Returns the final steps of an operation whose moves have all completed or failed.
 fn end(operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
     let failed = operation.count(MoveState::Failed);
@@ -449,7 +471,9 @@ mod tests {
     fn begun(metadata: &mut Metadata, ms: std::ops::Range<u64>) -> Vec<(u64, usize)> {
         let (mut operations, mut begun) = (Operations::default(), Vec::new());
         for ms in ms {
-            for command in operations.step(Duration::from_millis(ms), metadata, &Pressure::default()) {
+            for command in
+                operations.step(Duration::from_millis(ms), metadata, &Members::default(), &Pressure::default())
+            {
                 metadata.apply(&command, 0).expect("the proposal is valid");
                 let Command::StepOperation { operation, step: OperationStep::Begin(moves) } = command else { continue };
                 begun.push((ms, moves.len()));
@@ -468,7 +492,7 @@ mod tests {
         let mut operations = Operations::default();
         let mut is_moving_after = |metadata: &mut Metadata, seconds: std::ops::Range<u64>| {
             for now in seconds.map(Duration::from_secs) {
-                for command in operations.step(now, metadata, &Pressure::default()) {
+                for command in operations.step(now, metadata, &Members::default(), &Pressure::default()) {
                     metadata.apply(&command, 0).expect("the proposal is valid");
                 }
             }
@@ -490,7 +514,7 @@ mod tests {
         let is_assigned = |metadata: &Metadata| metadata.table.iter().any(|each| each.replicas.contains(&NodeId(4)));
 
         for now in (1..30).map(Duration::from_secs) {
-            for command in operations.step(now, &metadata, &pressure) {
+            for command in operations.step(now, &metadata, &Members::default(), &pressure) {
                 metadata.apply(&command, 0).expect("the proposal is valid");
             }
             assert!(is_assigned(&metadata) || now > OUT_OF_MEMORY_TIMEOUT, "other moves may still free memory");
@@ -514,12 +538,12 @@ mod tests {
     fn raised_rate_applies_immediately() {
         let slow = Pace { rate_bytes: 64 << 10, moves_at_once: 1, guard_p99_us: 0 };
         let (mut metadata, mut operations, now) = (growing(slow), Operations::default(), Duration::from_secs(1));
-        operations.step(now, &metadata, &Pressure::default());
+        operations.step(now, &metadata, &Members::default(), &Pressure::default());
         assert_eq!(operations.until_turn(now), Duration::from_secs(64));
         let operation = metadata.operation().expect("in progress").id;
         let step = OperationStep::Pace(Pace { rate_bytes: 0, ..slow });
         metadata.apply(&Command::StepOperation { operation, step }, 0).expect("a valid pace");
-        operations.step(now, &metadata, &Pressure::default());
+        operations.step(now, &metadata, &Members::default(), &Pressure::default());
         assert_eq!(operations.until_turn(now), Duration::ZERO);
     }
 

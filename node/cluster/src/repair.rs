@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! a node is down, or its log has stopped ──► 10 s ──► another node replaces it as a voter
+//! a node is about to be removed ──► it loses its vote
 //! a zone has two more voters than another ──► a node in the other zone replaces one of them
 //! a node is down ──► rebuild-after ──► its replicas are rebuilt on other nodes, a few at a time
 //! ```
@@ -10,8 +11,10 @@
 //! A node that returns earlier only has to catch up. Repair never chooses primaries; see [`crate::failover`]. It leaves
 //! a partition without a primary alone, because no live node has its data.
 
+mod removal;
 mod zones;
 
+pub use removal::{leaving_nodes, quorum_depends_on};
 pub use zones::can_spread;
 
 use crate::metadata::{Command, Metadata};
@@ -132,22 +135,26 @@ impl Repair {
     }
 }
 
-/// Returns the desired voters. Each lost or removed voter is replaced by a live, up-to-date node, preferably in a zone
-/// without a voter. A voter is dropped without a replacement only if [`voters_of`] voters remain. While all voters are
-/// healthy, they are also spread across zones.
+/// Returns the desired voters. Each lost, leaving or removed voter is replaced by a live, up-to-date node, preferably in
+/// a zone without a voter. A voter is dropped without a replacement only if [`voters_of`] voters remain. While all
+/// voters are healthy, they are also spread across zones.
 fn voters(metadata: &Metadata, members: &Members, away: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-    let is_gone = |node: &NodeId| away.contains(node) || !metadata.nodes.contains_key(node);
+    let leaving = leaving_nodes(metadata);
+    let is_gone = |node: &NodeId| away.contains(node) || leaving.contains(node) || !metadata.nodes.contains_key(node);
     let mut voters: BTreeSet<NodeId> = members.voters.iter().copied().filter(|node| !is_gone(node)).collect();
     let zone_of = |node: &NodeId| metadata.nodes.get(node).map(|node| node.zone.as_str()).unwrap_or_default();
-    let wanted = voters_of(metadata.nodes.len());
-    let takes_part = |node: NodeId| members.current.contains(&node) && !members.silent.contains(&node);
+    let wanted = voters_of(metadata.nodes.len() - leaving.len());
+    let takes_part =
+        |node: NodeId| members.current.contains(&node) && !members.silent.contains(&node) && !leaving.contains(&node);
     let is_healthy = |voter: &NodeId| {
         let is_up = metadata.nodes.get(voter).is_some_and(|node| node.state == NodeState::Up && !node.is_stopping);
         is_up && !members.silent.contains(voter)
     };
+
     if voters.len() >= wanted && members.voters.iter().all(is_healthy) {
         return zones::spread(metadata, &voters, members.leader, takes_part);
     }
+
     while voters.len() < wanted {
         let can_vote =
             |node: &&NodeRecord| node.state == NodeState::Up && takes_part(node.id) && !voters.contains(&node.id);
@@ -155,7 +162,11 @@ fn voters(metadata: &Metadata, members: &Members, away: &BTreeSet<NodeId>) -> BT
         let Some(next) = metadata.nodes.values().filter(can_vote).min_by_key(is_zone_taken) else { break };
         voters.insert(next.id);
     }
-    if voters.len() < members.voters.len().min(wanted) { members.voters.clone() } else { voters }
+
+    // A change to voters of which no majority responds would never commit, and would block every later change.
+    let has_quorum = removal::is_majority(&voters, |voter| !members.silent.contains(voter));
+    let is_short = voters.len() < members.voters.len().min(wanted);
+    if has_quorum && !is_short { voters } else { members.voters.clone() }
 }
 
 /// Returns the partitions that need new replicas, each with its current version and new replica set.

@@ -5,6 +5,7 @@
 //! allocation per sort and an indirect call per comparison, so hot code should use the standard methods.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
 /// Slice sorting that favours compile time over speed. Results equal those of the standard stable sorts.
 pub trait ColdSort<T> {
@@ -33,6 +34,20 @@ impl<T> ColdSort<T> for [T] {
         }
     }
 }
+
+/// Collecting into an ordered map without a sort. `collect` compiles one for every call that builds a [`BTreeMap`].
+pub trait ColdCollect<K: Ord, V>: Iterator<Item = (K, V)> + Sized {
+    /// Inserts the entries one by one. As with `collect`, the last value of a key wins.
+    fn cold_collect(self) -> BTreeMap<K, V> {
+        let mut map = BTreeMap::new();
+        for (key, value) in self {
+            map.insert(key, value);
+        }
+        map
+    }
+}
+
+impl<K: Ord, V, I: Iterator<Item = (K, V)>> ColdCollect<K, V> for I {}
 
 /// Returns the swaps that sort `len` elements: exchange element `i` with element `swaps[i]`, in order of `i`.
 #[inline(never)]

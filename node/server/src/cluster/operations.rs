@@ -13,16 +13,19 @@ use crate::cluster::{Cluster, unavailable};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata, OperationStep, Start};
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::plan::{self, Load, NodeLoad, PartitionLoad, PlanError};
+use dcache_cluster::repair::{Members, quorum_depends_on};
 use dcache_node_io::sys::process;
 use dcache_node_io::sys::tasks::{self, join_all};
+use dcache_node_raft::MetadataLog;
 use dcache_protocol::control::{ApiError, ErrorCode, NodeReport, PartitionTable};
 use dcache_protocol::operation::{
     Move, MoveState, MoveStatus, Operation, OperationId, OperationKind, OperationStatus, Pace, Plan, PlanRequest,
     StartRequest, Totals,
 };
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::text::counted;
 use dcache_protocol::{Epoch, NodeId, NodeState, Share};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
@@ -54,7 +57,8 @@ pub async fn drive(cluster: Arc<Cluster>) {
         let metadata = acting.borrow_and_update().clone();
         // A standalone node applies commands without a leader.
         let is_alone = !cluster.is_member() && !metadata.is_formed();
-        let leads = cluster.log().is_some_and(|log| log.leads_with_quorum());
+        let members = cluster.log().filter(MetadataLog::leads_with_quorum).and_then(|log| log.members());
+        let leads = members.is_some();
         let is_in_progress = metadata.operation().is_some();
         if (leads || is_alone) && is_in_progress {
             if felt_at.is_none_or(|at: Instant| at.elapsed() >= SAMPLE_INTERVAL) {
@@ -63,7 +67,8 @@ pub async fn drive(cluster: Arc<Cluster>) {
                 tasks::spawn(async move { _ = felt.send_replace(cluster.feel().await) });
             }
             let pressure = &pressure.borrow().clone();
-            for command in operations.step(process::monotonic(), &metadata, pressure) {
+            let members = members.unwrap_or_default();
+            for command in operations.step(process::monotonic(), &metadata, &members, pressure) {
                 let committed = match cluster.log() {
                     Some(log) => log
                         .propose(command, cluster.shared.failure_timeout().request())
@@ -294,9 +299,28 @@ impl Cluster {
     /// Removes a node from the cluster (`DELETE /v1/nodes/{name}`). `loses` allows the removal even if it loses data.
     pub async fn forget(self: &Arc<Cluster>, name: &str, loses: bool) -> Result<(), ApiError> {
         let node = self.named(name)?;
+        if self.is_needed_for_quorum(node) {
+            let message = format!("the cluster would lose its quorum without {name}");
+            return Err(conflict(message, &format!("remove it gracefully: dcache cluster remove {name} --drain")));
+        }
+
         let epoch = self.commit(Command::RemoveNode { node, loses }).await?;
         self.metadata_at(epoch).await;
         Ok(())
+    }
+
+    /// Returns whether `node` is a running voter that the other voters cannot do without.
+    fn is_needed_for_quorum(&self, node: NodeId) -> bool {
+        let metadata = self.metadata();
+        let mut members = Members::default();
+        for voter in self.lead().voters {
+            members.voters.insert(voter);
+            if metadata.nodes.get(&voter).is_none_or(|record| record.state != NodeState::Up) {
+                members.silent.insert(voter);
+            }
+        }
+
+        !members.silent.contains(&node) && quorum_depends_on(&BTreeSet::from([node]), &metadata, &members)
     }
 
     fn named(&self, name: &str) -> Result<NodeId, ApiError> {
@@ -332,7 +356,7 @@ impl Cluster {
         let mut p99_rise_us = 0;
         if !is_over {
             let (reports, rise) = futures_util::future::join(self.reports(), self.rise()).await;
-            percent = reports.iter().flat_map(|r| &r.moves).map(|each| (each.partition, each.percent)).collect();
+            percent = reports.iter().flat_map(|r| &r.moves).map(|each| (each.partition, each.percent)).cold_collect();
             p99_rise_us = rise;
         }
         let totals = if is_over { operation.totals } else { Totals::of(&operation.moves) };
@@ -439,7 +463,7 @@ pub(super) fn load_from(metadata: &Metadata, table: &PartitionTable, reports: &[
     };
     Load {
         partitions: (0..usize::from(metadata.partitions)).map(partition).collect(),
-        nodes: reports.iter().filter(|report| metadata.nodes.contains_key(&report.id)).map(node).collect(),
+        nodes: reports.iter().filter(|report| metadata.nodes.contains_key(&report.id)).map(node).cold_collect(),
     }
 }
 

@@ -508,10 +508,10 @@ async fn operate(process: Rc<Process>, world: Rc<World>) {
     loop {
         sleep(MS * 50).await;
         world.net.awake(process.index).await;
-        if !process.log.leads_with_quorum() {
+        let Some(members) = process.log.members().filter(|_| process.log.leads_with_quorum()) else {
             operations.follow();
             continue;
-        }
+        };
         let metadata = process.core.view().metadata.clone();
         let mut pressure = Pressure::default();
         if world.setting.fills_nodes {
@@ -519,7 +519,7 @@ async fn operate(process: Rc<Process>, world: Rc<World>) {
         }
 
         let now = process.with(|_| net::monotonic());
-        for command in operations.step(now, &metadata, &pressure) {
+        for command in operations.step(now, &metadata, &members, &pressure) {
             world.note(&format!("{command:?}"));
             // Ignore failures, because the next step re-evaluates the operation.
             let _ = process.log.propose(command, Duration::from_secs(1)).await;
