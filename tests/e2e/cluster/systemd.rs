@@ -3,6 +3,7 @@
 use dcache_harness::*;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
+use std::time::Instant;
 
 /// A stand-in for systemd's notification socket.
 struct Manager(UnixDatagram);
@@ -14,10 +15,28 @@ impl Manager {
         Manager(socket)
     }
 
+    /// Sends datagrams to the socket until it accepts no more.
+    fn fill_queue(&self) {
+        let address = self.0.local_addr().unwrap();
+
+        // Each datagram needs its own sender, whose buffer could otherwise fill up first.
+        loop {
+            let sender = UnixDatagram::unbound().unwrap();
+            sender.set_nonblocking(true).unwrap();
+            if sender.send_to_addr(b"", &address).is_err() {
+                return;
+            }
+        }
+    }
+
     /// Receives notifications until `line` arrives, and returns all lines received.
     fn until(&self, line: &str) -> Vec<String> {
-        let (mut lines, mut bytes) = (Vec::new(), [0; 4096]);
+        let until = Instant::now() + DEADLINE;
+        let mut lines = Vec::new();
+        let mut bytes = [0; 4096];
+
         while !lines.iter().any(|output| output == line) {
+            assert!(Instant::now() < until, "{line} was not sent: {lines:?}");
             let length = self.0.recv(&mut bytes).unwrap_or_else(|error| panic!("{line}: {error}; {lines:?}"));
             lines.extend(String::from_utf8(bytes[..length].to_vec()).unwrap().lines().map(str::to_string));
         }
@@ -54,7 +73,13 @@ fn waiting_node_reports_why_it_is_not_ready() {
     let first = Node::start(&home, "n1", &[]);
     let (node, manager) = start(&home, "n2", &["--join", &first.peers]);
     manager.until("STATUS=not ready: no partition table yet");
-    let file = home.file("cluster.yaml", format!("name: c\nnodes: ['{}', '{}']\n", first.peers, node.peers));
-    first.ok(&home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
-    manager.until("STATUS=ready");
+
+    // The node becomes ready while the queue is full.
+    manager.fill_queue();
+    let spec = format!("name: c\npartitions: {}\nnodes: ['{}', '{}']\n", partitions(), first.peers, node.peers);
+    first.ok(&home, &["cluster", "init", "-f", &home.file("cluster.yaml", spec).to_string_lossy(), "--yes"]);
+    wait_until("the node is ready", || node.log().contains("node ready").then_some(()));
+
+    let lines = manager.until("STATUS=ready");
+    assert!(lines.iter().any(|line| line == "READY=1"), "{lines:?}");
 }

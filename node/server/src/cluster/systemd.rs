@@ -34,30 +34,37 @@ const EXTENDED_BY: Duration = Duration::from_secs(60);
 pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else { return std::future::pending().await };
     let begun = Instant::now();
-    let (mut is_started, mut reported) = (false, None);
+    let mut has_reported_ready = false;
+    let mut reported_status = None;
+
     loop {
         let unready = cluster.unready();
-        let was_started = is_started;
-        is_started |= unready.is_none() || (begun.elapsed() >= OTHERS_WAITED_FOR && is_kept_waiting(cluster));
+        let has_waited_enough = begun.elapsed() >= OTHERS_WAITED_FOR && is_kept_waiting(cluster);
+        let is_started = has_reported_ready || unready.is_none() || has_waited_enough;
+        let stall = cluster.shared.watchdog.longest_stall(process::monotonic(), cluster.shared.failure_timeout());
+        let status = unready.map_or_else(|| "ready".into(), |why| format!("not ready: {why}"));
+
         let mut lines = Vec::new();
-        if is_started && !was_started {
+        if is_started && !has_reported_ready {
             lines.push("READY=1".to_string());
         }
         if !is_started {
             lines.push(extended_by(EXTENDED_BY));
         }
-        if is_started
-            && cluster.shared.watchdog.longest_stall(process::monotonic(), cluster.shared.failure_timeout()).is_none()
-        {
+        if is_started && stall.is_none() {
             lines.push("WATCHDOG=1".into());
         }
-        let status = unready.map_or_else(|| "ready".into(), |why| format!("not ready: {why}"));
-        if reported.as_ref() != Some(&status) {
+        if reported_status.as_ref() != Some(&status) {
             lines.push(format!("STATUS={status}"));
-            reported = Some(status);
         }
-        send(&socket, &lines);
-        tokio::time::sleep(if is_started { WATCHDOG_INTERVAL } else { POLL_INTERVAL }).await;
+
+        // A message is dropped if the socket's queue is full, so a change counts only once it has been sent.
+        if send(&socket, &lines) {
+            has_reported_ready = is_started;
+            reported_status = Some(status);
+        }
+
+        tokio::time::sleep(if has_reported_ready { WATCHDOG_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 
@@ -97,11 +104,14 @@ fn extended_by(time: Duration) -> String {
     format!("EXTEND_TIMEOUT_USEC={}", time.as_micros())
 }
 
-/// Sends a notification. A failure does not affect the node: systemd just applies its own timeouts.
-fn send(socket: &OsStr, lines: &[String]) {
-    if let Err(error) = send_to(socket, lines.join("\n").as_bytes()) {
+/// Sends a notification, and returns whether it was queued.
+fn send(socket: &OsStr, lines: &[String]) -> bool {
+    let result = send_to(socket, lines.join("\n").as_bytes());
+    if let Err(error) = &result {
         tracing::debug!("cannot notify systemd at {}: {error}", socket.display());
     }
+
+    result.is_ok()
 }
 
 fn send_to(socket: &OsStr, message: &[u8]) -> std::io::Result<()> {
