@@ -22,7 +22,7 @@ fn pipeline_written_before_any_read_gets_all_replies() {
 #[test]
 fn pipeline_beyond_the_bound_gets_an_error_per_request() {
     const COUNT: usize = 1500;
-    let home = Home::new();
+    let home = Home::exclusive();
     let node = Node::start(&home, "n1", &["--memory", "64MiB"]);
     let (mut client, echo) = (RespClient::connect(&node.gateway), request(&["ECHO", &"x".repeat(128 << 10)]));
     (0..COUNT).for_each(|_| client.send(&echo));
@@ -44,7 +44,7 @@ fn accepted_requests_run_after_their_client_leaves() {
 
 #[test]
 fn binary_memcached_overflow_ends_with_an_error_frame() {
-    let home = Home::new();
+    let home = Home::exclusive();
     let node = Node::start(&home, "n1", &["--memory", "64MiB", "--memcached", "127.0.0.1:0"]);
     let log = node.log();
     let address = log.split_whitespace().skip_while(|word| *word != "memcached").nth(1).unwrap();

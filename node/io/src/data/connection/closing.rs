@@ -1,15 +1,16 @@
 //! The end of a connection: finishes the work that has been accepted, whether or not the client is still there.
 
 use super::overflow::Overflow;
-use super::{BUFFER_POLL_INTERVAL, Connection, ConnectionEvent, NextWait, WRITE_STALL_OVER_BOUND};
+use super::{BUFFER_POLL_INTERVAL, Connection, ConnectionEvent, NextWait, OVERFLOW_AFTER, WRITE_STALL_OVER_BOUND};
 use crate::event_loop::timeout;
 use crate::sys::os;
 use socket2::SockRef;
 use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
 use std::net::Shutdown;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Time allowed for a client to read its remaining replies during shutdown.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,6 +106,11 @@ impl Connection {
             self.write()?;
             while is_discarding && self.outbox.is_empty() {
                 if overflow.is_answered() {
+                    // Closing a socket with unread input resets it, and the client would lose its last replies.
+                    if self.expects_input() {
+                        break;
+                    }
+
                     self.cut(&self.shared.cut.stalled, "its pipeline exceeded the buffer limits");
                     return Ok(());
                 }
@@ -119,7 +125,12 @@ impl Connection {
                 return Ok(());
             }
             let (was_empty, reads) = (self.input.is_empty(), is_discarding && !self.is_at_end);
-            match self.pause(if reads { NextWait::Read } else { NextWait::Close }).await? {
+            let event = self.pause(if reads { NextWait::Read } else { NextWait::Close }).await?;
+            if matches!(event, ConnectionEvent::Read(_)) {
+                self.read_at = Instant::now();
+            }
+
+            match event {
                 ConnectionEvent::Read(0) => self.is_at_end = true,
                 ConnectionEvent::Read(length) if was_empty => {
                     self.input.extend_from_slice(&self.worker.scratch.borrow().input[..length])
@@ -127,5 +138,14 @@ impl Connection {
                 _ => {}
             }
         }
+    }
+
+    /// Returns whether the socket has unread bytes, or the rest of a request is probably on its way.
+    fn expects_input(&self) -> bool {
+        let socket = SockRef::from(self.stream.stream());
+        let has_unread_bytes = socket.peek(&mut [MaybeUninit::uninit()]).is_ok_and(|length| length > 0);
+        let is_within_request = !self.input.is_empty() && self.read_at.elapsed() < OVERFLOW_AFTER;
+
+        !self.is_at_end && (has_unread_bytes || is_within_request)
     }
 }
