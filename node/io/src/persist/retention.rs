@@ -39,8 +39,8 @@ impl Store {
 
     /// Forgets all files if the operator has turned persistence off at run time.
     pub(super) fn drop_if_turned_off(&self, metadata: &Metadata) {
-        if metadata.persists() || metadata.is_formed() {
-            self.end_load_only(metadata);
+        if (metadata.persists() || metadata.is_formed()) && !self.saves_only_some_keys(metadata) {
+            self.is_load_only.store(false, Relaxed);
         }
         if self.is_in_use(metadata) || self.locked.is_some() || self.dir.is_empty() {
             return;
@@ -53,22 +53,27 @@ impl Store {
         }
     }
 
-    /// Preserves the files that were only loaded, if the saves that now begin would leave out some of their keys.
-    fn end_load_only(&self, metadata: &Metadata) {
-        if !self.is_load_only.load(Relaxed) {
-            return;
+    /// Preserves the files that were only loaded, if the saves that now begin would leave out some of their keys. No
+    /// file may be written until this has succeeded.
+    pub(super) fn keep_loaded_files(&self, metadata: &Metadata) -> io::Result<()> {
+        if !self.is_load_only.load(Relaxed) || !self.saves_only_some_keys(metadata) {
+            return Ok(());
         }
 
-        // LOCK: the final save must not overtake the copies.
-        let _writing = self.writing.lock();
-        let was_load_only = self.is_load_only.swap(false, Relaxed);
-
-        if was_load_only && !metadata.is_formed() && self.rules(metadata).is_some_and(|rules| rules.has_off) {
-            for partition in self.dir.files().into_keys() {
-                self.keep_copy(partition);
+        for partition in self.dir.files().into_keys() {
+            if let Err(error) = self.dir.keep_copy(partition) {
+                return Err(io::Error::other(format!("cannot keep the earlier files in {KEPT_DIR}/: {error}")));
             }
-            tracing::warn!("only some namespaces are saved from now on; the earlier files stay in {KEPT_DIR}/");
         }
+
+        self.is_load_only.store(false, Relaxed);
+        tracing::warn!("only some namespaces are saved from now on; the earlier files stay in {KEPT_DIR}/");
+        Ok(())
+    }
+
+    /// Returns whether this is a standalone node that persists some of its namespaces but not others.
+    fn saves_only_some_keys(&self, metadata: &Metadata) -> bool {
+        !metadata.is_formed() && self.rules(metadata).is_some_and(|rules| rules.has_off)
     }
 
     /// Forgets the files of partitions that other nodes now hold, or whose data has been given up.

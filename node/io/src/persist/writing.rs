@@ -166,7 +166,10 @@ impl Store {
             return;
         };
 
-        let result = self.drop_superseded(metadata).and_then(|()| self.write_pass(metadata, &rules, &mut written));
+        let result = self
+            .keep_loaded_files(metadata)
+            .and_then(|()| self.drop_superseded(metadata))
+            .and_then(|()| self.write_pass(metadata, &rules, &mut written));
         let was_failing = std::mem::replace(&mut written.is_failing, result.is_err());
         if let Err(error) = result {
             self.counts.errors.fetch_add(1, Relaxed);
@@ -358,6 +361,7 @@ impl Store {
             return if has_keys { Err(io::Error::other(why.clone())) } else { Ok(()) };
         }
 
+        self.keep_loaded_files(metadata)?;
         self.collect_changes(&mut written, &all);
         // Recording takes two calls. Unlike `last.json`, the records rule out the older files of other nodes even if
         // this node is no longer in sync.
