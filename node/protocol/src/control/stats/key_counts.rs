@@ -1,8 +1,8 @@
 //! The number of keys in each namespace, without their replicas.
 //!
 //! A node reports how many keys it serves as primary, but its count for a namespace includes replicas. The cluster's
-//! total is therefore divided among the namespaces by their entries and replica counts. The result is exact if all
-//! replicas are in sync or one namespace has all the replicated keys, and an estimate otherwise.
+//! total is therefore divided among the namespaces by their entries. The result is exact if all keys of replicated
+//! namespaces have the same number of replicas, or one namespace has all of those keys, and an estimate otherwise.
 
 use crate::control::{ClusterStatus, NamespaceStatus};
 use std::collections::BTreeMap;
@@ -23,27 +23,24 @@ impl KeyCounts {
             }
         }
 
-        let in_sync: f64 = status.nodes.iter().map(|node| f64::from(node.backups_in_sync)).sum();
-        let mean_replicas = in_sync / f64::from(status.partitions.max(1));
-
+        // A namespace has either no replicas or all of the cluster's.
         let mut counts = BTreeMap::new();
-        let mut weights = Vec::new();
+        let mut replicated = Vec::new();
         for (name, entries) in entries {
             let namespace = namespaces.iter().find(|namespace| namespace.spec.name == name);
-            let limit = namespace.and_then(|namespace| namespace.spec.replicas);
+            let is_unreplicated = namespace.is_some_and(|namespace| namespace.spec.replicas == Some(0));
 
-            if limit == Some(0) || entries == 0 {
+            if is_unreplicated || entries == 0 {
                 replicated_keys = replicated_keys.saturating_sub(entries);
                 counts.insert(name.into(), entries);
             } else {
-                let replicas = limit.map_or(mean_replicas, |limit| mean_replicas.min(limit.into()));
-                weights.push((name, entries as f64 / (1.0 + replicas)));
+                replicated.push((name, entries as f64));
             }
         }
 
-        let total_weight: f64 = weights.iter().map(|(_, weight)| weight).sum();
-        for (name, weight) in weights {
-            let keys = replicated_keys as f64 * weight / total_weight;
+        let replicated_entries: f64 = replicated.iter().map(|(_, entries)| entries).sum();
+        for (name, entries) in replicated {
+            let keys = replicated_keys as f64 * entries / replicated_entries;
             counts.insert(name.into(), keys.round() as u64);
         }
 
