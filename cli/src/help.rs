@@ -187,7 +187,7 @@ example: -o jsonpath='{.items[*].name}'
 
 Some names are kept for existing scripts. In JSON, copies and backups count
 replicas, and opsASecond means opsPerSecond. --columns also accepts former
-names, such as COPIES for REPLICAS and ITEMS for KEYS; -o help lists them.
+names, such as COPIES for REPLICAS; -o help lists them.
 
 Data is written to stdout and everything else to stderr. Numbers in JSON are
 unformatted bytes, milliseconds or counts. With json and ndjson, an error is

@@ -40,6 +40,9 @@ pub const DEV_BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
     None
 };
 
+/// The error with which a node's log ends if its final save has failed.
+pub const UNSAVED_KEYS: &str = "the node stopped without saving all keys";
+
 /// An error that prevented a node from starting, or that stopped it.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {

@@ -35,7 +35,7 @@ use crate::config::Config;
 use crate::config::data_dir::Identity;
 use crate::http::{self, otlp};
 use crate::shutdown::{StopSignals, wait_and_stop};
-use crate::{ExitAction, StartError, sentinel};
+use crate::{ExitAction, StartError, UNSAVED_KEYS, sentinel};
 use anyhow::Context as _;
 use banner::banner;
 use dcache_cluster::control::ControlInput;
@@ -307,7 +307,7 @@ fn serve(
         return Ok(ExitAction::Restart);
     }
 
-    saved.context("the node stopped without saving all keys")?;
+    saved.context(UNSAVED_KEYS)?;
     tracing::info!(node = me.name, "stopped, bye");
     Ok(ExitAction::Stop)
 }

@@ -232,6 +232,12 @@ pub async fn remove(app: &App, args: &ClusterRemove) -> Result<Exit> {
 
     if exit == Exit::Ok && !args.start.dry_run && !args.start.wait.no_wait {
         local::record_removal(app, node);
+
+        if let Some(other) = status.nodes.iter().find(|other| other.id != node.id && other.serves()) {
+            let closed = clean(&node.addresses.gateway);
+            let open = clean(&other.addresses.gateway);
+            app.out.status(&format!("clients of {closed} must use another gateway, such as {open}"));
+        }
     }
     Ok(exit)
 }

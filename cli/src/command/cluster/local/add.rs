@@ -50,6 +50,9 @@ pub async fn add(app: &App, count: u16, flags: &StartFlags) -> Result<Exit> {
     if status.nodes.iter().any(|member| !member.zone.is_empty()) {
         warn(app, "new nodes have no zone; assign one afterwards: dcache cluster zone NODE ZONE");
     }
+    if status.nodes.len() + nodes.len() == 2 {
+        warn(app, "a cluster of two loses its quorum if either node stops; failover needs three");
+    }
     if let Some(command) = start_again(&name) {
         warn(app, &format!("moves to and from stopped nodes will wait; to start those nodes: {command}"));
     }
@@ -64,11 +67,13 @@ pub async fn add(app: &App, count: u16, flags: &StartFlags) -> Result<Exit> {
 
     let first_new = cluster.nodes.len();
     let needs_token = status.links.mode != TlsMode::Off;
+    let default_timeout = cluster.failure_timeout.bootstrap() * 2;
+    let timeout = flags.wait.watch.wait_timeout.unwrap_or(default_timeout);
     let mut signals = CliSignals::listen()?;
     for node in nodes {
         let index = cluster.push(node);
         let outcome = tokio::select! {
-            joined = join(app, &control, &mut cluster, index, needs_token) => joined.map(|()| Exit::Ok),
+            joined = join(app, &control, &mut cluster, index, needs_token, timeout) => joined.map(|()| Exit::Ok),
             exit = signals.next() => Ok(exit),
         };
 
@@ -146,9 +151,16 @@ fn print_plan(app: &App, cluster: &LocalCluster, nodes: &[LocalNode]) -> Result<
 }
 
 /// Starts the node at `index`, and waits until it is a member of the cluster.
-async fn join(app: &App, control: &Control, cluster: &mut LocalCluster, index: usize, needs_token: bool) -> Result<()> {
+async fn join(
+    app: &App,
+    control: &Control,
+    cluster: &mut LocalCluster,
+    index: usize,
+    needs_token: bool,
+    timeout: Duration,
+) -> Result<()> {
     let begun = Instant::now();
-    let until = begun + cluster.failure_timeout.bootstrap() * 2;
+    let until = begun + timeout;
 
     let token_file = cluster.nodes[index].join_token_file();
     if needs_token {

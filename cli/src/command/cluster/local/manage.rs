@@ -108,7 +108,9 @@ impl SelectedNodes {
                 let Ok(selected) = chosen(app, None) else { return Err(error) };
                 let known = node_names(&selected);
                 if !known.contains(&name.as_str()) {
-                    return Err(error.hint(format!("the nodes of {} are {}", selected.name, known.join(", "))));
+                    return Err(CliError::new(Exit::NotFound, format!("no local cluster or node named {name:?}"))
+                        .hint(format!("the nodes of {} are {}", selected.name, known.join(", ")))
+                        .hint("list the local clusters: dcache cluster list"));
                 }
 
                 wanted.push(name.clone());
@@ -150,7 +152,8 @@ pub async fn start(app: &App, args: &ClusterStart) -> Result<Exit> {
 
     // If no node stays stopped, wait for the whole cluster as `init` does.
     let running = running_count(&cluster);
-    if running + indexes.len() == cluster.nodes.len() {
+    let is_node_running = indexes.is_empty() && label != cluster.name;
+    if running + indexes.len() == cluster.nodes.len() && !is_node_running {
         drop(guard);
         return init(app, &resume, cluster.nodes.len() as u16).await;
     }
@@ -252,7 +255,10 @@ pub async fn stop(app: &App, args: &ClusterStop) -> Result<Exit> {
     }
 
     let (mode, outcome) = if args.kill { (StopMode::Kill, "killed") } else { (StopMode::Graceful, "stopped") };
-    stay::stop(&nodes, mode, &mut CliSignals::listen()?).await;
+    let unsaved = stay::stop(&nodes, mode, &mut CliSignals::listen()?).await;
+    if mode == StopMode::Graceful {
+        stay::require_saved(&cluster, &unsaved)?;
+    }
 
     let sign = paint(Style::Green, "✔");
     let dir = cluster.data_dir.display();

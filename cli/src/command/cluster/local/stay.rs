@@ -1,11 +1,12 @@
 //! Runs a local cluster in the foreground: relays node logs, reports node exits, and stops all nodes on a signal.
 
 use crate::local::process;
-use crate::local::record::{LocalCluster, LocalNode, Ports, lock};
+use crate::local::record::{LocalCluster, LocalNode, lock};
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::signals::CliSignals;
+use dcache_node::UNSAVED_KEYS;
 use dcache_node::config::data_dir::Identity;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -59,31 +60,61 @@ impl StopMode {
     }
 }
 
-/// Stops `nodes`, killing any that are still running at the deadline or when another signal arrives.
-pub(super) async fn stop(nodes: &[LocalNode], mode: StopMode, signals: &mut CliSignals) {
-    let running = |node: &&LocalNode| LocalCluster::is_running(node);
-    let each = |end: fn(u32)| nodes.iter().filter(running).filter_map(|node| node.pid).for_each(end);
-    let ports: Vec<Ports> = nodes.iter().filter(running).map(|node| node.ports).collect();
-
-    each(if mode == StopMode::Kill { process::kill } else { process::terminate });
-    let until = Instant::now() + STOP_DEADLINE;
-    while nodes.iter().any(LocalCluster::is_running) {
-        if Instant::now() >= until {
-            each(process::kill);
-        } else if mode == StopMode::Immediate {
-            each(process::terminate);
+/// Stops `nodes`, killing any that are still running at the deadline or when another signal arrives. Returns the names
+/// of the nodes that may not have saved their persisted keys.
+pub(super) async fn stop(nodes: &[LocalNode], mode: StopMode, signals: &mut CliSignals) -> Vec<String> {
+    let running = || nodes.iter().filter(|node| LocalCluster::is_running(node));
+    let stopping: Vec<&LocalNode> = running().collect();
+    let signal_all = |signal: fn(u32)| {
+        for pid in running().filter_map(|node| node.pid) {
+            signal(pid);
         }
-        tokio::select! {
-            _ = signals.next() => each(process::kill),
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
+    };
+
+    signal_all(if mode == StopMode::Kill { process::kill } else { process::terminate });
+
+    let until = Instant::now() + STOP_DEADLINE;
+    let mut killed = Vec::new();
+    while running().next().is_some() {
+        if mode == StopMode::Immediate {
+            signal_all(process::terminate);
+        }
+
+        let must_kill = tokio::select! {
+            _ = signals.next() => true,
+            () = tokio::time::sleep(POLL_INTERVAL) => Instant::now() >= until,
+        };
+        if must_kill {
+            killed.extend(running());
+            signal_all(process::kill);
         }
     }
+
     // An exiting process loses its command line before it closes its sockets. Wait for the ports, or a cluster started
     // right afterwards would choose different ones.
     let until = Instant::now() + PORTS_DEADLINE;
-    while !ports.iter().all(|ports| ports.are_free()) && Instant::now() < until {
+    while !stopping.iter().all(|node| node.ports.are_free()) && Instant::now() < until {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+
+    // The nodes are not children of this process, so their logs stand in for their exit codes.
+    let is_unsaved = |node: &&LocalNode| killed.contains(node) || last_lines(&node.log, 3).contains(UNSAVED_KEYS);
+    stopping.into_iter().filter(is_unsaved).map(|node| node.name.clone()).collect()
+}
+
+/// Returns an error if a graceful [`stop`] has reported any node as `unsaved`.
+pub(super) fn require_saved(cluster: &LocalCluster, unsaved: &[String]) -> Result<()> {
+    if unsaved.is_empty() {
+        return Ok(());
+    }
+
+    let message = format!("{} stopped, but may not have saved all persisted keys", unsaved.join(", "));
+    let mut error = CliError::new(Exit::Partial, message);
+    for node in cluster.nodes.iter().filter(|node| unsaved.contains(&node.name)) {
+        error = error.hint(format!("see the log of {}: {}", node.name, node.log.display()));
+    }
+
+    Err(error)
 }
 
 /// Relays the nodes' logs until a signal arrives, then stops the nodes.
@@ -138,13 +169,14 @@ pub(super) async fn stay(
     let _guard = await_lock(&cluster.name, &mut signals).await?;
     // Reload the record, because another command may have restarted a node.
     let current = LocalCluster::load(&cluster.name)?.unwrap_or(cluster);
-    stop(&current.nodes, StopMode::keeping_data(current.keeps_data), &mut signals).await;
+    let unsaved = stop(&current.nodes, StopMode::keeping_data(current.keeps_data), &mut signals).await;
     for child in children.values_mut() {
         // Reap the process, which has already exited.
         let _ = child.wait();
     }
     relay(&mut tails);
     if current.keeps_data {
+        require_saved(&current, &unsaved)?;
         app.out.status(&format!("stopped; data is kept in {}", current.data_dir.display()));
         app.out
             .next(&format!("dcache cluster start {0}        to delete it: dcache cluster destroy {0}", current.name));
