@@ -11,7 +11,7 @@
 //! All changes are applied from the log, so this module is pure and never reads a clock: lease expiry arrives as a
 //! command. Data replication is in [`crate::replication`], and lease expiry is decided in [`crate::membership`].
 
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::{Incarnation, NodeId, NodeRecord, NodeState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ impl Registry {
             let is_alive = node.state == NodeState::Up;
             (node.id, RegisteredProcess { incarnation: node.incarnation, is_alive })
         };
-        Registry(nodes.map(registered).collect())
+        Registry(nodes.map(registered).cold_collect())
     }
 
     /// Registers `member` as alive, replacing any earlier process of its node.

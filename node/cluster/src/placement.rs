@@ -35,7 +35,7 @@ pub use replicas::place_replicas;
 pub(crate) use replicas::{Around, place_holders, place_replicas_around, replica_shares, targets, zone_cap};
 
 use crate::ring::Ring;
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -119,7 +119,7 @@ pub fn quotas(partitions: u16, nodes: &[Candidate], held: &BTreeMap<NodeId, u16>
     let total: u64 = nodes.values().map(|node| u64::from(node.weight)).sum();
     let exact = |node: &Candidate| u64::from(partitions) * u64::from(node.weight);
     let mut quotas: BTreeMap<NodeId, u16> =
-        nodes.values().map(|node| (node.id, (exact(node) / total) as u16)).collect();
+        nodes.values().map(|node| (node.id, (exact(node) / total) as u16)).cold_collect();
     let mut left = u64::from(partitions) - quotas.values().map(|quota| u64::from(*quota)).sum::<u64>();
     // Each zone's deficit against its exact share, in units of `1 / total` partitions.
     let mut short: BTreeMap<&str, i64> = BTreeMap::new();
@@ -173,7 +173,7 @@ pub(crate) fn held(primary: &[Option<NodeId>]) -> BTreeMap<NodeId, u16> {
 pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas: &BTreeMap<NodeId, u16>) {
     let now = held(primary);
     let mut held: BTreeMap<NodeId, u16> =
-        quotas.keys().map(|node| (*node, now.get(node).copied().unwrap_or_default())).collect();
+        quotas.keys().map(|node| (*node, now.get(node).copied().unwrap_or_default())).cold_collect();
     // Visit nodes in partition order, so that each can release partitions next to those that its neighbour released.
     let mut met = BTreeSet::new();
     let is_first = |node: &NodeId| quotas.contains_key(node) && met.insert(*node);
@@ -185,7 +185,7 @@ pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas
         held.insert(node, held[&node] - surplus);
     }
     let mut capacity: BTreeMap<NodeId, usize> =
-        quotas.iter().map(|(node, quota)| (*node, usize::from(quota - held[node]))).collect();
+        quotas.iter().map(|(node, quota)| (*node, usize::from(quota - held[node]))).cold_collect();
     let has_capacity = |node: &&&Candidate| capacity.get(&node.id).is_some_and(|capacity| *capacity > 0);
     let ring = Ring::new(distinct(nodes).values().filter(has_capacity).map(|node| (node.id, node.weight)));
     fill(primary, &ring, &mut capacity);
@@ -203,7 +203,7 @@ pub fn moves(today: &[Assignment], next: &[Assignment]) -> Vec<Reassignment> {
 
 /// Returns the nodes with a non-zero weight by ID, so that the caller's ordering cannot affect the result.
 fn distinct(nodes: &[Candidate]) -> BTreeMap<NodeId, &Candidate> {
-    nodes.iter().filter(|node| node.weight > 0).map(|node| (node.id, node)).collect()
+    nodes.iter().filter(|node| node.weight > 0).map(|node| (node.id, node)).cold_collect()
 }
 
 /// A half-open range of adjacent partitions.

@@ -14,6 +14,7 @@ pub mod schedule;
 use crate::metadata::{Metadata, OperationStep};
 use dcache_protocol::operation::{Operation, OperationState};
 use dcache_protocol::snapshot::{FORMAT, Manifest, Snapshot, SnapshotFile};
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NodeId, NodeState, PartitionId};
 use std::time::Duration;
 
@@ -69,7 +70,11 @@ pub fn manifest(metadata: &Metadata, operation: &Operation, snapshot: &Snapshot,
         entries: files.iter().map(|file| file.entries).sum(),
         bytes: files.iter().map(|file| file.bytes).sum(),
         namespaces: metadata.namespaces.values().cloned().collect(),
-        libraries: metadata.libraries.iter().map(|(name, library)| (name.clone(), library.code.to_string())).collect(),
+        libraries: metadata
+            .libraries
+            .iter()
+            .map(|(name, library)| (name.clone(), library.code.to_string()))
+            .cold_collect(),
         files,
     }
 }

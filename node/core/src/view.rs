@@ -25,6 +25,7 @@ use dcache_keyspace::Slots;
 use dcache_keyspace::namespaces::Namespaces;
 use dcache_protocol::level::{EPOCHS, ROUNDS};
 use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins};
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{
     Epoch, Incarnation, NamespaceSpec, NodeId, NodeState, PartitionId, SLOTS, Slot, SlotRange, slot_in,
 };
@@ -136,7 +137,8 @@ impl View {
         // entries.
         let before = before.filter(|before| before.is_of(&metadata, member));
         let mut nodes = nodes_of(&metadata);
-        let index_of: BTreeMap<NodeId, u16> = nodes.iter().zip(0u16..).map(|(node, index)| (node.id, index)).collect();
+        let index_of: BTreeMap<NodeId, u16> =
+            nodes.iter().zip(0u16..).map(|(node, index)| (node.id, index)).cold_collect();
         let owner = |partition: &Configuration| {
             let Some(index) = partition.holder().and_then(|id| index_of.get(&id)).copied() else { return NO_OWNER };
             // If the primary is an earlier incarnation of this node, its data is lost and this process must not serve
@@ -199,8 +201,12 @@ impl View {
         if before.metadata.partitions != self.metadata.partitions {
             return;
         }
-        self.handed_over =
-            before.handed_over.iter().filter(|(_, since)| is_late(**since, now)).map(|(&id, &at)| (id, at)).collect();
+        self.handed_over = before
+            .handed_over
+            .iter()
+            .filter(|(_, since)| is_late(**since, now))
+            .map(|(&id, &at)| (id, at))
+            .cold_collect();
         let was_mine = |index: usize| before.owners[index] == before.my_index && before.my_index != NO_OWNER;
         let is_mine = |index: usize| self.owners[index] == self.my_index;
         let lost = (0..self.owners.len()).filter(|&index| was_mine(index) && !is_mine(index));

@@ -41,6 +41,7 @@ use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::Node;
 use dcache_protocol::control::DiskStats;
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use dir::StoreDir;
 use disk::{Disk, LocalDisk};
@@ -209,7 +210,7 @@ impl Store {
                 };
                 (file.partition, file)
             })
-            .collect();
+            .cold_collect();
         for (last, entry) in last.iter().flat_map(Last::entries) {
             let LastPartition { partition, generation, term, seq, is_empty } = *entry;
             let is_as_then = |file: &StoredPartition| (file.generation, file.term, file.seq) == (generation, term, seq);

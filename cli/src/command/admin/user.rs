@@ -19,6 +19,7 @@ use dcache_app::{App, is_describing};
 use dcache_client::{Control, Login};
 use dcache_protocol::control::{UserChange, UserRefusal, UserStatus};
 use dcache_protocol::encoding::to_hex;
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::user::{DEFAULT_USER, User, any_command, hash_password, joined_rules};
@@ -187,7 +188,7 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
     if target.protected || disables_login && can_prompt {
         app.confirm(&format!("{verb} user {name}: {with_role}{}?", after.shown()), Danger::Moderate, &target)?;
     }
-    let roles = role.map(|role| (name.clone(), role)).into_iter().collect();
+    let roles = role.map(|role| (name.clone(), role)).into_iter().cold_collect();
     let change = UserChange { roles, ..of_one(name, args.rules.clone()) };
     let changed = control.change_users(&change).await?;
     let Some(user) = changed.first() else {

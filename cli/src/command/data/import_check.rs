@@ -11,6 +11,7 @@ use dcache_node::commands::{self, differences};
 use dcache_node::config::redis::{RedisConfig, Verdict, changed_setting, classify, node_memory_for};
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::size::format_size;
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NamespaceSpec, Persist};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -86,7 +87,7 @@ impl Report {
             .lines()
             .filter_map(|line| line.split_once(':'))
             .map(|(name, value)| (name.into(), value.into()))
-            .collect();
+            .cold_collect();
         let version = info.get("valkey_version").or(info.get("redis_version")).cloned().unwrap_or_default();
         let mut report = Report { version, ..Report::default() };
         for (name, stats) in &info {
@@ -197,7 +198,7 @@ impl Report {
         namespace.extend((redis.persist() != Persist::Off).then(|| format!(" --persist {}", redis.persist())));
         self.configuration = vec![start, namespace];
         let settings: BTreeMap<_, _> =
-            redis.values.iter().filter_map(|(name, value)| changed_setting(name, value)).collect();
+            redis.values.iter().filter_map(|(name, value)| changed_setting(name, value)).cold_collect();
         let set = |(name, value)| format!("dcache config set {}", quoted(&format!("{name}={value}")));
         self.configuration.extend(settings.into_iter().map(set));
         self.configuration.extend(has_users.then(|| "dcache user import FILE  # the output of ACL LIST".into()));
@@ -228,7 +229,7 @@ fn text(value: &Value) -> String {
 }
 
 fn pairs(value: &Value) -> Fields {
-    value.as_slice().unwrap_or_default().chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).collect()
+    value.as_slice().unwrap_or_default().chunks_exact(2).map(|pair| (text(&pair[0]), text(&pair[1]))).cold_collect()
 }
 
 /// Returns a number from a list such as `calls=3,usec=9`.

@@ -18,7 +18,7 @@
 
 use super::{Assignment, Candidate, distinct};
 use dcache_protocol::NodeId;
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Returns `table` with replicas added, so that each partition has `replicas` holders including its primary, if there
@@ -80,7 +80,7 @@ pub(crate) fn replica_shares(
         ground.backups_today(today, *partition).into_iter().for_each(|node| floors[node] += 1);
     }
     let shares = ground.shares(&floors);
-    ground.nodes.into_iter().zip(shares).collect()
+    ground.nodes.into_iter().zip(shares).cold_collect()
 }
 
 /// Chooses the holders of each partition without deciding which is the primary. Each node gets its share, with as few
@@ -273,7 +273,7 @@ impl Ground {
         let fits = |cap: &usize| sizes.iter().map(|size| (*size).min(*cap)).sum::<usize>() >= bounded;
         let zone_cap = (bounded.div_ceil(names.len().max(1))..=bounded).find(fits).unwrap_or(bounded);
         let mut ground = Ground {
-            number_of: ids.iter().enumerate().map(|(number, id)| (*id, number)).collect(),
+            number_of: ids.iter().enumerate().map(|(number, id)| (*id, number)).cold_collect(),
             weights: by_id.values().map(|node| u64::from(node.weight)).collect(),
             held: vec![0; ids.len()],
             nodes: ids,

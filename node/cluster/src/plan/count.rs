@@ -11,7 +11,7 @@ use super::situation::Situation;
 use crate::placement::{
     Assignment, Candidate, held, place_holders, place_replicas_around, quotas, replica_shares, settle,
 };
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Maximum number of times that placement is repeated when the shares cannot be met.
@@ -144,7 +144,7 @@ fn primaries(situation: &Situation, today: &[Assignment]) -> Primaries {
         .map(|number| if situation.is_fixed(number) { placeholder } else { today_of(number) })
         .collect();
     let free: BTreeMap<NodeId, u16> =
-        quotas.iter().map(|(node, quota)| (*node, quota - fixed.get(node).copied().unwrap_or_default())).collect();
+        quotas.iter().map(|(node, quota)| (*node, quota - fixed.get(node).copied().unwrap_or_default())).cold_collect();
     settle(&mut placed, &situation.nodes, &free);
     let shares = replica_shares(&situation.nodes, situation.replicas, today, &situation.around, &quotas);
     roles::exchange(situation, &shares, &mut placed);
@@ -183,7 +183,7 @@ fn quotas_around(
 /// none. Returns whether any were added.
 fn complete(situation: &Situation, after: &mut [Vec<NodeId>]) -> bool {
     let mut is_short = false;
-    let mut count: BTreeMap<NodeId, usize> = situation.nodes.iter().map(|node| (node.id, 0)).collect();
+    let mut count: BTreeMap<NodeId, usize> = situation.nodes.iter().map(|node| (node.id, 0)).cold_collect();
     for node in after.iter().flatten() {
         count.entry(*node).and_modify(|count| *count += 1);
     }

@@ -25,7 +25,7 @@ use super::count::holders;
 use super::situation::Situation;
 use super::{Balance, Load, NodeId};
 use crate::placement::{targets, zone_cap};
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Tolerated deviation of a node from its target, in percent.
@@ -105,8 +105,8 @@ impl<'a> LoadTable<'a> {
     fn new(situation: &'a Situation, load: &'a Load, by: Balance) -> LoadTable<'a> {
         let nodes: Vec<NodeId> = situation.nodes.iter().map(|node| node.id).collect();
         LoadTable {
-            numbers: nodes.iter().enumerate().map(|(number, node)| (*node, number)).collect(),
-            zones: situation.nodes.iter().map(|node| (node.id, node.zone.as_str())).collect(),
+            numbers: nodes.iter().enumerate().map(|(number, node)| (*node, number)).cold_collect(),
+            zones: situation.nodes.iter().map(|node| (node.id, node.zone.as_str())).cold_collect(),
             zone_cap: zone_cap(&situation.nodes, situation.replicas),
             after: situation.today.clone(),
             held: vec![0; nodes.len()],

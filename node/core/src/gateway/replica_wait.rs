@@ -21,6 +21,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,7 +60,7 @@ pub(crate) fn wait(
         Some(0) => WAIT_MAX,
         Some(timeout) => Duration::from_millis(timeout.unsigned_abs()).min(WAIT_MAX),
     };
-    let partitions: BTreeMap<_, _> = written.iter().map(|number| (number, Reached::default())).collect();
+    let partitions: BTreeMap<_, _> = written.iter().map(|number| (number, Reached::default())).cold_collect();
     let awaited = AwaitedReplicas {
         least: u64::try_from(least).unwrap_or(0),
         until: node.now() + timeout,

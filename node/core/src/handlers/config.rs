@@ -22,7 +22,7 @@ use dcache_protocol::namespace::{DATABASES, NamespaceSpec};
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::settings::SettingValues;
 use dcache_protocol::size::parse_size;
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::user::DEFAULT_USER;
 
 /// A setting that `CONFIG GET` reports, and the way to change it.
@@ -351,7 +351,7 @@ pub fn config_resetstat(context: &mut Context<'_>) -> Result<(), WireError> {
         traffic: node.traffic(),
         connections: node.clients().total(),
         rejected: node.clients().rejected(),
-        commands: commands.filter(|(_, (totals, _))| totals.received() > 0).collect(),
+        commands: commands.filter(|(_, (totals, _))| totals.received() > 0).cold_collect(),
         errors: node.stats().errors(),
     };
     *node.info_base.lock() = base;

@@ -20,6 +20,7 @@ use crate::monitoring::history::InfoBase;
 use dcache_protocol::control::Traffic;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NamespaceSpec, NodeRecord, REDIS_VERSION, VERSION};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -425,7 +426,7 @@ fn mean_ttls(context: &Context<'_>, databases: &[u16]) -> BTreeMap<u16, u64> {
             break;
         }
     }
-    sums.into_iter().map(|(database, (sum, count))| (database, sum / count)).collect()
+    sums.into_iter().map(|(database, (sum, count))| (database, sum / count)).cold_collect()
 }
 
 fn keyspace_section(context: &Context<'_>, lines: &mut InfoLines) {

@@ -15,7 +15,7 @@ pub mod sampler;
 
 use dcache_protocol::advice::NamespaceCurve;
 use dcache_protocol::misses::NodeMisses;
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::usage::{
     RequestCounts, SampledKeys, SampledRow, SampledUsage, StoredKey, Usage, UsageBy, UsageRow,
 };
@@ -127,7 +127,7 @@ fn group(rows: RowsByName, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, Sto
     let requested = rows.0.keys().map(|(_, name)| name.as_str());
     let names: BTreeSet<&str> = requested.chain(stored.iter().map(|(key, _)| key.name.as_str())).collect();
     let names: Vec<&str> = names.into_iter().collect();
-    let groups: BTreeMap<&str, String> = names.iter().copied().zip(groups::groups(&names)).collect();
+    let groups: BTreeMap<&str, String> = names.iter().copied().zip(groups::groups(&names)).cold_collect();
     let (mut grouped, mut stored_groups) = (RowsByName::default(), StoredGroups::new());
     for (key, weight) in stored {
         let (group, namespace) = (groups[key.name.as_str()].clone(), key.namespace.clone());

@@ -26,6 +26,7 @@ use dcache_protocol::FailureTimeout;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::sort::ColdCollect;
 use dcache_rdb::payload;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -273,7 +274,7 @@ impl Machine {
         let registered = self.load(code, LOAD_TIMEOUT);
         // Loading may have allocated a lot of memory.
         self.tidy();
-        let functions = registered?.into_iter().map(|(name, (function, _))| (name, function)).collect();
+        let functions = registered?.into_iter().map(|(name, (function, _))| (name, function)).cold_collect();
         Ok((name, Library { code: code.into(), functions }))
     }
 

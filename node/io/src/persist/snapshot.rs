@@ -30,6 +30,7 @@ use dcache_core::replication::saving::Savable;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{Operation, OperationId, OperationState};
 use dcache_protocol::snapshot::{MANIFEST_FILE, Snapshot, SnapshotFile};
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NodeId, PartitionId};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -154,7 +155,7 @@ impl Store {
             return Ok(());
         }
         let savable: BTreeMap<PartitionId, Savable> =
-            self.core.savable().into_iter().map(|of| (of.partition, of)).collect();
+            self.core.savable().into_iter().map(|of| (of.partition, of)).cold_collect();
         // Skip partitions that are not savable yet, because this node is only about to start serving them.
         for part in due.iter().filter_map(|number| savable.get(number)) {
             let file = match target.found(memory, part.partition) {

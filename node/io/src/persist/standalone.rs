@@ -10,6 +10,7 @@ use super::disk::unless_missing;
 use dcache_cluster::disk_recovery::FileState;
 use dcache_cluster::failover::{DiskRecovery, Member};
 use dcache_cluster::metadata::Metadata;
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{Incarnation, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -51,7 +52,8 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
     let bytes = store.disk.read(&store.data_dir.join(UNSERVED_FILE)).ok().flatten();
     let file = bytes.and_then(|bytes| serde_json::from_slice::<UnservedFile>(&bytes).ok());
     let file = file.filter(|file| Some(file.written_by) == before);
-    let served_by: BTreeMap<PartitionId, Incarnation> = file.into_iter().flat_map(|file| file.partitions).collect();
+    let served_by: BTreeMap<PartitionId, Incarnation> =
+        file.into_iter().flat_map(|file| file.partitions).cold_collect();
     let member = store.core.config().member();
     let stored = store.stored().into_iter();
     for file in stored.filter(|file| matches!(file.state, FileState::Intact | FileState::Unreadable)) {

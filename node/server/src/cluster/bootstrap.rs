@@ -21,6 +21,7 @@ use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, In
 use dcache_protocol::level::FAILURE_TIMEOUT;
 use dcache_protocol::namespace::{ClusterShape, REPLICAS_MAX, is_name};
 use dcache_protocol::size::format_duration_ms;
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{Addresses, FailureTimeout, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -63,7 +64,7 @@ impl Cluster {
         if dry_run {
             return Ok(InitResult { outcome: InitOutcome::Planned, cluster_id: String::new(), plan });
         }
-        let known: BTreeMap<NodeId, Addresses> = records.iter().map(|n| (n.id, n.addresses.clone())).collect();
+        let known: BTreeMap<NodeId, Addresses> = records.iter().map(|n| (n.id, n.addresses.clone())).cold_collect();
         self.adopt_all(cluster_id, &spec, &known, drop_keys).await?;
         let voters: Vec<NodeId> = records.iter().take(voters_of(records.len())).map(|node| node.id).collect();
         self.elect(&voters, &records).await?;

@@ -14,6 +14,7 @@ use dcache_node_raft::MetadataLog;
 use dcache_protocol::NodeState;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::level::{PERSIST, RECORDED_FLUSHES};
+use dcache_protocol::sort::ColdCollect;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -35,7 +36,7 @@ pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut Los
             _ => None,
         }
     });
-    let files: BTreeMap<Member, Vec<StoredPartition>> = join_all(calls).await.into_iter().flatten().collect();
+    let files: BTreeMap<Member, Vec<StoredPartition>> = join_all(calls).await.into_iter().flatten().cold_collect();
     if let Some(command) = waiting.step(process::monotonic(), &metadata, &files)
         && let Err(error) = log.propose(command, cluster.shared.failure_timeout().quick_request()).await
     {

@@ -25,6 +25,7 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::paths::expand_dir;
 use dcache_protocol::Persist;
 use dcache_protocol::size::format_duration_ms;
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::user::hash_password;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -281,7 +282,7 @@ pub fn changed_setting(name: &str, value: &str) -> Option<(&'static str, String)
 fn limited_classes(limits: &str) -> String {
     let limits = limits.to_ascii_lowercase();
     let words: Vec<&str> = limits.split_ascii_whitespace().collect();
-    let mut classes: BTreeMap<&str, &[&str]> = words.chunks(4).map(|class| (class[0], class)).collect();
+    let mut classes: BTreeMap<&str, &[&str]> = words.chunks(4).map(|class| (class[0], class)).cold_collect();
     classes
         .retain(|name, class| class.len() < 4 || bytes_of(class[1]) != Some(0) && !["slave", "replica"].contains(name));
     classes.into_values().collect::<Vec<_>>().concat().join(" ")

@@ -16,6 +16,7 @@ use dcache_node_io::net::stream::Incoming;
 use dcache_node_io::sys::{process, threads};
 use dcache_node_io::telemetry;
 use dcache_protocol::namespace::DEFAULT;
+use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::user::{DEFAULT_USER, any_command};
 use dcache_protocol::{NamespaceSpec, Persist};
 use serde::{Deserialize, Serialize};
@@ -108,7 +109,7 @@ fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<
     spec.memory_max_bytes = redis.maxmemory();
     spec.persist = default_persistence(redis, spec.persist, metadata);
 
-    let mut values: BTreeMap<_, _> = before.settings.iter().map(|name| (name.clone(), None)).collect();
+    let mut values: BTreeMap<_, _> = before.settings.iter().map(|name| (name.clone(), None)).cold_collect();
     values.extend(redis.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
     let is_removed = |name: &&String| {
         *name != DEFAULT_USER && !redis.users.contains_key(*name) && metadata.users.contains_key(*name)

@@ -5,7 +5,7 @@
 //! Ratios are recomputed. Percentiles cannot be merged, so the maximum over all nodes is reported.
 
 use super::human;
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use std::collections::BTreeMap;
 
 /// Fields that are summed. Fields with several values, as in the `Namespaces` section, are merged by [`parts`].
@@ -96,7 +96,7 @@ fn sections(text: &str) -> Vec<(&str, InfoFields<'_>)> {
 /// Merges the `INFO` output of several nodes. The first text must be the receiving node's.
 pub(crate) fn join(texts: &[String]) -> String {
     let nodes: Vec<BTreeMap<&str, InfoFields<'_>>> =
-        texts.iter().map(|text| sections(text).into_iter().collect()).collect();
+        texts.iter().map(|text| sections(text).into_iter().cold_collect()).collect();
     let mut joined = String::new();
     for (section, own) in texts.first().map(|own| sections(own)).unwrap_or_default() {
         let others = nodes[1..].iter().filter_map(|node| node.get(section));
@@ -169,7 +169,7 @@ fn ratio(name: &str, before: &[(&str, String)]) -> Option<String> {
 /// Merges a field that holds several values, such as `calls=1,usec=7`.
 fn parts(values: &[String]) -> String {
     let nodes: Vec<BTreeMap<&str, &str>> =
-        values.iter().map(|value| value.split(',').filter_map(|part| part.split_once('=')).collect()).collect();
+        values.iter().map(|value| value.split(',').filter_map(|part| part.split_once('=')).cold_collect()).collect();
     let sum = |name: &str| -> f64 { nodes.iter().filter_map(|node| node.get(name)).map(|value| number(value)).sum() };
     let part = |(name, first): (&str, &str)| {
         let all: Vec<String> = nodes.iter().filter_map(|node| node.get(name)).map(|value| value.to_string()).collect();

@@ -17,7 +17,7 @@ use dcache_protocol::control::{
     NodeStatus, OperationBrief, PartitionTable,
 };
 use dcache_protocol::operation::{MoveState, Operation};
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use dcache_protocol::usage::UsageBy;
 use dcache_protocol::{FailureTimeout, Incarnation, NodeId, NodeRecord, NodeState, PartitionId, SlotRange};
@@ -158,7 +158,7 @@ impl Cluster {
             }
         });
         let columns: Vec<Option<PartitionColumns>> = join_all(calls).await;
-        let index: BTreeMap<NodeId, usize> = records.iter().enumerate().map(|(i, node)| (node.id, i)).collect();
+        let index: BTreeMap<NodeId, usize> = records.iter().enumerate().map(|(i, node)| (node.id, i)).cold_collect();
         let mut table = PartitionTable {
             epoch: metadata.epoch,
             nodes: records.iter().map(|node| node.name.clone()).collect(),

@@ -13,7 +13,7 @@ use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::history::ClusterHistory;
 use dcache_protocol::level::{COMPRESSION, HISTORY, USAGE};
 use dcache_protocol::misses::{Misses, NodeMisses};
-use dcache_protocol::sort::ColdSort;
+use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{
     KeySample, LIMIT_MAX, LargestKeys, ROWS_MAX, SampledKeys, SlowLogReason, SlowRequest, SlowRequests, Usage, UsageBy,
@@ -181,7 +181,7 @@ impl Cluster {
             _ => None,
         };
         let (nodes, missing) = self.query_all(Call::History, extract).await;
-        ClusterHistory { nodes: nodes.into_iter().collect(), missing }
+        ClusterHistory { nodes: nodes.into_iter().cold_collect(), missing }
     }
 
     /// Returns the error replies that clients have received (`GET /v1/errors`).
