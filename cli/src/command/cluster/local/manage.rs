@@ -201,7 +201,8 @@ async fn start_some(app: &App, cluster: &mut LocalCluster, indexes: &[usize], un
             }
 
             let serves = |node: &LocalNode| status.nodes.iter().any(|member| node.is(member) && member.serves());
-            if status.quorum && indexes.iter().all(|&index| serves(&cluster.nodes[index])) {
+            let are_listed = status.quorum && indexes.iter().all(|&index| serves(&cluster.nodes[index]));
+            if are_listed && all_know_their_cluster(app, cluster).await {
                 return Ok(());
             }
         }
@@ -211,6 +212,19 @@ async fn start_some(app: &App, cluster: &mut LocalCluster, indexes: &[usize], un
     Err(CliError::new(Exit::Timeout, "the nodes did not rejoin the cluster in time")
         .hint(format!("start all nodes: dcache cluster start {}", cluster.name))
         .hint("or increase the timeout: --wait-timeout 2m"))
+}
+
+/// Returns whether every running node has applied the cluster's metadata. After a crash, the others may still list a
+/// node as up while it waits for the log.
+async fn all_know_their_cluster(app: &App, cluster: &LocalCluster) -> bool {
+    for node in cluster.nodes.iter().filter(|node| LocalCluster::is_running(node)) {
+        let Ok(control) = control(app, node, STATUS_TIMEOUT) else { return false };
+        if !control.cluster().await.is_ok_and(|status| status.formed) {
+            return false;
+        }
+    }
+
+    true
 }
 
 /// Stops or kills the selected nodes that are running.
