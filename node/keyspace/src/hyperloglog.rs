@@ -259,10 +259,13 @@ mod tests {
     fn encodings_round_trip_and_reject_corruption() {
         let mut registers = [0; REGISTERS];
         for number in 0..2000u32 {
-            let text = write(&registers, true);
-            assert!(text[4] == 1 || number > 200, "small sets use the sparse encoding");
-            assert_eq!(*read(&text).expect("one").expect("not corrupt"), registers);
-            assert_eq!(*read(&write(&registers, false)).expect("one").expect("not corrupt"), registers);
+            if number % dcache_test_size::sized(20, 1) == 0 {
+                let text = write(&registers, true);
+                assert!(text[4] == 1 || number > 200, "small sets use the sparse encoding");
+                assert_eq!(*read(&text).expect("one").expect("not corrupt"), registers);
+                assert_eq!(*read(&write(&registers, false)).expect("one").expect("not corrupt"), registers);
+            }
+
             let (place, rank) = place_of(&number.to_be_bytes());
             registers[place] = registers[place].max(rank);
         }

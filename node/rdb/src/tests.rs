@@ -9,6 +9,7 @@ use super::value::{Element, StreamCounts};
 use super::write::{FileWriter, ValueWriter};
 use super::{Id, RdbKind, RdbVersion, types};
 use dcache_protocol::resp::value::Value;
+use dcache_test_size::sized;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
@@ -92,6 +93,8 @@ fn value() -> impl Strategy<Value = (RdbKind, Vec<Element>)> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(sized(32, 256)))]
+
     #[test]
     fn payloads_round_trip((kind, elements) in value(), is_valkey: bool) {
         let version = if is_valkey { RdbVersion::VALKEY_9 } else { RdbVersion::REDIS_7_4 };

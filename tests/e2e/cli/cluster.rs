@@ -38,6 +38,7 @@ fn local_cluster_from_init_to_destroy() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn init_restarts_dead_node_whose_port_is_taken() {
     let home = Home::for_failover();
     let mut local = Local::start(&home, "mended", 3);
@@ -58,6 +59,7 @@ fn init_restarts_dead_node_whose_port_is_taken() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn node_without_data_directory_rejoins_its_cluster() {
     let home = Home::for_failover();
     let mut local = Local::start(&home, "robbed", 3);
@@ -90,6 +92,7 @@ fn status_works_while_one_node_hangs() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn concurrent_inits_get_distinct_ports() {
     let homes: Vec<Home> = (0..10).map(|_| Home::new()).collect();
     let locals: Vec<Local> = std::thread::scope(|scope| {

@@ -51,6 +51,35 @@ fn added_node_joins_with_mutual_tls() {
 }
 
 #[test]
+fn removing_the_leader_of_two_keeps_the_quorum() {
+    remove_one_of_two("n1", "n2");
+}
+
+#[test]
+#[cfg(feature = "slow")]
+fn removing_the_follower_of_two_keeps_the_quorum() {
+    remove_one_of_two("n2", "n1");
+}
+
+/// Grows a cluster from n1 to two voters and removes one. With mutual TLS, a removed node can no longer connect.
+fn remove_one_of_two(removed: &str, kept: &str) {
+    let home = Home::new();
+    let _local = Local::start_with(&home, "pair", 1, &["--partitions", "4"]);
+    ok(&home, "set k v");
+    ok(&home, "cluster secure --yes");
+    ok(&home, "cluster add --local");
+    wait_until("both nodes vote", || (member(&home, "n2")["voter"] == true).then_some(()));
+
+    let flags = "--drain --force=last-replica --yes --wait-timeout 1m";
+    ok(&home, &format!("cluster remove {removed} --confirm {removed} {flags}"));
+    wait_until("the removed node has exited", || (pids(&home).len() == 1).then_some(()));
+
+    ok(&home, "namespace set after --prefix after:");
+    assert_eq!(member(&home, kept)["partitions"], 4);
+    assert_eq!(ok(&home, "get k").stdout, b"v");
+}
+
+#[test]
 fn failed_add_keeps_only_nodes_that_joined() {
     let home = Home::new();
     let _local = Local::start_with(&home, "halfway", 1, &["--partitions", "4"]);
@@ -96,6 +125,23 @@ fn single_nodes_are_killed_and_started() {
     wait_until("n1 is down", || (member(&home, "n1")["state"] == "down").then_some(()));
     ok(&home, "cluster forget n1 --force=last-replica --yes --confirm n1");
     assert_eq!(running(), [true, true]);
+}
+
+#[test]
+fn stop_reports_a_failed_save() {
+    let home = Home::new();
+    let _local = Local::start_with(&home, "unsaved", 1, &["--partitions", "1"]);
+    ok(&home, "namespace set default --persist 1h");
+    ok(&home, "set k old");
+    ok(&home, "cluster stop");
+    ok(&home, "cluster start");
+
+    std::fs::create_dir(home.path().join("data/dcache/local/unsaved/n1/store/00000.tmp")).unwrap();
+    ok(&home, "set k new");
+    let stopped = home.run(&["cluster", "stop"]);
+
+    assert!(stopped.code == 9 && stopped.stderr.contains("may not have saved"), "{stopped:?}");
+    assert_eq!(pids(&home), [None]);
 }
 
 #[test]

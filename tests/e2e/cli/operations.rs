@@ -210,6 +210,7 @@ fn plan_file_is_valid_for_one_topology() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn irreversible_removal_requires_the_node_name() {
     let home = Home::new();
     let nodes = three(&home, "");
@@ -238,6 +239,7 @@ fn irreversible_removal_requires_the_node_name() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn operation_continues_without_watcher_until_cancelled() {
     let home = Home::new();
     let nodes = three(&home, "");
@@ -333,6 +335,7 @@ fn operation_continues_without_watcher_until_cancelled() {
 /// Kills the node that the watcher polls, which is also the leader. Another node becomes leader, and the watcher
 /// switches endpoints.
 #[test]
+#[cfg(feature = "slow")]
 fn watcher_survives_failure_of_its_endpoint() {
     let home = Home::for_failover();
     let mut nodes = three(&home, "");
@@ -359,6 +362,7 @@ fn watcher_survives_failure_of_its_endpoint() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn check_fails_until_dead_nodes_are_forgotten() {
     let home = Home::for_failover();
     let mut nodes = three(&home, "");

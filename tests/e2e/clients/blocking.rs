@@ -172,6 +172,7 @@ fn shutdown_closes_local_waiters_while_remote_ones_resume() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn clients_stay_blocked_across_failover() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);

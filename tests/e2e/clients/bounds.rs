@@ -13,7 +13,6 @@ fn resident_mib(pid: u32) -> u64 {
 }
 
 #[test]
-#[cfg(feature = "volume")]
 fn non_reading_client_is_closed_at_output_limit() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);

@@ -67,6 +67,18 @@ fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Rng) -> (Vec<St
 }
 
 #[test]
+fn node_stays_near_its_memory_limit() {
+    let home = Home::busy();
+    let nodes = [Node::start(&home, "n1", &["--memory", "16MiB"])];
+    let value = "v".repeat(64_000);
+    let set = |rng: &mut Rng| (vec!["SET".into(), rng.next_u64().to_string(), value.clone()], value.len());
+
+    let peaks = peak_during(&nodes, || fill(&nodes[0].gateway, 64 * MIB, 1, set));
+
+    assert!(peaks[0] <= allowed_mib(16), "{peaks:?} MiB");
+}
+
+#[test]
 #[cfg(feature = "volume")]
 fn replicated_nodes_stay_near_their_memory_limit() {
     const LIMIT_MIB: u64 = 64;

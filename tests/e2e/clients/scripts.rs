@@ -43,12 +43,14 @@ fn unkillable_script_stops_at_the_time_limit() {
     let node = Node::start(&home, "n1", &[]);
     let mut endless = RespClient::connect(&node.gateway);
     let mut other = RespClient::connect(&node.gateway);
+
+    // Until it has written, the script can still be killed.
+    let script = "redis.call('set', KEYS[1], 1) redis.log(redis.LOG_WARNING, 'has written') while true do end";
+    endless.send(&request(&["EVAL", script, "1", "held"]));
+    wait_until("the script has written", || node.log().contains("has written").then_some(()));
+    assert!(other.request(&["SCRIPT", "KILL"]).starts_with("-UNKILLABLE"));
+
     assert_eq!(other.request(&["CONFIG", "SET", "script-time-max", "1500"]), "+OK\r\n");
-    endless.send(&request(&["EVAL", "redis.call('set', KEYS[1], 1) while true do end", "1", "held"]));
-    wait_until("the script to run", || {
-        let reply = other.request(&["SCRIPT", "KILL"]);
-        reply.starts_with("-UNKILLABLE").then_some(())
-    });
     let reply = String::from_utf8(endless.reply()).unwrap();
     assert!(reply.starts_with("-ERR Script stopped: it ran longer than script-time-max"), "{reply}");
     assert_eq!(other.request(&["GET", "held"]), "$1\r\n1\r\n");
@@ -195,7 +197,7 @@ fn pipelined_scripts_and_commands_reply_in_order() {
 #[cfg(feature = "volume")]
 fn contending_short_scripts_all_get_replies() {
     const CLIENTS: usize = 8;
-    let pipelines: usize = dcache_harness::sized(10, 200);
+    let pipelines = 200;
     let home = Home::new();
     let node = Node::start(&home, "alone", &["--workers", "2"]);
     let count = |client: usize| {

@@ -173,6 +173,7 @@ fn partial_replies_count_as_buffers() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn transaction_takes_its_memory_only_from_evictable_keys() {
     let home = Home::busy();
     let value = "x".repeat(MIB);

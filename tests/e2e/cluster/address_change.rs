@@ -47,6 +47,7 @@ fn foreign_node_at_a_reused_address_is_ignored() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn cluster_reconnects_after_all_addresses_change() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
@@ -72,6 +73,7 @@ fn cluster_reconnects_after_all_addresses_change() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn losing_data_directories_in_turn_keeps_quorum() {
     let home = Home::new();
     let mut nodes = cluster(&home);

@@ -30,6 +30,7 @@ fn waiting_nodes_can_form_a_cluster() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn init_of_waiting_nodes_requires_their_password() {
     let home = Home::new();
     let password = home.file("password", "secret words\n");

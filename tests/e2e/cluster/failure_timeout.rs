@@ -57,6 +57,7 @@ fn paused_node_keeps_its_partitions() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn joined_and_restarted_nodes_keep_the_value() {
     let home = Home::new();
     let mut nodes = patient_cluster(&home);

@@ -152,6 +152,26 @@ impl<'a> FullCluster<'a> {
 }
 
 #[test]
+fn replica_count_rises_only_if_the_keys_fit() {
+    let home = Home::busy();
+    let mut cluster = FullCluster::start(&home, ["32MiB"; 3], "--eviction none --memory-max 2MiB");
+    cluster.fill(&["SET"], usize::MAX);
+
+    cluster.take(&Step::Refused("cluster drain n3"));
+    cluster.take(&Step::Refused("cluster replicas 2"));
+
+    assert_eq!(cluster.run("namespace set jobs --memory-max 12MiB").code, 0);
+    cluster.take(&Step::Succeeds("replicas 2 --guard-p99 off"));
+
+    let admin = Admin::of(&cluster.nodes[..1]);
+    wait_until("every partition has two replicas in sync", || {
+        let status = admin.status();
+        let in_sync: u16 = status.nodes.iter().map(|node| node.backups_in_sync).sum();
+        (status.replicas == 2 && in_sync == 2 * status.partitions).then_some(())
+    });
+}
+
+#[test]
 #[cfg(feature = "volume")]
 fn every_operation_keeps_the_keys_or_is_refused() {
     // The cases without a maximum fill the nodes themselves.
@@ -190,6 +210,7 @@ fn the_table_has_every_cluster_operation() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn full_replica_makes_its_primary_refuse_writes() {
     let home = Home::busy();
     let mut cluster = FullCluster::start(&home, ["64MiB", "64MiB", "16MiB"], "--eviction none --consistency strong");

@@ -51,6 +51,7 @@ fn wait_until_down(home: &Home, observer: &Node, index: usize) {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn late_node_costs_no_persisted_keys() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
@@ -70,6 +71,7 @@ fn late_node_costs_no_persisted_keys() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn keys_invalidated_by_name_stay_gone_after_a_crash() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
@@ -92,6 +94,7 @@ fn keys_invalidated_by_name_stay_gone_after_a_crash() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn paused_node_keeps_writes_made_after_an_invalidation() {
     let home = Home::for_failover();
     let nodes = cluster(&home);

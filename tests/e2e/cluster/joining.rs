@@ -30,6 +30,7 @@ fn entry(home: &Home, observer: &Node, name: &str) -> serde_json::Value {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn nodes_join_and_return_under_a_later_leader() {
     let home = Home::for_failover();
     let first = formed_of(&home, vec![Node::start(&home, "n1", &[])], SPEC).remove(0);
@@ -66,6 +67,7 @@ fn nodes_join_and_return_under_a_later_leader() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn forgotten_node_joins_again_with_its_old_directory() {
     for is_encrypted in [false, true] {
         let home = Home::for_failover();

@@ -168,7 +168,7 @@ fn node_without_data_directory_rejoins_under_its_name() {
 
 #[test]
 fn stats_report_replication_lag() {
-    let home = Home::for_failover();
+    let home = Home::new();
     let nodes = cluster(&home);
     let stats = || nodes[0].ok(&home, &["stats", "replication", "--node", "n1", "-o", "json"]).json();
     let links = || stats()["links"].clone();
@@ -202,7 +202,7 @@ fn stats_report_replication_lag() {
 
 #[test]
 fn events_are_ordered_and_identical_on_all_nodes() {
-    let home = Home::for_failover();
+    let home = Home::new();
     let nodes = cluster(&home);
     let mut follower = nodes[1].dcache(&home);
     let log = home.path().join("followed");
@@ -429,7 +429,7 @@ fn replicas_serve_reads_only_within_max_staleness() {
 
 #[test]
 fn wait_counts_replicas_with_the_clients_writes() {
-    let home = Home::for_failover();
+    let home = Home::new();
     let nodes = cluster(&home);
     let mut client = RespClient::connect(&nodes[0].gateway);
     assert_eq!(client.request(&["WAIT", "1", "1000"]), ":1\r\n", "without writes, every replica is up to date");
@@ -446,10 +446,11 @@ fn wait_counts_replicas_with_the_clients_writes() {
     assert_eq!(other.request(&["WAIT", "1", "0"]), ":1\r\n");
     assert!(other.request(&["WAIT", "1", "-1"]).starts_with("-ERR timeout is negative"));
     assert!(other.request(&["WAIT", "x", "1"]).starts_with("-ERR value is not an integer"));
+
+    let own = key_of(&status(&home, &nodes[0]), "n1", "e:");
     for node in &nodes[1..] {
         send("STOP", node.process.id());
     }
-    let own = key_of(&status_of(&nodes[0], &home), "n1", "e:");
     let mut client = RespClient::connect(&nodes[0].cluster);
     assert_eq!(client.request(&["SET", &own, "v"]), "+OK\r\n");
     assert_eq!(client.request(&["WAIT", "1", "100"]), ":0\r\n", "the replica is paused");
@@ -460,10 +461,6 @@ fn wait_counts_replicas_with_the_clients_writes() {
 }
 
 /// Returns the cluster status without requiring exit code 0, for use while some nodes do not respond.
-fn status_of(node: &Node, home: &Home) -> serde_json::Value {
-    node.run(home, &["cluster", "status", "-o", "json"]).json()
-}
-
 #[test]
 fn clients_read_their_own_writes_from_replicas() {
     let home = Home::new();

@@ -6,9 +6,12 @@ use dcache_harness::history::formed;
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
 
-const KEYS: usize = 600;
 const OK: &str = "+OK\r\n";
 const VALUE: &str = "$1\r\nv\r\n";
+
+fn key_count() -> usize {
+    sized(40, 600)
+}
 
 /// Starts the cluster, and fills the namespaces `any` and `zone`. The first two nodes share a zone.
 fn start(home: &Home) -> Vec<Node> {
@@ -27,7 +30,7 @@ fn start(home: &Home) -> Vec<Node> {
 }
 
 fn keys(mode: &str) -> Vec<String> {
-    (0..KEYS).map(|n| format!("{mode}:{n}")).collect()
+    (0..key_count()).map(|n| format!("{mode}:{n}")).collect()
 }
 
 /// Sums the samples whose lines satisfy `is_wanted`.
@@ -92,7 +95,7 @@ fn reads_stay_in_their_zone() {
             }
         })
     };
-    let pipelined = measure(&nodes, |client| assert_eq!(get_all(client), VALUE.repeat(KEYS)));
+    let pipelined = measure(&nodes, |client| assert_eq!(get_all(client), VALUE.repeat(key_count())));
     let mget = measure(&nodes, |client| {
         for keys in keys("zone").chunks(20) {
             let args: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
@@ -115,7 +118,7 @@ fn zone_reads_see_own_writes_and_invalidations() {
         let replies = pipeline(&mut writer, &[vec!["GET", key], vec!["SET", key, "w"], vec!["GET", key]]);
         assert_eq!(replies, format!("{VALUE}{OK}$1\r\nw\r\n"));
     }
-    for (n, key) in (1000..2000).zip(keys.iter().cycle()) {
+    for (n, key) in (1000..sized(1080, 2000)).zip(keys.iter().cycle()) {
         assert_eq!(writer.request(&["SET", key, &n.to_string()]), OK);
         let reader = if n % 2 == 0 { &mut pooled } else { &mut writer };
         assert_eq!(reader.request(&["GET", key]), format!("$4\r\n{n}\r\n"));
@@ -126,7 +129,12 @@ fn zone_reads_see_own_writes_and_invalidations() {
         wait_until_reads_stay(&nodes);
         assert!(!writer.request(&invalidation).starts_with('-'));
         for node in nodes.iter().rev() {
-            assert_eq!(get_all(&mut RespClient::connect(&node.gateway)), "$-1\r\n".repeat(KEYS), "{}", invalidation[1]);
+            assert_eq!(
+                get_all(&mut RespClient::connect(&node.gateway)),
+                "$-1\r\n".repeat(key_count()),
+                "{}",
+                invalidation[1]
+            );
         }
     }
 }

@@ -58,6 +58,7 @@ fn write_latency_includes_waiting_for_replicas() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn read_behind_a_script_reports_queue_time() {
     let home = Home::new();
     let nodes = cluster(&home);

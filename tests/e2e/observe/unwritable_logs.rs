@@ -7,6 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 #[test]
+#[cfg(feature = "slow")]
 fn unwritable_log_does_not_affect_the_node() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);

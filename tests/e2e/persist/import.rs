@@ -3,7 +3,7 @@
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::tls::{About, Authority, Pair};
-use dcache_harness::{Home, Local, Node, read_all, run_with_input, send, wait_until};
+use dcache_harness::{Home, Local, Node, Process, read_all, run_with_input, send, sized, wait_until};
 use std::path::PathBuf;
 use std::process::Stdio;
 
@@ -113,18 +113,17 @@ fn truncated_corrupt_and_foreign_files_are_reported() {
 }
 
 #[test]
-#[cfg(feature = "volume")]
 fn interrupted_import_resumes() {
-    const KEYS: usize = 300_000;
+    let count = sized(20_000, 300_000);
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    let path = home.file("dump.rdb", file_of(KEYS));
+    let path = home.file("dump.rdb", file_of(count));
     let mut client = RespClient::connect(&node.gateway);
     let mut import = node.dcache(&home);
     import.args(["import", path.to_str().unwrap(), "--timeout", "60s"]).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut import = import.spawn().unwrap();
     let mut keys = || client.request(&["DBSIZE"]).trim_start_matches(':').trim_end().parse::<usize>().unwrap();
-    wait_until("some batches of keys", || (keys() > 5000).then_some(()));
+    wait_until("some batches of keys", || (keys() > sized(2000, 5000)).then_some(()));
     // The pause blocks the import on its next reply.
     assert_eq!(client.request(&["CLIENT", "PAUSE", "100000", "WRITE"]), "+OK\r\n");
     send("INT", import.id());
@@ -134,8 +133,8 @@ fn interrupted_import_resumes() {
     client.request(&["CLIENT", "UNPAUSE"]);
     let rest = node.ok(&home, &["import", path.to_str().unwrap()]);
     assert!(rest.stderr.contains("resuming the interrupted run at byte"), "{rest:?}");
-    assert!(rest.text().contains(&format!("string  {KEYS}")), "the report covers the whole file: {rest:?}");
-    assert_eq!(client.request(&["DBSIZE"]), format!(":{KEYS}\r\n"));
+    assert!(rest.text().contains(&format!("string  {count}")), "the report covers the whole file: {rest:?}");
+    assert_eq!(client.request(&["DBSIZE"]), format!(":{count}\r\n"));
     let again = node.ok(&home, &["import", path.to_str().unwrap(), "--dry-run"]);
     assert!(!again.stderr.contains("resuming"), "{again:?}");
 }
@@ -165,9 +164,10 @@ fn cluster_round_trips_through_an_rdb_file() {
     let mut client = RespClient::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
     let path = sample("redis-8.8.rdb");
     home.ok(&["import", path.to_str().unwrap()]);
-    home.ok(&["import", home.file("dump.rdb", file_of(3000)).to_str().unwrap(), "--database", "0=2"]);
+    let keys = sized(200, 3000);
+    home.ok(&["import", home.file("dump.rdb", file_of(keys)).to_str().unwrap(), "--database", "0=2"]);
     let (before, out) = (contents(&mut client), home.path().join("out.rdb"));
-    assert!(before.len() > 3000);
+    assert!(before.len() > keys);
     let report = home.ok(&["export", "--rdb", out.to_str().unwrap(), "-o", "json"]).json();
     assert_eq!(report["keys"], before.len());
     client.request(&["FLUSHALL"]);
@@ -234,20 +234,19 @@ fn sync_streams_an_rdb_file_to_authorized_clients() {
 }
 
 #[test]
-#[cfg(feature = "volume")]
 fn keys_evicted_while_loading_are_reported() {
-    const KEYS: u64 = 150;
+    let keys: u64 = sized(40, 150);
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
-    for number in 0..KEYS {
+    for number in 0..keys {
         assert_eq!(client.request(&["SETRANGE", &format!("key:{number}"), "99999", "x"]), ":100000\r\n");
     }
     let (file, dir) = (home.path().join("dump.rdb"), home.path().to_str().unwrap());
     node.ok(&home, &["export", "--rdb", file.to_str().unwrap()]);
     let snapshot = node.ok(&home, &["snapshot", "create", "--to", dir, "-o", "json"]).json();
     client.request(&["FLUSHALL"]);
-    node.ok(&home, &["namespace", "set", "default", "--memory-max", "8MiB", "--yes"]);
+    node.ok(&home, &["namespace", "set", "default", "--memory-max", sized("2MiB", "8MiB"), "--yes"]);
     for args in
         [&["import", file.to_str().unwrap()][..], &["snapshot", "restore", snapshot["snapshot"].as_str().unwrap()]]
     {
@@ -256,12 +255,13 @@ fn keys_evicted_while_loading_are_reported() {
         assert_eq!(outcome.code, 9, "{outcome:?}");
         let report = outcome.json();
         let missing = report["skipped"]["evicted or deleted before the import finished"]["keys"].as_u64().unwrap();
-        assert_eq!(report["imported"]["string"], KEYS - missing, "{report}");
-        assert!(missing > KEYS / 3, "{report}");
+        assert_eq!(report["imported"]["string"], keys - missing, "{report}");
+        assert!(missing > keys / 3, "{report}");
     }
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn protected_context_guards_bulk_changes() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
@@ -308,4 +308,28 @@ fn tls_source_without_psync_is_scanned() {
     client.request(&["SELECT", "3"]);
     assert_eq!(client.request(&["GET", "k"]), "$1\r\nv\r\n");
     assert_ne!(client.request(&["TTL", "k"]), ":-1\r\n");
+}
+
+#[test]
+fn live_import_follows_writes_and_switches() {
+    let home = Home::new();
+    let [source, target] = ["old", "new"].map(|name| Node::start(&home, name, &[]));
+    let [mut writer, mut reader] = [&source, &target].map(|node| RespClient::connect(&node.gateway));
+    assert_eq!(writer.request(&["SET", "early", "v"]), "+OK\r\n");
+
+    let url = format!("redis://{}", source.gateway);
+    let mut command = target.dcache(&home);
+    command.args(["import", &url, "--live", "--scan"]).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut import = Process(command.spawn().unwrap());
+    wait_until("the key is copied", || (reader.request(&["EXISTS", "early"]) == ":1\r\n").then_some(()));
+
+    assert_eq!(writer.request(&["SET", "late", "v"]), "+OK\r\n");
+    assert_eq!(writer.request(&["DEL", "early"]), ":1\r\n");
+    let switched = target.ok(&home, &["import", &url, "--switch"]);
+
+    assert!(switched.stderr.contains("switch the clients over now"), "{switched:?}");
+    assert_eq!(reader.request(&["MGET", "early", "late"]), "*2\r\n$-1\r\n$1\r\nv\r\n");
+
+    send("INT", import.id());
+    assert_eq!(import.wait(), 130);
 }

@@ -12,7 +12,10 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-const KEYS: usize = 2_000;
+/// Returns the number of keys that [`fill`] writes.
+fn key_count() -> usize {
+    sized(500, 2_000)
+}
 
 fn binary() -> &'static Path {
     Path::new(dcache_harness::binary())
@@ -20,15 +23,15 @@ fn binary() -> &'static Path {
 
 fn fill(address: &str, prefix: &str, value: &str) {
     let mut client = RespClient::connect(address);
-    let requests: Vec<u8> = (0..KEYS).flat_map(|n| request(&["SET", &format!("{prefix}{n}"), value])).collect();
+    let requests: Vec<u8> = (0..key_count()).flat_map(|n| request(&["SET", &format!("{prefix}{n}"), value])).collect();
     client.send(&requests);
-    (0..KEYS).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
+    (0..key_count()).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
 }
 
 /// Returns how many of the keys exist, or `None` if some of their slots are not served.
 fn count(address: &str, prefix: &str) -> Option<usize> {
     let mut client = RespClient::connect(address);
-    let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
+    let keys: Vec<String> = (0..key_count()).map(|n| format!("{prefix}{n}")).collect();
     let args: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
     client.request(&args).trim().strip_prefix(':')?.parse().ok()
 }
@@ -113,7 +116,7 @@ fn restart_restores_only_persisted_namespaces() {
     node.wait_until_ready();
     assert_eq!(
         ["cart:", "s:"].map(|prefix| count(&node.gateway, prefix)),
-        [Some(KEYS); 2],
+        [Some(key_count()); 2],
         "a ready node serves its keys immediately"
     );
     assert_eq!(served(&node.gateway, "other:"), 0);
@@ -130,7 +133,7 @@ fn restart_restores_only_persisted_namespaces() {
     fill(&node.gateway, "s:", "newer");
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
-    assert_eq!((served(&node.gateway, "cart:"), served(&node.gateway, "s:")), (KEYS, 0));
+    assert_eq!((served(&node.gateway, "cart:"), served(&node.gateway, "s:")), (key_count(), 0));
 
     assert_eq!(RespClient::connect(&node.gateway).request(&["FLUSHALL"]), "+OK\r\n");
     kill(std::slice::from_mut(&mut node));
@@ -157,13 +160,13 @@ fn periodic_persistence_runs_while_serving_clients() {
     let is_written = || {
         let all: Vec<u8> = files(&home, "n1").iter().flat_map(|file| std::fs::read(file).unwrap_or_default()).collect();
         let count: usize = files(&home, "n1").iter().map(|file| keys_in(file, "a:", "last")).sum();
-        (count >= KEYS).then_some(all)
+        (count >= key_count()).then_some(all)
     };
     let all = wait_until("all keys are on disk", is_written);
     assert!(!all.windows(NOT_PERSISTED.len()).any(|window| window == NOT_PERSISTED.as_bytes()));
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
-    assert_eq!((served(&node.gateway, "a:"), served(&node.gateway, NOT_PERSISTED)), (KEYS, 0));
+    assert_eq!((served(&node.gateway, "a:"), served(&node.gateway, NOT_PERSISTED)), (key_count(), 0));
     assert_eq!(RespClient::connect(&node.gateway).request(&["GET", "a:7"]), "$4\r\nlast\r\n");
 }
 
@@ -175,7 +178,7 @@ fn partition_file_is_a_point_in_time_snapshot() {
     let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
-    let (mut round, mut now, mut before) = (0, vec![0; KEYS], BTreeMap::new());
+    let (mut round, mut now, mut before) = (0, vec![0; key_count()], BTreeMap::new());
     let written_at = || files(&home, "n1").iter().filter_map(|file| file.metadata().ok()?.modified().ok()).max();
     for _ in 0..4 {
         let mut client = RespClient::connect(&node.gateway);
@@ -184,8 +187,8 @@ fn partition_file_is_a_point_in_time_snapshot() {
             round += 1;
             before.insert(round, now.clone());
             let requests = |n| request(&["SET", &format!("{{t}}:{n}"), &round.to_string()]);
-            client.send(&(0..KEYS).flat_map(requests).collect::<Vec<u8>>());
-            (0..KEYS).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
+            client.send(&(0..key_count()).flat_map(requests).collect::<Vec<u8>>());
+            (0..key_count()).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
             now.fill(round);
             (written_at() > last).then_some(())
         });
@@ -193,7 +196,7 @@ fn partition_file_is_a_point_in_time_snapshot() {
         node = node.again(&home, binary());
         served(&node.gateway, "{t}:");
         let mut client = RespClient::connect(&node.gateway);
-        let got = (0..KEYS).map(|n| client.request(&["GET", &format!("{{t}}:{n}")]));
+        let got = (0..key_count()).map(|n| client.request(&["GET", &format!("{{t}}:{n}")]));
         now = got.map(|reply| reply.lines().nth(1).map_or(0, |value| value.parse().unwrap())).collect();
         let count = now.iter().take_while(|value| **value == now[0]).count();
         assert!(now[0] > 0, "nothing was restored");
@@ -244,7 +247,7 @@ fn encrypted_files_leak_nothing_and_need_their_key() {
     }
     for keys in [vec![&*new, &*old], vec![&*new]] {
         let mut node = start(&keys);
-        assert_eq!(served(&node.gateway, "name"), KEYS);
+        assert_eq!(served(&node.gateway, "name"), key_count());
         stop(&mut node);
     }
 
@@ -277,13 +280,13 @@ fn graceful_cluster_shutdown_preserves_every_key() {
     nodes.iter().for_each(Node::wait_until_ready);
     assert_eq!(
         ["e:", "s:"].map(|prefix| count(&nodes[0].gateway, prefix)),
-        [Some(KEYS); 2],
+        [Some(key_count()); 2],
         "ready nodes serve their keys immediately"
     );
     wait_until_healthy(&home, &nodes[0]);
     // The keys are replicated again, so any node can fail.
     send("KILL", nodes[2].process.id());
-    assert_eq!([served(&nodes[0].gateway, "e:"), served(&nodes[1].gateway, "s:")], [KEYS; 2]);
+    assert_eq!([served(&nodes[0].gateway, "e:"), served(&nodes[1].gateway, "s:")], [key_count(); 2]);
 }
 
 #[test]
@@ -331,7 +334,7 @@ fn restarted_node_resumes_from_its_own_files() {
         send("KILL", nodes[killed].process.id());
         nodes[killed].process.wait();
         let address = nodes[(killed + 1) % 3].gateway.clone();
-        assert_eq!([served(&address, "e:"), served(&address, "s:")], [KEYS - 3; 2]);
+        assert_eq!([served(&address, "e:"), served(&address, "s:")], [key_count() - 3; 2]);
         let mut client = RespClient::connect(&address);
         for key in ["e:0", "e:1", "e:2", "s:0", "s:1", "s:2"] {
             assert_eq!(client.request(&["GET", key]), "$5\r\nnewer\r\n", "{key}");
@@ -382,7 +385,7 @@ fn node_behind_the_log_receives_only_differences() {
         let shown = nodes[0].run(&home, &["node", "show", "n3", "-o", "json"]).json();
         let metric = |name: &str| shown["report"]["replication"][name].as_u64();
         // The node holds two thirds of the keys, so a full sync would send much more.
-        (metric("compared")? > 30 && metric("syncBytes")? < (KEYS * value.len() / 4) as u64).then_some(())
+        (metric("compared")? > 30 && metric("syncBytes")? < (key_count() * value.len() / 4) as u64).then_some(())
     });
     // Make the restarted node serve the tagged values.
     for name in ["n1", "n2"] {
@@ -392,7 +395,7 @@ fn node_behind_the_log_receives_only_differences() {
     }
     for killed in 0..2 {
         kill(&mut nodes[killed..=killed]);
-        assert_eq!(["s:", "p:"].map(|prefix| served(&nodes[2].gateway, prefix)), [KEYS - 100, KEYS]);
+        assert_eq!(["s:", "p:"].map(|prefix| served(&nodes[2].gateway, prefix)), [key_count() - 100, key_count()]);
         let mut client = RespClient::connect(&nodes[2].gateway);
         for n in 0..100 {
             assert_eq!(client.request(&["GET", &format!("s:{n}")]), "$5\r\nnewer\r\n");
@@ -414,12 +417,12 @@ fn cluster_crash_restores_eventual_but_not_strong_keys() {
     let written = || {
         let all = ["n1", "n2", "n3"].map(|name| files(&home, name)).concat();
         // Each key is written by its primary and by its replica.
-        (all.iter().map(|file| keys_in(file, "e:", VALUE)).sum::<usize>() >= 2 * KEYS).then_some(())
+        (all.iter().map(|file| keys_in(file, "e:", VALUE)).sum::<usize>() >= 2 * key_count()).then_some(())
     };
     wait_until("all keys are on disk", written);
     kill(&mut nodes);
     start_all(&home, &mut nodes);
-    assert_eq!((served(&nodes[0].gateway, "e:"), served(&nodes[1].gateway, "s:")), (KEYS, 0));
+    assert_eq!((served(&nodes[0].gateway, "e:"), served(&nodes[1].gateway, "s:")), (key_count(), 0));
     let events = nodes[0].ok(&home, &["events"]);
     for expected in ["restarted; it may have keys on disk", "partitions from disk, with data up to"] {
         assert!(events.text().contains(expected), "{events:?}");

@@ -50,7 +50,7 @@ fn operation(home: &Home, node: &Node) -> Option<Value> {
 
 /// Starts a rate-limited snapshot and waits until some partitions are written.
 fn begin_slowly(home: &Home, node: &Node, to: &str) {
-    node.ok(home, &["snapshot", "create", "--to", to, "--rate", "1MiB/s", "--no-wait"]);
+    node.ok(home, &["snapshot", "create", "--to", to, "--rate", sized("64KiB/s", "1MiB/s"), "--no-wait"]);
     wait_until("some partitions are written", || {
         let operation = operation(home, node)?;
         assert_eq!(operation["state"], "running", "{operation}");
@@ -162,11 +162,10 @@ fn snapshot_is_complete_despite_a_killed_node() {
 }
 
 #[test]
-#[cfg(feature = "volume")]
 fn snapshot_pauses_and_cancel_removes_its_files() {
     let home = Home::new();
     let nodes = trio(&home, |name| Node::start(&home, name, &[]));
-    fill(&nodes[0].gateway, "k:", 240, &"v".repeat(64 << 10));
+    fill(&nodes[0].gateway, "k:", 240, &"v".repeat(sized(4 << 10, 64 << 10)));
     let dir = snapshot_dir(&home, "backup");
     begin_slowly(&home, &nodes[0], path(&dir));
     let second = nodes[1].run(&home, &["snapshot", "create", "--to", path(&dir)]);
@@ -249,6 +248,7 @@ fn schedule_creates_snapshots_and_keeps_the_newest() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn failing_schedule_is_reported_until_it_succeeds() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);

@@ -4,6 +4,7 @@
 use dcache_harness::history::{cluster, survive_with, wait_until_healthy};
 use dcache_harness::load::Load;
 use dcache_harness::resp::RespClient;
+use dcache_harness::sized;
 use dcache_harness::{Home, Node, send, status, wait_until};
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
@@ -59,9 +60,8 @@ fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-#[cfg(feature = "volume")]
 fn peer_tls_is_enabled_without_client_errors() {
-    let home = Home::for_busy_failover();
+    let home = sized(Home::new as fn() -> Home, Home::for_busy_failover)();
     let mut nodes = cluster(&home);
     let before = status(&home, &nodes[0]);
     assert_eq!((&before["links"]["mode"], &before["links"]["encrypted"]), (&"off".into(), &0.into()));
@@ -72,8 +72,7 @@ fn peer_tls_is_enabled_without_client_errors() {
     }
     assert!(nodes[0].ok(&home, &["cluster", "secure", "--dry-run"]).stderr.contains("no changes made"));
 
-    let load = Load::new(120, &nodes);
-    load.run(|| {
+    let enable_and_rotate = || {
         nodes[1].ok(&home, &["cluster", "secure", "--yes"]);
         wait_until_encrypted(&home, &nodes);
         // Rotating the node certificates does not interrupt peer connections.
@@ -89,8 +88,15 @@ fn peer_tls_is_enabled_without_client_errors() {
         let third = certificates(&home, &nodes[0]);
         let root = &third[0]["root"];
         assert!(*root != first[0]["root"] && third.iter().all(|certificate| certificate["root"] == *root), "{third:?}");
-    });
-    load.must_be_right("enabling peer TLS");
+    };
+    if sized(false, true) {
+        let load = Load::new(120, &nodes);
+        load.run(enable_and_rotate);
+        load.must_be_right("enabling peer TLS");
+    } else {
+        enable_and_rotate();
+    }
+
     assert!(nodes[0].ok(&home, &["cluster", "status"]).text().contains("peer connections: encrypted"));
     assert!(nodes[0].ok(&home, &["cluster", "secure", "--yes"]).stderr.contains("already encrypted"));
 
@@ -135,6 +141,7 @@ fn peer_tls_is_enabled_without_client_errors() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn enabling_peer_tls_survives_leader_failure() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
@@ -165,6 +172,7 @@ fn enabling_peer_tls_survives_leader_failure() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn enabling_peer_tls_can_be_cancelled_and_retried() {
     let home = Home::for_failover();
     let nodes = cluster(&home);

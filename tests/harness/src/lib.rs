@@ -17,6 +17,7 @@ pub mod resp;
 pub mod tls;
 pub mod transfers;
 
+pub use dcache_test_size::sized;
 pub use home::{Home, binary};
 
 use dcache_protocol::slot_of;
@@ -29,11 +30,6 @@ use std::time::{Duration, Instant};
 
 /// The time after which a wait counts as hung. It is generous because test machines are busy.
 pub const DEADLINE: Duration = Duration::from_secs(60);
-
-/// Returns `small` if the binary under test is unoptimised, and `full` otherwise.
-pub fn sized<T>(small: T, full: T) -> T {
-    if home::is_debug_binary() { small } else { full }
-}
 
 /// Returns the partition count of test clusters. A cluster's CPU time grows with it, so only a few tests use the
 /// default of 1024.

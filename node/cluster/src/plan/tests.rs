@@ -6,6 +6,7 @@ use crate::metadata::tests as fixtures;
 use crate::placement::{Assignment, Candidate, place, place_replicas};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::{Incarnation, NodeRecord, NodeState};
+use dcache_test_size::sized;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
@@ -251,7 +252,7 @@ fn followed(replicas: u8, zones: &[&str]) -> Vec<Step> {
 
 #[test]
 fn plans_use_the_minimum_number_of_transfers() {
-    for replicas in 0..3 {
+    for replicas in sized(1..2, 0..3) {
         for zones in [&["a"][..], &["a", "b"], &["a", "b", "c"], &["a", "b", "c", "d", "e"]] {
             for step in followed(replicas, zones) {
                 let name = format!("{replicas} replicas in {zones:?}, {}", step.name);

@@ -6,6 +6,7 @@ use crate::replication::saving::SavingStep;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, Cluster, id, key_of, pass};
 use dcache_protocol::{Epoch, Eviction, Match, NamespaceSpec, NodeState, Persist, slot_of};
+use dcache_test_size::sized;
 
 const WHILE: Duration = Duration::from_millis(250);
 
@@ -171,7 +172,7 @@ fn auto_policy_reports_choice_and_reason() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (small, large) = ("x".repeat(1_000), "x".repeat(8_000));
     let mut state = 1u64;
-    for _ in 0..60_000 {
+    for _ in 0..sized(16_000, 60_000) {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         let key = format!("k{}", (state >> 33) % 60_000);
         if client.call(&["GET", &key]) == "$-1\r\n" {

@@ -17,6 +17,7 @@ use dcache_engine::{
     SlotRole, Spliced, StreamId, TagHash, Tags, ValueRef, charge,
 };
 use dcache_protocol::{PartitionId, Slot, SlotRange};
+use dcache_test_size::sized;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -490,9 +491,9 @@ fn check(source: &Source, target: &Target, seed: u64) {
     assert_eq!(held.len(), expected.len(), "seed {seed}");
 }
 
-/// Returns `all` if `DCACHE_SWEEPS` is set, as `tests/volume` does, and a quarter of it otherwise.
+/// Returns the number of seeds for a test that has `all` at its full size.
 fn seeds(all: u64) -> u64 {
-    if std::env::var_os("DCACHE_SWEEPS").is_some() { all } else { all / 4 }
+    sized(8, all)
 }
 
 #[test]

@@ -261,9 +261,11 @@ mod tests {
     #[test]
     fn total_script_size_is_bounded() {
         let mut cache = Cache::new(&ClientMemory::for_tests());
+        let mut text = b"while".to_vec();
+        text.resize(SCRIPT_BYTES_MAX, b' ');
+
         for n in 0..40u8 {
-            let text = vec![n; SCRIPT_BYTES_MAX];
-            cache.add(sum_of(&text), &text, true);
+            cache.add(sum_of(&[n]), &text, true);
         }
         assert!(cache.bytes() <= 8 << 20 && cache.count() > 10, "{}", cache.bytes());
     }

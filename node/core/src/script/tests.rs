@@ -161,7 +161,9 @@ fn eval_runs_when_script_cache_is_full() {
     let cluster = Cluster::new(1);
     {
         let mut cache = cluster.nodes[0].scripts.cache.lock();
-        let text = vec![b' '; 1 << 20];
+        // Analysis stops at a loop, so it does not scan the padding.
+        let mut text = b"while".to_vec();
+        text.resize(1 << 20, b' ');
         let filled = (0..70u8).filter(|n| cache.add(super::cache::sum_of(&[*n]), &text, true).is_some()).count();
         assert!(filled < 64);
         let rest = vec![b' '; (1 << 20) - 20_000];

@@ -4,6 +4,7 @@
 //! against the limit, and a large one is freed in steps.
 
 use dcache_engine::*;
+use dcache_test_size::sized;
 use std::collections::BTreeMap;
 
 const SLOTS: u16 = 8;
@@ -71,13 +72,12 @@ fn members_of(engine: &Engine, key: &[u8], now_ms: u64) -> Option<Vec<Vec<u8>>> 
 }
 
 #[test]
-#[cfg(feature = "volume")]
 fn eviction_removes_whole_collections_within_limit() {
-    for policy in [Policy::Lru, Policy::S3Fifo, Policy::Cost, Policy::Auto] {
+    for policy in [Policy::Lru, Policy::S3Fifo, Policy::Cost, Policy::Auto].into_iter().take(sized(1, 4)) {
         let engine = engine(1 << 20, policy);
         let mut random = Random(policy as u64 + 1);
         let mut model: BTreeMap<Vec<u8>, Vec<Vec<u8>>> = BTreeMap::new();
-        for step in 0..1500u64 {
+        for step in 0..sized(400, 1500u64) {
             let key = vec![random.below(8) as u8, random.below(40) as u8];
             let count = [1, 5, 60, 900][random.below(4) as usize];
             let of =

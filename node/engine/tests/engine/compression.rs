@@ -1,6 +1,7 @@
 //! Tests of compression: values read back unchanged, dictionaries follow the data, and loading loses nothing.
 
 use dcache_engine::*;
+use dcache_test_size::sized;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -229,7 +230,7 @@ fn patch(value: &mut Vec<u8>, at: usize, bytes: &[u8]) {
 #[test]
 #[cfg(feature = "volume")]
 fn values_survive_dictionary_replacement_under_eviction() {
-    for seed in 0..if std::env::var_os("DCACHE_SWEEPS").is_some() { 12 } else { 3 } {
+    for seed in 0..sized(3, 12) {
         let policy = [Policy::Auto, Policy::Lru, Policy::S3Fifo][seed as usize % 3];
         let (engine, replica, mut random) = (engine(3 * MIB, policy, true), Arc::new(Replica::default()), Random(seed));
         engine.set_journal(replica.clone());

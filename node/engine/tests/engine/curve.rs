@@ -1,6 +1,7 @@
 //! Tests that the miss ratio curve predicts the real misses at other memory sizes.
 
 use dcache_engine::*;
+use dcache_test_size::sized;
 
 const NS: NamespaceId = NamespaceId::DEFAULT;
 const START_MS: u64 = 1_700_000_000_000;
@@ -76,8 +77,8 @@ fn settled(memory_bytes: u64, policy: Policy, life_ms: Option<u64>) -> (f64, Cli
 fn curve_predicts_misses_at_other_sizes() {
     let (half, twice) = ((2, 16 << 20), (8, 64 << 20));
     let mut cases = vec![(Policy::Auto, None, vec![half])];
-    // Each size takes 4.3 million reads, so the extra cases need this variable, which CI sets.
-    if std::env::var_os("DCACHE_SWEEPS").is_some() {
+    // Each size takes 4.3 million reads.
+    if sized(false, true) {
         cases.extend([(Policy::Lru, None, vec![half, twice]), (Policy::Lru, Some(20_000), vec![half])]);
     }
     for (policy, life_ms, others) in cases {

@@ -260,7 +260,6 @@ fn lease_reports_freshness_and_grants_one_token() {
 }
 
 #[test]
-#[cfg(feature = "volume")]
 fn stale_entries_are_evicted_before_fresh_ones() {
     let engine = new(REFRESH);
     let config = NamespaceConfig { policy: Policy::Lfu, refresh: REFRESH, ..NamespaceConfig::default() };
@@ -274,7 +273,7 @@ fn stale_entries_are_evicted_before_fresh_ones() {
     let held = || [0, 1].map(|first| (first..1_000).step_by(2).filter(is_held).count());
     for next in 1_000..20_000_u32 {
         set(&engine, &next.to_be_bytes(), &value, 1_000_000, 2_000);
-        if held()[0] < 100 {
+        if next % 20 == 0 && held()[0] < 100 {
             break;
         }
     }

@@ -4,6 +4,7 @@
 //! Entries in replica slots are retained. A slot copy visits every entry.
 
 use dcache_engine::*;
+use dcache_test_size::sized;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -219,16 +220,15 @@ fn numbered(numbers: std::ops::Range<u32>, slots: impl Fn(u16) -> bool) -> Vec<I
 }
 
 #[test]
-#[cfg(feature = "volume")]
 fn replica_entries_survive_expiry_and_eviction() {
-    for policy in Policy::ALL.into_iter().filter(|policy| *policy != Policy::None) {
+    for policy in Policy::ALL.into_iter().filter(|policy| *policy != Policy::None).take(sized(1, usize::MAX)) {
         let (engine, replica) = new(2 << 20, policy);
         let kept = numbered(0..800, |slot| role_of(slot) == SlotRole::Kept);
         for id in &kept {
             set(&engine, id, &[1; 1000], Some(10), 0).unwrap();
         }
         // Write several times the memory limit, long after the replica entries' expiry.
-        for id in numbered(1000..12_000, |slot| role_of(slot) != SlotRole::Kept) {
+        for id in numbered(1000..sized(5_000, 12_000), |slot| role_of(slot) != SlotRole::Kept) {
             set(&engine, &id, &[2; 1000], None, 1_000_000).unwrap();
         }
         for stripe in 0..engine.stripes() {

@@ -3,6 +3,7 @@
 
 use crate::history::{Id, Op, SLOTS, run, run_with_pages};
 use dcache_engine::*;
+use dcache_test_size::sized;
 use proptest::prelude::*;
 use proptest::test_runner::FileFailurePersistence;
 
@@ -57,7 +58,7 @@ fn op_or_clear() -> impl Strategy<Value = Op> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: if std::env::var_os("DCACHE_SWEEPS").is_some() { 60 } else { 10 },
+        cases: sized(10, 60),
         failure_persistence: Some(Box::new(FileFailurePersistence::WithSource("regressions"))),
         ..ProptestConfig::default()
     })]

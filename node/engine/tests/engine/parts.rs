@@ -4,6 +4,7 @@
 //! memory. A slot copy emits long values part by part, despite concurrent changes to them and their neighbours.
 
 use dcache_engine::*;
+use dcache_test_size::sized;
 use std::collections::BTreeMap;
 
 const SLOTS: u16 = 8;
@@ -263,7 +264,7 @@ fn length_of(number: u32) -> usize {
 fn copy_emits_long_values_in_ordered_parts() {
     let engine = new(256 * MIB);
     // Enough keys that slots are split and table tags collide.
-    let count = 12_000;
+    let count = sized(1_000, 12_000);
     for number in 0..count {
         set(&engine, &numbered(number), &value(length_of(number), number as u8), None);
     }

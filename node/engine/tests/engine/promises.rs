@@ -4,6 +4,7 @@
 //! Randomized model tests are in `model.rs`.
 
 use dcache_engine::*;
+use dcache_test_size::sized;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -124,7 +125,6 @@ fn write_larger_than_limit_evicts_nothing() {
 }
 
 #[test]
-#[cfg(feature = "volume")]
 fn namespace_under_its_minimum_is_not_evicted() {
     let engine = engine(4 * MIB);
     let safe = NamespaceConfig { memory_min_bytes: MIB, ..config(Policy::Lru) };
@@ -132,13 +132,13 @@ fn namespace_under_its_minimum_is_not_evicted() {
     set(&engine, NS1, 0..700, 0);
     let before = engine.stats()[1];
     assert!(before.bytes <= MIB, "{}", before.bytes);
-    set(&engine, NS0, 10_000..20_000, 1000);
-    set(&engine, NS2, 20_000..30_000, 2000);
+    set(&engine, NS0, 10_000..sized(13_000, 20_000), 1000);
+    set(&engine, NS2, 20_000..sized(21_000, 30_000), 2000);
     assert_eq!(held(&engine, 0..700), 700);
     assert_eq!(engine.stats()[1].evictions, 0);
     // Above its minimum, the namespace is evicted like any other, but only down to the minimum.
-    set(&engine, NS1, 700..3_500, 3000);
-    set(&engine, NS0, 30_000..40_000, 4000);
+    set(&engine, NS1, 700..sized(2_500, 3_500), 3000);
+    set(&engine, NS0, 30_000..sized(31_500, 40_000), 4000);
     let after = engine.stats()[1];
     assert!(after.evictions > 0 && after.bytes > MIB - (64 << 10), "{after:?}");
 }
@@ -149,7 +149,7 @@ fn namespace_at_its_maximum_evicts_own_entries() {
     let bounded = NamespaceConfig { memory_max_bytes: Some(MIB), ..config(Policy::Lru) };
     engine.configure(&[Some(config(Policy::Lru)), Some(bounded)]);
     set(&engine, NS0, 0..2000, 0);
-    set(&engine, NS1, 10_000..20_000, 1000);
+    set(&engine, NS1, 10_000..sized(12_000, 20_000), 1000);
     assert_eq!(held(&engine, 0..2000), 2000);
     let stats = engine.stats()[1];
     assert!(stats.bytes <= MIB && stats.stored_bytes > MIB * 3 / 4, "{stats:?}");

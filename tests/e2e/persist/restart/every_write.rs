@@ -44,6 +44,7 @@ struct Case {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn periodic_save_contains_every_write_command() {
     let home = Home::busy();
     let mut server = Server::start(&home);

@@ -21,6 +21,7 @@ pub fn wait_until_blocked(home: &Home, node: &Node) {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn damaged_files_fall_back_to_other_nodes() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);
@@ -31,7 +32,7 @@ fn damaged_files_fall_back_to_other_nodes() {
         if turn % 2 == 0 { std::fs::remove_file(file) } else { std::fs::write(file, "dcache-part") }.unwrap();
     }
     start_all(&home, &mut nodes);
-    assert_eq!(served(&nodes[0].gateway, "e:"), KEYS);
+    assert_eq!(served(&nodes[0].gateway, "e:"), key_count());
 }
 
 #[test]
@@ -45,7 +46,7 @@ fn keys_of_damaged_files_are_reported_as_lost() {
     let (bytes, in_file) = (std::fs::read(&file).unwrap(), keys_in(&file, "e:", VALUE));
     std::fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
     start_all(&home, &mut nodes);
-    assert_eq!(served(&nodes[0].gateway, "e:"), KEYS - in_file);
+    assert_eq!(served(&nodes[0].gateway, "e:"), key_count() - in_file);
     wait_until("the loss is reported", || {
         let report = String::from_utf8(nodes[0].run(&home, &["doctor"]).stdout).unwrap();
         (report.contains("DATA-02") && report.contains(&format!("{in_file} (the data could not be decoded)")))
@@ -54,6 +55,7 @@ fn keys_of_damaged_files_are_reported_as_lost() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn strong_keys_survive_a_crash_before_shutdown() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);
@@ -61,7 +63,7 @@ fn strong_keys_survive_a_crash_before_shutdown() {
     kill(&mut nodes[2..]);
     nodes[..2].iter_mut().for_each(stop);
     start_all(&home, &mut nodes);
-    assert_eq!(served(&nodes[0].gateway, "s:"), KEYS);
+    assert_eq!(served(&nodes[0].gateway, "s:"), key_count());
 }
 
 #[test]
@@ -83,7 +85,7 @@ fn hung_disk_delays_only_the_flush() {
     let reply = flusher.request(&["FLUSHALL"]);
     assert!(reply.starts_with("-TIMEOUT a node's disk is not responding"), "{reply}");
     fill(&nodes[0].gateway, "s:", VALUE);
-    assert_eq!([count(&nodes[0].gateway, "e:"), count(&nodes[0].gateway, "s:")], [Some(0), Some(KEYS)]);
+    assert_eq!([count(&nodes[0].gateway, "e:"), count(&nodes[0].gateway, "s:")], [Some(0), Some(key_count())]);
     nodes[0].ok(&home, &["cluster", "status", "--check"]);
 
     let aside = home.path().join("fifo");
@@ -100,7 +102,7 @@ fn flush_fails_until_its_files_are_removed() {
     fill(&node.gateway, "e:", VALUE);
     stop(&mut node);
     node = node.again(&home, binary());
-    assert_eq!(served(&node.gateway, "e:"), KEYS);
+    assert_eq!(served(&node.gateway, "e:"), key_count());
     // A flush renames the directory of partition files, which fails if a file has the new name.
     let obstacle = files(&home, "n1")[0].parent().unwrap().with_extension("void-0");
     std::fs::write(&obstacle, "").unwrap();
@@ -118,6 +120,7 @@ fn flush_fails_until_its_files_are_removed() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn unreadable_file_is_awaited_or_discarded() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);
@@ -139,7 +142,7 @@ fn unreadable_file_is_awaited_or_discarded() {
     node = node.again(&home, binary());
     std::fs::rename(&aside, &file).unwrap();
     node.wait_until_ready();
-    assert_eq!(served(&node.gateway, "s:"), KEYS);
+    assert_eq!(served(&node.gateway, "s:"), key_count());
     stop(&mut node);
 
     hide();
@@ -148,10 +151,11 @@ fn unreadable_file_is_awaited_or_discarded() {
     assert_eq!(node.run(&home, &["node", "discard-files", "n1"]).code, 2, "it needs confirmation");
     node.ok(&home, &["node", "discard-files", "n1", "--confirm", "n1", "--yes"]);
     node.wait_until_ready();
-    assert_eq!(served(&node.gateway, "s:"), KEYS - in_file);
+    assert_eq!(served(&node.gateway, "s:"), key_count() - in_file);
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn cluster_waits_for_its_key_service() {
     let home = Home::for_failover();
     let (key, aside) = (home.file("key", "a".repeat(64)), home.path().join("aside"));
@@ -173,5 +177,5 @@ fn cluster_waits_for_its_key_service() {
     for node in &nodes {
         wait_until("the node has restarted by itself", || node.log().contains("node ready in").then_some(()));
     }
-    assert_eq!(served(&nodes[0].gateway, "s:"), KEYS);
+    assert_eq!(served(&nodes[0].gateway, "s:"), key_count());
 }

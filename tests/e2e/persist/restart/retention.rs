@@ -45,13 +45,13 @@ fn check_flushdb_then_crash(home: &Home, nodes: &mut [Node]) {
     assert_eq!(client_of_database_1(&nodes[0]).request(&["MSET", "a", "1", "b", "1"]), "+OK\r\n");
     nodes.iter_mut().for_each(stop);
     start_all(home, nodes);
-    assert_eq!(served(&nodes[0].gateway, "k:"), KEYS);
+    assert_eq!(served(&nodes[0].gateway, "k:"), key_count());
 
     assert_eq!(client_of_database_1(&nodes[0]).request(&["FLUSHDB"]), "+OK\r\n");
     kill(nodes);
     start_all(home, nodes);
 
-    assert_eq!(served(&nodes[0].gateway, "k:"), KEYS);
+    assert_eq!(served(&nodes[0].gateway, "k:"), key_count());
     nodes.iter().for_each(Node::wait_until_ready);
     assert_eq!(client_of_database_1(&nodes[0]).request(&["EXISTS", "a", "b"]), ":0\r\n");
 }
@@ -71,6 +71,7 @@ fn flushdb_spares_other_databases_of_a_node() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn flushdb_spares_other_databases_without_replicas() {
     let home = Home::for_failover();
     check_flushdb_then_crash(&home, &mut cluster(&home, 2, 0, "1h"));
@@ -82,11 +83,11 @@ fn namespace_change_rewrites_the_files() {
     let mut node = saved_node(&home, &[], VALUE);
     restart(&home, &mut node);
 
-    node.ok(&home, &["namespace", "set", "private", "--prefix", "{k}:199", "--persist", "off"]);
-    wait_until("the private keys have left the disk", || (saved_keys(&home, "n1", "{k}:199") == 0).then_some(()));
+    node.ok(&home, &["namespace", "set", "private", "--prefix", "{k}:49", "--persist", "off"]);
+    wait_until("the private keys have left the disk", || (saved_keys(&home, "n1", "{k}:49") == 0).then_some(()));
 
     crash(&home, &mut node);
-    assert_eq!(served(&node.gateway, "{k}:"), KEYS - 11);
+    assert_eq!(served(&node.gateway, "{k}:"), key_count() - 11);
 
     node.ok(&home, &["namespace", "set", "default", "--persist", "off"]);
     stop(&mut node);
@@ -94,6 +95,7 @@ fn namespace_change_rewrites_the_files() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn start_with_too_little_memory_loses_nothing() {
     let home = Home::new();
     let mut node = saved_node(&home, &["--eviction", "none"], &"v".repeat(20_000));
@@ -104,7 +106,7 @@ fn start_with_too_little_memory_loses_nothing() {
     stop(&mut small);
 
     restart(&home, &mut node);
-    assert_eq!(served(&node.gateway, "{k}:"), KEYS);
+    assert_eq!(served(&node.gateway, "{k}:"), key_count());
 }
 
 #[test]
@@ -125,7 +127,7 @@ fn strong_keys_can_be_restored_after_a_crash() {
     std::fs::rename(store.with_file_name("kept/first"), &store).unwrap();
 
     restart(&home, &mut node);
-    assert_eq!(served(&node.gateway, "{k}:"), KEYS);
+    assert_eq!(served(&node.gateway, "{k}:"), key_count());
 }
 
 #[test]
@@ -137,7 +139,7 @@ fn joining_sets_standalone_files_aside() {
     let _joined = Node::start(&home, "n1", &["--join", &others[0].peers]);
     let is_kept = |file: &std::path::PathBuf| file.parent().unwrap().ends_with("kept/first");
     wait_until("the files have left the store", || files(&home, "n1").iter().all(is_kept).then_some(()));
-    assert_eq!(saved_keys(&home, "n1", "{k}:"), KEYS);
+    assert_eq!(saved_keys(&home, "n1", "{k}:"), key_count());
 }
 
 #[test]
@@ -146,7 +148,7 @@ fn move_ends_after_its_target_has_saved() {
     let mut nodes = cluster(&home, 2, 0, "1s");
     fill(&nodes[0].gateway, "k:", VALUE);
     let saved = |node| saved_keys(&home, node, "k:");
-    wait_until("all keys are on disk", || (saved("n1") + saved("n2") == KEYS).then_some(()));
+    wait_until("all keys are on disk", || (saved("n1") + saved("n2") == key_count()).then_some(()));
 
     // The target cannot create a draft where a directory has its name.
     let file = files(&home, "n1").remove(0);
@@ -166,10 +168,10 @@ fn move_ends_after_its_target_has_saved() {
         std::fs::remove_dir(obstacle).unwrap();
     }
     start_all(&home, &mut nodes);
-    assert_eq!(served(&nodes[0].gateway, "k:"), KEYS);
+    assert_eq!(served(&nodes[0].gateway, "k:"), key_count());
 
     wait_until("the source has released its files", || files(&home, "n2").is_empty().then_some(()));
-    assert_eq!(saved("n1"), KEYS);
+    assert_eq!(saved("n1"), key_count());
 }
 
 #[test]
@@ -187,18 +189,22 @@ fn start_without_save_loads_and_keeps_files() {
 
     for save in ["''", "''", "60 1"] {
         let mut node = start(save);
-        assert_eq!(served(&node.gateway, "{k}:"), KEYS, "save {save}");
+        assert_eq!(served(&node.gateway, "{k}:"), key_count(), "save {save}");
         RespClient::connect(&node.gateway).request(&["DEL", "{k}:1"]);
         stop(&mut node);
     }
 
-    // Saving another namespace rewrites the shared files.
+    // Saving another namespace rewrites the shared files, but only once they are preserved.
+    let obstacle = home.file("dcache-dump@6379/kept", "");
     let mut node = start("''");
     node.ok(&home, &["namespace", "set", "other", "--prefix", "other:", "--persist", "1m"]);
+    wait_until("the failure is logged", || node.log().contains("cannot keep the earlier files").then_some(()));
+
+    std::fs::remove_file(obstacle).unwrap();
     stop(&mut node);
 
     let mut kept = std::fs::read_dir(home.path().join("dcache-dump@6379/kept/first")).unwrap();
-    assert_eq!(keys_in(&kept.next().unwrap().unwrap().path(), "{k}:", VALUE), KEYS - 1);
+    assert_eq!(keys_in(&kept.next().unwrap().unwrap().path(), "{k}:", VALUE), key_count() - 1);
 }
 
 #[test]
@@ -212,5 +218,5 @@ fn stop_that_cannot_save_exits_with_an_error() {
     fill(&node.gateway, "{k}:", "newer");
     send("TERM", node.process.id());
     assert_eq!(node.process.wait(), 1, "{}", node.log());
-    assert_eq!(saved_keys(&home, "n1", "{k}:"), KEYS);
+    assert_eq!(saved_keys(&home, "n1", "{k}:"), key_count());
 }

@@ -51,7 +51,7 @@ fn transfers_keep_their_total() {
 
 #[test]
 fn restarts_neither_lose_nor_revive_keys() {
-    for seed in 1..=4 {
+    for seed in 1..=dcache_test_size::sized(1, 4) {
         let outcome = world::run(seed, world::Setting { restarts: Some(INVALIDATIONS), ..world::Setting::default() });
         assert_eq!(outcome.violation, None, "seed {seed}");
     }

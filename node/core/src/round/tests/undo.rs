@@ -9,6 +9,7 @@ use crate::round::tasks::Context;
 use crate::tests::fixture::{Caller, Cluster};
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::value::encode_request;
+use dcache_test_size::sized;
 use std::collections::BTreeSet;
 
 /// Commands that create the key `K`. They are repeated with a number in place of `#`.
@@ -97,7 +98,7 @@ fn run_and_undo(client: &mut Caller<'_>, lines: &[&str], dump: &[u8]) -> bool {
 #[test]
 fn undo_restores_every_type_after_every_write() {
     let (writes, mut effective) = (WRITES.split(';').collect::<Vec<_>>(), BTreeSet::new());
-    for (value, size) in VALUES.into_iter().flat_map(|value| [(value, 3), (value, 600)]) {
+    for (value, size) in VALUES.into_iter().flat_map(|value| [(value, 3), (value, sized(130, 600))]) {
         let cluster = Cluster::new(1);
         let (mut client, mut subscriber) = (cluster.client(0, Gateway), cluster.client(0, Gateway));
         let dump = client.send(b"SET dumped 1\r\nDUMP dumped\r\n");
