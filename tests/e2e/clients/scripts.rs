@@ -48,7 +48,10 @@ fn unkillable_script_stops_at_the_time_limit() {
     let script = "redis.call('set', KEYS[1], 1) redis.log(redis.LOG_WARNING, 'has written') while true do end";
     endless.send(&request(&["EVAL", script, "1", "held"]));
     wait_until("the script has written", || node.log().contains("has written").then_some(()));
-    assert!(other.request(&["SCRIPT", "KILL"]).starts_with("-UNKILLABLE"));
+    let reply = wait_until("the script counts as long-running", || {
+        Some(other.request(&["SCRIPT", "KILL"])).filter(|reply| !reply.starts_with("-NOTBUSY"))
+    });
+    assert!(reply.starts_with("-UNKILLABLE"), "{reply}");
 
     assert_eq!(other.request(&["CONFIG", "SET", "script-time-max", "1500"]), "+OK\r\n");
     let reply = String::from_utf8(endless.reply()).unwrap();
