@@ -8,7 +8,7 @@
 use crate::cluster::Cluster;
 use dcache_cluster::disk_recovery::Unserved;
 use dcache_cluster::metadata::Metadata;
-use dcache_node_io::sys::process;
+use dcache_node_io::sys::{os, process};
 use dcache_protocol::NodeState;
 use dcache_protocol::text::counted_as;
 use parking_lot::Mutex;
@@ -152,6 +152,12 @@ impl Cluster {
         }
         let partitions = self.metadata().partitions_of(self.shared.id).count();
         tracing::info!(node = name, partitions, "node ready in {} ms", begun.elapsed().as_millis());
+
+        // Much of the mapped code runs only during startup. A dev build keeps it, and with it a debugger's breakpoints.
+        if !cfg!(debug_assertions) {
+            os::unmap_code();
+        }
+
         std::future::pending().await
     }
 
