@@ -1,4 +1,4 @@
-//! Stable sorting for code off the data path, compiled only once.
+//! Sorting, and building ordered maps, with little machine code. For code off the data path.
 //!
 //! The standard library instantiates its sort for every element type and comparator, at about 6 KB of machine
 //! code each. These methods sort a list of indices through one non-generic function instead. That costs an

@@ -54,7 +54,7 @@ impl Store {
     }
 
     /// Preserves the files that were only loaded, if the saves that now begin would leave out some of their keys. No
-    /// file may be written until this has succeeded.
+    /// file may be written until this has succeeded, so the caller holds the `writing` lock.
     pub(super) fn keep_loaded_files(&self, metadata: &Metadata) -> io::Result<()> {
         if !self.is_load_only.load(Relaxed) || !self.saves_only_some_keys(metadata) {
             return Ok(());
