@@ -58,12 +58,18 @@ def main(stack):
     assert (values := subprocess.check_output(["php", HERE / "symfony.php", "6380"], text=True)) == "11122", values
     print("ok Symfony's RedisTagAwareAdapter")
     results = {name: [] for name in WRITERS}
+    writers = {}
     for name, (program, suffix) in WRITERS.items():
-        process = spawn(stack, [program, HERE / f"writer.{suffix}", name, *SENTINELS], stdout=subprocess.PIPE)
-        threading.Thread(target=record, args=(process, results[name]), daemon=True).start()
+        writers[name] = spawn(stack, [program, HERE / f"writer.{suffix}", name, *SENTINELS], stdout=subprocess.PIPE)
+        threading.Thread(target=record, args=(writers[name], results[name]), daemon=True).start()
+
+    def has_written(name, after):
+        assert writers[name].poll() is None, f"{name} exited"
+        lines = results[name]
+        return lines and lines[-1][0] > after and lines[-1][1].isdigit()
 
     def all_write(after):
-        wait_until("all clients write", lambda: all(lines and lines[-1][0] > after and lines[-1][1].isdigit() for lines in results.values()))
+        wait_until("all clients write", lambda: all(has_written(name, after) for name in WRITERS))
 
     all_write(0)
     restart = dcache("cluster", "restart", "--yes")

@@ -7,7 +7,8 @@ client = Redis.new(url: "redis://mymaster", role: :master, sentinels: ports.map 
 loop do
   begin
     puts client.incr(key)
-  rescue Redis::BaseError => e
+  rescue Redis::BaseError, Errno::ECONNRESET => e
+    # redis-rb 4 does not wrap the reset of a connection that was waiting to be accepted when the server died.
     puts "error #{e.inspect}"
   end
   sleep 0.005
