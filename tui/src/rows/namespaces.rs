@@ -33,7 +33,7 @@ pub fn of_cluster(app: &App, namespaces: &[NamespaceStatus]) -> Table {
         .number_cells("EVICT/S", 1, &|ns| alarming(sample(ns).map(|sample| sample.evictions_per_second)))
         .number_cells("OOM/S", 5, &|ns| alarming(sample(ns).map(|sample| sample.errors_per_second)))
         .number("EVICTED", 10, format_count, |ns| Some(ns.stats.evictions as f64))
-        .number("KEYS", 8, format_count, |ns| Some(keys.as_ref()?.get(&ns.spec.name) as f64))
+        .number("KEYS", 2, format_count, |ns| Some(keys.as_ref()?.get(&ns.spec.name) as f64))
         .number("WITH REPLICAS", 13, format_count, |ns| Some(ns.stats.items as f64))
         .number("MEMORY", 6, size, |ns| Some(ns.stats.memory_used_bytes as f64))
         .number("MAX/NODE", 2, size, |ns| Some(ns.spec.memory_max_bytes? as f64))
