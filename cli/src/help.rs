@@ -15,6 +15,7 @@ pub mod usage;
 use dcache_app::verbs::GROUPS;
 
 use crate::args::Cli;
+use crate::local::ports::FIRST_PORT_VARIABLE;
 use clap::{Command, CommandFactory};
 use dcache_app::exit::Exit;
 use examples::{EXAMPLES, Example};
@@ -154,6 +155,7 @@ fn environment() -> String {
         "base directory for node data, in dcache/, unless --data-dir is set; defaults to ~/.local/share",
     );
     line("DCACHE_LOG", "log level of a node: error, warn, info, debug, or module=level");
+    line(FIRST_PORT_VARIABLE, "lowest port of new local nodes; defaults to 6379 for gateways, and 7400 otherwise");
     text.push_str(
         "\nFor dcache cluster init\n\n  DCACHE_FAILURE_TIMEOUT  same as --failure-timeout; overrides the file\n",
     );

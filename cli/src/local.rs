@@ -1,4 +1,5 @@
-//! The local clusters of this machine: their records on disk and their processes.
+//! The local clusters of this machine: their records on disk, their ports and their processes.
 
+pub mod ports;
 pub mod process;
 pub mod record;

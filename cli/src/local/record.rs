@@ -2,6 +2,7 @@
 //!
 //! The record is written before any node starts.
 
+use crate::local::ports::{Ports, local_address};
 use crate::local::process;
 use anyhow::Context as _;
 use clap_complete::engine::CompletionCandidate;
@@ -15,12 +16,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-
-/// The first cluster port to try. Later nodes use ports in steps of `CLUSTER_STEP`, and a node's control API and peer
-/// ports follow its cluster port.
-const CLUSTER_PORT: u16 = 7400;
-const CLUSTER_STEP: u16 = 10;
-pub const GATEWAY_PORT: u16 = 6379;
 
 /// Maximum number of nodes in a local cluster.
 pub const NODES_MAX: u16 = 64;
@@ -85,47 +80,6 @@ impl LocalNode {
     pub fn join_token_file(&self) -> PathBuf {
         self.log.with_extension("token")
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Ports {
-    pub gateway: u16,
-    pub cluster: u16,
-    pub control: u16,
-    pub peers: u16,
-}
-
-impl Ports {
-    pub fn all(self) -> [u16; 4] {
-        [self.gateway, self.cluster, self.control, self.peers]
-    }
-
-    pub fn are_free(self) -> bool {
-        self.all().into_iter().all(is_free)
-    }
-}
-
-pub fn is_free(port: u16) -> bool {
-    dcache_node::is_address_free(([127, 0, 0, 1], port).into())
-}
-
-pub fn local_address(port: u16) -> String {
-    format!("127.0.0.1:{port}")
-}
-
-/// Returns the lowest set of ports that are free and not in `taken`, and adds them to `taken`.
-pub fn choose_ports(taken: &mut BTreeSet<u16>, is_free: &dyn Fn(u16) -> bool) -> Result<Ports> {
-    let none = || CliError::failed("no free ports are available on this machine");
-    let free = |port: u16, taken: &BTreeSet<u16>| !taken.contains(&port) && is_free(port);
-    let cluster = (CLUSTER_PORT..=u16::MAX - 2)
-        .step_by(usize::from(CLUSTER_STEP))
-        .find(|base| (0..3).all(|offset| free(base + offset, taken)))
-        .ok_or_else(none)?;
-    taken.extend(cluster..cluster + 3);
-    let gateway = (GATEWAY_PORT..=u16::MAX).find(|port| free(*port, taken)).ok_or_else(none)?;
-    taken.insert(gateway);
-    Ok(Ports { gateway, cluster, control: cluster + 1, peers: cluster + 2 })
 }
 
 pub fn root() -> Result<PathBuf> {
@@ -325,21 +279,4 @@ pub fn node_candidates() -> Vec<CompletionCandidate> {
 /// Returns the names of the local clusters and of the selected cluster's nodes for shell completion.
 pub fn cluster_and_node_candidates() -> Vec<CompletionCandidate> {
     candidates().into_iter().chain(node_candidates()).collect()
-}
-
-#[cfg(test)]
-#[allow(clippy::unwrap_used)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn port_selection_skips_ports_in_use() {
-        let mut taken = BTreeSet::new();
-        let is_free = |port: u16| port != 7411 && port != 6380;
-        let chosen: Vec<Ports> = (0..3).map(|_| choose_ports(&mut taken, &is_free).unwrap()).collect();
-        assert_eq!(chosen.iter().map(|ports| ports.cluster).collect::<Vec<_>>(), [7400, 7420, 7430]);
-        assert_eq!(chosen.iter().map(|ports| ports.gateway).collect::<Vec<_>>(), [6379, 6381, 6382]);
-        assert_eq!((chosen[0].control, chosen[0].peers), (7401, 7402));
-        assert!(choose_ports(&mut BTreeSet::new(), &|_| false).is_err());
-    }
 }

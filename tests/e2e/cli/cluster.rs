@@ -1,6 +1,6 @@
 //! Creating, restarting and destroying clusters with the CLI, both local ones and those formed from running nodes.
 
-use dcache_harness::{Home, Local, LocalNode, Node, Process, is_alive, nodes_of, read_all, send, wait_until};
+use dcache_harness::{Home, Local, LocalNode, Node, Process, is_alive, nodes_of, read_all, run, send, wait_until};
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::process::Stdio;
@@ -94,7 +94,7 @@ fn status_works_while_one_node_hangs() {
 #[test]
 #[cfg(feature = "slow")]
 fn concurrent_inits_get_distinct_ports() {
-    let homes: Vec<Home> = (0..10).map(|_| Home::new()).collect();
+    let homes: Vec<Home> = (0..10).map(|_| Home::new().with_default_ports()).collect();
     let locals: Vec<Local> = std::thread::scope(|scope| {
         let inits: Vec<_> = homes.iter().map(|home| scope.spawn(move || Local::start(home, "racing", 1))).collect();
         inits.into_iter().map(|init| init.join().unwrap()).collect()
@@ -104,9 +104,40 @@ fn concurrent_inits_get_distinct_ports() {
 }
 
 #[test]
+fn stopped_cluster_keeps_its_control_port() {
+    let home = Home::new();
+    let stopped = Local::start_with(&home, "stopped", 1, &["--partitions", "1"]);
+    home.ok(&["cluster", "stop"]);
+
+    let other = Local::start_with(&home, "other", 1, &["--partitions", "1"]);
+    assert_ne!(other.nodes[0].control, stopped.nodes[0].control);
+    assert_eq!(other.nodes[0].gateway, stopped.nodes[0].gateway);
+    assert_eq!(home.run(&["--context", "stopped", "set", "k", "v"]).code, 4);
+}
+
+#[test]
+fn first_local_port_is_configurable() {
+    let home = Home::new();
+    let plan = |port: &str| {
+        let args = ["cluster", "init", "--local", "1", "--dry-run", "-o", "json"];
+        run(home.dcache().args(args).env("DCACHE_LOCAL_PORT", port))
+    };
+
+    let ports = &plan("23000").json()["nodes"][0]["ports"];
+    for listener in ["gateway", "cluster", "control", "peers"] {
+        assert!((23_000..24_000).contains(&ports[listener].as_u64().unwrap()), "{ports}");
+    }
+
+    for invalid in ["0", "65536", "http"] {
+        let refused = plan(invalid);
+        assert!(refused.code == 2 && refused.stderr.contains("DCACHE_LOCAL_PORT"), "{refused:?}");
+    }
+}
+
+#[test]
 fn init_names_the_owner_of_the_default_port() {
     // Another test's local cluster could hold the port at first and then release it.
-    let home = Home::exclusive();
+    let home = Home::exclusive().with_default_ports();
     // If the bind fails, another process has the port. It is taken either way.
     let _redis = TcpListener::bind(("127.0.0.1", 6379));
     let output = home.ok(&["cluster", "init", "--local", "1", "--name", "beside", "--detach", "--memory", "64MiB"]);

@@ -1,14 +1,15 @@
-//! The private environment of one test: its directories, its loopback address and its share of the CPU.
+//! The private environment of one test: its directories, its addresses and its share of the CPU.
 //!
 //! Processes that a test starts inherit nothing from the caller except `PATH`: no `DCACHE_*` or proxy variable, no
 //! umask and no ignored signal.
 
 use crate::limit::Permit;
-use crate::{Outcome, run};
+use crate::{Outcome, run, wait_until};
 use rustix::fs::Mode;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP};
 use std::ffi::OsStr;
 use std::net::{TcpListener, TcpStream};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
@@ -21,6 +22,10 @@ const RELAXED_FAILURE_TIMEOUT: &str = "15s";
 /// The port whose listener marks a loopback address as taken. Nodes get the ports above it, which are below the
 /// kernel's ephemeral range and so stay free while a node restarts.
 const RESERVATION_PORT: u16 = 21_000;
+
+/// The ports of 127.0.0.1 that homes divide among their local clusters, which cannot listen on another address.
+const LOCAL_PORTS: Range<u16> = 24_000..32_000;
+const LOCAL_PORTS_PER_HOME: u16 = 100;
 
 /// Returns the path of the binary under test: `DCACHE_TEST_BINARY`, or the one that Cargo built with this test.
 pub fn binary() -> &'static str {
@@ -42,9 +47,11 @@ pub struct Home {
     dir: TempDir,
     host: String,
     last_port: AtomicU16,
+    /// The first port of local clusters, or `None` for the product's default.
+    local_port: Option<u16>,
     /// `None` for the product's default.
     failure_timeout: Option<&'static str>,
-    _reservation: TcpListener,
+    _reservations: [TcpListener; 2],
     _permit: Arc<Permit>,
 }
 
@@ -78,10 +85,26 @@ impl Home {
     fn with(load: usize, failure_timeout: Option<&'static str>) -> Home {
         static RESET: Once = Once::new();
         RESET.call_once(reset_inherited_state);
-        let _permit = Permit::acquire(load);
-        let (host, _reservation) = reserve_host();
-        let dir = tempfile::tempdir().unwrap();
-        Home { dir, host, last_port: AtomicU16::new(RESERVATION_PORT), failure_timeout, _reservation, _permit }
+
+        let permit = Permit::acquire(load);
+        let (host, host_reservation) = reserve_host();
+        let (local_port, port_reservation) = reserve_local_ports();
+
+        Home {
+            dir: tempfile::tempdir().unwrap(),
+            host,
+            last_port: AtomicU16::new(RESERVATION_PORT),
+            local_port: Some(local_port),
+            failure_timeout,
+            _reservations: [host_reservation, port_reservation],
+            _permit: permit,
+        }
+    }
+
+    /// Makes local clusters compete for the product's default ports. Another test may take a stopped node's ports.
+    pub fn with_default_ports(mut self) -> Home {
+        self.local_port = None;
+        self
     }
 
     /// Returns the home's root directory.
@@ -129,6 +152,7 @@ impl Home {
             command.env(name, self.path().join(dir));
         }
         command.envs(self.failure_timeout.map(|timeout| ("DCACHE_FAILURE_TIMEOUT", timeout)));
+        command.envs(self.local_port.map(|port| ("DCACHE_LOCAL_PORT", port.to_string())));
         command.env("TERM", "xterm").env("SHELL", "/bin/bash").stdin(Stdio::null());
         command
     }
@@ -170,6 +194,20 @@ fn reserve_host() -> (String, TcpListener) {
         TcpListener::bind((&*host, RESERVATION_PORT)).ok().map(|listener| (host, listener))
     };
     (0..u16::MAX).find_map(reserve).expect("the tests need the addresses of 127.0.0.0/8, as Linux has them")
+}
+
+/// Finds a block of [`LOCAL_PORTS`] that no other test is using, and returns its first port. A listener on the block's
+/// last port marks it as taken.
+fn reserve_local_ports() -> (u16, TcpListener) {
+    static NEXT: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(std::process::id() as u16));
+    let blocks = (LOCAL_PORTS.end - LOCAL_PORTS.start) / LOCAL_PORTS_PER_HOME;
+
+    wait_until("a block of ports is free", || {
+        let block = NEXT.fetch_add(1, Relaxed) % blocks;
+        let first = LOCAL_PORTS.start + block * LOCAL_PORTS_PER_HOME;
+        let marker = TcpListener::bind(("127.0.0.1", first + LOCAL_PORTS_PER_HOME - 1)).ok()?;
+        Some((first, marker))
+    })
 }
 
 /// Undoes the process state that child processes would inherit from the shell that started the tests.

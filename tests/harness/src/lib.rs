@@ -370,8 +370,11 @@ pub fn nodes_of(outcome: &Outcome) -> Vec<LocalNode> {
 
 impl Drop for Local<'_> {
     fn drop(&mut self) {
-        // The test may have destroyed the cluster already.
-        let _ = self.home.run(&["cluster", "destroy", &self.name, "--yes", "-q"]);
+        // The test may have destroyed the cluster already. If it has failed, the logs are kept.
+        let _ = match std::thread::panicking() {
+            true => self.home.run(&["cluster", "stop", &self.name, "--kill", "-q"]),
+            false => self.home.run(&["cluster", "destroy", &self.name, "--yes", "-q"]),
+        };
     }
 }
 

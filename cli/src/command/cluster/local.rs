@@ -13,10 +13,8 @@ pub mod manage;
 mod stay;
 
 use crate::args::cluster::{ClusterDestroy, ClusterInit};
-use crate::local::record::names;
-use crate::local::record::{
-    FORMAT, GATEWAY_PORT, LocalCluster, LocalNode, Ports, choose_ports, is_free, local_address, lock,
-};
+use crate::local::ports::{PortAllocator, Ports, expected_gateway, local_address};
+use crate::local::record::{FORMAT, LocalCluster, LocalNode, lock, names};
 use anyhow::Context as _;
 use dcache_app::App;
 use dcache_app::auth::profile::{Profiles, Target};
@@ -185,12 +183,13 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
             .join("local")
             .join(&name),
     };
-    let mut taken = BTreeSet::new();
+
+    let mut ports = PortAllocator::new(BTreeSet::new())?;
     let mut nodes = Vec::new();
     for number in 1..=count {
-        let ports = choose_ports(&mut taken, &is_free)?;
-        nodes.push(LocalNode::new(&name, &data_dir, format!("n{number}"), ports)?);
+        nodes.push(LocalNode::new(&name, &data_dir, format!("n{number}"), ports.allocate()?)?);
     }
+
     Ok(LocalCluster {
         format: FORMAT,
         name,
@@ -270,13 +269,16 @@ fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) 
     if is_new {
         let plural = if nodes == 1 { "" } else { "s" };
         app.out.status(&format!("Starting a local cluster {name:?} ({nodes} node{plural}, {} each)", cluster.memory));
-        if let Some(first) = cluster.nodes.first().filter(|first| first.ports.gateway != GATEWAY_PORT) {
+        if let Some(expected) = expected_gateway()
+            && let Some(first) = cluster.nodes.first()
+            && first.ports.gateway != expected
+        {
             // A user who is evaluating a Redis replacement often has Redis on this port, and could connect to it by
             // mistake.
-            let holder = holder_of(GATEWAY_PORT).unwrap_or_else(|| "another process".into());
+            let holder = holder_of(expected).unwrap_or_else(|| "another process".into());
             let gateway = first.ports.gateway;
             app.out.status(&format!(
-                "  port {GATEWAY_PORT} is in use by {holder}, so the gateway is on port {gateway}: \
+                "  port {expected} is in use by {holder}, so the gateway is on port {gateway}: \
                      redis-cli -p {gateway}"
             ));
         }
@@ -393,9 +395,9 @@ async fn await_free(node: &LocalNode) {
 
 /// Assigns new ports to a node, skipping the first `skipped` free sets. The node reports them to the cluster itself.
 fn move_ports(cluster: &mut LocalCluster, index: usize, skipped: u32) -> Result<()> {
-    let mut taken = cluster.ports();
+    let mut ports = PortAllocator::new(cluster.ports())?;
     for _ in 0..=skipped {
-        cluster.nodes[index].ports = choose_ports(&mut taken, &is_free)?;
+        cluster.nodes[index].ports = ports.allocate()?;
     }
     Ok(())
 }

@@ -9,7 +9,8 @@ use super::{LocalOutput, POLL_INTERVAL, await_node, describe, launch, manage, st
 use crate::args::operation::StartFlags;
 use crate::command::cluster::operation::{self, Confirmation};
 use crate::command::cluster::plan;
-use crate::local::record::{LocalCluster, LocalNode, NODES_MAX, choose_ports, is_free, lock, remove_dir};
+use crate::local::ports::PortAllocator;
+use crate::local::record::{LocalCluster, LocalNode, NODES_MAX, lock, remove_dir};
 use anyhow::Context as _;
 use dcache_app::App;
 use dcache_app::auth::profile::write_private;
@@ -125,11 +126,10 @@ fn plan_nodes(cluster: &LocalCluster, status: &ClusterStatus, count: u16) -> Res
     };
     let names = (1u32..).map(|number| format!("n{number}")).filter(is_unused);
 
-    let mut taken = cluster.ports();
+    let mut ports = PortAllocator::new(cluster.ports())?;
     let mut nodes = Vec::new();
     for name in names.take(count.into()) {
-        let ports = choose_ports(&mut taken, &is_free)?;
-        nodes.push(LocalNode::new(&cluster.name, &cluster.data_dir, name, ports)?);
+        nodes.push(LocalNode::new(&cluster.name, &cluster.data_dir, name, ports.allocate()?)?);
     }
 
     Ok(nodes)

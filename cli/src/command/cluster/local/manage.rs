@@ -3,7 +3,8 @@
 use super::stay::{self, StopMode};
 use super::{LocalOutput, POLL_INTERVAL, announce, await_node, control, init, launch, print_plan, undo, warn};
 use crate::args::cluster::{ClusterInit, ClusterStart, ClusterStop, LocalSelection};
-use crate::local::record::{LocalCluster, LocalNode, local_address, lock, names};
+use crate::local::ports::local_address;
+use crate::local::record::{LocalCluster, LocalNode, lock, names};
 use dcache_app::auth::profile::Profiles;
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};

@@ -270,7 +270,7 @@ impl Tail {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::local::record::Ports;
+    use crate::local::ports::Ports;
     use std::io::Write;
 
     #[test]
