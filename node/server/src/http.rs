@@ -49,9 +49,10 @@ use dcache_protocol::operation::{OperationStatus, Pace, Plan, PlanRequest, Start
 use dcache_protocol::snapshot::SnapshotRequest;
 use dcache_protocol::{NamespaceSpec, Role};
 use error::{Failure, Json, Path, Query};
+use flate2::read::DeflateDecoder;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use tokio::runtime::Handle;
 
 type ApiResult<T> = Result<axum::Json<Envelope<T>>, Failure>;
@@ -151,7 +152,12 @@ async fn run_to_completion<T: Send + 'static>(work: BoxFuture<'static, Result<T,
 
 /// Returns the OpenAPI description of this API.
 async fn openapi() -> impl IntoResponse {
-    ([(header::CONTENT_TYPE, "application/json")], include_str!("http/openapi.json"))
+    static DESCRIPTION: LazyLock<String> = LazyLock::new(|| {
+        let compressed = include_bytes!(concat!(env!("OUT_DIR"), "/openapi.deflate"));
+        std::io::read_to_string(DeflateDecoder::new(&compressed[..])).expect("the build script wrote it")
+    });
+
+    ([(header::CONTENT_TYPE, "application/json")], DESCRIPTION.as_str())
 }
 
 /// Returns the caller's user and role.

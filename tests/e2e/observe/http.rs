@@ -26,6 +26,16 @@ fn http_with(node: &Node, method: &str, path: &str, headers: &str, body: &str) -
 }
 
 #[test]
+fn openapi_description_is_served_unchanged() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+
+    let (code, description) = http(&node, "GET", "/v1/openapi.json", "");
+    assert_eq!(code, 200);
+    assert!(description == include_str!("../../../node/server/src/http/openapi.json"));
+}
+
+#[test]
 fn health_metrics_and_versioned_responses() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
