@@ -195,8 +195,10 @@ impl App {
     fn open_details(&mut self, pane: Pane) {
         let Some(row) = self.selected(pane).filter(|row| row.cells.len() > 1) else { return };
         let table = self.table(pane);
-        let lines =
-            table.columns.iter().zip(&row.cells).map(|(column, cell)| format!("{:<12} {}", column.title, cell.text));
+
+        let width = table.columns.iter().map(|column| column.title.len()).fold(12, usize::max);
+        let cells = table.columns.iter().zip(&row.cells);
+        let lines = cells.map(|(column, cell)| format!("{:<width$} {}", column.title, cell.text));
         self.open_text("Details".into(), lines.collect::<Vec<_>>().join("\n").into());
     }
 }
