@@ -137,6 +137,9 @@ pub struct ClusterInit {
     /// Wait this long for the cluster to start and form [default: 20 times the failure timeout, 30s]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub wait_timeout: Option<Duration>,
+    /// Whether this restarts single nodes for `cluster start`, which must not select their cluster's context.
+    #[arg(skip)]
+    pub keeps_selected_context: bool,
 }
 
 impl ClusterInit {

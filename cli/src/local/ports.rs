@@ -36,7 +36,12 @@ impl Ports {
     }
 
     pub fn are_free(self) -> bool {
-        self.all().into_iter().all(is_free)
+        self.in_use().is_empty()
+    }
+
+    /// Returns the ports that another process listens on.
+    pub fn in_use(self) -> Vec<u16> {
+        self.all().into_iter().filter(|&port| !is_free(port)).collect()
     }
 }
 
@@ -70,18 +75,24 @@ impl PortAllocator {
 
     /// Returns the ports for one more node.
     pub fn allocate(&mut self) -> Result<Ports> {
-        let exhausted = || CliError::failed("no free ports are available on this machine");
-
         let cluster = (self.first_cluster..=u16::MAX - 2)
             .step_by(CLUSTER_STEP)
             .find(|&base| (base..=base + 2).all(|port| self.is_available(port)))
-            .ok_or_else(exhausted)?;
+            .ok_or_else(|| exhausted(self.first_cluster))?;
         self.taken.extend(cluster..=cluster + 2);
 
-        let gateway = (self.first_gateway..=u16::MAX).find(|&port| self.is_available(port)).ok_or_else(exhausted)?;
-        self.taken.insert(gateway);
-
+        let gateway = self.allocate_gateway()?;
         Ok(Ports { gateway, cluster, control: cluster + 1, peers: cluster + 2 })
+    }
+
+    /// Returns a port for one more gateway.
+    pub fn allocate_gateway(&mut self) -> Result<u16> {
+        let gateway = (self.first_gateway..=u16::MAX)
+            .find(|&port| self.is_available(port))
+            .ok_or_else(|| exhausted(self.first_gateway))?;
+
+        self.taken.insert(gateway);
+        Ok(gateway)
     }
 
     fn is_available(&self, port: u16) -> bool {
@@ -100,6 +111,11 @@ pub fn local_address(port: u16) -> String {
 
 fn is_free(port: u16) -> bool {
     dcache_node::is_address_free(([127, 0, 0, 1], port).into())
+}
+
+fn exhausted(first: u16) -> CliError {
+    CliError::failed(format!("not enough ports are free from {first} upwards"))
+        .hint(format!("set {FIRST_PORT_VARIABLE} to a lower port"))
 }
 
 fn configured_first_port() -> Result<Option<u16>> {

@@ -113,6 +113,11 @@ fn stopped_cluster_keeps_its_control_port() {
     assert_ne!(other.nodes[0].control, stopped.nodes[0].control);
     assert_eq!(other.nodes[0].gateway, stopped.nodes[0].gateway);
     assert_eq!(home.run(&["--context", "stopped", "set", "k", "v"]).code, 4);
+
+    let restarted = home.ok(&["cluster", "start", "stopped", "--node", "n1", "-o", "json"]);
+    assert!(restarted.stderr.contains("is in use, so the gateway of n1 is now on"), "{restarted:?}");
+    assert_eq!(nodes_of(&restarted)[0].control, stopped.nodes[0].control);
+    assert_eq!(home.ok(&["context", "show", "-o", "name"]).text(), "other\n");
 }
 
 #[test]
@@ -127,6 +132,9 @@ fn first_local_port_is_configurable() {
     for listener in ["gateway", "cluster", "control", "peers"] {
         assert!((23_000..24_000).contains(&ports[listener].as_u64().unwrap()), "{ports}");
     }
+
+    let too_high = plan("65534");
+    assert!(too_high.code == 1 && too_high.stderr.contains("DCACHE_LOCAL_PORT"), "{too_high:?}");
 
     for invalid in ["0", "65536", "http"] {
         let refused = plan(invalid);

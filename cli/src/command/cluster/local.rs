@@ -9,6 +9,7 @@
 //! as one of the cluster's nodes.
 
 pub mod add;
+mod launch;
 pub mod manage;
 mod stay;
 
@@ -26,17 +27,14 @@ use dcache_app::output::{Style, WorkProgress, paint};
 use dcache_app::signals::CliSignals;
 use dcache_client::{Control, Login};
 use dcache_node::{expand_dir, holder_of};
-use dcache_protocol::control::{InitRequest, NodeIdentity, NodeStatus, default_replicas, partitions_default};
+use dcache_protocol::control::{InitRequest, NodeStatus, default_replicas, partitions_default};
 use dcache_protocol::namespace::is_name;
 use dcache_protocol::text::counted;
+use launch::{await_node, launch};
 use serde::Serialize;
-use stay::{StopMode, last_lines, stay, stop};
+use stay::{StopMode, stay, stop};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::os::unix::fs::OpenOptionsExt;
-use std::os::unix::process::CommandExt;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 use std::time::{Duration, Instant};
 
 const MEMORY: &str = "256MiB";
@@ -45,13 +43,6 @@ const MEMORY: &str = "256MiB";
 const REPLICA_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Maximum number of attempts to start a node if other processes keep taking its ports first.
-const PORT_TRIES: usize = 5;
-
-/// Number of free port sets that a retry chooses from, by process id. If every retry took the lowest free set, two
-/// concurrent `init` commands would collide again.
-const PORT_SPREAD: u32 = 16;
 
 /// The result in machine-readable output.
 #[derive(Serialize)]
@@ -109,8 +100,14 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
         undo(&mut cluster, is_new, &missing, &mut signals).await?;
         return Err(error);
     }
-    cluster.save_context()?;
-    app.out.status(&format!("  {} context {name:?} saved and selected", paint(Style::Green, "✔")));
+
+    if args.keeps_selected_context {
+        cluster.update_context()?;
+    } else {
+        cluster.save_context()?;
+        app.out.status(&format!("  {} context {name:?} saved and selected", paint(Style::Green, "✔")));
+    }
+
     if app.out.is_machine() {
         let outcome = if is_new { "formed" } else { "restarted" };
         app.out.object("LocalCluster", &LocalOutput { name, outcome, nodes: &cluster.nodes })?;
@@ -119,6 +116,10 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
     if in_foreground {
         return stay(app, cluster, children, signals).await;
     }
+    if args.keeps_selected_context {
+        return Ok(Exit::Ok);
+    }
+
     if args.detach {
         app.out.status(&format!("Running in the background; to stop: dcache cluster stop {name}"));
     } else {
@@ -332,7 +333,7 @@ async fn start(
 ) -> Result<()> {
     let begun = Instant::now();
     let until = begun + args.wait_timeout(cluster.failure_timeout);
-    launch(cluster, missing, children).await?;
+    launch(app, cluster, missing, children).await?;
 
     let mut identities = Vec::new();
     for index in 0..cluster.nodes.len() {
@@ -368,129 +369,6 @@ async fn start(
     let seconds = begun.elapsed().as_secs_f64();
     app.out.status(&format!("  {sign} {verb}, {count}/{count} partitions covered{replicas}   {seconds:.2} s"));
     Ok(())
-}
-
-/// Spawns the nodes at `indexes` and records their process ids. A node whose ports are taken gets new ones.
-async fn launch(cluster: &mut LocalCluster, indexes: &[usize], children: &mut BTreeMap<usize, Child>) -> Result<()> {
-    for &index in indexes {
-        await_free(&cluster.nodes[index]).await;
-        if !cluster.nodes[index].ports.are_free() {
-            move_ports(cluster, index, 0)?;
-        }
-
-        children.insert(index, spawn(cluster, index)?);
-        cluster.save()?;
-    }
-
-    Ok(())
-}
-
-/// Waits up to a second for the node's ports to be released. A process that was just killed holds them briefly.
-async fn await_free(node: &LocalNode) {
-    let until = Instant::now() + Duration::from_secs(1);
-    while node.pid.is_some() && !node.ports.are_free() && Instant::now() < until {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Assigns new ports to a node, skipping the first `skipped` free sets. The node reports them to the cluster itself.
-fn move_ports(cluster: &mut LocalCluster, index: usize, skipped: u32) -> Result<()> {
-    let mut ports = PortAllocator::new(cluster.ports())?;
-    for _ in 0..=skipped {
-        cluster.nodes[index].ports = ports.allocate()?;
-    }
-    Ok(())
-}
-
-/// Returns whether a node exited because one of its ports was in use. This checks the log rather than the ports,
-/// because the process that held the port may have exited since.
-fn lost_a_port(log: &str) -> bool {
-    log.lines()
-        .rfind(|line| line.trim_start().starts_with("error:"))
-        .is_some_and(|line| line.ends_with("address in use"))
-}
-
-fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
-    let memory = cluster.memory.clone();
-    let others = cluster.nodes.iter().enumerate().filter(|(other, _)| cluster.is_known && *other != index);
-    let others: Vec<String> = others.map(|(_, node)| local_address(node.ports.peers)).collect();
-    let node = &mut cluster.nodes[index];
-    let program = std::env::current_exe().context("cannot find the dcache executable")?;
-    let open_log = || -> std::io::Result<File> {
-        fs::create_dir_all(node.log.parent().unwrap_or(Path::new(".")))?;
-        File::options().append(true).create(true).mode(0o600).open(&node.log)
-    };
-    let log = open_log().with_context(|| format!("cannot open {}", node.log.display()))?;
-    let mut command = Command::new(program);
-    command.args(["node", "start", "--name", &node.name, "--memory", &memory, "--log-format", "text"]);
-    command.arg("--data-dir").arg(&node.data_dir);
-    let Ports { gateway, cluster, control, peers } = node.ports;
-    for (flag, port) in [("--gateway", gateway), ("--listen", cluster), ("--control", control), ("--peers", peers)] {
-        command.args([flag, &local_address(port)]);
-    }
-    others.iter().for_each(|address| {
-        command.args(["--join", address]);
-    });
-    if node.join_token_file().exists() {
-        command.arg("--join-token-file").arg(node.join_token_file());
-    }
-
-    // Environment variables intended for this command must not configure the nodes.
-    for (variable, _) in std::env::vars_os() {
-        if variable.to_string_lossy().starts_with("DCACHE_") && variable != "DCACHE_LOG" {
-            command.env_remove(variable);
-        }
-    }
-    // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the nodes gracefully.
-    command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-    let child = command.spawn().with_context(|| format!("cannot start node {}", node.name))?;
-    node.pid = Some(child.id());
-    Ok(child)
-}
-
-/// Waits until a node responds. If it exited because another process took its ports, restarts it on different ports.
-async fn await_node(
-    app: &App,
-    cluster: &mut LocalCluster,
-    index: usize,
-    children: &mut BTreeMap<usize, Child>,
-    until: Instant,
-) -> Result<NodeIdentity> {
-    let spinner = WorkProgress::start(&app.out, &format!("waiting for {}", cluster.nodes[index].name), 0);
-    let mut tries = 1;
-    let result = loop {
-        let node = &cluster.nodes[index];
-        let response = control(app, node, Duration::from_secs(1))?.node().await;
-        if let Ok(identity) = response
-            && Some(identity.pid) == node.pid
-        {
-            break Ok(identity);
-        }
-        if let Some(child) = children.get_mut(&index)
-            && let Some(status) = child.try_wait().context("cannot check the status of a node process")?
-        {
-            let log = last_lines(&node.log, 8);
-            if tries < PORT_TRIES && lost_a_port(&log) {
-                tries += 1;
-                move_ports(cluster, index, child.id() % PORT_SPREAD)?;
-                children.insert(index, spawn(cluster, index)?);
-                cluster.save()?;
-                continue;
-            }
-            break Err(CliError::failed(format!("node {} exited during startup ({status})", node.name))
-                .why(format!("\n{log}"))
-                .hint(format!("see its log: {}", node.log.display())));
-        }
-        if Instant::now() >= until {
-            break Err(CliError::new(Exit::Timeout, format!("node {} did not respond in time", node.name))
-                .why(format!("\n{}", last_lines(&node.log, 8)))
-                .hint("increase the timeout: --wait-timeout 2m"));
-        }
-        spinner.tick();
-        tokio::time::sleep(POLL_INTERVAL).await;
-    };
-    spinner.finish();
-    result
 }
 
 async fn form(app: &App, cluster: &LocalCluster, until: Instant) -> Result<()> {

@@ -4,8 +4,9 @@
 //! joined is stopped and deleted. A node that has joined keeps running, because it may already be a voter. It is in the
 //! record, so `cluster stop` and `cluster destroy` find it.
 
+use super::launch::{await_node, launch};
 use super::stay::{StopMode, last_lines, stop};
-use super::{LocalOutput, POLL_INTERVAL, await_node, describe, launch, manage, start_again, warn};
+use super::{LocalOutput, POLL_INTERVAL, describe, manage, start_again, warn};
 use crate::args::operation::StartFlags;
 use crate::command::cluster::operation::{self, Confirmation};
 use crate::command::cluster::plan;
@@ -170,7 +171,7 @@ async fn join(
     }
 
     let mut children = BTreeMap::new();
-    launch(cluster, &[index], &mut children).await?;
+    launch(app, cluster, &[index], &mut children).await?;
     await_node(app, cluster, index, &mut children, until).await?;
 
     let node = &cluster.nodes[index];

@@ -1,7 +1,8 @@
 //! `dcache cluster list|start|stop`: manages the processes of existing local clusters. None of these deletes a file.
 
+use super::launch::{await_node, launch};
 use super::stay::{self, StopMode};
-use super::{LocalOutput, POLL_INTERVAL, announce, await_node, control, init, launch, print_plan, undo, warn};
+use super::{LocalOutput, POLL_INTERVAL, announce, control, init, print_plan, undo, warn};
 use crate::args::cluster::{ClusterInit, ClusterStart, ClusterStop, LocalSelection};
 use crate::local::ports::local_address;
 use crate::local::record::{LocalCluster, LocalNode, lock, names};
@@ -148,6 +149,7 @@ pub async fn start(app: &App, args: &ClusterStart) -> Result<Exit> {
         detach: true,
         dry_run: args.dry_run,
         wait_timeout: args.wait_timeout,
+        keeps_selected_context: label != cluster.name,
         ..ClusterInit::default()
     };
 
@@ -187,7 +189,7 @@ pub async fn start(app: &App, args: &ClusterStart) -> Result<Exit> {
 /// Starts the nodes at `indexes` while others stay stopped. Waits until they have rejoined, unless there is no quorum.
 async fn start_some(app: &App, cluster: &mut LocalCluster, indexes: &[usize], until: Instant) -> Result<()> {
     let mut children = BTreeMap::new();
-    launch(cluster, indexes, &mut children).await?;
+    launch(app, cluster, indexes, &mut children).await?;
     for &index in indexes {
         await_node(app, cluster, index, &mut children, until).await?;
         app.out.status(&format!("  {} {}", paint(Style::Green, "✔"), super::describe(&cluster.nodes[index])));
