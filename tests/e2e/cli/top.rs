@@ -39,10 +39,20 @@ impl Screen {
     }
 
     /// Types `keys`, and waits until the screen shows each of `texts`.
-    fn press(&self, keys: &str, texts: &[&str]) -> String {
+    fn press(&self, keys: &str, texts: &[&str]) {
+        self.press_without(keys, texts, &[]);
+    }
+
+    /// Like [`Screen::press`], and the same frame must show none of `absent`. A frame arrives in pieces, so a check
+    /// after the wait could see the rest of the previous one.
+    fn press_without(&self, keys: &str, texts: &[&str], absent: &[&str]) {
         self.shell.0.stdin.as_ref().unwrap().write_all(keys.as_bytes()).unwrap();
-        let shows_all = |frame: &String| texts.iter().all(|text| frame.contains(text));
-        wait_until(&format!("{keys:?} shows {texts:?}"), || Some(self.frame()).filter(shows_all))
+
+        wait_until(&format!("{keys:?} shows {texts:?} without {absent:?}"), || {
+            let frame = self.frame();
+            let shows = |text: &&str| frame.contains(text);
+            (texts.iter().all(shows) && !absent.iter().any(shows)).then_some(())
+        });
     }
 
     /// Runs `stty` with `args` on the dashboard's terminal and returns its output.
@@ -138,8 +148,7 @@ fn recording_replays_without_the_cluster() {
         );
     }
     let mut screen = Screen::open(&home, &format!("--replay '{}' --speed 0.1 --screen nodes", file.display()));
-    wait_until("the recording is shown", || screen.text().contains("RECORDED").then_some(()));
-    assert!(screen.text().contains("HEALTHY") && screen.text().contains("n1"));
+    screen.press("", &["RECORDED", "HEALTHY", "n1"]);
     screen.shell.0.stdin.take().unwrap().write_all(b"q").unwrap();
     wait_until("the dashboard exits", || screen.text().contains("left 0").then_some(()));
 }

@@ -77,7 +77,7 @@ fn slow_command_leads_to_its_client() {
     let screen = open(&home, "");
     screen.press("W/eval\r", &["reports"]);
     let address = reports.stream().local_addr().unwrap().to_string();
-    assert!(!screen.press("c", &["Connections", &address]).contains("bystander"));
+    screen.press_without("c", &["Connections", &address], &["bystander"]);
 }
 
 #[test]
@@ -97,7 +97,7 @@ fn browser_pages_every_type_and_escapes_controls() {
     assert!(!screen.text().contains("\x1b]0;title"));
     for key in ["list", "zset", "stream"] {
         screen.press(&format!(":key {key}\r"), &["item1 ", "n for more"]);
-        assert!(!screen.press("n", &["item101", "page 2 of 2"]).contains("item100"));
+        screen.press_without("n", &["item101", "page 2 of 2"], &["item100"]);
     }
     screen.press(":key set\r", &["apple"]);
     screen.press(":key hash\r", &["colour", "teal"]);
