@@ -45,8 +45,9 @@ const COUNTED_FOR: Duration = Duration::from_secs(60);
 /// Maximum number of distinct events whose repeats are being counted. Further events are logged individually.
 const COUNTED_MAX: usize = 1000;
 
-/// Time to wait at shutdown for queued events to be written.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time to wait at shutdown for queued events to be written. The writer has a low priority, so on a busy machine it
+/// may not run for more than a second.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One audit event. Fields that are `None` are omitted from the JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
@@ -144,7 +145,7 @@ impl Audit {
         }
     }
 
-    /// Flushes queued events before the process exits, waiting at most one second.
+    /// Flushes queued events before the process exits, waiting at most [`FINISH_TIMEOUT`].
     pub fn finish(&self) {
         let Some(queue) = &self.queue else { return };
         let (written, is_written) = sync_channel(1);
