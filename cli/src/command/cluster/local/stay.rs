@@ -145,10 +145,8 @@ pub(super) async fn stay(
         };
 
         // Other commands add and restart nodes, so not every node is a child of this process.
+        follow_new_nodes(&mut tails, &current);
         for node in &current.nodes {
-            if !tails.iter().any(|tail| tail.node == node.name) {
-                tails.push(Tail::at_end(node));
-            }
             if !running.contains(node) && LocalCluster::is_running(node) {
                 running.push(node.clone());
             }
@@ -169,6 +167,8 @@ pub(super) async fn stay(
     let _guard = await_lock(&cluster.name, &mut signals).await?;
     // Reload the record, because another command may have restarted a node.
     let current = LocalCluster::load(&cluster.name)?.unwrap_or(cluster);
+    follow_new_nodes(&mut tails, &current);
+
     let unsaved = stop(&current.nodes, StopMode::keeping_data(current.keeps_data), &mut signals).await;
     for child in children.values_mut() {
         // Reap the process, which has already exited.
@@ -185,6 +185,15 @@ pub(super) async fn stay(
         app.out.status("stopped, data deleted");
     }
     Ok(Exit::Ok)
+}
+
+/// Adds a tail for each node of `cluster` that has none.
+fn follow_new_nodes(tails: &mut Vec<Tail>, cluster: &LocalCluster) {
+    for node in &cluster.nodes {
+        if !tails.iter().any(|tail| tail.node == node.name) {
+            tails.push(Tail::at_end(node));
+        }
+    }
 }
 
 /// Returns whether the process of `node` has exited, and reports the exit if so.
