@@ -17,6 +17,7 @@ use dcache_app::verbs::GROUPS;
 use crate::args::Cli;
 use crate::local::ports::FIRST_PORT_VARIABLE;
 use clap::{Command, CommandFactory};
+use dcache_app::candidates;
 use dcache_app::exit::Exit;
 use examples::{EXAMPLES, Example};
 use layout::{beside, commented, wrapped};
@@ -155,6 +156,7 @@ fn environment() -> String {
         "base directory for node data, in dcache/, unless --data-dir is set; defaults to ~/.local/share",
     );
     line("DCACHE_LOG", "log level of a node: error, warn, info, debug, or module=level");
+    line(candidates::TIMEOUT_VARIABLE, "time that tab completion waits for the cluster; defaults to 150ms");
     line(FIRST_PORT_VARIABLE, "lowest port of new local nodes; defaults to 6379 for gateways, and 7400 otherwise");
     text.push_str(
         "\nFor dcache cluster init\n\n  DCACHE_FAILURE_TIMEOUT  same as --failure-timeout; overrides the file\n",

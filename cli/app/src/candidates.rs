@@ -1,7 +1,7 @@
 //! Candidates for shell completion that come from the config file or from the cluster.
 //!
-//! A lookup sends its requests to one node, has a budget of 150 ms and fails silently: completion must never hang or
-//! print.
+//! A lookup sends its requests to one node, has a short timeout and fails silently: completion must never hang or
+//! print over the user's line.
 
 use crate::auth::login::spoken;
 use crate::auth::profile::{Profiles, Target, state_dir};
@@ -9,13 +9,22 @@ use crate::flags::Global;
 use clap_complete::engine::CompletionCandidate;
 use dcache_client::{Data, Value};
 use dcache_protocol::operation::OperationStatus;
+use dcache_protocol::size::parse_duration_ms;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
+use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::Duration;
 
-const BUDGET: Duration = Duration::from_millis(150);
+/// The variable that replaces [`DEFAULT_TIMEOUT`], for distant clusters.
+pub const TIMEOUT_VARIABLE: &str = "DCACHE_COMPLETION_TIMEOUT";
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// Maximum duration of one lookup.
+static TIMEOUT: LazyLock<Duration> = LazyLock::new(configured_timeout);
 
 /// Maximum age of the cached node and namespace names.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
@@ -47,7 +56,7 @@ pub fn namespaces() -> Vec<CompletionCandidate> {
 /// Returns the names of the cluster's users.
 pub fn users() -> Vec<CompletionCandidate> {
     let fetched = target().and_then(|(target, _)| {
-        within_budget(async move { target.control(&target.endpoints, BUDGET).ok()?.users().await.ok() })
+        within_timeout(async move { target.control(&target.endpoints, *TIMEOUT).ok()?.users().await.ok() })
     });
     fetched.unwrap_or_default().into_iter().map(|user| CompletionCandidate::new(user.name)).collect()
 }
@@ -55,7 +64,7 @@ pub fn users() -> Vec<CompletionCandidate> {
 /// Returns the names of the cluster's settings, with their descriptions.
 pub fn settings() -> Vec<CompletionCandidate> {
     let fetched = target().and_then(|(target, _)| {
-        within_budget(async move { target.control(&target.endpoints, BUDGET).ok()?.settings().await.ok() })
+        within_timeout(async move { target.control(&target.endpoints, *TIMEOUT).ok()?.settings().await.ok() })
     });
     let settings = fetched.map(|settings| settings.items).unwrap_or_default();
     settings
@@ -68,7 +77,7 @@ pub fn settings() -> Vec<CompletionCandidate> {
 pub fn operations() -> Vec<CompletionCandidate> {
     // Operations are not cached, because there are few of them and their state changes quickly.
     let fetched = target().and_then(|(target, _)| {
-        within_budget(async move { target.control(&target.endpoints, BUDGET).ok()?.operations().await.ok() })
+        within_timeout(async move { target.control(&target.endpoints, *TIMEOUT).ok()?.operations().await.ok() })
     });
     let about = |operation: &OperationStatus| {
         let of = if operation.nodes.is_empty() { String::new() } else { format!(" of {}", operation.nodes.join(", ")) };
@@ -87,15 +96,15 @@ pub fn keys(current: &OsStr) -> Vec<CompletionCandidate> {
     if !allowed {
         return Vec::new();
     }
-    let found = within_budget(scan_keys(&target, typed)).unwrap_or_default();
+    let found = within_timeout(scan_keys(&target, typed)).unwrap_or_default();
     found.into_iter().map(CompletionCandidate::new).collect()
 }
 
 async fn scan_keys(target: &Target, typed: &str) -> Option<Vec<String>> {
-    let control = target.control(&target.endpoints, BUDGET).ok()?;
+    let control = target.control(&target.endpoints, *TIMEOUT).ok()?;
     let node = control.node().await.ok()?;
     let tls = target.trust.gateway(&control, &node).ok()?;
-    let mut data = Data::connect_by(&[node.addresses.gateway], BUDGET, tls.as_ref()).await.ok()?;
+    let mut data = Data::connect_by(&[node.addresses.gateway], *TIMEOUT, tls.as_ref()).await.ok()?;
     if let Some(login) = target.logins.find().ok()? {
         let (user, password) = spoken(&control, login).await.ok()?;
         data.call(&["AUTH", &user, &password]).await.ok()?;
@@ -140,8 +149,8 @@ fn names() -> CompletionNames {
     if let Some(names) = cache.as_deref().and_then(read_fresh) {
         return names;
     }
-    let fetched = within_budget(async {
-        let control = target.control(&target.endpoints, BUDGET).ok()?;
+    let fetched = within_timeout(async {
+        let control = target.control(&target.endpoints, *TIMEOUT).ok()?;
         let namespaces = control.namespaces().await.ok()?;
         let status = control.cluster().await.ok()?;
         let nodes = status.nodes.into_iter().map(|node| node.name).collect();
@@ -210,7 +219,23 @@ fn connection_flags<'a>(line: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     flags
 }
 
-fn within_budget<T>(work: impl Future<Output = Option<T>>) -> Option<T> {
+fn within_timeout<T>(work: impl Future<Output = Option<T>>) -> Option<T> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    runtime.block_on(async { tokio::time::timeout(BUDGET, work).await.ok().flatten() })
+    runtime.block_on(async { tokio::time::timeout(*TIMEOUT, work).await.ok().flatten() })
+}
+
+fn configured_timeout() -> Duration {
+    let value = std::env::var_os(TIMEOUT_VARIABLE).unwrap_or_default();
+    if value.is_empty() {
+        return DEFAULT_TIMEOUT;
+    }
+
+    match parse_duration_ms(&value.to_string_lossy()) {
+        Ok(milliseconds) => Duration::from_millis(milliseconds),
+        Err(error) => {
+            // The only message that completion prints, because no other command reads the variable.
+            let _ = writeln!(std::io::stderr(), "\nwarning: {TIMEOUT_VARIABLE}: {error}");
+            DEFAULT_TIMEOUT
+        }
+    }
 }

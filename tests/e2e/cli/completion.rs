@@ -39,7 +39,7 @@ fn complete(home: &Home, registration: &str, line: &str) -> Outcome {
         args = quoted.join(" "),
         index = quoted.len() - 1,
     );
-    let outcome = run(home.program("bash").args(["--norc", "-c", &script]));
+    let outcome = run(home.program("bash").args(["--norc", "-c", &script]).env("DCACHE_COMPLETION_TIMEOUT", "10s"));
     assert_eq!((outcome.code, outcome.stderr.as_str()), (0, ""), "{outcome:?}");
     outcome
 }
@@ -60,7 +60,7 @@ fn offers_by(home: &Home, registration: &str, line: &str) -> Vec<String> {
 
 #[test]
 fn keys_with_a_colon_complete_in_bash() {
-    let home = Home::exclusive();
+    let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control, "--complete-keys"]);
     for key in ["user:1", "user:2", "user:admin:1", "other"] {
@@ -78,7 +78,7 @@ fn keys_with_a_colon_complete_in_bash() {
 
 #[test]
 fn key_completion_requires_context_opt_in() {
-    let home = Home::exclusive();
+    let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control]);
     home.ok(&["set", "user:1", "v"]);
@@ -87,7 +87,7 @@ fn key_completion_requires_context_opt_in() {
 
 #[test]
 fn commands_flags_contexts_nodes_and_namespaces_complete() {
-    let home = Home::exclusive();
+    let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control]);
     assert_eq!(offers(&home, "dcache clu"), ["cluster"]);
@@ -101,7 +101,7 @@ fn commands_flags_contexts_nodes_and_namespaces_complete() {
 
 #[test]
 fn completion_uses_the_cluster_named_on_the_line() {
-    let home = Home::exclusive();
+    let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control]);
     home.ok(&["context", "add", "gone", &dcache_harness::fake::closed(&home)]);
@@ -115,8 +115,24 @@ fn completion_uses_the_cluster_named_on_the_line() {
 
 #[test]
 fn unreachable_cluster_completes_nothing() {
-    let home = Home::exclusive();
+    let home = Home::new();
     home.ok(&["context", "add", "gone", &dcache_harness::fake::closed(&home), "--complete-keys"]);
     assert!(!offers(&home, "dcache node show ").iter().any(|word| word.starts_with('n')));
     assert!(!offers(&home, "dcache get us").iter().any(|word| word.starts_with("us")));
+}
+
+#[test]
+fn completion_gives_up_on_a_silent_cluster() {
+    let home = Home::new();
+    let silent = std::net::TcpListener::bind((home.host(), 0)).unwrap();
+    home.ok(&["context", "add", "silent", &silent.local_addr().unwrap().to_string()]);
+
+    for (timeout, is_invalid) in [("", false), ("10ms", false), ("soon", true)] {
+        let mut command = home.dcache();
+        command.args(["--", "dcache", "node", "show", "n"]).env("DCACHE_COMPLETION_TIMEOUT", timeout);
+        let outcome = run(command.env("COMPLETE", "fish"));
+
+        assert_eq!((outcome.code, outcome.text().trim()), (0, ""), "{outcome:?}");
+        assert_eq!(outcome.stderr.contains("DCACHE_COMPLETION_TIMEOUT"), is_invalid, "{outcome:?}");
+    }
 }
