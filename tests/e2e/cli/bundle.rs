@@ -22,8 +22,12 @@ fn files_of(path: &Path) -> BTreeMap<String, String> {
 
 #[test]
 fn bundle_covers_every_node_without_leaking_secrets() {
-    let home = Home::for_failover();
+    let home = Home::new();
     let nodes = cluster(&home);
+    for node in &nodes {
+        wait_until("the node logs that it is ready", || node.log().contains("node ready in").then_some(()));
+    }
+
     nodes[0].ok(&home, &["node", "log-level", "trace"]);
     let secrets = ["planted-key", "planted-value", "planted-password"];
     let mut client = RespClient::connect(&nodes[0].gateway);

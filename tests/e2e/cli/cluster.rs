@@ -380,7 +380,10 @@ fn namespace_changes_apply_to_all_nodes() {
     assert!(home.ok(&set).stderr.contains("nothing to do"));
     for node in &local.nodes {
         let address = format!("127.0.0.1:{}", node.control);
-        let seen = home.ok(&["namespace", "show", "sess", "--endpoint", &address, "-o", "json"]).json();
+        let show = ["namespace", "show", "sess", "--endpoint", &address, "-o", "json"];
+        wait_until("the node has applied the change", || (home.run(&show).code != 3).then_some(()));
+
+        let seen = home.ok(&show).json();
         assert_eq!((&seen["spec"]["eviction"], &seen["spec"]["defaultTtlMs"]), (&"fifo".into(), &1_800_000.into()));
     }
     home.ok(&["set", "sess:1", "v"]);

@@ -102,7 +102,8 @@ fn timeout_reports_whether_the_outcome_is_known() {
     assert!(read.stderr.contains("nothing was changed"), "{read:?}");
 
     let address = fake::control_of(&fake::silent(), "0.1.0");
-    let write = home.run(&["set", "k", "v", "--timeout", "200ms", "--endpoint", &address]);
+    // The timeout also covers the request to the control API, which must succeed before the write is sent.
+    let write = home.run(&["set", "k", "v", "--timeout", "3s", "--endpoint", &address]);
     assert_eq!(write.code, 5, "{write:?}");
     assert!(write.stderr.contains("the outcome is unknown"), "{write:?}");
 }
@@ -142,7 +143,15 @@ fn recover_never_falls_back_to_another_endpoint() {
     });
     let is_requested = Arc::new(AtomicBool::new(false));
     let noted = is_requested.clone();
-    let other = fake::listen(move |_| noted.store(true, Relaxed));
+    let other = fake::listen(move |mut stream| {
+        let mut request = [0; 4096];
+        let length = stream.read(&mut request).unwrap_or_default();
+
+        // The initial status request is hedged to this endpoint if the first one is slow.
+        if length > 0 && !request.starts_with(b"GET /v1/cluster ") {
+            noted.store(true, Relaxed);
+        }
+    });
     let outcome = home.run(&[
         "cluster",
         "recover",
@@ -150,7 +159,7 @@ fn recover_never_falls_back_to_another_endpoint() {
         "--confirm",
         "prod",
         "--timeout",
-        "1s",
+        "10s",
         "--endpoint",
         &named,
         "--endpoint",
@@ -331,8 +340,11 @@ fn closed_pipe_exits_quietly() {
     for args in
         [&["scan"][..], &["get", "k"], &["cluster", "status"], &["help"], &["--help"], &["node", "list", "-o", "json"]]
     {
-        let (reader, writer) = std::io::pipe().unwrap();
+        let (reader, mut writer) = std::io::pipe().unwrap();
         drop(reader);
+        // A process that another test is starting holds a copy of the read end until it calls `exec`.
+        wait_until("the pipe has no reader", || writer.write_all(b"x").is_err().then_some(()));
+
         let (code, stderr) = run_to(node.dcache(&home).args(args), writer);
         assert_eq!((code, stderr.as_str()), (141, ""), "{args:?}");
     }

@@ -183,7 +183,7 @@ fn verbose_logs_requests_to_stderr() {
 #[test]
 fn tables_count_keys_apart_from_replicas() {
     let home = Home::new();
-    let _local = Local::start(&home, "counts", 2);
+    let local = Local::start(&home, "counts", 2);
     let run = |line: &str| {
         let output = home.ok(&super::exec::words(line));
         output.text().split_whitespace().collect::<Vec<_>>().join(" ")
@@ -193,6 +193,11 @@ fn tables_count_keys_apart_from_replicas() {
     assert!(run("stats memory").contains(" 1 key "));
 
     run("namespace set single --prefix single: --replicas 0");
+    for node in &local.nodes {
+        let list = format!("namespace list -o name --endpoint 127.0.0.1:{}", node.control);
+        wait_until("the node knows the namespace", || run(&list).contains("single").then_some(()));
+    }
+
     run("set single:1 hello");
     wait_until("the replica has the key", || {
         run("stats namespaces --columns NAMESPACE,KEYS,ITEMS").ends_with("default 1 2 single 1 1").then_some(())

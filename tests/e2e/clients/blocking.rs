@@ -29,7 +29,7 @@ fn popped(key: &str, item: &str) -> String {
 fn field(node: &Node, name: &str) -> String {
     let mut client = RawClient::to(&node.cluster);
     client.send("INFO clients|");
-    let info = client.rest();
+    let info = client.reply();
     let line = info.split('|').find(|line| line.starts_with(&format!("{name}:"))).unwrap().to_string();
     line.split_once(':').unwrap().1.to_string()
 }
@@ -100,6 +100,7 @@ fn disconnected_client_pops_nothing() {
         let id = killed.integer();
         killed.send(&format!("BLPOP {key} 0|"));
         until_waiting(node, 2);
+        until_keys(&nodes[1], 1);
         drop(gone);
         until_waiting(node, 1);
         RawClient::to(&node.gateway).request(&format!("CLIENT KILL ID {id}"), ":1|");

@@ -15,6 +15,9 @@ fn stale_value_survives_failover() {
     let set = ["namespace", "set", "pages", "--prefix", "page:", "--grace", "5m", "--lease", "1m"];
     let output = nodes[0].ok(&home, &set);
     assert!(output.stderr.contains("stale-while-revalidate 5m; lease 1m"), "{output:?}");
+    for node in &nodes {
+        wait_until("every node has the namespace", || (node.get("/v1/namespaces/pages").0 == 200).then_some(()));
+    }
     let spec = &nodes[2].ok(&home, &["namespace", "show", "pages", "-o", "json"]).json()["spec"];
     assert_eq!((&spec["graceMs"], &spec["leaseMs"]), (&300_000.into(), &60_000.into()));
     let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--consistency", "strong"]);
@@ -23,6 +26,7 @@ fn stale_value_survives_failover() {
     let key = key_of(&status(&home, &nodes[0]), "n2", "page:");
     let mut clients = [&nodes[0], &nodes[2]].map(|node| RespClient::connect(&node.gateway));
     assert_eq!(clients[0].request(&["SET", &key, "old", "PX", "300"]), "+OK\r\n");
+    assert_eq!(clients[0].request(&["WAIT", "1", "0"]), ":1\r\n", "the replica has the value");
     wait_until("one client misses and must refresh the value", || {
         (clients[0].request(&["GET", &key]) == MISSED).then_some(())
     });

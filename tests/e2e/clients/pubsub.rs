@@ -3,15 +3,16 @@
 
 use dcache_harness::partitions;
 use dcache_harness::{Home, Node, key_of, status, wait_until};
+use std::time::Instant;
 use wire::RawClient;
 
 pub mod wire {
     //! A client that sends and compares raw bytes. In its strings, `|` stands for CRLF.
 
     use dcache_harness::DEADLINE;
-    use std::io::{Read, Write};
+    use dcache_protocol::resp::value::skip_value;
+    use std::io::{ErrorKind, Read, Write};
     use std::net::TcpStream;
-    use std::time::Duration;
 
     pub struct RawClient(TcpStream);
 
@@ -65,14 +66,22 @@ pub mod wire {
             self.line().trim_start_matches(':').parse().unwrap()
         }
 
-        /// Reads until the connection has been silent for 200 ms.
-        pub fn rest(&mut self) -> String {
-            self.0.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-            let (mut all, mut bytes) = (Vec::new(), [0; 4096]);
-            while let Ok(length @ 1..) = self.0.read(&mut bytes) {
-                all.extend_from_slice(&bytes[..length]);
+        /// Reads one complete RESP reply.
+        pub fn reply(&mut self) -> String {
+            let (mut reply, mut byte) = (Vec::<u8>::new(), [0]);
+            while !reply.ends_with(b"\r\n") || skip_value(&reply).unwrap().is_none() {
+                self.0.read_exact(&mut byte).unwrap();
+                reply.push(byte[0]);
             }
-            self.0.set_read_timeout(Some(DEADLINE)).unwrap();
+            String::from_utf8_lossy(&reply).replace("\r\n", "|")
+        }
+
+        /// Reads until the node closes or resets the connection.
+        pub fn rest(&mut self) -> String {
+            let mut all = Vec::new();
+            if let Err(error) = self.0.read_to_end(&mut all) {
+                assert_eq!(error.kind(), ErrorKind::ConnectionReset, "the node must close the connection");
+            }
             String::from_utf8_lossy(&all).replace("\r\n", "|")
         }
     }
@@ -95,7 +104,7 @@ fn messages_reach_subscribers_on_any_node_and_port() {
     let mut new = RawClient::to(&nodes[1].cluster);
     old.request("SUBSCRIBE news", "*3|$9|subscribe|$4|news|:1|");
     new.send("HELLO 3|");
-    new.rest();
+    new.reply();
     new.request("PSUBSCRIBE n*", ">3|$10|psubscribe|$2|n*|:1|");
     let mut publisher = RawClient::to(&nodes[2].gateway);
     publisher.request("PUBLISH news hello", ":2|");
@@ -107,7 +116,7 @@ fn messages_reach_subscribers_on_any_node_and_port() {
     publisher.expect(&":2|".repeat(500), "all are counted");
     old.expect(&(0..500).map(|n| format!("*3|$7|message|$4|news|$3|{n:03}|")).collect::<String>(), "in order");
     old.send("GET k|");
-    assert!(old.rest().starts_with("-ERR Can't execute 'get': only "));
+    assert!(old.reply().starts_with("-ERR Can't execute 'get': only "));
 }
 
 #[test]
@@ -116,7 +125,7 @@ fn blocked_client_gets_invalidations_before_its_reply() {
     let node = Node::start(&home, "n1", &[]);
     let (mut waiting, mut other) = (RawClient::to(&node.gateway), RawClient::to(&node.gateway));
     waiting.send("HELLO 3|");
-    waiting.rest();
+    waiting.reply();
     waiting.request("CLIENT TRACKING ON", "+OK|");
     let stale = |key: &str| format!(">2|$10|invalidate|*1|${}|{key}|", key.len());
     let keys: Vec<String> = (0..3000).map(|n| format!("key:{n}")).collect();
@@ -127,7 +136,7 @@ fn blocked_client_gets_invalidations_before_its_reply() {
         waiting.send("BLPOP queue 0|");
         wait_until("the client is blocked", || {
             other.send("INFO clients|");
-            other.rest().contains("blocked_clients:1").then_some(())
+            other.reply().contains("blocked_clients:1").then_some(())
         });
         other.request(&format!("SET {} v", keys[0]), "+OK|");
         waiting.expect(&stale(&keys[0]), "notified while blocked");
@@ -166,7 +175,7 @@ fn tracking_client_is_notified_of_remote_changes() {
     let mut reader = RawClient::to(&nodes[0].gateway);
     let mut writer = RawClient::to(&nodes[1].gateway);
     reader.send("HELLO 3|");
-    reader.rest();
+    reader.reply();
     reader.request("CLIENT TRACKING ON", "+OK|");
     let status = status(&home, &nodes[0]);
     for name in ["n1", "n2", "n3"] {
@@ -237,15 +246,20 @@ fn memcached_clients_share_keys_through_any_node() {
     }
     two.send("get key1 none key2 key3|");
     two.expect("VALUE key1 7 5|va001|VALUE key2 7 5|va002|VALUE key3 7 5|va003|END|", "in the order of the keys");
+    let began = Instant::now();
     one.send("mg key1 N30 v f|mg new N30 v t|");
     one.expect("VA 5 f7|va001|VA 0 t30 W||", "a token");
     two.send("mg new N30 v t|");
-    two.expect("VA 0 t30 Z||", "another client has the token");
+    let header = two.line();
+    let shortest_ttl = 29_u64.saturating_sub(began.elapsed().as_secs());
+    let is_taken = (shortest_ttl..=30).any(|ttl| header == format!("VA 0 t{ttl} Z"));
+    assert!(is_taken, "another client has the token: {header}");
+    two.expect("|", "the value is empty");
     one.request("flush_all", "OK|");
     wait_until("all keys are deleted", || {
         let mut redis = RawClient::to(&nodes[2].gateway);
         redis.send("DBSIZE|");
-        (redis.rest() == ":0|").then_some(())
+        (redis.reply() == ":0|").then_some(())
     });
 }
 
@@ -268,7 +282,7 @@ fn only_the_slow_subscriber_is_disconnected() {
     assert_eq!(receivers, 0, "at most 32 MiB are queued, plus the socket buffers");
     publisher.request("PING", "+PONG|");
     publisher.send("INFO stats|");
-    assert!(publisher.rest().contains("client_output_buffer_limit_disconnections:1|"));
+    assert!(publisher.reply().contains("client_output_buffer_limit_disconnections:1|"));
 }
 
 #[test]
@@ -285,7 +299,7 @@ fn shard_subscriptions_end_when_the_slot_moves() {
     subscriber.expect(&format!("*3|$8|smessage|${length}|{channel}|$2|hi|"), "through another node");
     let mut wrong = RawClient::to(&nodes[0].cluster);
     wrong.send(&format!("SSUBSCRIBE {channel}|"));
-    assert!(wrong.rest().starts_with("-MOVED "));
+    assert!(wrong.reply().starts_with("-MOVED "));
     nodes[0].ok(&home, &["cluster", "failover", "n2", "--yes", "--timeout", "60s"]);
     subscriber.expect(&format!("*3|$12|sunsubscribe|${length}|{channel}|:0|"), "its slot has moved");
 }

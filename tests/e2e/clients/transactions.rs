@@ -96,7 +96,7 @@ fn pushes_follow_the_whole_reply_of_their_request() {
     let key = key_of(&status(&home, &nodes[0]), "n2", "key");
     let (mut client, mut other) = (RawClient::to(&nodes[0].gateway), RawClient::to(&nodes[2].gateway));
     client.send("HELLO 3|");
-    client.rest();
+    client.reply();
     client.request("SUBSCRIBE news", ">3|$9|subscribe|$4|news|:1|");
     other.request("SUBSCRIBE news", "*3|$9|subscribe|$4|news|:1|");
     let message = ">3|$7|message|$4|news|$1|a|";

@@ -116,6 +116,7 @@ fn cluster_without_replicas_persists_unreplicated_namespaces() {
     let home = Home::new();
     let mut nodes = formed(&home, ["n1", "n2"].iter().map(|name| Node::start(&home, name, &[])).collect(), 0);
     nodes[0].ok(&home, &["namespace", "set", "single", "--prefix", "u:", "--replicas", "0", "--persist", "stop"]);
+    wait_until("n2 has the namespace", || (nodes[1].get("/v1/namespaces/single").0 == 200).then_some(()));
     invalidate(&nodes[0], "TAG", "t");
     fill(&nodes[0], "u:", &[]);
     end_all("TERM", &mut nodes[1..]);

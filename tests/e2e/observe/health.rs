@@ -22,8 +22,8 @@ fn is_sound(status: &ClusterStatus) -> bool {
 }
 
 /// Runs `causes` while polling `node`. Asserts that every `healthy` status is justified, and that at least one status
-/// is not `healthy`.
-fn watched<T>(node: &Node, causes: impl FnOnce() -> T) -> T {
+/// is not `healthy`. `causes` receives the running count of those.
+fn watched<T>(node: &Node, causes: impl FnOnce(&AtomicUsize) -> T) -> T {
     let admin = Admin::of([node]);
     let (is_over, sick) = (AtomicBool::new(false), AtomicUsize::new(0));
     std::thread::scope(|scope| {
@@ -35,7 +35,7 @@ fn watched<T>(node: &Node, causes: impl FnOnce() -> T) -> T {
             }
         });
         let _over = Over(&is_over);
-        let result = causes();
+        let result = causes(&sick);
         assert!(sick.load(SeqCst) > 0, "the cluster was always reported as healthy");
         result
     })
@@ -47,7 +47,7 @@ fn unhealthy_while_a_replica_is_missing() {
     let mut nodes = cluster(&home);
     let admin = Admin::of(&nodes[..1]);
     let first = nodes.remove(0);
-    watched(&first, || {
+    watched(&first, |_| {
         send("KILL", nodes[1].process.id());
         assert_ne!(admin.status().health, Health::Healthy, "reported immediately");
         wait_until("its partitions are served without a replica", || {
@@ -76,7 +76,7 @@ fn unhealthy_only_while_an_operation_is_paused() {
         let outcome = nodes[0].run(&home, command);
         assert!(outcome.text().contains("dcache cluster add n4"), "{outcome:?}");
     }
-    watched(&nodes[0], || {
+    watched(&nodes[0], |sick| {
         let (_, add) = admin.begin(OperationKind::Add, &["n4"], unbounded(1));
         let running = admin.status();
         assert_eq!(running.health, Health::Healthy, "{:?}", running.findings);
@@ -87,6 +87,7 @@ fn unhealthy_only_while_an_operation_is_paused() {
         let status = admin.status();
         assert_eq!((status.health, status.partitions_moving), (Health::Degraded, 0), "{:?}", status.findings);
         assert!(status.findings.iter().any(|finding| finding.check.starts_with("OPER-")), "{:?}", status.findings);
+        wait_until("the poller has seen the pause", || (sick.load(SeqCst) > 0).then_some(()));
         admin.call(admin.control.pace_operation(add.id, &unbounded(16))).unwrap();
         admin.call(admin.control.resume_operation(add.id)).unwrap();
         admin.wait_done(add.id);
@@ -100,7 +101,7 @@ fn unhealthy_while_a_node_is_unreachable() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let admin = Admin::of(&nodes[..1]);
-    watched(&nodes[0], || {
+    watched(&nodes[0], |_| {
         send("STOP", nodes[2].process.id());
         let status = admin.status();
         assert!(status.health != Health::Healthy && !status.findings.is_empty(), "reported immediately: {status:#?}");

@@ -3,8 +3,10 @@
 
 use dcache_harness::history::cluster;
 use dcache_harness::resp::RespClient;
-use dcache_harness::{Home, Node, send, status, wait_until};
+use dcache_harness::{Home, Node, Outcome, Process, send, status, wait_until};
 use serde_json::Value;
+use std::fs::{self, File};
+use std::process::Command;
 
 fn named<'a>(rows: &'a Value, name: &str) -> &'a Value {
     rows["items"].as_array().unwrap().iter().find(|row| row["name"] == name).unwrap_or_else(|| panic!("{name}: {rows}"))
@@ -12,6 +14,27 @@ fn named<'a>(rows: &'a Value, name: &str) -> &'a Value {
 
 fn near(value: &Value, expected: f64) -> bool {
     (value.as_f64().unwrap() - expected).abs() < 1e-6
+}
+
+/// Runs `trace` and calls `load` repeatedly, until the output satisfies `is_enough`. Then interrupts the trace.
+fn trace_until(home: &Home, trace: &mut Command, mut load: impl FnMut(), is_enough: impl Fn(&str) -> bool) -> Outcome {
+    let [stdout, stderr] = ["trace.out", "trace.err"].map(|name| home.path().join(name));
+    trace.stdout(File::create(&stdout).unwrap()).stderr(File::create(&stderr).unwrap());
+    let mut process = Process(trace.spawn().unwrap());
+
+    let lines = wait_until("the trace has printed enough requests", || {
+        load();
+
+        // The last line may be incomplete.
+        let mut bytes = fs::read(&stdout).unwrap();
+        let last_newline = bytes.iter().rposition(|byte| *byte == b'\n')?;
+        bytes.truncate(last_newline + 1);
+        is_enough(&String::from_utf8_lossy(&bytes)).then_some(bytes)
+    });
+
+    send("INT", process.id());
+    let code = process.wait();
+    Outcome { code, stdout: lines, stderr: fs::read_to_string(&stderr).unwrap() }
 }
 
 #[test]
@@ -156,7 +179,7 @@ fn errors_are_grouped_by_command_and_client() {
 
 #[test]
 fn doctor_reports_a_dead_node() {
-    let home = Home::for_failover();
+    let home = Home::new();
     let nodes = cluster(&home);
     let well = wait_until("doctor finds no problem", || {
         Some(nodes[0].run(&home, &["doctor"])).filter(|output| output.code == 0)
@@ -186,22 +209,20 @@ fn trace_filters_by_client_across_nodes() {
     for (client, name) in clients.iter_mut().zip(["a", "b", "a"]) {
         assert_eq!(client.request(&["CLIENT", "SETNAME", name]), "+OK\r\n");
     }
-    let trace = ["trace", "--client", "a", "--group", "cart:*", "--for", "2s", "-o", "ndjson"];
-    let traced = std::thread::scope(|scope| {
-        let traced = scope.spawn(|| nodes[1].ok(&home, &trace));
-        for number in 0.. {
+
+    let load = || {
+        for number in 0..30 {
             for client in &mut clients {
-                assert_eq!(client.request(&["SET", &format!("cart:{}", number % 30), "secret"]), "+OK\r\n");
+                assert_eq!(client.request(&["SET", &format!("cart:{number}"), "secret"]), "+OK\r\n");
                 assert_eq!(client.request(&["GET", "other"]), "$-1\r\n");
             }
-            if traced.is_finished() {
-                break;
-            }
         }
-        traced.join().unwrap()
-    });
+    };
+    let is_enough = |text: &str| text.lines().count() > 60 && text.contains("\"n1\"") && text.contains("\"n3\"");
+    let trace = ["trace", "--client", "a", "--group", "cart:*", "-o", "ndjson"];
+    let traced = trace_until(&home, nodes[1].dcache(&home).args(trace), load, is_enough);
+
     let lines: Vec<Value> = traced.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    assert!(lines.len() > 10, "{traced:?}");
     for line in &lines {
         assert!(line["client"] == "a" && line["request"].as_str().unwrap().starts_with("SET cart:"), "{line}");
         let stages: u64 = line["stages"].as_object().unwrap().values().map(|us| us.as_u64().unwrap()).sum();
@@ -210,6 +231,8 @@ fn trace_filters_by_client_across_nodes() {
     let of = |name: &str| lines.iter().filter(|line| line["node"] == name).count();
     assert!(of("n1") > 0 && of("n2") == 0 && of("n3") > 0);
     assert!(!traced.text().contains("secret"));
+
+    nodes[1].ok(&home, &["trace", "--client", "a", "--for", "100ms"]);
     let all = nodes[0].run(&home, &["trace"]);
     assert!(all.code == 2 && all.stderr.contains("--slower"), "{all:?}");
 }
@@ -247,14 +270,15 @@ fn hidden_key_names_appear_in_no_output() {
         wait_until("every node applies the setting", || is_set().then_some(()));
     }
     let mut client = RespClient::connect(&nodes[0].gateway);
-    let traced = std::thread::scope(|scope| {
-        let traced = scope.spawn(|| nodes[1].ok(&home, &["trace", "--group", "user:*", "--for", "2s"]));
-        while !traced.is_finished() {
+    let load = || {
+        for _ in 0..10 {
             assert_eq!(client.request(&["MSET", "user:lovelace:cart", "text", "lovelace", "text"]), "+OK\r\n");
             assert!(client.request(&["INCR", "user:lovelace:cart"]).starts_with("-ERR"));
         }
-        traced.join().unwrap()
-    });
+    };
+    let trace = ["trace", "--group", "user:*"];
+    let traced = trace_until(&home, nodes[1].dcache(&home).args(trace), load, |text| text.lines().count() > 20);
+
     let mut shown = vec![traced];
     for args in [&["keys", "hot"][..], &["keys", "big"], &["keys", "groups"], &["slowlog", "--limit", "1000"]] {
         shown.push(nodes[2].ok(&home, args));

@@ -26,14 +26,19 @@ fn metric(text: &str, prefix: &str) -> f64 {
 #[test]
 fn write_latency_includes_waiting_for_replicas() {
     const STALL: Duration = Duration::from_millis(300);
-    let home = Home::for_failover();
+    let home = Home::new();
     let nodes = cluster(&home);
     let key = key_of(&status(&home, &nodes[0]), "n1", "s:own");
     let mut client = RespClient::connect(&nodes[0].gateway);
     assert_eq!(client.request(&["CLIENT", "SETNAME", "web-7"]), "+OK\r\n");
     nodes[1..].iter().for_each(|node| send("STOP", node.process.id()));
-    let begun = Instant::now();
     client.send(&request(&["SET", &key, "v"]));
+    wait_until("the primary has executed the write", || {
+        let node: Value = serde_json::from_str(&nodes[0].get("/v1/node").1).unwrap();
+        (node["items"] == 1).then_some(())
+    });
+
+    let begun = Instant::now();
     wait_until("the replicas have been paused long enough", || (begun.elapsed() > STALL).then_some(()));
     nodes[1..].iter().for_each(|node| send("CONT", node.process.id()));
     assert_eq!(client.reply(), b"+OK\r\n");
@@ -42,7 +47,7 @@ fn write_latency_includes_waiting_for_replicas() {
     let find = |log: &[&str]| logged(&home, &nodes[0], log, &format!("SET {key} <1 B>"));
     let found = wait_until("it is in a slow log", || find(&["waited"]).or_else(|| find(&[])));
     assert_eq!((&found["node"], &found["client"]), (&"n1".into(), &"web-7".into()));
-    // Allow for the delay between sending the request and its arrival.
+    // Allow for the delay between executing the write and holding its reply.
     let least = STALL.as_secs_f64() * 0.9;
     assert!(found["stages"]["copiesUs"].as_f64().unwrap() / 1e6 > least, "{found}");
     assert!(["n2", "n3"].contains(&found["lastCopy"].as_str().unwrap()), "{found}");

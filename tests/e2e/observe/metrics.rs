@@ -56,7 +56,7 @@ fn leader_exports_metrics_for_a_dead_node() {
             nodes[..2].iter().map(|node| node.run(&home, &["stats", "--prometheus", "--endpoint", &node.control]));
         output.filter(|output| output.code == 0 && output.text().lines().any(|output| output == line)).count()
     };
-    wait_until("all are up", || (matches("dcache_nodes{state=\"up\"} 3") <= 1).then_some(()));
+    wait_until("all are up", || (matches("dcache_nodes{state=\"up\"} 3") == 1).then_some(()));
     send("KILL", nodes[2].process.id());
     wait_until("the node is reported as down", || (matches("dcache_nodes{state=\"down\"} 1") == 1).then_some(()));
     // The finding is critical until the partitions have failed over, and a warning afterwards.

@@ -16,6 +16,10 @@ fn filters(home: &Home, node: &Node) -> Vec<(String, String, bool)> {
 fn any_node_shows_logs_and_sets_log_levels() {
     let home = Home::new();
     let nodes = cluster(&home);
+    for node in &nodes {
+        wait_until("the node logs that it is ready", || node.log().contains("node ready in").then_some(()));
+    }
+
     let lines = nodes[0].ok(&home, &["node", "logs", "--limit", "1000", "-o", "json"]).json();
     let lines = lines["items"].as_array().unwrap();
     for node in &nodes {

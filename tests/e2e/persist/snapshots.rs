@@ -50,7 +50,7 @@ fn operation(home: &Home, node: &Node) -> Option<Value> {
 
 /// Starts a rate-limited snapshot and waits until some partitions are written.
 fn begin_slowly(home: &Home, node: &Node, to: &str) {
-    node.ok(home, &["snapshot", "create", "--to", to, "--rate", sized("64KiB/s", "1MiB/s"), "--no-wait"]);
+    node.ok(home, &["snapshot", "create", "--to", to, "--rate", sized("16KiB/s", "1MiB/s"), "--no-wait"]);
     wait_until("some partitions are written", || {
         let operation = operation(home, node)?;
         assert_eq!(operation["state"], "running", "{operation}");
@@ -167,15 +167,21 @@ fn snapshot_pauses_and_cancel_removes_its_files() {
     let nodes = trio(&home, |name| Node::start(&home, name, &[]));
     fill(&nodes[0].gateway, "k:", 240, &"v".repeat(sized(4 << 10, 64 << 10)));
     let dir = snapshot_dir(&home, "backup");
+    let wait_for_state = |node: &Node, state: &str| {
+        wait_until(&format!("the snapshot is {state}"), || operation(&home, node).filter(|op| op["state"] == state));
+    };
     begin_slowly(&home, &nodes[0], path(&dir));
+    wait_for_state(&nodes[1], "running");
     let second = nodes[1].run(&home, &["snapshot", "create", "--to", path(&dir)]);
     assert!(second.code == 7 && second.stderr.contains("only one operation can run at a time"), "{second:?}");
     nodes[1].ok(&home, &["op", "pause"]);
-    assert_eq!(operation(&home, &nodes[0]).unwrap()["state"], "paused");
+    wait_for_state(&nodes[0], "paused");
     assert_eq!(listed(&home, &dir), Vec::<PathBuf>::new());
     nodes[1].ok(&home, &["op", "resume"]);
     nodes[1].ok(&home, &["op", "cancel"]);
-    assert_eq!(operation(&home, &nodes[0]).unwrap()["state"], "cancelled");
+    for node in &nodes {
+        wait_for_state(node, "cancelled");
+    }
     wait_until("the partial snapshot is removed", || std::fs::read_dir(&dir).unwrap().next().is_none().then_some(()));
     create(&home, &nodes[2], &dir);
     assert_eq!(listed(&home, &dir).len(), 1);

@@ -112,7 +112,13 @@ fn peer_tls_is_enabled_without_client_errors() {
     let metrics = nodes[0].ok(&home, &["stats", "--prometheus"]);
     assert!(metrics.text().contains("dcache_links{tls=\"no\"} 0\n"), "{metrics:?}");
 
+    // Kill all nodes at once, so that each must restart from its own files.
+    nodes.iter_mut().for_each(|node| send("KILL", node.process.id()));
+    nodes.iter_mut().for_each(|node| assert_eq!(node.process.wait(), 137));
+    drop(outsider);
+
     // The CA key is only stored encrypted, and all files are readable only by their owner.
+    // No node is running, so no temporary file is renamed after it has been listed.
     for path in files_in(&home.path().join("data")) {
         let (bytes, is_own) = (std::fs::read(&path).unwrap(), path.ends_with("tls/links.json"));
         let has_key = bytes.windows(11).any(|window| window == b"PRIVATE KEY");
@@ -120,9 +126,6 @@ fn peer_tls_is_enabled_without_client_errors() {
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{path:?}");
     }
 
-    // Kill all nodes at once, so that each must restart from its own files.
-    nodes.iter_mut().for_each(|node| send("KILL", node.process.id()));
-    nodes.iter_mut().for_each(|node| assert_eq!(node.process.wait(), 137));
     let before = certificates_due(&home, &nodes);
     nodes.iter_mut().for_each(|node| restart(&home, node));
     wait_until_healthy(&home, &nodes[0]);

@@ -352,6 +352,10 @@ fn passwords_are_never_stored_or_shown() {
     let elsewhere = Home::new();
     let before = elsewhere.file("before", typed("c"));
     passwd_by(&mut as_default(&home, &nodes[1], before), "default", &typed("d"));
+    wait_until("the first node has the new password", || {
+        let reply = RespClient::connect(&nodes[0].gateway).request(&["AUTH", &typed("d")]);
+        (reply == "+OK\r\n").then_some(())
+    });
     let password = elsewhere.file("password", typed("d"));
     let login = run_with_input(nodes[0].dcache(&home).args(["login", "--user", "default"]), typed("d").as_bytes());
     assert_eq!(login.code, 0, "{login:?}");
@@ -390,6 +394,9 @@ fn passwords_are_never_stored_or_shown() {
     assert!(!seen.contains(SECRET) && !seen.contains(token.trim()), "{seen}");
     let status = run(as_default(&home, &nodes[0], &password).args(["cluster", "status", "-o", "json"]));
     assert!(status.code == 0 && !status.text().contains('#'), "not even hashes: {status:?}");
+
+    // A running node could rename a temporary file after it has been listed.
+    drop(nodes);
     for (path, content) in files(home.path()) {
         for secret in [SECRET, token.trim()] {
             assert!(!content.windows(secret.len()).any(|part| part == secret.as_bytes()), "{}", path.display());

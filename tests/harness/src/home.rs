@@ -6,6 +6,7 @@
 use crate::limit::Permit;
 use crate::{Outcome, run, wait_until};
 use rustix::fs::Mode;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP};
 use std::ffi::OsStr;
 use std::net::{TcpListener, TcpStream};
@@ -213,6 +214,11 @@ fn reserve_local_ports() -> (u16, TcpListener) {
 /// Undoes the process state that child processes would inherit from the shell that started the tests.
 fn reset_inherited_state() {
     rustix::process::umask(Mode::from_raw_mode(0o022));
+
+    // Concurrent tests together hold more sockets than the common soft limit of 1024 allows.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
+
     // A shell starts background jobs with SIGINT ignored, and `nohup` ignores SIGHUP. An ignored signal stays ignored
     // in a child, but a handled one returns to its default, so replace "ignore" with a handler that has no effect.
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
