@@ -98,7 +98,8 @@ fn namespace_change_rewrites_the_files() {
 #[cfg(feature = "slow")]
 fn start_with_too_little_memory_loses_nothing() {
     let home = Home::new();
-    let mut node = saved_node(&home, &["--eviction", "none"], &"v".repeat(20_000));
+    let value = "v".repeat(40_000_000 / key_count());
+    let mut node = saved_node(&home, &["--eviction", "none"], &value);
 
     let mut small = Node::start(&home, "n1", &["--memory", "32MiB"]);
     faulty_disks::wait_until_blocked(&home, &small);
