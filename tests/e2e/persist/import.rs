@@ -1,6 +1,7 @@
 //! `dcache import` and `dcache export` with RDB files: samples written by real servers (`tests/clients/rdb.py
 //! --sample`), and invalid files.
 
+use super::snapshots::single_node;
 use dcache_harness::resp::RespClient;
 use dcache_harness::tls::{About, Authority, Pair};
 use dcache_harness::{Home, Local, Node, Process, read_all, run_with_input, send, sized, wait_until};
@@ -237,7 +238,7 @@ fn sync_streams_an_rdb_file_to_authorized_clients() {
 fn keys_evicted_while_loading_are_reported() {
     let keys: u64 = sized(40, 150);
     let home = Home::new();
-    let node = Node::start(&home, "n1", &[]);
+    let node = single_node(&home, &[]);
     let mut client = RespClient::connect(&node.gateway);
     for number in 0..keys {
         assert_eq!(client.request(&["SETRANGE", &format!("key:{number}"), "99999", "x"]), ":100000\r\n");

@@ -58,6 +58,16 @@ fn begin_slowly(home: &Home, node: &Node, to: &str) {
     });
 }
 
+/// Starts one node to take snapshots of. It is standalone only at the full size, because a standalone node has 1024
+/// partitions and a snapshot syncs a file for each.
+pub(super) fn single_node(home: &Home, flags: &[&str]) -> Node {
+    let node = Node::start(home, "n1", flags);
+    match sized(Some("copies: 0\n"), None) {
+        Some(spec) => formed_of(home, vec![node], spec).remove(0),
+        None => node,
+    }
+}
+
 fn trio(home: &Home, start: impl Fn(&str) -> Node) -> Vec<Node> {
     let nodes = ["n1", "n2", "n3"].map(start).into();
     formed_of(home, nodes, &format!("partitions: 64\ncopies: 1\n{NAMESPACES}"))
@@ -190,7 +200,7 @@ fn snapshot_pauses_and_cancel_removes_its_files() {
 #[test]
 fn corruption_and_missing_encryption_keys_are_reported() {
     let home = Home::new();
-    let node = Node::start(&home, "n1", &["--persist-key", KEY]);
+    let node = single_node(&home, &["--persist-key", KEY]);
     fill(&node.gateway, "name", 300, "known-value");
     let snapshot = create(&home, &node, &snapshot_dir(&home, "backup"));
     let file = snapshot.join("n1/00007.part");
@@ -231,7 +241,7 @@ fn corruption_and_missing_encryption_keys_are_reported() {
 #[test]
 fn schedule_creates_snapshots_and_keeps_the_newest() {
     let home = Home::new();
-    let node = Node::start(&home, "n1", &[]);
+    let node = single_node(&home, &[]);
     let dir = snapshot_dir(&home, "backup");
     let half = snapshot_dir(&home, "backup/half");
     assert!(node.ok(&home, &["snapshot", "schedule"]).stderr.contains("automatic snapshots are disabled"));
@@ -257,7 +267,7 @@ fn schedule_creates_snapshots_and_keeps_the_newest() {
 #[cfg(feature = "slow")]
 fn failing_schedule_is_reported_until_it_succeeds() {
     let home = Home::new();
-    let node = Node::start(&home, "n1", &[]);
+    let node = single_node(&home, &[]);
     let dir = home.path().join("not-mounted");
     node.ok(&home, &["snapshot", "schedule", "--every", "1h", "--keep", "1", "--to", path(&dir)]);
     let reports = |command: &[&str], text: &str| node.run(&home, command).text().contains(text);
