@@ -53,6 +53,7 @@ pub(super) async fn await_node(
 ) -> Result<NodeIdentity> {
     let spinner = WorkProgress::start(&app.out, &format!("waiting for {}", cluster.nodes[index].name), 0);
     let mut tries = 1;
+
     let result = loop {
         let node = &cluster.nodes[index];
         let response = control(app, node, Duration::from_secs(1))?.node().await;
@@ -61,6 +62,7 @@ pub(super) async fn await_node(
         {
             break Ok(identity);
         }
+
         if let Some(child) = children.get_mut(&index)
             && let Some(status) = child.try_wait().context("cannot check the status of a node process")?
         {
@@ -72,18 +74,22 @@ pub(super) async fn await_node(
                 cluster.save()?;
                 continue;
             }
+
             break Err(CliError::failed(format!("node {} exited during startup ({status})", node.name))
                 .why(format!("\n{log}"))
                 .hint(format!("see its log: {}", node.log.display())));
         }
+
         if Instant::now() >= until {
             break Err(CliError::new(Exit::Timeout, format!("node {} did not respond in time", node.name))
                 .why(format!("\n{}", last_lines(&node.log, 8)))
                 .hint("increase the timeout: --wait-timeout 2m"));
         }
+
         spinner.tick();
         tokio::time::sleep(POLL_INTERVAL).await;
     };
+
     spinner.finish();
     result
 }
@@ -110,7 +116,12 @@ fn replace_ports_in_use(app: &App, cluster: &mut LocalCluster, index: usize) -> 
     }
 
     let LocalNode { name, ports, .. } = &cluster.nodes[index];
-    warn(app, &format!("port {first} is in use, so the gateway of {name} is now on port {}", ports.gateway));
+    let mut message = format!("port {first} is in use, so the gateway of {name} is now on port {}", ports.gateway);
+    if ports.control != before.control {
+        message += &format!(", its cluster port is {}, and its control API port is {}", ports.cluster, ports.control);
+    }
+
+    warn(app, &message);
     Ok(())
 }
 
@@ -136,12 +147,14 @@ fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
     let others = cluster.nodes.iter().enumerate().filter(|(other, _)| cluster.is_known && *other != index);
     let others: Vec<String> = others.map(|(_, node)| local_address(node.ports.peers)).collect();
     let node = &mut cluster.nodes[index];
+
     let program = std::env::current_exe().context("cannot find the dcache executable")?;
     let open_log = || -> std::io::Result<File> {
         fs::create_dir_all(node.log.parent().unwrap_or(Path::new(".")))?;
         File::options().append(true).create(true).mode(0o600).open(&node.log)
     };
     let log = open_log().with_context(|| format!("cannot open {}", node.log.display()))?;
+
     let mut command = Command::new(program);
     command.args(["node", "start", "--name", &node.name, "--memory", &memory, "--log-format", "text"]);
     command.arg("--data-dir").arg(&node.data_dir);
@@ -149,9 +162,10 @@ fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
     for (flag, port) in [("--gateway", gateway), ("--listen", cluster), ("--control", control), ("--peers", peers)] {
         command.args([flag, &local_address(port)]);
     }
-    others.iter().for_each(|address| {
+
+    for address in &others {
         command.args(["--join", address]);
-    });
+    }
     if node.join_token_file().exists() {
         command.arg("--join-token-file").arg(node.join_token_file());
     }
@@ -162,6 +176,7 @@ fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
             command.env_remove(variable);
         }
     }
+
     // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the nodes gracefully.
     command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let child = command.spawn().with_context(|| format!("cannot start node {}", node.name))?;
