@@ -34,6 +34,8 @@ fn trace_until(home: &Home, trace: &mut Command, mut load: impl FnMut(), is_enou
 
     send("INT", process.id());
     let code = process.wait();
+    assert!(matches!(code, 0 | 130), "the trace failed with {code}");
+
     Outcome { code, stdout: lines, stderr: fs::read_to_string(&stderr).unwrap() }
 }
 
