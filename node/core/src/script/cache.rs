@@ -8,7 +8,7 @@ use super::loop_free::is_straight;
 use crate::clients::memory::{Charge, ClientMemory};
 use data_encoding::HEXLOWER;
 use sha1::{Digest, Sha1};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,6 +19,9 @@ const EVALUATED_MAX: usize = 500;
 /// Minimum distance from the front of the LRU list at which a hit moves a script. This avoids reordering the list on
 /// every use of a hot script.
 const USE_REFRESH_DISTANCE: u64 = EVALUATED_MAX as u64 / 10;
+
+/// Maximum number of cached scripts that [`Cache::find_by_source`] compares with a source.
+const COMPARISONS_MAX: usize = 4;
 
 /// Maximum total size of the cached scripts on a large node.
 const BYTES_MAX: usize = 64 << 20;
@@ -59,6 +62,8 @@ pub(crate) struct Cache {
     scripts: BTreeMap<Sum, CachedScript>,
     /// The evictable scripts, ordered by last use.
     by_use: BTreeMap<u64, Sum>,
+    /// The source length and digest of every script.
+    by_length: BTreeSet<(usize, Sum)>,
     uses: u64,
     charge: Charge,
     bytes_max: usize,
@@ -92,6 +97,7 @@ impl Cache {
         Cache {
             scripts: BTreeMap::new(),
             by_use: BTreeMap::new(),
+            by_length: BTreeSet::new(),
             uses: 0,
             charge: Charge::new(memory, None),
             bytes_max: memory.buffer_limit().min(BYTES_MAX),
@@ -112,6 +118,17 @@ impl Cache {
             self.by_use.insert(self.uses, *sum);
         }
         Some(Arc::clone(&known.script))
+    }
+
+    /// Looks up a script without computing its digest, which costs as much as running a short script.
+    ///
+    /// May return `None` for a cached script if many others have the same length.
+    pub fn find_by_source(&mut self, text: &[u8]) -> Option<Arc<Script>> {
+        let same_length = self.by_length.range((text.len(), [0; 40])..=(text.len(), [u8::MAX; 40]));
+        let mut candidates = same_length.take(COMPARISONS_MAX).map(|&(_, sum)| sum);
+        let sum = candidates.find(|sum| *self.scripts[sum].script.text == *text)?;
+
+        self.find(&sum)
     }
 
     pub fn has(&self, sum: &Sum) -> bool {
@@ -158,12 +175,14 @@ impl Cache {
             self.by_use.insert(used, sum);
         }
         self.charge.set(self.bytes() + bytes);
+        self.by_length.insert((script.text.len(), sum));
         self.scripts.insert(sum, CachedScript { script: Arc::clone(&script), used });
         Some(script)
     }
 
     fn forget(&mut self, sum: &Sum) {
         if let Some(known) = self.scripts.remove(sum) {
+            self.by_length.remove(&(known.script.text.len(), *sum));
             self.charge.shrink(known.script.bytes());
         }
     }
@@ -172,6 +191,7 @@ impl Cache {
         self.flushes.fetch_add(1, Relaxed);
         self.scripts.clear();
         self.by_use.clear();
+        self.by_length.clear();
         self.charge.set(0);
         self.loaded_bytes = 0;
     }
@@ -256,6 +276,26 @@ mod tests {
         assert_eq!(cache.bytes(), bytes);
         cache.clear();
         assert_eq!((cache.count(), cache.bytes(), cache.flushes().load(Relaxed)), (0, 0, 1));
+    }
+
+    #[test]
+    fn lookup_by_source_follows_eviction_and_flush() {
+        let mut cache = Cache::new(&ClientMemory::for_tests());
+        for text in [b"return 1", b"return 2"] {
+            cache.add(sum_of(text), text, false);
+        }
+        assert_eq!(cache.find_by_source(b"return 1").unwrap().sum, sum_of(b"return 1"));
+        assert_eq!(cache.find_by_source(b"return 2").unwrap().sum, sum_of(b"return 2"));
+        assert!(cache.find_by_source(b"return 3").is_none());
+
+        for n in 0..EVALUATED_MAX {
+            let text = format!("return 'longer {n}'").into_bytes();
+            cache.add(sum_of(&text), &text, false);
+        }
+        assert!(cache.find_by_source(b"return 1").is_none());
+
+        cache.clear();
+        assert!(cache.find_by_source(b"return 'longer 7'").is_none());
     }
 
     #[test]

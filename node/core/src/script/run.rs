@@ -67,6 +67,11 @@ pub(super) fn script_of(node: &Node, command: &Command, args: Args<'_>) -> Optio
     match command.name {
         "evalsha" | "evalsha_ro" => node.scripts.cache.lock().find(&cache::parse_sum(named)?),
         "eval" | "eval_ro" if named.len() <= cache::SCRIPT_BYTES_MAX => {
+            let known = node.scripts.cache.lock().find_by_source(named);
+            if known.is_some() {
+                return known;
+            }
+
             let sum = cache::sum_of(named);
             let known = node.scripts.cache.lock().find(&sum);
             Some(known.unwrap_or_else(|| Script::new(sum, named)))
