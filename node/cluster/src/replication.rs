@@ -450,6 +450,7 @@ impl Replica {
     }
 
     /// Returns whether this node is the primary in its current configuration.
+    #[inline]
     pub fn is_primary(&self) -> bool {
         self.configuration.primary == Some(self.me)
     }
@@ -501,6 +502,7 @@ impl Replica {
     }
 
     /// Returns the unapplied effects up to sequence number `commit`.
+    #[inline]
     pub fn due(&self, commit: u64) -> impl Iterator<Item = &EffectBytes> {
         let to = commit.min(self.log.last().seq);
         self.log.after(self.applied).take(to.saturating_sub(self.applied) as usize).map(|entry| &entry.effect)
@@ -523,6 +525,7 @@ impl Replica {
     }
 
     /// Returns the size of the log in bytes.
+    #[inline]
     pub fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }
@@ -547,6 +550,7 @@ impl Replica {
         self.is_lossy && !broken!(self, LossyServesImmediately)
     }
 
+    #[inline]
     fn refusal(&self, now: Duration) -> Option<Refusal> {
         if !self.is_primary() || !self.has_data() {
             return Some(Refusal::NotPrimary);

@@ -36,6 +36,7 @@ impl Log {
         self.base
     }
 
+    #[inline]
     pub fn last(&self) -> Position {
         self.entries.back().map_or(self.base, |logged| logged.entry.position)
     }
@@ -46,6 +47,7 @@ impl Log {
         self.entries.back().map_or((0, 0), |last| (std::ptr::from_ref(last).addr(), 2 * size_of::<Logged>()))
     }
 
+    #[inline]
     pub fn bytes(&self) -> u64 {
         self.entries.back().map_or(0, |logged| logged.through - self.base_through)
     }
@@ -55,20 +57,24 @@ impl Log {
         *self = Log { base, ..Log::default() };
     }
 
+    #[inline]
     pub fn push(&mut self, entry: Entry) {
         let before = self.entries.back().map_or(self.base_through, |logged| logged.through);
         self.entries.push_back(Logged { through: before + cost(&entry), entry });
     }
 
+    #[inline]
     fn index(&self, seq: u64) -> Option<usize> {
         usize::try_from(seq.checked_sub(self.base.seq + 1)?).ok()
     }
 
+    #[inline]
     pub fn get(&self, seq: u64) -> Option<&Entry> {
         self.entries.get(self.index(seq)?).map(|logged| &logged.entry)
     }
 
     /// Returns the position at `seq`, which may be the base. Returns `None` if `seq` was trimmed or is beyond the end.
+    #[inline]
     pub fn position(&self, seq: u64) -> Option<Position> {
         if seq == self.base.seq {
             return Some(self.base);
@@ -80,6 +86,7 @@ impl Log {
         self.after(0)
     }
 
+    #[inline]
     pub fn after(&self, seq: u64) -> impl Iterator<Item = &Entry> {
         let from = seq.saturating_sub(self.base.seq).min(self.entries.len() as u64) as usize;
         self.entries.range(from..).map(|logged| &logged.entry)
