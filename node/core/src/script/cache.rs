@@ -284,8 +284,8 @@ mod tests {
         for text in [b"return 1", b"return 2"] {
             cache.add(sum_of(text), text, false);
         }
-        assert_eq!(cache.find_by_source(b"return 1").unwrap().sum, sum_of(b"return 1"));
-        assert_eq!(cache.find_by_source(b"return 2").unwrap().sum, sum_of(b"return 2"));
+        assert_eq!(cache.find_by_source(b"return 1").map(|script| script.sum), Some(sum_of(b"return 1")));
+        assert_eq!(cache.find_by_source(b"return 2").map(|script| script.sum), Some(sum_of(b"return 2")));
         assert!(cache.find_by_source(b"return 3").is_none());
 
         for n in 0..EVALUATED_MAX {
