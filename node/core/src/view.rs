@@ -74,6 +74,8 @@ pub struct View {
     has_replicas: bool,
     /// Partitions that this node recently switched over to another node, with the time of each switchover.
     handed_over: BTreeMap<PartitionId, Duration>,
+    /// The latest epoch at which this node may have lost a partition.
+    last_loss: Epoch,
     slot_shift: u32,
     owns_everything: bool,
     namespaces: Namespaces,
@@ -129,6 +131,11 @@ impl View {
         before: Option<&View>,
     ) -> View {
         let me = member.node;
+        let last_loss = match before {
+            Some(before) if !may_have_lost(me, &before.metadata, &metadata) => before.last_loss,
+            _ => metadata.epoch,
+        };
+
         let users = match before.filter(|before| before.users.are_of(&metadata, &before.metadata)) {
             Some(before) => Arc::clone(&before.users),
             None => Arc::new(UserPermissions::new(&metadata, before.map(|before| &*before.users))),
@@ -172,6 +179,7 @@ impl View {
             held: by_partition(&metadata, before, |view| &view.held, is_held),
             has_replicas: replicated.contains(&true),
             handed_over: BTreeMap::new(),
+            last_loss,
             replicated,
             leader,
             me,
@@ -211,6 +219,13 @@ impl View {
         let is_mine = |index: usize| self.owners[index] == self.my_index;
         let lost = (0..self.owners.len()).filter(|&index| was_mine(index) && !is_mine(index));
         self.handed_over.extend(lost.map(|index| (PartitionId(index as u16), now)));
+    }
+
+    /// Returns `true` if this node has lost a partition since `epoch`, which a request for all of its slots has named.
+    ///
+    /// Such a request must not run: the new owner may already have run it without the partition.
+    pub(crate) fn has_lost_since(&self, epoch: u64) -> bool {
+        epoch != 0 && self.last_loss.0 > epoch
     }
 
     /// Returns `true` if this node switched `slot` over to another node within the last second.
@@ -499,6 +514,19 @@ impl Published {
         }
         MutexGuard::map(held, |held| &mut held.1)
     }
+}
+
+/// Returns whether `node` may have lost a partition between two versions of the metadata.
+fn may_have_lost(node: NodeId, before: &Metadata, after: &Metadata) -> bool {
+    if before.partitions != after.partitions {
+        return true;
+    }
+
+    before.table.iter().zip(after.table.iter()).any(|(old, new)| {
+        // The versions need not be consecutive, so the node may have held the partition for a term in between.
+        let may_have_held = old.holder() == Some(node) || new.term > old.term + 1;
+        may_have_held && new.holder() != Some(node)
+    })
 }
 
 /// Computes a value for each partition, reusing the values in `before` for unchanged partitions.

@@ -168,6 +168,7 @@ pub(super) fn dispatch(
         }
         Some(PeerCommand::Memcached) | None => match command::resolve(args) {
             Ok(command) if !route::is_all_mine(view, command, args, database) => return DataStatus::NotOwner,
+            Ok(_) if view.has_lost_since(header.epoch) => return DataStatus::NotOwner,
             Ok(command) => {
                 let ran = node
                     .check_replica_memory(view, command, args, database)

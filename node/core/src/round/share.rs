@@ -143,6 +143,10 @@ impl Share {
         }
         let mut calls = Calls::parse(cx, work.calls).ok_or(WireError::Syntax)?;
         let mut state = state_of(cx, header).ok_or(WireError::NotServing)?;
+        if cx.view.has_lost_since(header.epoch) {
+            return Err(WireError::NotServing);
+        }
+
         let now_ms = node.time.entry_ms(cx.now);
         let on_conflict = match locking {
             Locking::Prefix => {

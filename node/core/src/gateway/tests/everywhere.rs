@@ -78,3 +78,30 @@ fn memcached_flush_succeeds_only_when_all_nodes_flush() {
     };
     assert!(fanout.barrier, "later writes must not overtake the flush");
 }
+
+#[test]
+fn flush_covers_partitions_that_move_while_it_runs() {
+    for requests in [&["FLUSHALL"][..], &["MULTI", "FLUSHALL", "EXEC"]] {
+        let cluster = Cluster::new(3);
+        let mut client = gateway(&cluster);
+
+        // Only the old owner knows of the move, so neither node would flush the moved partitions.
+        let metadata = moved(0);
+        cluster.nodes[1].publish(Arc::new(metadata.clone()), None);
+        let replies: Vec<String> = requests.iter().map(|request| client.call(&[request])).collect();
+        let reply = replies.last().expect("a reply");
+        assert!(reply.contains("-TRYAGAIN"), "{replies:?}");
+
+        cluster.publish(&metadata);
+        assert_eq!(client.call(&["FLUSHALL"]), "+OK\r\n");
+    }
+}
+
+#[test]
+fn later_epoch_without_lost_partitions_is_accepted() {
+    let cluster = Cluster::new(3);
+    let mut client = gateway(&cluster);
+    cluster.nodes[2].publish(Arc::new(moved(2)), None);
+
+    assert_eq!(client.call(&["FLUSHALL"]), "+OK\r\n");
+}
