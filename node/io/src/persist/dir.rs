@@ -76,6 +76,8 @@ pub struct StoreDir {
     names: Mutex<VoidDirs>,
     /// Whether files were added or removed since the directory was last synced.
     is_unsynced: AtomicBool,
+    /// LOCK: held during a sweep, so that the one at shutdown waits for one in progress; taken before `names`.
+    sweeping: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -126,8 +128,17 @@ impl StoreDir {
                 disk.remove_dir_all(&path)?;
             }
         }
-        let (state, names, is_unsynced) = Default::default();
-        let store = StoreDir { disk, dir: data_dir.join("store"), key: None, state, names, is_unsynced };
+
+        let store = StoreDir {
+            disk,
+            dir: data_dir.join("store"),
+            key: None,
+            state: Mutex::default(),
+            names: Mutex::default(),
+            is_unsynced: AtomicBool::new(false),
+            sweeping: Mutex::default(),
+        };
+
         let paths = BTreeSet::from_iter(unless_missing(store.disk.list(&store.dir))?.unwrap_or_default());
         for path in &paths {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -494,6 +505,7 @@ impl StoreDir {
 
     /// Syncs pending directory changes to disk and deletes discarded directories.
     pub fn sweep(&self) -> io::Result<()> {
+        let _sweeping = self.sweeping.lock();
         let added = self.state.lock().unsynced.clone();
         if !self.is_unsynced.swap(false, Relaxed) && added.is_empty() {
             return Ok(());

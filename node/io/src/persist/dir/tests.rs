@@ -143,3 +143,26 @@ fn database_flush_applies_only_to_earlier_drafts() {
     assert_eq!(fs::read_dir(dir.path().join("store")).expect("there").count(), 1);
     assert!(name_on_disk().ends_with("00001.part"));
 }
+
+#[test]
+fn concurrent_sweeps_both_wait_for_the_deletion() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let directory = StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
+    write(&directory, 1);
+    for number in 0..500 {
+        fs::write(dir.path().join(format!("store/{number}.bad")), "").expect("written");
+    }
+    directory.forget(None);
+    directory.remove_forgotten().expect("renamed");
+
+    let start = std::sync::Barrier::new(2);
+    let sweep = || {
+        start.wait();
+        directory.sweep().expect("swept");
+        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 0);
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(sweep);
+        scope.spawn(sweep);
+    });
+}
