@@ -16,7 +16,7 @@ use dcache_protocol::resp::value::encode_request;
 use std::time::Duration;
 
 /// Time limit for retrying on all nodes because the epoch changed during the request. If slots move constantly, the
-/// result may count those that were moving twice.
+/// result may double-count their keys.
 const STABLE_EPOCH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// State of a request that is in progress on all nodes.

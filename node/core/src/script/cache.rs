@@ -120,7 +120,7 @@ impl Cache {
         Some(Arc::clone(&known.script))
     }
 
-    /// Looks up a script without computing its digest, which costs as much as running a short script.
+    /// Looks up a script by its source, which is cheaper than computing its digest.
     ///
     /// May return `None` for a cached script if many others have the same length.
     pub fn find_by_source(&mut self, text: &[u8]) -> Option<Arc<Script>> {

@@ -80,7 +80,7 @@ fn memcached_flush_succeeds_only_when_all_nodes_flush() {
 }
 
 #[test]
-fn flush_covers_partitions_that_move_while_it_runs() {
+fn flush_is_refused_after_losing_a_partition() {
     for requests in [&["FLUSHALL"][..], &["MULTI", "FLUSHALL", "EXEC"]] {
         let cluster = Cluster::new(3);
         let mut client = gateway(&cluster);
