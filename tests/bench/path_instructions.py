@@ -16,7 +16,9 @@ from pathlib import Path
 
 from restarts import Node, Wire, wait_until
 
-SCRIPT = b"for i = 1, 2 do redis.call('INCR', KEYS[1]) end return 1"
+# A script moves from its worker to a script thread once it takes over a millisecond. Under valgrind, one with two calls takes about
+# that long, so its count would depend on the machine's speed. This one always runs on a script thread.
+SCRIPT = b"for i = 1, 20 do redis.call('INCR', KEYS[1]) end return 1"
 TIMED_WORK = re.compile(r"sampled|WorkerSampler|Node::maintain|shrink_cache|worker::run::|::tend::|Pulse|check_burst")
 SERVES_REQUESTS = re.compile(r"Invocation::run|Session::advance|keyspace::string::|Machine>::run_next")
 REQUESTS, WINDOWS = 400, 9
@@ -88,7 +90,7 @@ def main():
         for name, request, reply in [
             ("local GET", (b"GET", local), value),
             ("forwarded GET", (b"GET", remote), value),
-            ("script with a loop", (b"EVALSHA", digest, b"1", b"{%s}:count" % local), b":1"),
+            ("script with 20 calls", (b"EVALSHA", digest, b"1", b"{%s}:count" % local), b":1"),
         ]:
             lowest = min(count(nodes, home, client, request, reply) for _ in range(WINDOWS))
             print(f"| {name} | {lowest:,} |")
