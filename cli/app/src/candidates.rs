@@ -91,11 +91,15 @@ pub fn operations() -> Vec<CompletionCandidate> {
 
 /// Returns keys that start with `current`, if the context enables key completion.
 pub fn keys(current: &OsStr) -> Vec<CompletionCandidate> {
-    let (Some(typed), Some((target, profiles))) = (current.to_str(), target()) else { return Vec::new() };
-    let allowed = target.context.as_ref().and_then(|name| profiles.contexts.get(name)).is_some_and(|c| c.complete_keys);
+    let Some(typed) = current.to_str() else { return Vec::new() };
+    let Some((target, profiles)) = target() else { return Vec::new() };
+
+    let context = target.context.as_ref().and_then(|name| profiles.contexts.get(name));
+    let allowed = context.is_some_and(|context| context.complete_keys);
     if !allowed {
         return Vec::new();
     }
+
     let found = within_timeout(scan_keys(&target, typed)).unwrap_or_default();
     found.into_iter().map(CompletionCandidate::new).collect()
 }
@@ -109,6 +113,7 @@ async fn scan_keys(target: &Target, typed: &str) -> Option<Vec<String>> {
         let (user, password) = spoken(&control, login).await.ok()?;
         data.call(&["AUTH", &user, &password]).await.ok()?;
     }
+
     let mut pattern: Vec<u8> = Vec::new();
     for byte in typed.bytes() {
         if b"*?[]\\".contains(&byte) {
@@ -117,7 +122,9 @@ async fn scan_keys(target: &Target, typed: &str) -> Option<Vec<String>> {
         pattern.push(byte);
     }
     pattern.push(b'*');
-    let (mut cursor, mut keys) = (b"0".to_vec(), Vec::new());
+
+    let mut cursor = b"0".to_vec();
+    let mut keys = Vec::new();
     // If a request fails, offer the keys found so far.
     while keys.len() < KEYS_MAX {
         let args: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", b"1000"];
@@ -125,11 +132,13 @@ async fn scan_keys(target: &Target, typed: &str) -> Option<Vec<String>> {
         let [next, Value::Array(found)] = &parts[..] else { break };
         let texts = found.iter().filter_map(Value::as_bytes).filter_map(|key| String::from_utf8(key.to_vec()).ok());
         keys.extend(texts.filter(|key| !key.chars().any(char::is_control)));
+
         cursor = next.as_bytes()?.to_vec();
         if cursor == b"0" {
             break;
         }
     }
+
     keys.sort_unstable();
     keys.dedup();
     keys.truncate(KEYS_MAX);
@@ -149,6 +158,7 @@ fn names() -> CompletionNames {
     if let Some(names) = cache.as_deref().and_then(read_fresh) {
         return names;
     }
+
     let fetched = within_timeout(async {
         let control = target.control(&target.endpoints, *TIMEOUT).ok()?;
         let namespaces = control.namespaces().await.ok()?;
@@ -156,12 +166,15 @@ fn names() -> CompletionNames {
         let nodes = status.nodes.into_iter().map(|node| node.name).collect();
         Some(CompletionNames { nodes, namespaces: namespaces.into_iter().map(|n| n.spec.name).collect() })
     });
-    if let (Some(names), Some(path)) = (&fetched, &cache)
+
+    if let Some(names) = &fetched
+        && let Some(path) = &cache
         && let Ok(text) = serde_json::to_vec(names)
     {
         // Ignore errors. Without the cache file, the next completion queries the cluster again.
         let _ = crate::auth::profile::write_private(path, &text);
     }
+
     fetched.unwrap_or_default()
 }
 
@@ -208,7 +221,9 @@ fn connection_flags<'a>(line: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
         "--cert",
         "--cert-key",
     ];
-    let (mut line, mut flags) = (line.take_while(|word| *word != "--"), Vec::new());
+
+    let mut line = line.take_while(|word| *word != "--");
+    let mut flags = Vec::new();
     while let Some(word) = line.next() {
         if FLAGS.contains(&word) {
             flags.extend(line.next().into_iter().flat_map(|value| [word, value]));
@@ -216,6 +231,7 @@ fn connection_flags<'a>(line: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
             flags.push(word);
         }
     }
+
     flags
 }
 

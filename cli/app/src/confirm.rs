@@ -42,11 +42,14 @@ pub fn confirm(
     if is_confirmed {
         return Ok(());
     }
-    if let (Some(name), Some(given)) = (name, &global.confirm)
+
+    if let Some(name) = name
+        && let Some(given) = &global.confirm
         && given != name
     {
         return Err(CliError::usage(format!("--confirm is {given:?}, but this action requires {name:?}")));
     }
+
     if global.no_input || !io::stdin().is_terminal() {
         let flags = match name {
             Some(name) => format!("--yes --confirm {}", quoted(name)),
@@ -56,6 +59,7 @@ pub fn confirm(
             .why("cannot prompt, because stdin is not a terminal or --no-input is set")
             .hint(format!("to confirm, add {flags}")));
     }
+
     let is_yes = match name {
         Some(name) => {
             out.prompt(&format!("{question}\nType {name} to confirm: "));
@@ -66,6 +70,7 @@ pub fn confirm(
             matches!(read_answer()?.to_ascii_lowercase().as_str(), "y" | "yes")
         }
     };
+
     if is_yes { Ok(()) } else { Err(CliError::brief(Exit::Declined, "declined; nothing was changed")) }
 }
 

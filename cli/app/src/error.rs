@@ -82,6 +82,7 @@ impl CliError {
     pub fn from_reply(text: &str) -> CliError {
         let code = text.split(' ').next().unwrap_or_default();
         let rest = text.get(code.len()..).unwrap_or_default().trim();
+
         match code {
             // An unknown outcome must use the timeout code, so that a script that retries on other codes does not apply
             // a write twice.
@@ -147,6 +148,7 @@ impl From<ClientError> for CliError {
             }
             ClientError::Unreachable { tried } => {
                 let list: Vec<String> = tried.iter().map(|(endpoint, why)| format!("{endpoint}: {why}")).collect();
+
                 // These failures mean that something is listening.
                 let is_other_port = |why: &str| {
                     ["invalid http", "connection reset", "connection closed"].iter().any(|text| why.contains(text))
@@ -159,6 +161,7 @@ impl From<ClientError> for CliError {
                         .hint("by default, the control API is on port 7401")
                         .hint("6379 and 7400 are Redis ports, and 7402 is the peer port");
                 }
+
                 CliError::new(Exit::Unreachable, "no endpoint responded")
                     .why(list.join("; "))
                     .hint(

@@ -157,8 +157,14 @@ impl GatewayClient {
                 .out
                 .status(&format!("using only {own}, because the other nodes cannot be listed: {}", error.message)),
         }
-        let (tls, login, database) = (self.tls.clone(), self.login.clone(), self.database);
-        Gateways { addresses, tls, login, database, timeout: self.data.timeout() }
+
+        Gateways {
+            addresses,
+            tls: self.tls.clone(),
+            login: self.login.clone(),
+            database: self.database,
+            timeout: self.data.timeout(),
+        }
     }
 
     /// Returns the number of the selected database.
@@ -292,6 +298,7 @@ async fn connect(app: &App, control: &Control) -> Result<(Data, Option<Tls>)> {
     let timeout = control.timeout();
     let tls = app.target()?.trust.gateway(control, &node)?;
     let first = node.addresses.gateway;
+
     let data = match Data::connect_by(std::slice::from_ref(&first), timeout, tls.as_ref()).await {
         Err(ClientError::Unreachable { tried }) => {
             let nodes = control.cluster().await?.nodes;
@@ -307,6 +314,7 @@ async fn connect(app: &App, control: &Control) -> Result<(Data, Option<Tls>)> {
         }
         other => other,
     };
+
     Ok((data?, tls))
 }
 

@@ -52,7 +52,9 @@ pub struct Output {
 impl Output {
     /// Creates the output for the given global flags.
     pub fn new(global: &Global) -> Output {
-        let (is_terminal, stderr_is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
+        let is_terminal = io::stdout().is_terminal();
+        let stderr_is_terminal = io::stderr().is_terminal();
+
         Output {
             format: global.output.format,
             template: global.output.template.clone(),
@@ -69,7 +71,9 @@ impl Output {
 
     /// Creates an output for reporting errors before the flags have been parsed.
     pub fn before_parsing(format: Format, colour: Colour) -> Output {
-        let (is_terminal, stderr_is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
+        let is_terminal = io::stdout().is_terminal();
+        let stderr_is_terminal = io::stderr().is_terminal();
+
         Output {
             format,
             is_terminal,
@@ -235,6 +239,7 @@ impl Output {
         if self.format == Format::Name {
             return Ok(table.rows.iter().map(|row| format!("{}\n", row[0])).collect());
         }
+
         let chosen = self.choose(table.columns)?;
         let mut drawn = comfy_table::Table::new();
         drawn.load_style(TableStyle::new());
@@ -246,6 +251,7 @@ impl Output {
         for row in &table.rows {
             drawn.add_row(chosen.iter().map(|&index| row[index].as_str()));
         }
+
         for (position, &index) in chosen.iter().enumerate() {
             if let Some(column) = drawn.column_mut(position) {
                 column.set_padding((0, 2));
@@ -254,6 +260,7 @@ impl Output {
                 }
             }
         }
+
         let mut text = String::new();
         if drawn.is_empty() && drawn.header().is_none() {
             return Ok(text);
@@ -323,15 +330,16 @@ fn error_text(error: &CliError) -> String {
     match &error.why {
         // A cause that starts with a newline is a file excerpt, and is printed without a label.
         Some(why) if why.starts_with('\n') => {
-            why.lines().skip(1).for_each(|line| {
+            for line in why.lines().skip(1) {
                 let _ = writeln!(text, "  {}", clean(line));
-            });
+            }
         }
         Some(why) => {
             let _ = writeln!(text, "  why   {}", clean_lines(why).replace('\n', "\n        "));
         }
         None => {}
     }
+
     for hint in &error.hints {
         let _ = writeln!(text, "  hint  {}", clean_lines(hint).replace('\n', "\n        "));
     }
@@ -350,9 +358,13 @@ fn error_json(error: &CliError) -> String {
         #[serde(skip_serializing_if = "Option::is_none")]
         details: Option<&'a str>,
     }
+
     let hint = (!error.hints.is_empty()).then(|| error.hints.join("\n"));
-    let (code, exit, details) = (error.exit.name(), error.exit.code(), error.why.as_deref().map(str::trim));
+    let code = error.exit.name();
+    let exit = error.exit.code();
+    let details = error.why.as_deref().map(str::trim);
     let body = PrintedError { code, exit, message: &error.message, hint, details };
+
     let value = serde_json::json!({ "error": body });
     format!("{value}\n")
 }
@@ -370,17 +382,21 @@ fn program() -> String {
 /// Replaces `dcache` with `program` in the command lines within `text`, so that they work when copied and pasted.
 fn as_called(text: &str, program: &str) -> String {
     let is_verb = |word: &str| crate::verbs::GROUPS.iter().any(|(_, verbs)| verbs.contains(&word));
+
     let mut changed = String::with_capacity(text.len());
     let mut rest = text;
     while let Some(at) = rest.find("dcache ") {
-        let (before, behind) = (&rest[..at], &rest[at + "dcache ".len()..]);
+        let before = &rest[..at];
+        let behind = &rest[at + "dcache ".len()..];
         let word = behind.split(|c: char| !c.is_ascii_lowercase()).next().unwrap_or_default();
         let stands_alone = before.chars().next_back().is_none_or(|c| matches!(c, ' ' | '(' | '`' | '\n'));
+
         changed.push_str(before);
         changed.push_str(if stands_alone && is_verb(word) { program } else { "dcache" });
         changed.push(' ');
         rest = behind;
     }
+
     changed + rest
 }
 

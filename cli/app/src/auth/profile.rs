@@ -117,11 +117,12 @@ impl Target {
     /// context to `https`, because contexts have their own `cacert` field.
     fn trusting(self, global: &Global, environment: TrustFiles) -> Target {
         let chosen = TrustFiles::of_flags(&global.trust).or(self.trust);
-        let is_https = chosen.cacert.is_some() || self.context.is_none() && environment.cacert.is_some();
+        let is_https = chosen.cacert.is_some() || (self.context.is_none() && environment.cacert.is_some());
         let secure = |endpoint: String| match is_https && !endpoint.contains("://") {
             true => format!("https://{endpoint}"),
             false => endpoint,
         };
+
         let endpoints = self.endpoints.into_iter().map(secure).collect();
         Target { endpoints, trust: chosen.or(environment), ..self }
     }
@@ -197,13 +198,16 @@ impl Profiles {
     /// Returns the context `name` as a target, without applying flags or environment variables.
     fn named(&self, name: &str, source: &'static str) -> Result<Target> {
         let context = self.context(name)?;
-        let (endpoints, protected, trust) =
-            (context.endpoints.clone(), context.protected, TrustFiles::of_context(context));
+        let endpoints = context.endpoints.clone();
+        let protected = context.protected;
+        let trust = TrustFiles::of_context(context);
+
         Ok(Target { endpoints, context: Some(name.into()), protected, source, trust, logins: Logins::default() })
     }
 
     fn choose(&self, global: &Global, context: Option<String>, endpoints: Option<String>) -> Result<Target> {
         let direct = |endpoints, source| Target { endpoints, source, ..Target::default() };
+
         if !global.endpoints.is_empty() {
             return Ok(direct(global.endpoints.clone(), "--endpoint"));
         }
@@ -217,6 +221,7 @@ impl Profiles {
         if let Some(name) = context {
             return self.named(&name, "DCACHE_CONTEXT");
         }
+
         match &self.current {
             Some(name) => self.named(name, "the selected context"),
             None => Ok(direct(vec![BUILT_IN.into()], "built in")),
@@ -228,15 +233,16 @@ impl Profiles {
 pub fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let dir = path.parent().unwrap_or(Path::new("."));
     fs::create_dir_all(dir)?;
+
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{}.tmp", std::process::id()));
     let temporary = PathBuf::from(temporary);
-    let written = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary).and_then(
-        |mut file: File| {
-            file.write_all(bytes)?;
-            file.sync_all()
-        },
-    );
+    let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(&temporary);
+    let written = opened.and_then(|mut file: File| {
+        file.write_all(bytes)?;
+        file.sync_all()
+    });
+
     match written.and_then(|()| fs::rename(&temporary, path)) {
         Ok(()) => Ok(()),
         Err(error) => {

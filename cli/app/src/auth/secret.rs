@@ -70,6 +70,7 @@ pub fn token_of_command(command: &str) -> Result<String> {
     if let Some(token) = printed.get(command) {
         return Ok(token.clone());
     }
+
     let failed = |why: String| {
         CliError::usage(format!("cannot get a token from the context's token-command {command:?}"))
             .why(why)
@@ -81,6 +82,7 @@ pub fn token_of_command(command: &str) -> Result<String> {
         .stdout(Stdio::piped())
         .spawn()
         .map_err(|error| failed(error.to_string()))?;
+
     let (sender, receiver) = mpsc::channel();
     if let Some(stdout) = child.stdout.take() {
         // The thread ends when the command closes its output, or when this process exits.
@@ -91,10 +93,12 @@ pub fn token_of_command(command: &str) -> Result<String> {
         let _ = child.kill();
         return Err(failed(format!("it did not print a token within {} s", COMMAND_TIMEOUT.as_secs())));
     };
+
     let status = child.wait().map_err(|error| failed(error.to_string()))?;
     if !status.success() {
         return Err(failed(format!("it failed with {status}")));
     }
+
     let token = token_in(line).map_err(failed)?;
     printed.insert(command.into(), token.clone());
     Ok(token)
@@ -183,6 +187,7 @@ fn prompt(out: &Output, question: &str) -> Result<String> {
     enable_raw_mode().map_err(failed)?;
     let hidden = Hidden;
     out.prompt(question);
+
     let mut typed = String::new();
     let is_given = loop {
         match read().map_err(failed)? {
@@ -200,8 +205,10 @@ fn prompt(out: &Output, question: &str) -> Result<String> {
             _ => {}
         }
     };
+
     drop(hidden);
     out.prompt("\n");
+
     match is_given {
         true => Ok(typed),
         false => Err(CliError::new(Exit::Interrupted, "interrupted; nothing was changed")),

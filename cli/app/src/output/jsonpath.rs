@@ -89,7 +89,8 @@ fn parse_parts(rest: &mut &str, is_in_range: bool) -> Result<Template, String> {
 
 /// Splits `text` at the first `end` outside quotes.
 fn split_unquoted(text: &str, end: char) -> Result<(&str, &str), String> {
-    let (mut quote, mut chars) = (None, text.char_indices());
+    let mut quote = None;
+    let mut chars = text.char_indices();
     while let Some((at, c)) = chars.next() {
         match (quote, c) {
             (None, _) if c == end => return Ok((&text[..at], &text[at + 1..])),
@@ -99,6 +100,7 @@ fn split_unquoted(text: &str, end: char) -> Result<(&str, &str), String> {
             _ => {}
         }
     }
+
     Err(format!("missing {end}"))
 }
 
@@ -113,6 +115,7 @@ fn literal(text: &str) -> Option<Value> {
 fn parse_path(text: &str) -> Result<Vec<Step>, String> {
     let text = text.trim();
     let unsupported = || format!("unsupported path {text:?}; see dcache help formats");
+
     let mut steps = Vec::from_iter(text.starts_with('$').then_some(Step::Root));
     let mut rest = text.strip_prefix(['$', '@']).unwrap_or(text);
     while !matches!(rest, "" | ".") {
@@ -125,9 +128,11 @@ fn parse_path(text: &str) -> Result<Vec<Step>, String> {
             let is_name = !name.is_empty() && name.chars().all(|c| c.is_alphanumeric() || "-_:".contains(c));
             (if name == "*" { Some(Step::All) } else { is_name.then(|| Step::Field(name.into())) }, after)
         };
+
         steps.push(step.ok_or_else(unsupported)?);
         rest = after;
     }
+
     Ok(steps)
 }
 

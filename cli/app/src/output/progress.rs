@@ -41,10 +41,14 @@ impl WorkProgress {
             0 => bar(output, None, "{spinner} {msg} {elapsed}"),
             _ => bar(output, Some(total), "{spinner} {msg} {bar:24} {pos}/{len} {per_sec} eta {eta}"),
         };
-        bar.iter().for_each(|bar| bar.set_message(what.to_string()));
+
+        if let Some(bar) = &bar {
+            bar.set_message(what.to_string());
+        }
         if bar.is_none() && total > 0 {
             output.status(&format!("{what}: 0/{total}"));
         }
+
         WorkProgress { bar, output: output.clone(), what: what.into(), total, done: 0, last_report: Instant::now() }
     }
 
