@@ -33,10 +33,12 @@ pub fn run(cli: Cli, out: &Output) -> Result<Exit> {
         out.data(help::top_page(&help::tree()).as_bytes())?;
         return Ok(Exit::Ok);
     };
+
     if is_describing(&app) && !describes_itself(&verb) {
         out.line("This command has no table columns or JSON fields to describe.")?;
         return Ok(Exit::Ok);
     }
+
     // A node creates its own runtimes, so it must be started outside of one.
     match verb {
         Verb::Node(NodeVerb::Start(args)) => node::start(&app, *args),

@@ -132,6 +132,7 @@ fn environment() -> String {
     let mut line = |name: &str, about: &str| {
         text += &beside(" ", name, about, 22);
     };
+
     line("DCACHE_CONTEXT", "named cluster to use; same as --context");
     line("DCACHE_ENDPOINTS", "comma-separated control API addresses; overrides DCACHE_CONTEXT");
     line("DCACHE_CACERT", "CA certificates for verifying nodes; same as --cacert, but a context's CA overrides it");
@@ -139,11 +140,15 @@ fn environment() -> String {
     line("DCACHE_CERT_KEY", "private key of the client certificate; same as --cert-key");
     line("DCACHE_USER", "user to log in as; same as --user (set DCACHE_PASSWORD_FILE for the password)");
     line("DCACHE_TOKEN_FILE", "file containing a token; same as --token-file");
+
     for arg in tree.get_arguments() {
-        if let (Some(env), Some(long)) = (arg.get_env(), arg.get_long()) {
+        if let Some(env) = arg.get_env()
+            && let Some(long) = arg.get_long()
+        {
             line(&env.to_string_lossy(), &format!("same as --{long}"));
         }
     }
+
     line("NO_COLOR", "disables color if set and not empty");
     line("CLICOLOR_FORCE", "enables color even without a terminal, unless 0 or empty; NO_COLOR overrides it");
     line("XDG_CONFIG_HOME", "base directory for dcache/config.yaml; defaults to ~/.config");
@@ -158,16 +163,21 @@ fn environment() -> String {
     line("DCACHE_LOG", "log level of a node: error, warn, info, debug, or module=level");
     line(candidates::TIMEOUT_VARIABLE, "time that tab completion waits for the cluster; defaults to 150ms");
     line(FIRST_PORT_VARIABLE, "lowest port of new local nodes; defaults to 6379 for gateways, and 7400 otherwise");
+
     text.push_str(
         "\nFor dcache cluster init\n\n  DCACHE_FAILURE_TIMEOUT  same as --failure-timeout; overrides the file\n",
     );
+
     text.push_str("\nFor dcache node start\n\n");
     let start = tree.find_subcommand("node").and_then(|node| node.find_subcommand("start"));
     for arg in start.into_iter().flat_map(Command::get_arguments) {
-        if let (Some(env), Some(long)) = (arg.get_env(), arg.get_long()) {
+        if let Some(env) = arg.get_env()
+            && let Some(long) = arg.get_long()
+        {
             let _ = writeln!(text, "  {:18}  same as --{long}", env.to_string_lossy());
         }
     }
+
     text
 }
 

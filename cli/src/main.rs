@@ -66,6 +66,7 @@ fn parse(tree: clap::Command, line: &CommandLine) -> Result<(Cli, Output), Exit>
     let args = &line.args;
     let (format, colour) = guess(args, std::env::var("DCACHE_OUTPUT").ok().as_deref());
     let early = Output::before_parsing(format, colour);
+
     let parsed = tree.try_get_matches_from(args).and_then(|matches| {
         let mut cli = Cli::from_arg_matches(&matches)?;
         cli.global.scales_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
@@ -78,6 +79,7 @@ fn parse(tree: clap::Command, line: &CommandLine) -> Result<(Cli, Output), Exit>
         }
         Err(error) => error,
     };
+
     let printed = match error.kind() {
         ErrorKind::DisplayHelp if suggestions::is_host_flag(line) => {
             Err(CliError::usage("-h prints help and does not select a host").hint(suggestions::ENDPOINT))
@@ -92,6 +94,7 @@ fn parse(tree: clap::Command, line: &CommandLine) -> Result<(Cli, Output), Exit>
             })
         }
     };
+
     Err(printed.inspect_err(|error| early.error(error)).map_or_else(|error| error.exit, |()| Exit::Ok))
 }
 
@@ -126,6 +129,7 @@ fn guess(args: &[std::ffi::OsString], default_format: Option<&str>) -> (Format, 
             })
         })
     };
+
     let format = match value_of(&["-o", "--output"]).or(default_format) {
         Some("json") => Format::Json,
         Some("ndjson") => Format::Ndjson,
@@ -136,6 +140,7 @@ fn guess(args: &[std::ffi::OsString], default_format: Option<&str>) -> (Format, 
         Some("never") => Colour::Never,
         _ => Colour::Auto,
     };
+
     (format, colour)
 }
 

@@ -42,24 +42,30 @@ pub struct CommandLine {
 
 impl CommandLine {
     pub fn new(tree: &Command, mut args: Vec<OsString>) -> CommandLine {
-        let (mut command, mut path, mut at) = (tree, Vec::new(), 1);
+        let mut command = tree;
+        let mut path = Vec::new();
+        let mut at = 1;
         while let Some(word) = args.get(at).filter(|word| command.has_subcommands() && *word != "--") {
             if let Some(count) = flag_words(tree, command, &word.to_string_lossy(), true) {
                 at += count;
                 continue;
             }
+
             if path.is_empty() {
                 expand_alias(&mut args, at);
             }
             let Some(subcommand) = command.find_subcommand(&args[at]) else { break };
             path.push(subcommand.get_name());
-            (command, at) = (subcommand, at + 1);
+            command = subcommand;
+            at += 1;
         }
+
         let path = path.join(" ");
         if path == "help" {
             expand_alias(&mut args, at);
         } else if FREE_FORM.contains(&path.as_str()) {
-            let (mut rest, mut values) = (args.split_off(at).into_iter(), vec!["--".into()]);
+            let mut rest = args.split_off(at).into_iter();
+            let mut values = vec!["--".into()];
             while let Some(word) = rest.next().filter(|word| word != "--") {
                 // In ACL rules, `-config` denies a command and does not mean `-c onfig`.
                 match flag_words(tree, command, &word.to_string_lossy(), path != "user set") {
@@ -69,6 +75,7 @@ impl CommandLine {
             }
             args.extend(values.into_iter().chain(rest));
         }
+
         CommandLine { args, path }
     }
 
@@ -91,14 +98,17 @@ fn expand_alias(args: &mut Vec<OsString>, at: usize) {
 fn flag_words(tree: &Command, command: &Command, word: &str, allows_attached: bool) -> Option<usize> {
     let flags = || command.get_arguments().chain(tree.get_arguments());
     let takes_value = |flag: &Arg| flag.get_action().takes_values();
+
     if let Some(long) = word.strip_prefix("--") {
         let is_named =
             |flag: &&Arg| flag.get_long() == Some(long) || flag.get_all_aliases().unwrap_or_default().contains(&long);
         return Some(1 + usize::from(flags().find(is_named).is_some_and(takes_value)));
     }
+
     if word == "-h" {
         return Some(1);
     }
+
     let mut shorts = word.strip_prefix('-').filter(|shorts| !shorts.is_empty())?.chars();
     while let Some(short) = shorts.next() {
         if takes_value(flags().find(|flag| flag.get_short() == Some(short))?) {

@@ -34,6 +34,7 @@ pub fn completions(app: &App, args: &Completions) -> Result<Exit> {
         }
         return Ok(Exit::Ok);
     }
+
     let shell = args.shell.ok_or_else(|| CliError::usage("no shell specified"))?;
     let script = match args.dynamic {
         false => stored_completions(shell)?,
@@ -71,6 +72,7 @@ fn write(dir: &Path, file: &str, bytes: &[u8]) -> Result<()> {
 pub fn man(app: &App, args: &Man) -> Result<Exit> {
     let mut tree = help::tree();
     tree.build();
+
     if let Some(dir) = &args.out {
         let mut pages = Vec::new();
         collect(&tree, "", &mut pages)?;
@@ -84,6 +86,7 @@ pub fn man(app: &App, args: &Man) -> Result<Exit> {
         }
         return pages.iter().try_for_each(|(file, page)| write(dir, file, page)).map(|()| Exit::Ok);
     }
+
     let words = args.page.join(" ");
     let page = match (words.as_str(), docs::man(&words)) {
         (_, Some((_, roff))) => rendered(&roff)?,
@@ -91,6 +94,7 @@ pub fn man(app: &App, args: &Man) -> Result<Exit> {
         ("commands", _) => rendered(&redis_commands::page())?,
         (path, _) => page(find(&tree, &args.page)?, path)?,
     };
+
     match app.out.is_terminal {
         true => read(app, &page, &args.page),
         false => app.out.data(&page).map(|()| Exit::Ok),
@@ -160,6 +164,7 @@ fn page(command: &Tree, path: &str) -> Result<Vec<u8>> {
         examples(path).to_writer(&mut bytes)?;
         see_also(path).to_writer(&mut bytes)
     };
+
     render().context("cannot generate the man page")?;
     Ok(tidied(&bytes))
 }
@@ -227,17 +232,20 @@ fn exit_codes_page() -> Result<Vec<u8>> {
     roff.control("SH", ["NAME"]);
     roff.text([roman("dcache-exit-codes - exit codes of the dcache command")]);
     roff.control("SH", ["DESCRIPTION"]);
+
     for exit in Exit::ALL {
         roff.control("TP", []);
         roff.text([bold(format!("{} {}", exit.code(), exit.name()))]);
         roff.text([roman(exit.meaning())]);
     }
+
     let text = help::topic("exit-codes").unwrap_or_default();
     let notes = text.rsplit("\n\n").next().unwrap_or_default();
     roff.control("SH", ["NOTES"]);
-    notes.lines().for_each(|line| {
+    for line in notes.lines() {
         roff.text([roman(line)]);
-    });
+    }
+
     rendered(&roff)
 }
 

@@ -38,6 +38,7 @@ pub async fn version(app: &App) -> Result<Exit> {
         app.out.describe(&[], "Versions", &["client", "api", "redis", "server", "compatible"])?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let (server, unreachable) = match control.node().await {
         Ok(node) => {
@@ -48,6 +49,7 @@ pub async fn version(app: &App) -> Result<Exit> {
     };
     let compatible = server.as_ref().map(|server| is_compatible(VERSION, &server.version));
     let versions = Versions { client: VERSION.into(), api: API_VERSION, redis: REDIS_VERSION, server, compatible };
+
     if app.out.is_machine() {
         app.out.object("Versions", &versions)?;
     } else {
@@ -64,6 +66,7 @@ pub async fn version(app: &App) -> Result<Exit> {
     if let Some(error) = unreachable {
         app.out.status(&format!("server  unreachable: {error}"));
     }
+
     Ok(if compatible == Some(false) { Exit::Version } else { Exit::Ok })
 }
 

@@ -31,6 +31,7 @@ enum Block {
 fn read(name: &str, reference: fn(&str) -> String) -> Option<Vec<Block>> {
     let text = topics::markdown(name)?;
     let text = topics::pages().fold(text, |text, page| text.replace(&format!("[{page}]({page}.md)"), &reference(page)));
+
     let mut blocks = Vec::new();
     let mut columns: Vec<&str> = Vec::new();
     let mut lines = text.lines().filter(|line| !line.starts_with("<!--"));
@@ -46,8 +47,11 @@ fn read(name: &str, reference: fn(&str) -> String) -> Option<Vec<Block>> {
             _ if line.starts_with('|') => {
                 let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
                 match columns.is_empty() {
-                    // Skip the separator line below the header row.
-                    true => (columns, _) = (cells, lines.next()),
+                    true => {
+                        columns = cells;
+                        // Skip the separator line below the header row.
+                        lines.next();
+                    }
                     false => blocks.push(row(&columns, &cells)),
                 }
             }
@@ -61,6 +65,7 @@ fn read(name: &str, reference: fn(&str) -> String) -> Option<Vec<Block>> {
             _ => blocks.push(Block::Paragraph(line.into())),
         }
     }
+
     Some(blocks)
 }
 
@@ -85,17 +90,25 @@ pub fn text(name: &str) -> Option<String> {
         if before.replace(kind).is_some() && !is_listed {
             text.push('\n');
         }
+
         match block {
             Block::Title(line) | Block::Heading(line) | Block::Paragraph(line) => text += &wrapped(&plain(&line), 0),
             Block::Item(line) => text += &wrapped_after(&format!("- {}", plain(&line)), 0, 2),
-            Block::Code(lines) => lines.iter().for_each(|line| text += &format!("  {line}\n")),
+            Block::Code(lines) => {
+                for line in lines {
+                    text += &format!("  {line}\n");
+                }
+            }
             Block::Row(what, about) => {
                 let (first, others) = about.split_first()?;
                 text += &beside(" ", &what.replace('`', ""), &plain(first), ABOUT_AT);
-                others.iter().for_each(|about| text += &wrapped(&plain(about), ABOUT_AT));
+                for about in others {
+                    text += &wrapped(&plain(about), ABOUT_AT);
+                }
             }
         }
     }
+
     Some(text)
 }
 
@@ -113,6 +126,7 @@ pub fn man(name: &str) -> Option<(String, Roff)> {
     let reference = reference(name);
     let (man, section) = reference.trim_end_matches(')').split_once('(')?;
     let mut roff = title(&man.to_uppercase(), section);
+
     for block in blocks {
         match block {
             Block::Title(line) => {
@@ -124,9 +138,9 @@ pub fn man(name: &str) -> Option<(String, Roff)> {
             Block::Item(line) => roff.control("IP", ["\\(bu", "2"]).text(spans(&line)),
             Block::Code(lines) => {
                 roff.control("PP", []).control("nf", []);
-                lines.iter().for_each(|line| {
+                for line in lines {
                     roff.text([roman(format!("  {line}"))]);
-                });
+                }
                 roff.control("fi", [])
             }
             Block::Row(what, about) => {
@@ -141,6 +155,7 @@ pub fn man(name: &str) -> Option<(String, Roff)> {
             }
         };
     }
+
     Some((format!("{man}.{section}"), roff))
 }
 

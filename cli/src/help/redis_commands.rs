@@ -59,14 +59,18 @@ fn overview() -> String {
              differently when its keys are on several nodes.\nDetails of a command or group: dcache help \
              commands NAME|@GROUP\nGeneral differences and the full reference: man dcache-commands\n"
     );
+
     for (group, heading) in GROUPS {
         let commands = in_group(group);
         if commands.is_empty() {
             continue;
         }
         let _ = writeln!(text, "\n{heading} (@{group})");
-        commands.into_iter().for_each(|command| text.push_str(&line(command)));
+        for command in commands {
+            text.push_str(&line(command));
+        }
     }
+
     text.push_str("\nNot supported\n");
     for (name, why) in ABSENT {
         text.push_str(&beside(" ", &title(name), why, SUMMARY_AT));
@@ -90,6 +94,7 @@ fn entry(command: &Command) -> String {
     let docs = &command.docs;
     let mut text = wrapped_after(&syntax(command), 0, 4);
     text.push_str(&wrapped(docs.summary, 2));
+
     let mut field = |name: &str, value: &str| text.push_str(&wrapped_after(&format!("{name}: {value}"), 2, 4));
     field("since", docs.since);
     if !docs.complexity.is_empty() {
@@ -99,7 +104,10 @@ fn entry(command: &Command) -> String {
         field("deprecated", &format!("since {since}, replaced by {instead}"));
     }
     field("gateway", at_gateway(command.gateway));
-    of(command).for_each(|difference| field("differs", difference));
+    for difference in of(command) {
+        field("differs", difference);
+    }
+
     let subcommands: Vec<String> = command.subcommands().iter().map(|row| title(row.name)).collect();
     if !subcommands.is_empty() {
         field("subcommands", &subcommands.join(", "));
@@ -112,6 +120,7 @@ pub fn page() -> Roff {
     let mut roff = docs::title("DCACHE-COMMANDS", "7");
     roff.control("SH", ["NAME"]);
     roff.text([roman("dcache-commands - Redis commands that dcache supports, and differences from Redis 7.2")]);
+
     roff.control("SH", ["DESCRIPTION"]);
     roff.text([roman(
         "Replies, errors and arguments are the same as in Redis 7.2, except as noted here. Each entry \
@@ -123,20 +132,25 @@ pub fn page() -> Roff {
         roff.text([bold(*heading)]);
         roff.text([roman(*text)]);
     }
+
     for (group, heading) in GROUPS {
         let commands = in_group(group);
         if commands.is_empty() {
             continue;
         }
         roff.control("SH", [heading.to_uppercase().as_str()]);
-        commands.into_iter().for_each(|command| page_entry(&mut roff, command));
+        for command in commands {
+            page_entry(&mut roff, command);
+        }
     }
+
     roff.control("SH", ["NOT SUPPORTED"]);
     for (name, why) in ABSENT {
         roff.control("TP", []);
         roff.text([bold(title(name))]);
         roff.text([roman(*why)]);
     }
+
     roff.control("SH", ["SEE ALSO"]);
     roff.text([roman("dcache(1), dcache-help(1), dcache-namespace-set(1)")]);
     roff
@@ -148,6 +162,7 @@ fn page_entry(roff: &mut Roff, command: &Command) {
     let name = title(command.name);
     let written = syntax(command);
     roff.text([bold(name.as_str()), roman(written.get(name.len()..).unwrap_or_default())]);
+
     roff.text([roman(docs.summary)]);
     let complexity = if docs.complexity.is_empty() { String::new() } else { format!(" {}.", docs.complexity) };
     roff.text([roman(format!("Since {}.{complexity}", docs.since))]);
@@ -155,6 +170,7 @@ fn page_entry(roff: &mut Roff, command: &Command) {
         roff.text([roman(format!("Deprecated since {since}, replaced by {instead}."))]);
     }
     roff.text([roman(at_gateway(command.gateway))]);
+
     for difference in of(command) {
         roff.control("br", []);
         roff.text([italic("Differs: "), roman(difference)]);

@@ -28,13 +28,16 @@ pub async fn run(app: &App, verb: Cert) -> Result<Exit> {
         app.out.describe(COLUMNS, "CertificateList", FIELDS)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let all = match verb {
         Cert::List => control.certificates().await?,
         Cert::Rotate(args) if args.root => return secure::renew_root(app, &args.wait).await,
         Cert::Rotate(_) => control.rotate_certificates().await?,
     };
+
     print(app, &all)?;
+
     let failed = all.iter().filter(|status| status.error.is_some()).count();
     if failed > 0 {
         app.out.status(&format!(
@@ -44,6 +47,7 @@ pub async fn run(app: &App, verb: Cert) -> Result<Exit> {
         ));
         return Ok(Exit::Partial);
     }
+
     if all.iter().all(|status| status.certificate.is_none()) {
         app.out.next("issue a peer certificate to each node: dcache cluster secure");
     }
@@ -54,6 +58,7 @@ fn print(app: &App, all: &[CertificateStatus]) -> Result<()> {
     if app.out.is_machine() {
         return app.out.list("CertificateList", all);
     }
+
     let mut table = Table::new(COLUMNS);
     for CertificateStatus { node, certificate, error, .. } in all {
         let of = |text: fn(&dcache_protocol::tls::NodeCertificate) -> String| {
@@ -71,11 +76,13 @@ fn print(app: &App, all: &[CertificateStatus]) -> Result<()> {
         ]);
     }
     app.out.table(&table)?;
+
     // Scripts expect one row for each node on stdout.
     for status in all {
         if let Some(server) = &status.server_certificate {
-            let (node, serial, expiry) =
-                (clean(&status.node), clean(&server.serial), rfc3339_seconds(server.expires_unix_ms));
+            let node = clean(&status.node);
+            let serial = clean(&server.serial);
+            let expiry = rfc3339_seconds(server.expires_unix_ms);
             app.out.status(&format!("{node}: client-facing certificate {serial} expires {expiry}"));
         }
     }

@@ -45,6 +45,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
         }
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     match verb {
         Verb::Get(args) => get(app, &control.settings().await?, &args.names),
@@ -68,9 +69,11 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
             let Some(to) = args.revision.or(newest.checked_sub(1)) else {
                 return Err(CliError::usage("nothing to roll back: the settings have never been changed"));
             };
+
             if args.revision.is_none() {
                 warn_if_reapplying(app, &revisions);
             }
+
             let why = match rolled_back(&revisions, to) {
                 Some(values) if to <= newest => {
                     return change(app, &control, values, Some(newest), args.trial).await;
@@ -127,7 +130,9 @@ fn warn_if_reapplying(app: &App, revisions: &[SettingsRevision]) {
     let [.., change, revert] = revisions else { return };
     let before = change.changes.iter().map(|each| (&each.name, &each.before));
     if before.eq(revert.changes.iter().map(|each| (&each.name, &each.after))) {
-        let (sign, change, revert) = (paint(Style::Yellow, "▲"), change.number, revert.number);
+        let sign = paint(Style::Yellow, "▲");
+        let change = change.number;
+        let revert = revert.number;
         app.out.status(&format!(
             "{sign} revision {revert} undid revision {change}, so this applies revision {change} again"
         ));
@@ -140,6 +145,7 @@ fn get(app: &App, settings: &Settings, names: &[String]) -> Result<Exit> {
     for name in names.iter().filter(|name| !is_pattern(name)) {
         find(settings, name)?;
     }
+
     let is_requested = |setting: &&Setting| {
         let fits = |name: &String| {
             is_named(setting, name) || glob::matches(name.as_bytes(), setting.name.as_bytes(), Case::Insensitive)
@@ -147,6 +153,7 @@ fn get(app: &App, settings: &Settings, names: &[String]) -> Result<Exit> {
         names.is_empty() || names.iter().any(fits)
     };
     let items: Vec<Setting> = settings.items.iter().filter(is_requested).cloned().collect();
+
     // Print a single setting as a bare value, for use in scripts.
     match (names, &items[..]) {
         ([name], [setting]) if !is_pattern(&name) && app.out.format == Format::Table => {
@@ -154,6 +161,7 @@ fn get(app: &App, settings: &Settings, names: &[String]) -> Result<Exit> {
         }
         _ => show(app, &Settings { revision: settings.revision, items })?,
     }
+
     Ok(Exit::Ok)
 }
 
@@ -205,16 +213,23 @@ async fn change(
     for name in values.keys() {
         find(&before, name)?;
     }
+
     let request = |dry_run| SettingsRequest { set: values.clone(), revision, dry_run };
     let planned = control.change_settings(&request(true)).await?;
     let lines = differences(&before, &planned);
+
     if trial.dry_run {
         match lines.is_empty() {
             true => app.out.status("nothing would change"),
-            false => lines.iter().for_each(|line| app.out.status(line)),
+            false => {
+                for line in &lines {
+                    app.out.status(line);
+                }
+            }
         }
         return Ok(if trial.exit_code && !lines.is_empty() { Exit::Changes } else { Exit::Ok });
     }
+
     if lines.is_empty() {
         app.out.status("the settings already have these values; nothing to do");
         if app.out.is_machine() {
@@ -222,20 +237,27 @@ async fn change(
         }
         return Ok(Exit::Ok);
     }
+
     let target = app.target()?;
     if target.protected {
         app.confirm(&format!("change {}?", lines.join("; ")), Danger::Moderate, &target)?;
     }
+
     let after = control.change_settings(&request(false)).await?;
-    lines.iter().for_each(|line| app.out.status(line));
+    for line in &lines {
+        app.out.status(line);
+    }
     for line in limited(&planned, &after) {
         app.out.status(&format!("{} {line}", paint(Style::Yellow, "▲")));
     }
+
     app.out.status(&format!("{} applied to all nodes as revision {}", paint(Style::Green, "✔"), after.revision));
     app.out.next(&format!("to undo: dcache config rollback {}", after.revision.saturating_sub(1)));
+
     if app.out.is_machine() {
         app.out.object("Settings", &after)?;
     }
+
     Ok(Exit::Ok)
 }
 
@@ -254,7 +276,8 @@ fn differences(before: &Settings, after: &Settings) -> Vec<String> {
 /// expect of `CONFIG SET`.
 fn limited(planned: &Settings, after: &Settings) -> Vec<String> {
     let line = |(wanted, actual): (&Setting, &Setting)| {
-        let (number, limit) = (wanted.value.parse::<i64>().ok()?, actual.value.parse::<i64>().ok()?);
+        let number = wanted.value.parse::<i64>().ok()?;
+        let limit = actual.value.parse::<i64>().ok()?;
         (number != limit).then(|| format!("{} is limited to {limit}; {number} is out of range", clean(&actual.name)))
     };
     planned.items.iter().zip(&after.items).filter_map(line).collect()
@@ -270,6 +293,7 @@ fn history(app: &App, revisions: &[SettingsRevision]) -> Result<Exit> {
         app.out.list("SettingsRevisionList", &newest_first)?;
         return Ok(Exit::Ok);
     }
+
     let mut table = Table::new(HISTORY);
     for revision in &newest_first {
         let text = |value: &Option<String>| value.as_deref().map_or_else(|| "(default)".into(), display_value);
@@ -280,6 +304,7 @@ fn history(app: &App, revisions: &[SettingsRevision]) -> Result<Exit> {
         let changes = changes.collect::<Vec<_>>().join(", ");
         table.row(vec![revision.number.to_string(), rfc3339_seconds(revision.at_unix_ms), by, changes]);
     }
+
     app.out.table(&table)?;
     Ok(Exit::Ok)
 }
@@ -300,15 +325,18 @@ async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
             setting.name
         );
     }
+
     let Some(edited) = edit::edit(&text, app.global.no_input)? else {
         app.out.status("nothing was changed");
         return Ok(Exit::Ok);
     };
+
     let result = async {
         let read: BTreeMap<String, EditedValue> = dcache_node::load_yaml(edited.path())?;
         let known = before.items.iter().map(|setting| (setting.name.clone(), None));
         let mut values: SettingValues = known.cold_collect();
         values.extend(read.into_iter().map(|(name, value)| (name, Some(value.0))));
+
         // Skip unchanged settings, so that those left at their defaults do not become explicitly set.
         let is_as_before = |name: &String, value: &Option<String>| {
             let setting = before.items.iter().find(|setting| setting.name == *name);
@@ -318,8 +346,10 @@ async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
             })
         };
         values.retain(|name, value| !is_as_before(name, value));
+
         change(app, control, values, Some(before.revision), DryRunFlag { dry_run: false, exit_code: false }).await
     };
+
     match result.await {
         Ok(exit) => Ok(exit),
         Err(error) => {

@@ -67,6 +67,7 @@ fn list(app: &App, profiles: &Profiles) -> Result<Exit> {
         app.out.list("ContextList", &rows)?;
         return Ok(Exit::Ok);
     }
+
     let mut table = Table::new(COLUMNS);
     for (name, context) in &profiles.contexts {
         let star = match (app.out.format, is_selected(name)) {
@@ -78,6 +79,7 @@ fn list(app: &App, profiles: &Profiles) -> Result<Exit> {
         table.row(vec![format!("{star}{}", clean(name)), clean(&context.endpoints.join(",")), protected]);
     }
     app.out.table(&table)?;
+
     if profiles.contexts.is_empty() {
         app.out.status("no contexts are defined; commands connect to the node on this machine by default");
     }
@@ -85,7 +87,8 @@ fn list(app: &App, profiles: &Profiles) -> Result<Exit> {
 }
 
 fn row<'a>(name: Option<&'a String>, context: &'a Context, selected: bool) -> ContextRow<'a> {
-    let (name, cacert) = (name.map(String::as_str), context.cacert.as_deref());
+    let name = name.map(String::as_str);
+    let cacert = context.cacert.as_deref();
     ContextRow { name, endpoints: &context.endpoints, protected: context.protected, selected, source: None, cacert }
 }
 
@@ -111,11 +114,13 @@ fn show(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit> {
         app.out.object("Context", &row)?;
         return Ok(Exit::Ok);
     }
+
     let shown = target.context.as_deref().map_or_else(|| "(no context)".into(), clean);
     if app.out.format == Format::Name {
         app.out.line(&shown)?;
         return Ok(Exit::Ok);
     }
+
     app.out.line(&paint(Style::Bold, &shown))?;
     app.out.line(&format!("  endpoints  {}", clean(&target.endpoints.join(", "))))?;
     app.out.line(&format!("  protected  {}", if target.protected { "yes" } else { "no" }))?;
@@ -128,6 +133,7 @@ fn show(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit> {
 
 fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
     check_name(&args.name)?;
+
     // Endpoints are only validated here. `context test` checks whether they are reachable.
     let TrustFiles { cacert, cert, cert_key } = TrustFiles::of_flags(&app.global.trust).in_full()?;
     let whole = |path: &Option<PathBuf>, what: &str| {
@@ -146,6 +152,7 @@ fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
         token_file: whole(&app.global.token_file, "token")?,
         token_command: args.token_command,
     };
+
     TrustFiles::of_context(&context).control(&context.endpoints, app.global.timeout)?;
     match profiles.contexts.get(&args.name) {
         Some(existing) if *existing != context => {
@@ -159,12 +166,14 @@ fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
         Some(_) => app.out.status(&format!("context {} already exists with these settings", args.name)),
         None => app.out.status(&format!("context {} added", args.name)),
     }
+
     profiles.contexts.insert(args.name.clone(), context);
     // If this is the only context, select it automatically.
     if args.select || profiles.contexts.len() == 1 {
         app.out.status(&format!("context {} selected", args.name));
         profiles.current = Some(args.name);
     }
+
     profiles.save()?;
     Ok(Exit::Ok)
 }
@@ -215,8 +224,12 @@ async fn test(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit
         version: Option<String>,
         error: Option<String>,
     }
+
     let target = target(app, profiles, name)?;
-    let (mut table, mut rows, mut failures) = (Table::new(TEST_COLUMNS), Vec::new(), Vec::new());
+
+    let mut table = Table::new(TEST_COLUMNS);
+    let mut rows = Vec::new();
+    let mut failures = Vec::new();
     for endpoint in &target.endpoints {
         let response = app.control_of(&target, std::slice::from_ref(endpoint), app.global.timeout)?.node().await;
         let (node, error) = match response {
@@ -227,6 +240,7 @@ async fn test(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit
                 (None, Some(text))
             }
         };
+
         let row = Tested {
             endpoint: endpoint.clone(),
             node: node.as_ref().map(|node| node.name.clone()),
@@ -234,6 +248,7 @@ async fn test(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit
             version: node.map(|node| node.version),
             error,
         };
+
         let cell = |text: &Option<String>| text.as_deref().filter(|t| !t.is_empty()).map_or_else(|| "-".into(), clean);
         table.row(vec![
             clean(&row.endpoint),
@@ -244,11 +259,14 @@ async fn test(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit
         ]);
         rows.push(row);
     }
+
     match app.out.is_machine() {
         true => app.out.list("ContextTest", &rows)?,
         false => app.out.table(&table)?,
     }
-    let (failed, all) = (failures.len(), rows.len());
+
+    let failed = failures.len();
+    let all = rows.len();
     match failures.into_iter().next() {
         None => Ok(Exit::Ok),
         Some(first) if failed == all => Ok(first.exit),

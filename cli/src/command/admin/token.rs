@@ -28,13 +28,15 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
         app.out.describe(COLUMNS, "TokenList, Token, NewToken", fields)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     match verb {
         Verb::Create(args) => create(app, &control, &args).await,
         Verb::List => list(app, &control.tokens().await?),
         Verb::Delete(args) => {
             let token = control.delete_token(&args.id).await?;
-            let (name, user) = (clean(&token.name), clean(&token.user));
+            let name = clean(&token.name);
+            let user = clean(&token.user);
             app.out.status(&format!("{} token {name:?} of user {user} revoked", paint(Style::Green, "✔")));
             if app.out.is_machine() {
                 app.out.object("Token", &token)?;
@@ -54,10 +56,12 @@ async fn create(app: &App, control: &Control, args: &TokenCreate) -> Result<Exit
             CliError::usage(format!("{} already exists", path.display())).hint("choose a path that does not exist")
         );
     }
+
     let request = TokenRequest { name: args.name.clone(), user: args.owner.clone(), life_ms: Some(ms(args.life)) };
     let made = control.make_token(&request).await?;
     let TokenStatus { id, user, ends_unix_ms, .. } = &made.status;
     let until = rfc3339_seconds(*ends_unix_ms);
+
     if let Some(path) = &args.out {
         if let Err(error) = write_private(path, format!("{}\n", made.token).as_bytes()) {
             let error = CliError::failed(format!("cannot write the token to {}", path.display())).why(error);
@@ -65,6 +69,7 @@ async fn create(app: &App, control: &Control, args: &TokenCreate) -> Result<Exit
                 error.hint(format!("the token cannot be retrieved again, so revoke it: dcache token delete {id}"))
             );
         }
+
         app.out.status(&format!(
             "{} token {id} created for {}, valid until {until}",
             paint(Style::Green, "✔"),
@@ -73,6 +78,7 @@ async fn create(app: &App, control: &Control, args: &TokenCreate) -> Result<Exit
         app.out.next(&format!("use it with --token-file {}", path.display()));
         return Ok(Exit::Ok);
     }
+
     app.out.status(&format!("token {id} created for {}, valid until {until}; it is shown only once", clean(user)));
     match app.out.is_machine() {
         true => app.out.object("NewToken", &made)?,
@@ -86,6 +92,7 @@ fn list(app: &App, tokens: &[TokenStatus]) -> Result<Exit> {
         app.out.list("TokenList", tokens)?;
         return Ok(Exit::Ok);
     }
+
     let mut table = Table::new(COLUMNS);
     for token in tokens {
         table.row(vec![
@@ -113,6 +120,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
         Ok(_) | Err(Error::Api(_)) => {}
         Err(error) => return Err(error.into()),
     }
+
     let login = match target.logins.password()? {
         Some(login) => login,
         None => {
@@ -122,6 +130,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
             Login::Password { user, password }
         }
     };
+
     save_login(app, &target, login, args.life).await?;
     Ok(Exit::Ok)
 }
@@ -133,14 +142,17 @@ pub async fn save_login(app: &App, target: &Target, login: Login, life: Duration
     let made = control.make_token(&request).await?;
     let role = control.whoami().await?.role;
     let TokenStatus { user, ends_unix_ms, .. } = made.status;
+
     let mut logins = SavedLogins::load()?;
     let before = logins.take(&target.endpoints);
     logins.add(SavedLogin { endpoints: target.endpoints.clone(), user: user.clone(), token: made.token, ends_unix_ms });
     logins.save()?;
+
     if let Some(before) = before {
         // Ignore errors, because the previous token expires anyway.
         let _ = control.delete_token(before.id()).await;
     }
+
     let until = rfc3339_seconds(ends_unix_ms);
     app.out.status(&format!(
         "{} logged in as {} with role {role}, valid until {until}",
@@ -159,9 +171,11 @@ pub async fn logout(app: &App) -> Result<Exit> {
         return Ok(Exit::Ok);
     };
     logins.save()?;
+
     let control = target.trust.control(&target.endpoints, app.global.timeout)?;
     let id = saved.id().to_owned();
     let deleted = control.logged_in(Some(Login::Token(saved.token))).delete_token(&id).await;
+
     app.out.status(&format!("{} {} logged out", paint(Style::Green, "✔"), clean(&saved.user)));
     if let Err(error) = deleted {
         app.out.status(&format!(
@@ -180,15 +194,18 @@ pub async fn whoami(app: &App) -> Result<Exit> {
         Column::new("CONTEXT", "context in use"),
         Column::new("ENDPOINT", "control API address that responded"),
     ];
+
     if is_describing(app) {
         app.out.describe(COLUMNS, "Caller", &["user", "role", "needsLogin"])?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let caller = control.whoami().await?;
     if app.out.is_machine() {
         return app.out.object("Caller", &caller).map(|()| Exit::Ok);
     }
+
     let name = |name: Option<String>| clean(name.as_deref().unwrap_or("-"));
     let mut table = Table::new(COLUMNS);
     table.row(vec![name(caller.user), caller.role.to_string(), name(app.target()?.context), control.endpoint()]);

@@ -107,7 +107,9 @@ fn list(app: &App, users: &[UserStatus]) -> Result<Exit> {
         true => app.out.list("UserList", users)?,
         false => {
             let mut table = Table::new(COLUMNS);
-            users.iter().for_each(|user| table.row(cells(user)));
+            for user in users {
+                table.row(cells(user));
+            }
             app.out.table(&table)?;
         }
     }
@@ -152,6 +154,7 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
             .why("other users of this machine can see a process's arguments")
             .hint(format!("set the password with: dcache user passwd {name}")));
     }
+
     let before = control.users().await?.into_iter().find(|user| user.name == *name);
     if before.is_none() && name.contains(':') {
         return Err(CliError::usage(format!("invalid user name {name:?}"))
@@ -161,10 +164,12 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
             )
             .hint("use a different separator, as in app-1"));
     }
+
     let known = before.as_ref().and_then(|user| User::try_from(user.rules.clone()).ok()).unwrap_or_default();
     let rules = joined_rules(&args.rules).map_err(CliError::usage)?;
     let mut after = known.clone();
     after.apply_all(&rules, &any_command).map_err(CliError::usage)?;
+
     let verb = if before.is_some() { "change" } else { "create" };
     let has_role = before.as_ref().map(|user| user.role);
     let role = args.role.filter(|role| has_role != Some(*role));
@@ -172,28 +177,35 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
         app.out.status(&format!("{name} is already up to date; nothing to do"));
         return Ok(Exit::Ok);
     }
+
     let with_role = role.map(|role| format!("role {role}, ")).unwrap_or_default();
     let disables_login = name == DEFAULT_USER && risks::disables_login(&known, &after);
     if disables_login {
         warn(app, risks::LOGIN_DISABLED);
     }
-    risks::flush_warning(name, &after).iter().for_each(|warning| warn(app, warning));
+    if let Some(warning) = risks::flush_warning(name, &after) {
+        warn(app, &warning);
+    }
+
     if args.dry_run {
         app.out.status(&format!("would {verb} {name}: {with_role}{}", after.shown()));
         return Ok(Exit::Ok);
     }
+
     let target = app.target()?;
     // Scripts get only the warning, so that they keep working without `--yes`.
     let can_prompt = !app.global.no_input && std::io::stdin().is_terminal();
-    if target.protected || disables_login && can_prompt {
+    if target.protected || (disables_login && can_prompt) {
         app.confirm(&format!("{verb} user {name}: {with_role}{}?", after.shown()), Danger::Moderate, &target)?;
     }
+
     let roles = role.map(|role| (name.clone(), role)).into_iter().cold_collect();
     let change = UserChange { roles, ..of_one(name, args.rules.clone()) };
     let changed = control.change_users(&change).await?;
     let Some(user) = changed.first() else {
         return Err(CliError::failed("the node's response does not include the changed user"));
     };
+
     app.out.status(&format!("{} {}: {with_role}{}", paint(Style::Green, "✔"), clean(name), clean(&user.rules)));
     if !user.any_password && user.passwords == 0 {
         app.out.next(&format!("set a password for this user: dcache user passwd {name}"));
@@ -201,6 +213,7 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
     if app.out.is_machine() {
         app.out.object("User", user)?;
     }
+
     Ok(Exit::Ok)
 }
 
@@ -222,7 +235,9 @@ async fn delete(app: &App, control: &Control, name: &str) -> Result<Exit> {
 }
 
 async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit> {
-    let (name, user) = (&args.name, find(control, &args.name).await?);
+    let name = &args.name;
+    let user = find(control, &args.name).await?;
+
     let password = match &args.generate {
         Some(path) => generated(path)?,
         None => secret::prompt_new_password(&app.out, &clean(name), app.global.no_input)?,
@@ -231,19 +246,24 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
         let advice = "use --generate FILE for a strong one";
         warn(app, &format!("a password shorter than {LENGTH_GOOD} characters is easy to guess; {advice}"));
     }
+
     let reset = (!args.add).then(|| "resetpass".to_owned());
     let rules = reset.into_iter().chain([format!("#{}", hash_password(password.as_bytes()))]).collect();
+
     // The first password makes a login necessary, and a new password revokes the caller's saved token.
-    let (caller, target) = (control.whoami().await?, app.target()?);
+    let caller = control.whoami().await?;
+    let target = app.target()?;
     let is_own = match caller.needs_login {
         true => caller.user.as_ref() == Some(name) && !args.add,
         false => name == DEFAULT_USER,
     };
+
     control.change_users(&of_one(name, rules)).await?;
     app.out.status(&format!("{} new password set for {} on all nodes", paint(Style::Green, "✔"), clean(name)));
     if let Some(path) = &args.generate {
         app.out.next(&format!("read the password from {}", path.display()));
     }
+
     if !user.enabled {
         app.out.next(&format!("enable the user so that it can log in: dcache user set {name} on"));
     } else if is_own && target.logins.is_saved() {
@@ -253,6 +273,7 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
             app.out.next("dcache login");
         }
     }
+
     Ok(Exit::Ok)
 }
 
@@ -285,7 +306,8 @@ async fn can(app: &App, control: &Control, name: &str, command: &[String]) -> Re
 /// Fetches each node's ACL log and prints the merged entries, newest first.
 async fn log(app: &App, control: &Control, of: Option<&str>) -> Result<Exit> {
     let nodes = control.cluster().await?.nodes;
-    let (mut entries, mut missing): (Vec<UserRefusal>, Vec<String>) = (Vec::new(), Vec::new());
+    let mut entries: Vec<UserRefusal> = Vec::new();
+    let mut missing: Vec<String> = Vec::new();
     for node in &nodes {
         let address = std::slice::from_ref(&node.addresses.control);
         match app.control_at(address, app.global.timeout)?.user_log().await {
@@ -293,8 +315,10 @@ async fn log(app: &App, control: &Control, of: Option<&str>) -> Result<Exit> {
             Err(_) => missing.push(node.name.clone()),
         }
     }
+
     entries.retain(|entry| of.is_none_or(|name| entry.user == name));
     entries.sort_by_key(|entry| std::cmp::Reverse(entry.at_unix_ms));
+
     if app.out.is_machine() {
         app.out.list("UserLog", &entries)?;
     } else {
@@ -313,6 +337,7 @@ async fn log(app: &App, control: &Control, of: Option<&str>) -> Result<Exit> {
         }
         app.out.table(&table)?;
     }
+
     if missing.is_empty() {
         return Ok(Exit::Ok);
     }

@@ -24,18 +24,24 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
         app.out.describe(&[], "ApplyResult", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let declared = documents::load(&args.files)?;
     let request = ApplyRequest { owner: args.owner.clone(), prune: args.prune, dry_run: true, ..declared };
     let control = app.control()?;
+
     let planned = control.apply(&request).await.map_err(CliError::from);
     if planned.as_ref().is_err_and(|error| error.exit == Exit::NotFound) {
         require_level(&control.cluster().await?, APPLY)?;
     }
     let mut result = planned?;
     let losing = find_lost_keys(app, &control, &request, &mut result).await?;
+
     result.changes.iter().try_for_each(|change| print_change(app, change))?;
     let warn = |text: &String| app.out.status(&format!("{} {}", paint(Style::Yellow, "▲"), clean(text)));
-    result.remarks.iter().chain(&result.risks).for_each(warn);
+    for text in result.remarks.iter().chain(&result.risks) {
+        warn(text);
+    }
+
     let [created, updated, deleted] = [ObjectAction::Create, ObjectAction::Update, ObjectAction::Delete]
         .map(|action| result.changes.iter().filter(|change| change.action == action).count());
     let summary = format!("{created} to create, {updated} to update, {deleted} to delete");
@@ -49,12 +55,18 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
             let danger = if losing.is_empty() { Danger::Moderate } else { Danger::Severe(&losing) };
             app.confirm(&format!("Apply these changes ({summary})?"), danger, &target)?;
         }
+
         let done = control.apply(&ApplyRequest { dry_run: false, plan: Some(result.plan), ..request }).await?;
-        done.remarks.iter().filter(|remark| !result.remarks.contains(remark)).for_each(warn);
+        for remark in &done.remarks {
+            if !result.remarks.contains(remark) {
+                warn(remark);
+            }
+        }
         app.out
             .status(&format!("{} {created} created, {updated} updated, {deleted} deleted", paint(Style::Green, "✔")));
         result = ApplyResult { risks: result.risks, ..done };
     }
+
     if app.out.is_machine() {
         app.out.object("ApplyResult", &result)?;
     }
@@ -68,7 +80,9 @@ async fn find_lost_keys(
     request: &ApplyRequest,
     result: &mut ApplyResult,
 ) -> Result<String> {
-    let (current, mut names) = (control.namespaces().await?, Vec::new());
+    let current = control.namespaces().await?;
+    let mut names = Vec::new();
+
     for ObjectChange { name, .. } in result.changes.iter().filter(|change| change.object == ObjectKind::Namespace) {
         let before = current.iter().map(|namespace| &namespace.spec).find(|spec| spec.name == *name);
         let after = request.namespaces.iter().find(|spec| spec.name == *name);
@@ -77,6 +91,7 @@ async fn find_lost_keys(
             names.push(name.as_str());
         }
     }
+
     Ok(names.join(","))
 }
 
@@ -88,12 +103,14 @@ fn print_change(app: &App, change: &ObjectChange) -> Result<()> {
     if app.out.format == Format::Name {
         return app.out.line(&name);
     }
+
     let (style, sign) = match change.action {
         ObjectAction::Create => (Style::Green, '+'),
         ObjectAction::Update => (Style::Yellow, '~'),
         ObjectAction::Delete => (Style::Red, '-'),
     };
     app.out.line(&paint(style, &format!("{sign} {name}")))?;
+
     for field in &change.fields {
         let [before, after] = [&field.before, &field.after].map(|value| match value.as_deref() {
             None => "(default)".into(),

@@ -11,7 +11,9 @@ use dcache_app::output::{Style, clean, paint};
 pub async fn discard_files(app: &App, name: &str, is_dry_run: bool) -> Result<Exit> {
     let control = app.control()?;
     let status = control.cluster().await?;
-    let (node, shown) = (find(&status, name)?, clean(name));
+    let node = find(&status, name)?;
+    let shown = clean(name);
+
     // For a node that did not respond, the request below reports the error.
     if let Some(report) = &node.report {
         let Some(why) = report.disk.as_ref().and_then(|disk| disk.locked.as_ref()) else {
@@ -20,11 +22,13 @@ pub async fn discard_files(app: &App, name: &str, is_dry_run: bool) -> Result<Ex
         };
         app.out.status(&format!("{shown} cannot read its persisted files: {}", clean(why)));
     }
+
     app.out.status("Their partitions will be loaded from other nodes' files, which may be older, or will start empty.");
     if is_dry_run {
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
+
     app.confirm(&format!("Delete the unreadable files of {shown}?"), Danger::Severe(name), &app.target()?)?;
     control.discard_files(name).await?;
     app.out.status(&format!("{} the unreadable files of {shown} have been deleted", paint(Style::Green, "✔")));

@@ -52,9 +52,11 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
     let timeout = args.wait_timeout(spec.failure_timeout).max(app.global.timeout);
     let (control, target) = find_node(app, &spec, timeout).await?;
     let control = control.scale_timeout(false);
+
     let request = InitRequest { spec, dry_run: true, drop_keys: args.drop_keys };
     let planned = control.init(&request).await.map_err(|error| with_hint(error.into(), &request.spec))?;
     let name = clean(&request.spec.name);
+
     if planned.outcome == InitOutcome::AlreadyFormed {
         app.out.status(&format!(
             "{name} (id {}) is already initialized with this file; nothing to do",
@@ -68,16 +70,20 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
         }
         return Ok(Exit::Ok);
     }
+
     show_plan(app, args, &request.spec, &planned)?;
     if args.dry_run {
         app.out.status("no changes made");
         return Ok(if args.exit_code { Exit::Changes } else { Exit::Ok });
     }
+
     let question = format!("Initialize {name} with this plan?");
     app.confirm(&question, Danger::Moderate, &target)?;
+
     let formed = control.init(&InitRequest { dry_run: false, ..request.clone() }).await?;
     app.out.status(&format!("  {} {name} created, id {}", paint(Style::Green, "✔"), formed.cluster_id));
     await_replicas(app, &control).await;
+
     if app.out.is_machine() {
         app.out.object("InitResult", &formed)?;
     }
@@ -90,6 +96,7 @@ fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitRe
     if app.out.is_machine() {
         return if args.dry_run { app.out.object("InitResult", planned) } else { Ok(()) };
     }
+
     let mut table = Table::new(COLUMNS);
     for share in &planned.plan {
         let zone = if share.zone.is_empty() { "-".into() } else { clean(&share.zone) };
@@ -101,8 +108,13 @@ fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitRe
             share.backups.to_string(),
         ]);
     }
-    let (name, partitions, nodes) = (clean(&spec.name), spec.partitions, spec.nodes.len());
-    let nodes = if nodes == 1 { "on 1 node".into() } else { format!("across {nodes} nodes") };
+
+    let name = clean(&spec.name);
+    let partitions = spec.partitions;
+    let nodes = match spec.nodes.len() {
+        1 => "on 1 node".into(),
+        count => format!("across {count} nodes"),
+    };
     app.out.status(&format!("Plan for {name}: {} {nodes}", counted(partitions, "partition")));
     if !spec.failure_timeout.is_default() {
         app.out.status(&format!("failure-timeout: {}", spec.failure_timeout));
@@ -126,6 +138,7 @@ async fn find_node(app: &App, spec: &ClusterSpec, timeout: Duration) -> Result<(
     if matches!(target.source, "--endpoint" | "--context" | "DCACHE_ENDPOINTS" | "DCACHE_CONTEXT") {
         return Ok((app.control_at(&target.endpoints, timeout)?, target));
     }
+
     let beside = |node: &ClusterSpecNode| {
         let (host, port) = node.peers.rsplit_once(':')?;
         Some(format!("{host}:{}", port.parse::<u16>().ok()?.checked_sub(1)?))
@@ -141,6 +154,7 @@ async fn find_node(app: &App, spec: &ClusterSpec, timeout: Duration) -> Result<(
             return Ok((app.control_at(&target.endpoints, timeout)?, target));
         }
     }
+
     Err(CliError::new(Exit::Unreachable, format!("cannot reach any node of {}", clean(&spec.name)))
         .why(format!("none of its nodes responded at {}", addresses.join(", ")))
         .hint("start each node on an address that this machine can reach: dcache node start --bind ADDRESS")
@@ -191,6 +205,7 @@ async fn await_replicas(app: &App, control: &Control) {
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
+
     app.out.status(&format!(
         "  {} replicas are still syncing; check with: dcache cluster status",
         paint(Style::Yellow, "▲")
@@ -205,18 +220,21 @@ async fn remember(app: &App, name: &str, control: &Control, target: &Target) -> 
     if control.whoami().await?.user.is_some() {
         app.target()?.logins.extend_saved(&endpoints)?;
     }
+
     let mut profiles = Profiles::load()?;
     let shown = clean(name);
     let is_ours = |endpoint: &String| endpoints.contains(endpoint) || target.endpoints == [endpoint.as_str()];
     let is_other = |known: &Context| !known.endpoints.iter().any(is_ours);
     if let Some(known) = profiles.contexts.get(name).filter(|known| is_other(known)) {
-        let (sign, addresses) = (paint(Style::Yellow, "▲"), clean(&known.endpoints.join(", ")));
+        let sign = paint(Style::Yellow, "▲");
+        let addresses = clean(&known.endpoints.join(", "));
         app.out.status(&format!(
             "  {sign} no context saved: context {shown} already refers to another cluster ({addresses})"
         ));
         app.out.status(&format!("    save it under another name: dcache context add NAME {}", endpoints.join(" ")));
         return Ok(());
     }
+
     let is_new = !profiles.contexts.contains_key(name);
     let is_first = profiles.current.is_none();
     let context = profiles.contexts.entry(name.into()).or_default();
@@ -227,9 +245,11 @@ async fn remember(app: &App, name: &str, control: &Control, target: &Target) -> 
         }
         false => Context { endpoints, ..context.clone() },
     };
+
     // Do not change an existing selection, because the user's next commands may be intended for that cluster.
     let selected = profiles.current.get_or_insert_with(|| name.into()).clone();
     profiles.save()?;
+
     let sign = paint(Style::Green, "✔");
     match (selected == name, is_new || is_first) {
         (true, true) => app.out.status(&format!("  {sign} context {shown} saved and selected")),

@@ -19,7 +19,8 @@ pub async fn replicas(app: &App, args: &ClusterReplicas) -> Result<Exit> {
 }
 
 pub async fn zone(app: &App, args: &ClusterZone) -> Result<Exit> {
-    let (nodes, to) = (vec![args.node.clone()], Some(args.zone.clone()));
+    let nodes = vec![args.node.clone()];
+    let to = Some(args.zone.clone());
     let wanted = PlanRequest { nodes, to, ..PlanRequest::of(OperationKind::Zone) };
     let subject = format!("the zone of {}", clean(&args.node));
     change(app, wanted, &args.start, &subject, |status| Ok(node::find(status, &args.node)?.zone.clone())).await
@@ -46,10 +47,13 @@ async fn change(
     if is_describing(app) {
         return describe_plan(app);
     }
+
     let control = app.control()?;
     let status = control.cluster().await?;
     require_level(&status, LAYOUT_CHANGES)?;
-    let (from, to) = (clean(&current(&status)?), clean(wanted.to.as_deref().unwrap_or_default()));
+
+    let from = clean(&current(&status)?);
+    let to = clean(wanted.to.as_deref().unwrap_or_default());
     let running = operation::in_progress(&control).await?;
     match &running {
         _ if flags.dry_run => {}
@@ -65,6 +69,7 @@ async fn change(
         }
         _ => {}
     }
+
     let question = match from.is_empty() || from == to {
         true => format!("Set {subject} to {to}?"),
         false => format!("Change {subject} from {from} to {to}?"),

@@ -266,7 +266,8 @@ fn describe(node: &LocalNode) -> String {
 }
 
 fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) {
-    let (name, nodes) = (&cluster.name, cluster.nodes.len());
+    let name = &cluster.name;
+    let nodes = cluster.nodes.len();
     if is_new {
         let plural = if nodes == 1 { "" } else { "s" };
         app.out.status(&format!("Starting a local cluster {name:?} ({nodes} node{plural}, {} each)", cluster.memory));
@@ -285,6 +286,7 @@ fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) 
         }
         return;
     }
+
     let gone: Vec<&str> = missing.iter().map(|&index| cluster.nodes[index].name.as_str()).collect();
     let what = if gone.len() == 1 { "is" } else { "are" };
     app.out.status(&format!("{} of {name:?} {what} not running; restarting with the existing data", gone.join(", ")));
@@ -303,6 +305,7 @@ async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
                 .hint(format!("stop all nodes: dcache cluster stop {}", cluster.name)));
         }
     }
+
     cluster.save_context()?;
     app.out.status(&format!("{} is already running; nothing to do", cluster.name));
     if app.out.is_machine() {
@@ -339,10 +342,12 @@ async fn start(
     for index in 0..cluster.nodes.len() {
         identities.push(await_node(app, cluster, index, children, until).await?);
         if missing.contains(&index) {
-            let (sign, seconds) = (paint(Style::Green, "✔"), begun.elapsed().as_secs_f64());
+            let sign = paint(Style::Green, "✔");
+            let seconds = begun.elapsed().as_secs_f64();
             app.out.status(&format!("  {sign} {}   {seconds:.2} s", describe(&cluster.nodes[index])));
         }
     }
+
     // A node that lost its data rejoins the others automatically.
     let member = identities.iter().find(|identity| !identity.cluster_id.is_empty());
     let is_formed = member.is_some();
@@ -356,10 +361,13 @@ async fn start(
         }
         Some(_) => {}
     }
+
     // Wait for replicas only in a new cluster, where they are empty. A restarted cluster may have a lot of data to
     // sync.
     let in_sync = await_ready(app, cluster, until, !is_formed).await?;
-    let (sign, count) = (paint(Style::Green, "✔"), cluster.partitions);
+
+    let sign = paint(Style::Green, "✔");
+    let count = cluster.partitions;
     let verb = if is_formed { "all nodes running" } else { "created" };
     let replicas = match cluster.replicas {
         0 => String::new(),
@@ -385,6 +393,7 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
         if waits_for_replicas { until.min(Instant::now() + REPLICA_SYNC_TIMEOUT) } else { Instant::now() };
     let spinner = WorkProgress::start(&app.out, "waiting until every partition is served", 0);
     let first = control(app, &cluster.nodes[0], cluster.failure_timeout.request())?;
+
     loop {
         let mut is_ready = true;
         for node in &cluster.nodes {
@@ -400,6 +409,7 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
             spinner.finish();
             return Ok(status.partitions_in_sync);
         }
+
         if Instant::now() >= until {
             spinner.finish();
             return Err(CliError::new(
@@ -409,6 +419,7 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
             .hint("check dcache cluster status and the nodes' logs")
             .hint("increase the timeout: --wait-timeout 2m"));
         }
+
         spinner.tick();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -433,6 +444,7 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
         app.out.describe(&[], "LocalCluster", &["name", "outcome", "nodes"])?;
         return Ok(Exit::Ok);
     }
+
     let known = names();
     if !known.iter().any(|other| other == name) {
         let is_context = Profiles::load()?.contexts.contains_key(name);
@@ -444,10 +456,12 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
             false => error,
         });
     }
+
     let _guard = lock(name)?;
     let Some(cluster) = LocalCluster::load(name)? else {
         return Err(CliError::no_such("local cluster", name, []));
     };
+
     let running = cluster.nodes.iter().filter(|node| LocalCluster::is_running(node)).count();
     let what = format!(
         "{running} of {} running, data in {}",
@@ -459,13 +473,16 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
+
     let protected = Profiles::load()?.contexts.get(name).is_some_and(|context| context.protected);
     let target = Target { context: Some(name.into()), protected, source: "the command line", ..Target::default() };
     app.out.status(&format!("{name}: {what}"));
     app.confirm(&format!("Stop {name} and delete its data?"), Danger::Moderate, &target)?;
+
     let mut signals = CliSignals::listen()?;
     stop(&cluster.nodes, StopMode::Immediate, &mut signals).await;
     cluster.remove()?;
+
     app.out.status(&format!("{} {name} stopped, data deleted, context removed", paint(Style::Green, "✔")));
     if app.out.is_machine() {
         app.out.object("LocalCluster", &LocalOutput { name, outcome: "destroyed", nodes: &[] })?;

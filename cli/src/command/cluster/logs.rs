@@ -37,27 +37,32 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
         app.out.describe(COLUMNS, "LogLineList", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let name = args.node.as_deref().or(args.node_flag.as_deref());
     if let Some(name) = name {
         node::find(&control.cluster().await?, name)?;
     }
+
     let age_ms = args.since.map(|since| since.as_millis() as u64);
     let query = LogQuery { age_ms, level: args.level.level(), limit: usize::from(args.limit) };
     let mut requested_at = Instant::now();
     let mut page = control.log_lines(name, query).await?;
+
     if !args.follow {
         if app.out.is_machine() {
             app.out.object("LogLineList", &page)?;
         } else {
             page.items.iter().try_for_each(|line| app.out.line(&text(line)))?;
         }
+
         if page.missing.is_empty() {
             return Ok(Exit::Ok);
         }
         app.out.status(&format!("results are incomplete: no response from {}", clean(&page.missing.join(", "))));
         return Ok(Exit::Partial);
     }
+
     let mut shown = BTreeSet::new();
     loop {
         let mut seen = BTreeSet::new();
@@ -72,11 +77,15 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
             seen.insert(id);
         }
         shown = seen;
+
         tokio::time::sleep(FOLLOW_INTERVAL).await;
         let age_ms = requested_at.elapsed().as_millis() as u64 + LATE_MS;
         let started = Instant::now();
         match control.log_lines(name, LogQuery { age_ms: Some(age_ms), limit: LINES_MAX, ..query }).await {
-            Ok(lines) => (page, requested_at) = (lines, started),
+            Ok(lines) => {
+                page = lines;
+                requested_at = started;
+            }
             Err(error) => app.out.error(&error.into()),
         }
     }
@@ -91,8 +100,10 @@ fn text(line: &LogLine) -> String {
         LogLevel::Debug => "debug".into(),
         LogLevel::Trace => "trace".into(),
     };
+
     let fields: String = line.fields.iter().map(|(name, value)| format!("  {name}={value}")).collect();
-    let (node, message) = (clean(&line.node), clean(&line.message));
+    let node = clean(&line.node);
+    let message = clean(&line.message);
     format!("{}  {level}  {node}  {message}{}", rfc3339(line.at_unix_ms), clean(&fields))
 }
 
@@ -102,10 +113,12 @@ pub async fn level(app: &App, args: &NodeLogLevel) -> Result<Exit> {
         app.out.describe(FILTER_COLUMNS, "LogFilterList", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     if let Some(name) = &args.node {
         node::find(&control.cluster().await?, name)?;
     }
+
     let filters = match &args.filter {
         None => {
             let mut filters = control.log_filters().await?;
@@ -118,7 +131,8 @@ pub async fn level(app: &App, args: &NodeLogLevel) -> Result<Exit> {
         Some(filter) => {
             let filter = Some(if filter == "warning" { "warn".into() } else { filter.clone() })
                 .filter(|filter| filter != "default");
-            let (for_ms, node) = (args.lasts.as_millis() as u64, args.node.clone());
+            let for_ms = args.lasts.as_millis() as u64;
+            let node = args.node.clone();
             let changed = control.change_log_filter(&LogFilterChange { filter, for_ms, node }).await;
             changed.map_err(|error| match CliError::from(error) {
                 error if error.exit == Exit::Usage && args.node.is_none() => {
@@ -128,6 +142,7 @@ pub async fn level(app: &App, args: &NodeLogLevel) -> Result<Exit> {
             })?
         }
     };
+
     if app.out.is_machine() {
         app.out.object("LogFilterList", &filters)?;
     } else {
@@ -138,6 +153,7 @@ pub async fn level(app: &App, args: &NodeLogLevel) -> Result<Exit> {
         }
         app.out.table(&table)?;
     }
+
     if filters.missing.is_empty() {
         return Ok(Exit::Ok);
     }

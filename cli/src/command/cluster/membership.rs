@@ -114,19 +114,23 @@ pub async fn drain(app: &App, args: &ClusterDrain) -> Result<Exit> {
     if is_describing(app) {
         return describe_plan(app);
     }
+
     let control = app.control()?;
     let status = control.cluster().await?;
     let node = node::find(&status, &args.node)?;
+
     let running = operation::in_progress(&control).await?;
     if let Some(running) = same(running.as_ref(), OperationKind::Drain, &args.node) {
         return operation::join(app, running, &args.start.wait).await;
     }
+
     if node.share == Share::Drained && holds_nothing(node) && running.is_none() {
         let name = clean(&node.name);
         app.out.status(&format!("{name} is already drained"));
         app.out.next(&format!("dcache cluster remove {name}     or undo: dcache cluster undrain {name}"));
         return Ok(Exit::Ok);
     }
+
     let question = |_: &Plan| (format!("Drain {}?", clean(&args.node)), Some(Danger::Moderate));
     let wanted = PlanRequest { nodes: vec![args.node.clone()], ..PlanRequest::of(OperationKind::Drain) };
     carry_out(app, &control, wanted, &args.start, running, question).await
@@ -161,17 +165,22 @@ pub(super) async fn carry_out<'a>(
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
+
     // Fail before prompting the user. The cluster checks this again when the operation starts.
     if let Some(running) = running {
         return Err(operation::in_progress_error(&running));
     }
+
     let target = app.target()?;
     let confirm = |made: &Plan| {
         let (question, danger) = question(made);
         let Some(danger) = danger.or(target.protected.then_some(Danger::Moderate)) else { return Ok(()) };
-        plan::nodes_lines(made, &pace, "Plan:").iter().for_each(|line| app.out.status(line));
+        for line in plan::nodes_lines(made, &pace, "Plan:") {
+            app.out.status(&line);
+        }
         app.confirm(&question, danger, &target)
     };
+
     let force = flags.force.iter().map(|check| check.name().to_string()).collect();
     let request = StartRequest { plan: made, pace, force };
     operation::start(app, control, request, &flags.wait, Confirmation::new(wanted, &confirm)).await
@@ -193,11 +202,13 @@ pub async fn undrain(app: &App, args: &ClusterUndrain) -> Result<Exit> {
         }
         Share::Drained => {}
     }
+
     if args.dry_run {
         app.out.status(&format!("would allow {name} to hold partitions again; no data would move"));
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
+
     control.undrain(&args.node).await?;
     app.out.status(&format!("{} {name} can hold partitions again; no data has moved yet", paint(Style::Green, "✔")));
     app.out.next("dcache rebalance --plan");
@@ -253,6 +264,7 @@ async fn member<'a>(
         Ok(node) => return Ok(Some(node)),
         Err(missing) => missing,
     };
+
     let events = control.events(0).await?;
     let is_removed = |event: &dcache_protocol::control::ClusterEvent| {
         event.kind == EventKind::NodeRemoved && event.node.as_deref() == Some(name)
@@ -260,6 +272,7 @@ async fn member<'a>(
     if !events.iter().any(is_removed) {
         return Err(missing);
     }
+
     app.out.status(&format!("{} is not in the cluster; nothing to do", clean(name)));
     Ok(None)
 }
@@ -350,6 +363,7 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
     let until = now_ms + args.time.unwrap_or(MAINTENANCE).as_millis() as u64;
     let serves = if node.serves() { node.partitions } else { 0 };
+
     if args.dry_run {
         app.out.status(&format!(
             "would put {name} in maintenance until {} and switch over the {} that it serves",
@@ -359,6 +373,7 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
+
     let target = app.target()?;
     if target.protected {
         app.confirm(
@@ -367,6 +382,7 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
             &target,
         )?;
     }
+
     // Enter maintenance before the switchover, so that no partition fails back to the node in between.
     control.maintenance(&args.node, until).await?;
     app.out.status(&format!("{} {name} is in maintenance until {}", paint(Style::Green, "✔"), rfc3339_seconds(until)));
@@ -374,6 +390,7 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
         app.out.next(&format!("to end maintenance: dcache cluster maintenance off {name}"));
         return Ok(Exit::Ok);
     }
+
     let result = control.failover(&args.node).await?;
     let exit = super::status::print_failover(app, &result);
     app.out.next(&format!("to end maintenance: dcache cluster maintenance off {name}"));

@@ -74,7 +74,8 @@ const COLUMNS: &[Column] = &[
 
 /// Formats a namespace as a table row.
 fn cells(namespace: &NamespaceStatus, keys: u64) -> Vec<String> {
-    let (spec, stats) = (&namespace.spec, &namespace.stats);
+    let spec = &namespace.spec;
+    let stats = &namespace.stats;
     let none = || "-".to_string();
     let lookups = stats.hits + stats.misses;
     let hit = match lookups {
@@ -168,7 +169,8 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
             app.out.line(&format!("  {:11}  {value}", column.name.to_lowercase()))?;
         }
         if namespace.spec.evict == dcache_protocol::EvictionScope::Expiring {
-            let (policy, bytes) = (namespace.spec.maxmemory_policy(), format_size(namespace.stats.protected_bytes));
+            let policy = namespace.spec.maxmemory_policy();
+            let bytes = format_size(namespace.stats.protected_bytes);
             app.out.line(&format!("  {:11}  expiring ({policy}); keys without a TTL take about {bytes}", "evict"))?;
         }
         if namespace.spec.placement != Placement::default() {
@@ -178,6 +180,7 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
             app.out.line(&line)?;
         }
     }
+
     Ok(warn_missing_nodes(app, &namespace))
 }
 
@@ -185,11 +188,13 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
 fn compression(namespace: &NamespaceStatus) -> Vec<String> {
     let mode = format!("  {:11}  {}", "compress", namespace.spec.compress.name());
     let Some(stats) = &namespace.stats.compression else { return vec![mode] };
+
     let [original, stored, dictionaries] =
         [stats.original_bytes, namespace.stats.stored_bytes, stats.dictionary_bytes].map(format_size);
     let [compressed, items] = [stats.compressed_items, namespace.stats.items].map(|count| format_count(count as f64));
     let [compress, decompress, train] =
         [stats.compress_cpu_us, stats.decompress_cpu_us, stats.train_cpu_us].map(|us| us as f64 / 1e6);
+
     vec![
         format!("{mode}, ratio {:.2}: {original} stored in {stored}", stats.ratio),
         format!(
@@ -240,12 +245,14 @@ async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> 
         (None, Some(spec)) => spec.name.clone(),
         (None, None) => return Err(CliError::usage("no namespace specified").hint("pass a name, or a file with -f")),
     };
+
     let before = control.namespaces().await?.into_iter().map(|n| n.spec).find(|spec| spec.name == name);
     let after = match given {
         Some(spec) => spec,
         None => changed(before.as_ref(), &name, args)?,
     };
     check(app, control, before.as_ref(), &after).await?;
+
     if args.dry_run {
         let differences = differences(before.as_ref(), &after);
         match differences.is_empty() {
@@ -255,6 +262,7 @@ async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> 
         let is_change = !differences.is_empty();
         return Ok(if args.exit_code && is_change { Exit::Changes } else { Exit::Ok });
     }
+
     carry_out(app, control, before, after).await
 }
 
@@ -290,6 +298,7 @@ async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
         app.out.status("nothing was changed");
         return Ok(Exit::Ok);
     };
+
     let changed = async {
         let after = spec_files::load_namespace(edited.path())?;
         if after.name != name {
@@ -301,6 +310,7 @@ async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
         check(app, control, Some(&before), &after).await?;
         carry_out(app, control, Some(before), after).await
     };
+
     match changed.await {
         Ok(exit) => Ok(exit),
         Err(error) => Err(error.hint(format!("your edits are saved in {}", edited.keep()?.display()))),
@@ -308,8 +318,10 @@ async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
 }
 
 async fn carry_out(app: &App, control: &Control, before: Option<NamespaceSpec>, after: NamespaceSpec) -> Result<Exit> {
-    let (name, differences) = (after.name.clone(), differences(before.as_ref(), &after));
+    let name = after.name.clone();
+    let differences = differences(before.as_ref(), &after);
     let lost = lost_keys(app, before.as_ref(), Some(&after)).await?;
+
     if differences.is_empty() {
         app.out.status(&format!("{name} is already up to date; nothing to do"));
     } else if let Some(lost) = lost {
@@ -325,6 +337,7 @@ async fn carry_out(app: &App, control: &Control, before: Option<NamespaceSpec>, 
             app.confirm(&question, Danger::Moderate, &target)?;
         }
     }
+
     let status = control.set_namespace(&after).await?;
     if !differences.is_empty() {
         app.out.status(&format!("{} {name}: {}", paint(Style::Green, "✔"), differences.join("; ")));
@@ -349,6 +362,7 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
         Some(spec) => spec.clone(),
         None => NamespaceSpec { name: name.into(), ..NamespaceSpec::default_namespace() },
     };
+
     if let Some(prefix) = &args.prefix {
         spec.matches = Some(Match::Prefix(prefix.clone()));
     }
@@ -359,12 +373,14 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
         return Err(CliError::usage(format!("the new namespace {name} needs a rule that selects its keys"))
             .hint("pass --prefix TEXT or --database N"));
     }
+
     if let Some(name) = &args.eviction {
         match dcache_protocol::Eviction::ALL.into_iter().find(|policy| policy.name() == name) {
             Some(policy) => spec.eviction = policy,
             None => spec.set_maxmemory_policy(name).map_err(CliError::usage)?,
         }
     }
+
     spec.evict = args.evict.unwrap_or(spec.evict);
     spec.compress = args.compress.unwrap_or(spec.compress);
     spec.consistency = args.consistency.unwrap_or(spec.consistency);
@@ -376,12 +392,14 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
     if !args.tags.is_empty() {
         spec.tags = args.tags.iter().filter(|rule| *rule != "none").cloned().collect();
     }
+
     for (replicas, given) in [(&mut spec.replicas, args.replicas), (&mut spec.min_in_sync, args.min_in_sync)] {
         if let Some(given) = given {
             // The flag's parser guarantees that the number fits in a `u8`.
             *replicas = given.0.and_then(|number| u8::try_from(number).ok());
         }
     }
+
     let limits = [
         (&mut spec.memory_max_bytes, args.memory_max),
         (&mut spec.memory_min_bytes, args.memory_min),
@@ -400,11 +418,13 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
             *limit = given.0;
         }
     }
+
     if args.grace.is_some_and(|grace| grace.0.is_none()) {
         // Disabling stale-while-revalidate also clears the lease and refresh-ahead times, unless their flags are given.
         spec.lease_ms = args.lease.and_then(|lease| lease.0);
         spec.ahead_ms = args.ahead.and_then(|ahead| ahead.0);
     }
+
     Ok(spec)
 }
 
@@ -439,6 +459,7 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
             ("persistence", spec.persist.map_or_else(|| "inherited".into(), |persist| persist.to_string())),
         ]
     };
+
     let after = described(after);
     let Some(before) = before.map(described) else {
         // For a new namespace, list the main fields and any others that differ from their defaults.
@@ -447,6 +468,7 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
         let changed = after.iter().zip(&usual).filter(|((what, value), (_, usual))| is_shown(what) || value != usual);
         return changed.map(|((what, value), _)| format!("{what} {}", clean(value))).collect();
     };
+
     let changed = before.iter().zip(&after).filter(|(old, new)| old != new);
     changed.map(|((what, old), (_, new))| format!("{what} {} -> {}", clean(old), clean(new))).collect()
 }
@@ -456,10 +478,12 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
     let keys = count_keys(control, name).await?;
     let size = format_size(namespace.stats.memory_used_bytes);
     let what = format!("namespace {} with {} ({size})", clean(name), counted(keys, "key"));
+
     if name == DEFAULT {
         return Err(CliError::usage("namespace `default` cannot be deleted")
             .why("every key must belong to a namespace, and this one holds the keys that match no other"));
     }
+
     let lost = lost_keys(app, Some(&namespace.spec), None).await?;
     if is_dry_run {
         let keys = lost.unwrap_or_else(|| "its keys would move to the next matching namespace".into());
@@ -467,6 +491,7 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
+
     match lost {
         Some(lost) => app.confirm(&format!("Delete {what}? {lost}"), Danger::Severe(name), &app.target()?)?,
         None => {
@@ -474,6 +499,7 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
             app.confirm(&question, Danger::Moderate, &app.target()?)?;
         }
     }
+
     let status = control.delete_namespace(name).await?;
     app.out.status(&format!("{} namespace {} deleted", paint(Style::Green, "✔"), clean(name)));
     if app.out.is_machine() {

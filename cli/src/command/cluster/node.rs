@@ -23,10 +23,12 @@ use std::process::Command;
 use std::time::Duration;
 
 pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
-    let (is_check, redis_args) = (args.check, redis_server::args()?);
+    let is_check = args.check;
+    let redis_args = redis_server::args()?;
     if let Some(text) = redis_args.as_deref().and_then(redis_server::information) {
         return app.out.line(&text).map(|()| Exit::Ok);
     }
+
     let options = StartOptions {
         file: args.file,
         redis_conf: args.redis_conf,
@@ -76,18 +78,26 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     if is_check {
         return check(app, &options);
     }
+
     // Resolve the path now, so that a restart runs the new binary if this one is replaced on disk in the meantime.
     let program =
         std::env::current_exe().map_err(|error| CliError::failed("cannot find the dcache executable").why(error))?;
     let mut argv = original_args().iter().cloned();
     let mut again = Command::new(&program);
     again.arg0(argv.next().unwrap_or_else(|| program.clone().into())).args(argv);
-    let (config, app) = (Config::load(&options)?, app.clone());
+
+    let config = Config::load(&options)?;
+    let app = app.clone();
     if redis_server::must_daemonize(&config.redis) {
         // A daemon may have no log.
-        config.redis.report_lines().iter().filter(|line| line.1).for_each(|line| app.out.status(&line.0));
+        for (line, is_warning) in config.redis.report_lines() {
+            if is_warning {
+                app.out.status(&line);
+            }
+        }
         return redis_server::daemonize(again, &config.redis);
     }
+
     let import = Box::new(move |file: &Path, connection| import_dump(&app, file, connection));
     match dcache_node::run(config, Hooks { import, on_accepting: redis_server::report_ready })? {
         ExitAction::Stop => Ok(Exit::Ok),
@@ -117,6 +127,7 @@ fn ignored_options(app: &App) -> Vec<String> {
     ];
     let given = client_flags.into_iter().filter(|(value, ..)| value.is_some());
     let flags = given.map(|(_, flag, meant)| format!("{flag} has no effect on a node; use {meant}"));
+
     let command = NodeStart::augment_args(clap::Command::new("start"));
     let is_known = |name: &str| command.get_arguments().any(|arg| arg.get_env().is_some_and(|known| known == name));
     // Other names that start with `DCACHE_` may belong to scripts, or to a Kubernetes Service called `dcache`.
@@ -125,6 +136,7 @@ fn ignored_options(app: &App) -> Vec<String> {
             && !name.contains("_PORT")
             && !name.contains("_SERVICE_")
     };
+
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     let variables = names
         .filter(|name| is_suspect(name) && !is_known(name))
@@ -146,6 +158,7 @@ fn check(app: &App, options: &StartOptions) -> Result<Exit> {
         });
         return app.out.object("ConfigCheck", &body).map(|()| Exit::Ok);
     }
+
     let what = report.file.map_or_else(|| "the configuration".into(), |path| path.display().to_string());
     app.out.line(&format!("{} is valid", clean(&what)))?;
     report.directives.iter().try_for_each(|line| app.out.line(&format!("  {}", clean(line))))?;
@@ -165,22 +178,27 @@ pub async fn reload(app: &App, name: Option<&str>) -> Result<Exit> {
         app.out.describe(RELOAD_COLUMNS, "ReloadList", &["items", "each with node, hasFiles", "missing"])?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     if let Some(name) = name {
         find(&control.cluster().await?, name)?;
     }
+
     let result = control.reload(name).await?;
     if app.out.is_machine() {
         app.out.object("ReloadList", &result)?;
     } else {
         let mut table = Table::new(RELOAD_COLUMNS);
         let files = |has_files| if has_files { "read again" } else { "none" };
-        result.items.iter().for_each(|each| table.row(vec![clean(&each.node), files(each.has_files).into()]));
+        for each in &result.items {
+            table.row(vec![clean(&each.node), files(each.has_files).into()]);
+        }
         app.out.table(&table)?;
         if result.items.iter().any(|each| each.has_files) {
             app.out.next("check the result: dcache node logs --since 1m");
         }
     }
+
     Ok(key_usage::warn_missing_nodes(app, &result.missing))
 }
 
@@ -229,6 +247,7 @@ fn cells(node: &NodeStatus, now_ms: u64) -> Vec<String> {
     let window = |name: &str| report.and_then(|report| report.windows.iter().find(|window| window.name == name));
     let recent = window("1m").or(window("now"));
     let ranges: Vec<String> = node.slot_ranges.iter().map(ToString::to_string).collect();
+
     vec![
         clean(&node.name),
         if node.zone.is_empty() { unknown() } else { clean(&node.zone) },
@@ -384,12 +403,14 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
     let cell = |name: &str| {
         COLUMNS.iter().position(|column| column.name == name).map(|index| cells[index].clone()).unwrap_or_default()
     };
+
     out.line(&format!(
         "{}   {}   cluster {}",
         paint(Style::Bold, &clean(&node.name)),
         state(node, status.at_unix_ms),
         clean(&status.name)
     ))?;
+
     let mut facts = vec![
         ("id", cell("ID")),
         ("zone", cell("ZONE")),
@@ -406,24 +427,31 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
         ("memory", cell("MEM")),
         ("metadata", if node.voter { "votes" } else { "follows" }.into()),
     ];
+
     if node.maintenance_until_unix_ms > status.at_unix_ms {
         facts.push(("maint", format!("until {}", rfc3339_seconds(node.maintenance_until_unix_ms))));
     }
     let moving = status.operation.as_ref().filter(|operation| operation.nodes.contains(&node.name));
     facts.extend(moving.map(|operation| ("operation", super::status::operation_line(operation))));
+
     let disk = node.report.as_ref().and_then(|report| report.disk.as_ref());
     facts.extend(disk.map(|disk| ("disk", on_disk(disk))));
     if let Some(report) = &node.report {
         let about = |serial: &str, expiry| format!("serial {}, expires {}", clean(serial), rfc3339_seconds(expiry));
-        let (server, peer) = (report.server_certificate.as_ref(), report.links.certificate.as_ref());
+        let server = report.server_certificate.as_ref();
+        let peer = report.links.certificate.as_ref();
         facts.extend(server.map(|server| ("client TLS", about(&server.serial, server.expires_unix_ms))));
         facts.extend(peer.map(|peer| ("peer TLS", about(&peer.serial, peer.expires_unix_ms))));
     }
+
     let syncs = node.report.as_ref().map(|report| &report.replication).filter(|stats| stats.sync_bytes > 0);
     facts.extend(syncs.map(|stats| {
-        let (compared, copied, bytes) = (stats.compared, stats.copied, format_size(stats.sync_bytes));
+        let compared = stats.compared;
+        let copied = stats.copied;
+        let bytes = format_size(stats.sync_bytes);
         ("syncs", format!("{compared} incremental, {copied} full, {bytes} transferred"))
     }));
+
     match &node.report {
         Some(report) => facts.extend([
             ("keys", report.items.to_string()),
@@ -439,6 +467,7 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
             facts.push(("stats", format!("unavailable: {}", clean(node.error.as_deref().unwrap_or("no response")))))
         }
     }
+
     for (what, value) in facts {
         out.line(&format!("  {what:10}  {value}"))?;
     }

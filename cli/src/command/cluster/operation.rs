@@ -141,12 +141,14 @@ pub async fn list(app: &App, is_wanted: fn(&OperationStatus) -> bool) -> Result<
         app.out.describe(COLUMNS, "OperationList", &[&["items", "each with"], FIELDS].concat())?;
         return Ok(Exit::Ok);
     }
+
     let mut all = app.control()?.operations().await?;
     all.retain(is_wanted);
     if app.out.is_machine() {
         app.out.list("OperationList", &all)?;
         return Ok(Exit::Ok);
     }
+
     let mut table = Table::new(COLUMNS);
     for status in &all {
         let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
@@ -168,6 +170,7 @@ pub async fn list(app: &App, is_wanted: fn(&OperationStatus) -> bool) -> Result<
             status.held.as_ref().or(status.why.as_ref()).map_or_else(|| "-".into(), |why| clean(why)),
         ]);
     }
+
     app.out.table(&table)?;
     Ok(Exit::Ok)
 }
@@ -187,9 +190,11 @@ async fn show(app: &App, args: &OpShow) -> Result<Exit> {
         app.out.describe(if args.moves { MOVE_COLUMNS } else { &[] }, "Operation", FIELDS)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let found = find(&control, &args.name, &[]).await?;
     let status = control.operation(found.id, args.moves).await?;
+
     if app.out.is_machine() {
         app.out.object("Operation", &status)?;
     } else if app.out.format == dcache_app::flags::Format::Name {
@@ -206,6 +211,7 @@ async fn show(app: &App, args: &OpShow) -> Result<Exit> {
 fn print(app: &App, status: &OperationStatus) -> Result<()> {
     let out = &app.out;
     out.line(&format!("{}   {}", paint(Style::Bold, &named(status)), state(status)))?;
+
     let fact = |what: &str, value: String| out.line(&format!("  {what:8}  {value}"));
     if let Some(held) = &status.held {
         fact("waiting", clean(held))?;
@@ -213,6 +219,7 @@ fn print(app: &App, status: &OperationStatus) -> Result<()> {
     if let Some(why) = &status.why {
         fact("why", clean(why))?;
     }
+
     match &status.upgrade {
         Some(upgrade) => {
             fact("progress", how_far(status))?;
@@ -229,12 +236,14 @@ fn print(app: &App, status: &OperationStatus) -> Result<()> {
         }
         None => facts_of_moves(status).into_iter().try_for_each(|(what, value)| fact(what, value))?,
     }
+
     fact("plan", clean(&status.plan))?;
     fact("started", rfc3339_seconds(status.started_unix_ms))?;
     match status.ended_unix_ms {
         Some(ended) => fact("ended", format!("{}, after {}", rfc3339_seconds(ended), took(status)))?,
         None => fact("elapsed", took(status))?,
     }
+
     for (number, each) in status.moving.iter().enumerate() {
         fact(if number == 0 { "now" } else { "" }, describe::moving(each))?;
     }
@@ -272,6 +281,7 @@ fn print_moves(app: &App, status: &OperationStatus) -> Result<()> {
         ));
         return Ok(());
     }
+
     let mut table = Table::new(MOVE_COLUMNS);
     for each in &status.moves {
         let names = |names: &[String]| names.iter().map(|name| clean(name)).collect::<Vec<_>>().join(",");
@@ -320,9 +330,11 @@ pub async fn pause(app: &App, args: &OpName, kinds: &[OperationKind]) -> Result<
     if is_describing(app) {
         return describe(app);
     }
+
     let control = app.control()?;
     let before = find(&control, args, kinds).await?;
     let status = control.pause_operation(before.id).await?;
+
     let so = match before.state {
         OperationState::Paused => "is already paused".into(),
         _ if status.kind == OperationKind::Restart => "paused: no more nodes will be restarted".into(),
@@ -354,6 +366,7 @@ pub async fn throttle(app: &App, args: &OpThrottle, kinds: &[OperationKind]) -> 
     if is_describing(app) {
         return describe(app);
     }
+
     let control = app.control()?;
     let before = find(&control, &args.name, kinds).await?;
     if moves_nothing(&before) {
@@ -365,6 +378,7 @@ pub async fn throttle(app: &App, args: &OpThrottle, kinds: &[OperationKind]) -> 
     if before.kind == OperationKind::Snapshot && (args.pace.moves_at_once.is_some() || args.pace.guard_p99.is_some()) {
         return Err(CliError::usage(format!("only --rate applies to {}", named(&before))));
     }
+
     let status = control.pace_operation(before.id, &args.pace.on(before.pace)).await?;
     steered(app, &status, &format!("now runs with these limits: {}", pace(&status.pace)), None)
 }
@@ -374,7 +388,9 @@ fn steered(app: &App, status: &OperationStatus, so: &str, next: Option<String>) 
         app.out.object("Operation", status)?;
     }
     app.out.status(&format!("{} {so}", named(status)));
-    next.iter().for_each(|next| app.out.next(next));
+    if let Some(next) = &next {
+        app.out.next(next);
+    }
     Ok(Exit::Ok)
 }
 
@@ -382,11 +398,13 @@ pub async fn cancel(app: &App, args: &OpCancel, kinds: &[OperationKind]) -> Resu
     if is_describing(app) {
         return describe(app);
     }
+
     let control = app.control()?;
     let before = find(&control, &args.name, kinds).await?;
     if before.state == OperationState::Cancelled {
         return steered(app, &before, "is already cancelled", None);
     }
+
     let status = control.cancel_operation(before.id).await?;
     if args.wait.no_wait {
         let so = match status.upgrade {
@@ -402,6 +420,7 @@ pub async fn cancel(app: &App, args: &OpCancel, kinds: &[OperationKind]) -> Resu
         };
         return steered(app, &status, so, None);
     }
+
     let mut signals = CliSignals::listen()?;
     let control = watching(app, &status).await?;
     match watch::to_end(app, &control, status, &args.wait.watch, &mut signals).await? {
@@ -449,11 +468,13 @@ async fn watching(app: &App, status: &OperationStatus) -> Result<Control> {
         // Fall back to the configured endpoints.
         Err(_) => Vec::new(),
     };
+
     let leaves = |name: &String| status.kind == OperationKind::Remove && status.nodes.contains(name);
     for node in learned.iter().filter(|node| leaves(&node.name)) {
         let address = |endpoint: &str| endpoint.split_once("://").map_or(endpoint, |(_, address)| address).to_string();
         endpoints.retain(|endpoint| address(endpoint) != node.addresses.control);
     }
+
     let others = learned.iter().filter(|node| !leaves(&node.name));
     endpoints.extend(others.map(|node| control.beside(&node.addresses.control)));
     if endpoints.is_empty() {
@@ -475,9 +496,11 @@ async fn see_through(
         WatchEnd::Left(exit) => return Ok(exit),
         WatchEnd::Over(status) => status,
     };
+
     if app.out.is_machine() {
         app.out.object("Operation", &status)?;
     }
+
     let why = |error: CliError| match &status.why {
         Some(why) => error.why(clean(why)),
         None => error,
@@ -488,7 +511,9 @@ async fn see_through(
                 let after = after.unwrap_or_default();
                 app.out.status(&format!("{} {}{after}", paint(Style::Green, "✔"), outcome(&status)));
             }
-            next(&status).iter().for_each(|next| app.out.next(next));
+            if let Some(next) = next(&status) {
+                app.out.next(&next);
+            }
             Ok(Exit::Ok)
         }
         OperationState::Cancelled => Err(why(CliError::failed(format!("{} was cancelled", named(&status))))),

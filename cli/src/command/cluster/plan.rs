@@ -58,7 +58,8 @@ struct Transfer {
 fn flows(plan: &Plan) -> BTreeMap<(&str, &str), Transfer> {
     let mut flows: BTreeMap<(&str, &str), Transfer> = BTreeMap::new();
     for each in &plan.moves {
-        let (gets, gives) = (new_holders(each), without(&each.from, &each.to));
+        let gets = new_holders(each);
+        let gives = without(&each.from, &each.to);
         for place in 0..gets.len().max(gives.len()) {
             let pair = (gives.get(place).copied().unwrap_or("-"), gets.get(place).copied().unwrap_or("-"));
             let flow = flows.entry(pair).or_default();
@@ -67,7 +68,9 @@ fn flows(plan: &Plan) -> BTreeMap<(&str, &str), Transfer> {
                 flow.bytes += each.bytes / gets.len() as u64;
             }
         }
-        if let (Some(before), Some(after)) = (each.from.first(), each.to.first())
+
+        if let Some(before) = each.from.first()
+            && let Some(after) = each.to.first()
             && before != after
         {
             flows.entry((before, after)).or_default().primaries += 1;
@@ -89,16 +92,20 @@ fn without<'a>(all: &'a [String], others: &[String]) -> Vec<&'a str> {
 /// Each primary sends its outgoing partitions at the rate limit, and every move that a node takes part in counts as at
 /// least [`Pace::cost`] bytes. The busiest node determines the result.
 fn copying_ms(plan: &Plan, pace: &Pace) -> Option<u64> {
-    let (mut sent, mut turns): (BTreeMap<&str, u64>, BTreeMap<&str, u64>) = Default::default();
+    let mut sent: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut turns: BTreeMap<&str, u64> = BTreeMap::new();
     for each in &plan.moves {
         let primary = each.from.first().map(String::as_str);
         let drop = without(&each.from, &each.to);
         let parts: BTreeSet<&str> = primary.into_iter().chain(new_holders(each)).chain(drop).collect();
-        parts.into_iter().for_each(|node| *turns.entry(node).or_default() += pace.cost(each.bytes));
+        for node in parts {
+            *turns.entry(node).or_default() += pace.cost(each.bytes);
+        }
         if let Some(primary) = primary {
             *sent.entry(primary).or_default() += each.bytes;
         }
     }
+
     let [most, turns] = [sent, turns].map(|by_node| by_node.into_values().max().unwrap_or_default());
     let most = most.max(turns);
     (pace.rate_bytes > 0).then(|| (most as f64 / pace.rate_bytes as f64 * 1000.0) as u64)
@@ -139,16 +146,18 @@ pub fn rebalance_text(out: &Output, plan: &Plan, pace: &Pace) -> Result<String> 
         plan.imbalance_before,
         plan.imbalance_after
     );
+
     if plan.moves.is_empty() {
         text.push_str("nothing to move\n");
     } else {
         text.push_str(&format!("moves   {}\n", amount(plan, pace)));
         text.push_str(&out.table_text(&table(plan))?);
     }
-    remarks(plan).iter().for_each(|line| {
-        text.push_str(line);
+
+    for line in remarks(plan) {
+        text.push_str(&line);
         text.push('\n');
-    });
+    }
     Ok(text)
 }
 
@@ -192,18 +201,22 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
         }
         _ => clean(name),
     };
+
     let nodes: Vec<String> = plan.nodes.iter().map(describe).collect();
-    let (nodes, to) = (nodes.join(", "), clean(plan.to.as_deref().unwrap_or_default()));
+    let nodes = nodes.join(", ");
+    let to = clean(plan.to.as_deref().unwrap_or_default());
     let mut lines = vec![match plan.kind {
         OperationKind::Replicas => format!("{begins} set the replica count to {to}"),
         OperationKind::Zone => format!("{begins} move {nodes} to zone {to}"),
         kind => format!("{begins} {kind} {nodes}"),
     }];
+
     if plan.moves.is_empty() {
         lines.push("  moves   nothing".into());
     } else {
         lines.push(format!("  moves   {}", amount(plan, pace)));
     }
+
     if matches!(plan.kind, OperationKind::Drain | OperationKind::Remove) {
         let held: Vec<&PlannedShare> = plan.nodes.iter().filter_map(share).collect();
         let primaries: u64 = held.iter().map(|share| u64::from(share.primaries_before)).sum();
@@ -217,6 +230,7 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
             counted(targets.len(), "node")
         ));
     }
+
     lines.extend(after(plan));
     lines.extend(remarks(plan));
     lines
@@ -230,6 +244,7 @@ fn after(plan: &Plan) -> Option<String> {
         (least, most) if least == most => format!("{} each", counted_as(most, "primary", "primaries")),
         (least, most) => format!("{least} to {most} primaries each"),
     };
+
     let sum = |of: fn(&PlannedShare) -> (u64, u64), is_counted: fn(&PlannedShare) -> bool| {
         let counted = plan.shares.iter().filter(|share| is_counted(share)).map(of);
         let (used, limit) = counted.fold((0, 0), |(used, limit), (u, l)| (used + u, limit + l));
@@ -241,6 +256,7 @@ fn after(plan: &Plan) -> Option<String> {
         (Some(before), Some(then)) => format!(", memory {before} % -> {then} %"),
         _ => String::new(),
     };
+
     Some(format!("  after   {}, {each}{memory}", counted(holding.len(), "node")))
 }
 

@@ -24,12 +24,14 @@ pub async fn run(app: &App, args: Rebalance) -> Result<Exit> {
         let start = StartFlags { dry_run: false, force: None, pace, wait };
         return apply(app, &RebalanceApply { file: None, flags, start }).await;
     };
+
     let is_given =
         plan || flags != PlanFlags::default() || pace != PaceFlags::default() || wait != WaitFlags::default();
     if is_given {
         return Err(CliError::usage("flags must come after the rebalance subcommand")
             .hint("for example: dcache rebalance apply --rate 40MiB/s"));
     }
+
     match verb {
         RebalanceVerb::Apply(args) => apply(app, &args).await,
         RebalanceVerb::Watch(args) => operation::watch(app, &args, KINDS).await,
@@ -65,10 +67,12 @@ async fn show(
         app.out.describe(plan::COLUMNS, "Plan", plan::FIELDS)?;
         return Ok(Exit::Ok);
     }
+
     let made = make(&app.control()?, flags).await?;
     if let Some(path) = path {
         plan::save(app, &made, path)?;
     }
+
     print_plan(app, &made, &pace.on(Pace::default()))?;
     match path {
         _ if made.moves.is_empty() => {}
@@ -97,6 +101,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
         app.out.describe(plan::COLUMNS, "Plan (with --dry-run)", plan::FIELDS)?;
         return Ok(Exit::Ok);
     }
+
     let StartFlags { dry_run, force, pace, wait } = &args.start;
     let control = app.control()?;
     let made = match &args.file {
@@ -115,6 +120,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
                 ))
                 .hint(format!("use the matching command: dcache cluster {}", read.kind)));
             }
+
             // Request a new plan only to learn the current epoch, so that a stale plan is rejected before the prompt.
             let now = make(&control, &PlanFlags::default()).await?;
             if read.cluster == now.cluster && read.epoch != now.epoch {
@@ -123,20 +129,26 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
             read
         }
     };
+
     let pace = pace.on(Pace::default());
     if *dry_run {
         print_plan(app, &made, &pace)?;
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
+
     if made.moves.is_empty() {
         app.out.status(&format!("nothing to move: imbalance {:.1} %", made.imbalance_after));
-        plan::remarks(&made).iter().for_each(|line| app.out.status(line));
+        for line in plan::remarks(&made) {
+            app.out.status(&line);
+        }
         return Ok(Exit::Ok);
     }
+
     if let Some(running) = operation::in_progress(&control).await? {
         return Err(operation::in_progress_error(&running));
     }
+
     let target = app.target()?;
     let confirm = |made: &Plan| {
         app.out.status(plan::rebalance_text(&app.out, made, &pace)?.trim_end());
@@ -144,6 +156,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
         app.confirm(&question, Danger::Moderate, &target)
     };
     let after = |made: &Plan| Some(format!("; imbalance {:.1} %", made.imbalance_after));
+
     let force = force.iter().map(|check| check.name().to_string()).collect();
     let request = StartRequest { plan: made, pace, force };
     let wanted = args.file.is_none().then(|| wanted(&args.flags));

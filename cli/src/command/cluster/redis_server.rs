@@ -58,10 +58,12 @@ pub fn must_daemonize(redis: &RedisConfig) -> bool {
 pub fn daemonize(mut command: Command, redis: &RedisConfig) -> Result<Exit> {
     let failed = || CliError::failed("the node failed to start");
     command.env(DAEMON_VARIABLE, "1").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-    let (mut daemon, mut line) = (command.spawn().map_err(|error| failed().why(error))?, String::new());
+    let mut daemon = command.spawn().map_err(|error| failed().why(error))?;
+    let mut line = String::new();
     if let Some(stdout) = daemon.stdout.take() {
         BufReader::new(stdout).read_line(&mut line).map_err(|error| failed().why(error))?;
     }
+
     match (line.trim(), redis.path("logfile")) {
         (READY, _) => Ok(Exit::Ok),
         ("", Some(log)) => Err(failed().hint(format!("see {}", log.display()))),

@@ -37,15 +37,20 @@ pub async fn renew_root(app: &App, wait: &WaitFlags) -> Result<Exit> {
     if let Some(running) = operation::in_progress(&control).await? {
         return Err(operation::in_progress_error(&running));
     }
+
     let wanted = PlanRequest { to: Some(NEW_ROOT.into()), ..PlanRequest::of(OperationKind::Secure) };
     let made = control.plan(&wanted).await?;
+
     let target = app.target()?;
     let confirm = |made: &Plan| {
-        plan::remarks(made).iter().for_each(|line| app.out.status(line));
+        for line in plan::remarks(made) {
+            app.out.status(&line);
+        }
         let question =
             "Create a new CA and issue new certificates to all nodes? Existing join tokens will become invalid.";
         app.confirm(question, Danger::Moderate, &target)
     };
+
     let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
     operation::start(app, &control, request, wait, Confirmation::new(wanted, &confirm)).await
 }
@@ -75,14 +80,17 @@ pub async fn list_tokens(app: &App) -> Result<Exit> {
         Column::new("USED", "nodes that have used the token, out of the number allowed").number(),
         Column::new("EXPIRES", "expiry time"),
     ];
+
     if is_describing(app) {
         app.out.describe(COLUMNS, "JoinTokenList", &["items", "each with id, expiresUnixMs, uses, used"])?;
         return Ok(Exit::Ok);
     }
+
     let tokens = app.control()?.join_tokens().await?;
     if app.out.is_machine() {
         return app.out.list("JoinTokenList", &tokens).map(|()| Exit::Ok);
     }
+
     let mut table = Table::new(COLUMNS);
     for token in tokens {
         table.row(vec![

@@ -118,12 +118,14 @@ fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
         app.out.describe(COLUMNS, "SnapshotList", &[&["items", "each with"], &FIELDS[..11]].concat())?;
         return Ok(Exit::Ok);
     }
+
     let failed = |error| CliError::new(Exit::NotFound, format!("cannot read {}", args.dir.display())).why(error);
     let all = list(&args.dir).map_err(failed)?;
     if app.out.is_machine() {
         app.out.list("SnapshotList", &all.iter().map(SnapshotRow::of).collect::<Vec<_>>())?;
         return Ok(Exit::Ok);
     }
+
     let mut table = Table::new(COLUMNS);
     for snapshot in &all {
         let of = &snapshot.manifest;
@@ -138,6 +140,7 @@ fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
         ]);
     }
     app.out.table(&table)?;
+
     for snapshot in &all {
         if let missing @ 1.. = missing_files(snapshot) {
             app.out.status(&format!(
@@ -168,10 +171,14 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
         app.out.describe(&[], "Snapshot", FIELDS)?;
         return Ok(Exit::Ok);
     }
+
     let snapshot = open(&args.dir, &args.key.persist_key)?;
     let of = &snapshot.manifest;
+
     let mut shown = WorkProgress::start(&app.out, "files", of.files.len() as u64);
-    let (mut loaded, mut entries, mut damaged) = (None, 0, Vec::new());
+    let mut loaded = None;
+    let mut entries = 0;
+    let mut damaged = Vec::new();
     for file in &of.files {
         let checked = snapshot.check(file).and_then(|()| {
             if args.deep {
@@ -186,12 +193,14 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
         shown.advance(1);
     }
     shown.finish();
+
     if app.out.is_machine() {
         let row = SnapshotRow::of(&snapshot);
         let entries = if args.deep { entries } else { row.entries };
         let is_sealed = Some(snapshot.is_sealed());
         app.out.object("Snapshot", &SnapshotRow { entries, is_sealed, damaged: Some(damaged.clone()), ..row })?;
     }
+
     if let Some(first) = damaged.first() {
         let count = damaged.len();
         let error =
@@ -204,6 +213,7 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
             shown
         });
     }
+
     let keys = if args.deep { counted(entries, "key") } else { format!("about {}", counted(of.entries, "key")) };
     let sealed = if snapshot.is_sealed() { ", encrypted" } else { "" };
     app.out.status(&format!(
@@ -256,6 +266,7 @@ fn print_schedule(app: &App, settings: &[dcache_protocol::settings::Setting]) ->
         }
         return Ok(Exit::Ok);
     }
+
     match (schedule, app.out.format) {
         (Some(Schedule { every_ms, keep, to }), Format::Name) => {
             app.out.line(&format!("{} {keep} {}", format_duration_ms(every_ms), clean(&to)))?;

@@ -55,6 +55,7 @@ pub async fn status(app: &App, args: &ClusterStatusArgs) -> Result<Exit> {
         app.out.describe(node::COLUMNS, "ClusterStatus", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     if let Some(interval) = args.watch {
         let print = |status: &ClusterStatus| match app.out.format {
@@ -63,6 +64,7 @@ pub async fn status(app: &App, args: &ClusterStatusArgs) -> Result<Exit> {
         };
         return watch(app, &control, interval, &print).await;
     }
+
     let status = control.cluster().await?;
     if !(args.check && app.out.quiet) {
         print(app, &status)?;
@@ -85,11 +87,13 @@ pub async fn failover(app: &App, args: &ClusterFailover) -> Result<Exit> {
         app.out.describe(&[], "FailoverResult", &["node", "moved", "kept", "tookMs"])?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let status = control.cluster().await?;
     let Some(node) = status.nodes.iter().find(|node| node.name == args.node) else {
         return Err(CliError::no_such("node", &args.node, status.nodes.iter().map(|node| node.name.as_str())));
     };
+
     let name = clean(&node.name);
     if node.partitions == 0 {
         app.out.status(&format!("{name} is not the primary of any partition"));
@@ -108,6 +112,7 @@ pub async fn failover(app: &App, args: &ClusterFailover) -> Result<Exit> {
             app.confirm(&question, Danger::Moderate, &target)?;
         }
     }
+
     let result = control.failover(&args.node).await?;
     if app.out.is_machine() {
         app.out.object("FailoverResult", &result)?;
@@ -117,7 +122,8 @@ pub async fn failover(app: &App, args: &ClusterFailover) -> Result<Exit> {
 
 /// Reports how many partitions were switched over. Returns [`Exit::Partial`] if any stayed on the node.
 pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
-    let (name, seconds) = (clean(&result.node), result.took_ms as f64 / 1000.0);
+    let name = clean(&result.node);
+    let seconds = result.took_ms as f64 / 1000.0;
     if result.moved > 0 {
         let sign = paint(Style::Green, "✔");
         app.out.status(&format!(
@@ -125,6 +131,7 @@ pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
             counted(result.moved, "partition")
         ));
     }
+
     if result.kept > 0 {
         app.out.status(&format!(
             "{} {} not switched over: no in-sync replica",
@@ -173,11 +180,13 @@ pub fn print(app: &App, status: &ClusterStatus) -> Result<()> {
     if out.format == Format::Name || out.is_bare() {
         return out.table(&node::table(status));
     }
+
     out.line(&head(status))?;
     if let Some(operation) = &status.operation {
         out.line(&operation_line(operation))?;
     }
     out.table(&node::table(status))?;
+
     // A single node has no peer connections.
     if status.nodes.len() > 1 || status.links.mode != TlsMode::Off {
         out.line(&links_line(&status.links))?;
@@ -188,8 +197,10 @@ pub fn print(app: &App, status: &ClusterStatus) -> Result<()> {
     if let Some(disks) = disks_line(status) {
         out.line(&disks)?;
     }
+
     for (node, share) in status.idle_nodes() {
-        let (name, partitions) = (clean(&node.name), node.partitions);
+        let name = clean(&node.name);
+        let partitions = node.partitions;
         out.line(&format!(
             "{name} serves only {} instead of {share}; to fix: dcache rebalance",
             counted(partitions, "partition")
@@ -201,12 +212,14 @@ pub fn print(app: &App, status: &ClusterStatus) -> Result<()> {
             clean(&node.name)
         ))?;
     }
+
     for finding in &status.findings {
         finding_lines(finding).iter().try_for_each(|line| out.line(line))?;
     }
     if let Some(open) = status.open_nodes() {
         out.line(&format!("{}; see dcache help security", clean(&open)))?;
     }
+
     let context = app.target().ok().and_then(|target| target.context);
     if let Some(again) = context.and_then(|name| super::local::start_again(&name)) {
         out.next(&format!("restart the stopped nodes with their existing data: {again}"));
@@ -227,6 +240,7 @@ fn head(status: &ClusterStatus) -> String {
         0 => String::new(),
         count => format!("   {count} moving"),
     };
+
     format!(
         "{}   {health}   {responding}/{} nodes   {}/{} partitions{moving}   epoch {}",
         paint(Style::Bold, &clean(&status.name)),
@@ -242,6 +256,7 @@ fn head(status: &ClusterStatus) -> String {
 fn disks_line(status: &ClusterStatus) -> Option<String> {
     let disk = |node: &NodeStatus| Some((clean(&node.name), node.report.as_ref()?.disk.clone()?));
     let disks: Vec<(String, DiskStats)> = status.nodes.iter().filter_map(disk).collect();
+
     let with_files = disks.iter().filter(|(_, disk)| disk.partitions > 0);
     let oldest = match with_files.max_by_key(|(_, disk)| disk.oldest_ms) {
         Some((name, disk)) => {
@@ -249,14 +264,17 @@ fn disks_line(status: &ClusterStatus) -> Option<String> {
         }
         None => "none yet".into(),
     };
+
     let by = |(name, disk): &(String, DiskStats)| format!("{} on {name}", counted(disk.partitions_read, "partition"));
     let read: Vec<String> = disks.iter().filter(|(_, disk)| disk.partitions_read > 0).map(by).collect();
     let read = if read.is_empty() { String::new() } else { format!("; loaded at startup: {}", read.join(", ")) };
+
     let locked = disks.iter().filter(|(_, disk)| disk.locked.is_some()).map(|(name, _)| name.as_str());
     let locked = match locked.collect::<Vec<&str>>().join(", ") {
         names if names.is_empty() => names,
         names => format!("; files cannot be opened on {names}, see dcache node show"),
     };
+
     (!disks.is_empty()).then(|| format!("keys on disk: {oldest}{read}{locked}"))
 }
 

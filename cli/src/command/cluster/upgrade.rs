@@ -71,8 +71,11 @@ async fn show_plan(app: &App, args: &UpgradePlan) -> Result<Exit> {
         app.out.describe(PLAN_COLUMNS, "Plan", plan::FIELDS)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
-    let (made, status) = (make(&control, &args.to).await?, control.cluster().await?);
+    let made = make(&control, &args.to).await?;
+    let status = control.cluster().await?;
+
     print_plan(app, &made, &status, &args.to)?;
     if !made.nodes.is_empty() {
         app.out.next(&format!("dcache cluster upgrade start --to {}", clean(&args.to)));
@@ -105,6 +108,7 @@ fn plan_text(app: &App, made: &Plan, status: &ClusterStatus, to: &str) -> Result
         text.push_str(&format!("{}\n", all_run(status, to)));
         return Ok(text);
     }
+
     let mut table = Table::new(PLAN_COLUMNS);
     let turn = |node: &NodeStatus| made.nodes.iter().position(|name| *name == node.name);
     let mut nodes: Vec<&NodeStatus> = status.nodes.iter().collect();
@@ -119,7 +123,10 @@ fn plan_text(app: &App, made: &Plan, status: &ClusterStatus, to: &str) -> Result
         ]);
     }
     text.push_str(&app.out.table_text(&table)?);
-    plan::remarks(made).iter().for_each(|line| text.push_str(&format!("{line}\n")));
+
+    for line in plan::remarks(made) {
+        text.push_str(&format!("{line}\n"));
+    }
     Ok(text)
 }
 
@@ -142,13 +149,16 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
         app.out.describe(PLAN_COLUMNS, "Plan (with --dry-run) or Operation", plan::FIELDS)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let running = operation::in_progress(&control).await?;
     let is_to = |running: &OperationStatus| running.upgrade.as_ref().is_some_and(|upgrade| upgrade.to == args.to);
     if let Some(running) = running.as_ref().filter(|running| is_to(running) && !args.dry_run) {
         return operation::join(app, running.clone(), &args.wait).await;
     }
-    let (made, status) = (make(&control, &args.to).await?, control.cluster().await?);
+
+    let made = make(&control, &args.to).await?;
+    let status = control.cluster().await?;
     if args.dry_run {
         print_plan(app, &made, &status, &args.to)?;
         app.out.status("no changes made");
@@ -158,9 +168,11 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
         app.out.status(&all_run(&status, &args.to));
         return Ok(Exit::Ok);
     }
+
     if let Some(running) = running {
         return Err(operation::in_progress_error(&running));
     }
+
     let target = app.target()?;
     let confirm = |made: &Plan| {
         app.out.status(plan_text(app, made, &status, &args.to)?.trim_end());
@@ -177,6 +189,7 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
         };
         app.confirm(&question, Danger::Moderate, &target)
     };
+
     let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
     operation::start(app, &control, request, &args.wait, Confirmation::new(wanted(&args.to), &confirm)).await
 }
@@ -222,12 +235,14 @@ async fn status(app: &App, id: Option<&str>) -> Result<Exit> {
         app.out.describe(STATUS_COLUMNS, "Upgrade", STATUS_FIELDS)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let found = latest(&control, id).await?;
     let cluster = control.cluster().await?;
     let Some(upgrade) = &found.upgrade else {
         return Err(CliError::failed(format!("{} has no version information", operation::named(&found))));
     };
+
     let progress = progress(&found, upgrade, &cluster);
     if app.out.is_machine() {
         app.out.object("Upgrade", &progress)?;
@@ -272,9 +287,11 @@ fn progress<'a>(
         state: node.state,
         turn: place(&node.name),
     };
+
     let planned = |node: &NodeStatus| status.nodes.iter().position(|name| *name == node.name).unwrap_or(usize::MAX);
     let mut nodes: Vec<&NodeStatus> = cluster.nodes.iter().collect();
     nodes.sort_by_key(|node| (planned(node), &node.name));
+
     UpgradeProgress {
         id: status.id,
         to: &upgrade.to,
@@ -299,9 +316,11 @@ fn print(app: &App, status: &OperationStatus, progress: &UpgradeProgress<'_>) ->
         };
         table.row(vec![clean(name), clean(version), state.to_string(), turn]);
     }
+
     if app.out.format == Format::Name {
         return app.out.table(&table);
     }
+
     app.out.line(&format!(
         "upgrade {} to {}   {}   {}   protocol level {}   elapsed {}",
         progress.id,

@@ -48,9 +48,11 @@ pub async fn get(app: &App, gateway: &mut GatewayClient, key: &[u8], args: &Get)
         "none" => return Err(no_such_key(key)),
         _ => return Err(CliError::failed(format!("the key's type has changed to {kind}")).hint("try again")),
     };
+
     if let Some(ttl) = args.touch {
         gateway.call(&[b"PEXPIRE", key, ttl.as_millis().to_string().as_bytes()]).await?;
     }
+
     if app.out.is_machine() {
         let value = reply::to_json(&match kind.as_str() {
             "hash" => Value::Map(rows.iter().map(|row| (row[0].clone(), row[1].clone())).collect()),
@@ -71,7 +73,9 @@ pub async fn get(app: &App, gateway: &mut GatewayClient, key: &[u8], args: &Get)
         app.out.data(&reply::raw(&Value::Array(rows.concat())))?;
     } else {
         let mut table = Table::new(columns);
-        rows.iter().for_each(|row| table.row(row.iter().map(|cell| reply::escaped(bytes(cell))).collect()));
+        for row in &rows {
+            table.row(row.iter().map(|cell| reply::escaped(bytes(cell))).collect());
+        }
         app.out.table(&table)?;
     }
     Ok(Exit::Ok)
@@ -79,12 +83,14 @@ pub async fn get(app: &App, gateway: &mut GatewayClient, key: &[u8], args: &Get)
 
 /// Scans a hash or set into sorted rows of `width` cells.
 async fn by_cursor(gateway: &mut GatewayClient, command: &[u8], key: &[u8], width: usize) -> Result<Vec<Vec<Value>>> {
-    let (mut cursor, mut rows) = (b"0".to_vec(), Vec::new());
+    let mut cursor = b"0".to_vec();
+    let mut rows = Vec::new();
     loop {
         let page = gateway.call(&[command, key, &cursor, b"COUNT", BATCH.to_string().as_bytes()]).await?;
         let Some([next, Value::Array(items)]) = page.as_slice() else { return Err(unexpected(&page)) };
         rows.extend(items.chunks_exact(width).map(<[Value]>::to_vec));
         cursor = bytes(next).to_vec();
+
         if cursor == b"0" {
             rows.sort_by(|a, b| bytes(&a[0]).cmp(bytes(&b[0])));
             // A scan may return an element more than once.
@@ -104,11 +110,13 @@ async fn by_index(
     let mut rows = Vec::new();
     loop {
         let end = rows.len() + BATCH;
-        let (first, last) = (rows.len().to_string(), (end - 1).to_string());
+        let first = rows.len().to_string();
+        let last = (end - 1).to_string();
         let page =
             gateway.call(&[&[command, key, first.as_bytes(), last.as_bytes()], option.as_slice()].concat()).await?;
         let items = page.as_slice().ok_or_else(|| unexpected(&page))?;
         rows.extend(items.chunks_exact(1 + usize::from(option.is_some())).map(<[Value]>::to_vec));
+
         if rows.len() < end {
             return Ok(rows);
         }
@@ -117,7 +125,8 @@ async fn by_index(
 
 /// Reads a stream, with one row for each field of each entry.
 async fn by_id(gateway: &mut GatewayClient, key: &[u8]) -> Result<Vec<Vec<Value>>> {
-    let (mut start, mut rows) = (b"-".to_vec(), Vec::new());
+    let mut start = b"-".to_vec();
+    let mut rows = Vec::new();
     loop {
         let page = gateway.call(&[b"XRANGE", key, &start, b"+", b"COUNT", BATCH.to_string().as_bytes()]).await?;
         let entries = page.as_slice().ok_or_else(|| unexpected(&page))?;
@@ -126,6 +135,7 @@ async fn by_id(gateway: &mut GatewayClient, key: &[u8]) -> Result<Vec<Vec<Value>
             rows.extend(fields.chunks_exact(2).map(|pair| [std::slice::from_ref(id), pair].concat()));
             start = [b"(", bytes(id)].concat();
         }
+
         if entries.len() < BATCH {
             return Ok(rows);
         }

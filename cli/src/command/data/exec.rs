@@ -39,10 +39,12 @@ pub async fn run(app: &App, args: &Exec) -> Result<Exit> {
         app.out.describe(&[], "Reply", &["reply"])?;
         return Ok(Exit::Ok);
     }
+
     let mut request: Vec<Vec<u8>> = args.command.iter().map(|word| word.as_bytes().to_vec()).collect();
     if args.stdin {
         request.push(read_stdin(app)?);
     }
+
     let command = find(&request);
     let name = command.map_or("", |command| command.name);
     let title = command.map_or_else(|| show_bytes(&request[0]), |_| name.replace('|', " ")).to_uppercase();
@@ -52,12 +54,14 @@ pub async fn run(app: &App, args: &Exec) -> Result<Exit> {
     if !command.is_some_and(changes_nothing) {
         app.confirm_if_protected(&format!("Run {title}?"))?;
     }
+
     let mut gateway = GatewayClient::open(app, None).await?;
     gateway.select(args.db).await?;
     if app.out.is_machine() {
         // RESP3 distinguishes maps and numbers from lists and strings.
         gateway.call(&["HELLO", "3"]).await?;
     }
+
     let is_streaming = STREAMING.contains(&name);
     let waits = is_streaming || command.is_some_and(|command| may_block(command, &request));
     if waits && app.global.scales_timeout {
@@ -66,6 +70,7 @@ pub async fn run(app: &App, args: &Exec) -> Result<Exit> {
     if waits && app.out.stderr_is_terminal {
         app.out.status("waiting; press Ctrl-C to stop");
     }
+
     let first = gateway.call(&request).await.map_err(|error| match command {
         None => error.hint("pass each argument as a separate word; to list the commands: dcache help commands"),
         Some(_) => error,
@@ -74,8 +79,10 @@ pub async fn run(app: &App, args: &Exec) -> Result<Exit> {
     if !is_streaming {
         return Ok(Exit::Ok);
     }
+
     loop {
-        print(app, args, name, &checked(gateway.connection().receive().await.map_err(ClientError::of_read)?)?)?;
+        let message = gateway.connection().receive().await.map_err(ClientError::of_read)?;
+        print(app, args, name, &checked(message)?)?;
     }
 }
 
@@ -122,9 +129,11 @@ fn print(app: &App, args: &Exec, name: &str, value: &Value) -> Result<()> {
             (true, _) => out.json_line(&Envelope::new("Reply", &body)),
         };
     }
+
     if args.raw || !(out.is_terminal || args.no_raw) {
         return out.data(&reply::raw(value));
     }
+
     let lines = match value.as_bytes().filter(|_| REPORTS.contains(&name)) {
         Some(report) => String::from_utf8_lossy(report).lines().map(clean).collect(),
         None => reply::annotated(value),

@@ -60,17 +60,20 @@ pub async fn run(app: &App, args: &Import) -> Result<Exit> {
         let fields = ["version", "keys", "dataBytes", "memoryBytes", "memoryPerNodeBytes", "findings", "configuration"];
         return app.out.describe(COLUMNS, "ImportCheck", &fields).map(|()| Exit::Ok);
     }
+
     let Some(server) = SourceServer::named(args)? else {
         return Err(
             CliError::usage("--check requires a server, such as redis://HOST:PORT").hint("to check a file: --dry-run")
         );
     };
+
     let requests = [vec!["INFO", "all"], vec!["CONFIG", "GET", "*"], vec!["MODULE", "LIST"], vec!["ACL", "USERS"]];
     let replies =
         server.connect(app.global.timeout).await?.pipeline(&requests).await.map_err(|error| server.away(&error))?;
     if let Value::Error(text) = &replies[0] {
         return Err(server.refused("INFO", text));
     }
+
     let report = Report::of(&replies[0], &replies[1], &replies[2], &replies[3]);
     match app.out.is_machine() {
         true => app.out.object("ImportCheck", &report)?,
@@ -90,6 +93,7 @@ impl Report {
             .cold_collect();
         let version = info.get("valkey_version").or(info.get("redis_version")).cloned().unwrap_or_default();
         let mut report = Report { version, ..Report::default() };
+
         for (name, stats) in &info {
             if let Some(command) = name.strip_prefix("cmdstat_") {
                 report.check_command(&command.to_ascii_lowercase(), count(stats, "calls="));
@@ -108,6 +112,7 @@ impl Report {
         if !counts_commands {
             report.add("unchecked", "command", "INFO commandstats", "the server does not report the commands in use");
         }
+
         // Redis has had users since version 6.
         let lacks_users = report.version.split('.').next().is_some_and(|major| matches!(major.parse(), Ok(..6_u32)));
         let users = if lacks_users { &Value::Null } else { users };
@@ -118,23 +123,29 @@ impl Report {
                 report.add("unchecked", kind, name, why);
             }
         }
+
         for name in modules.as_slice().unwrap_or_default().iter().filter_map(|module| pairs(module).remove("name")) {
             // These are built into Redis 8 and Valkey 9. Any use of vector sets shows among the commands.
             if !["vectorset", "lua"].contains(&&*name) {
                 report.add("missing", "module", &name, "modules are not supported, and their keys are not imported");
             }
         }
+
         let mut values = pairs(config);
-        values.iter().for_each(|(name, value)| report.check_setting(name, value));
+        for (name, value) in &values {
+            report.check_setting(name, value);
+        }
         for name in ["maxmemory", "maxmemory_policy"] {
             values.extend(info.get(name).map(|value| (name.replace('_', "-"), value.clone())));
         }
         let redis = RedisConfig { values, ..RedisConfig::default() };
+
         let used = info.get("used_memory_dataset").or(info.get("used_memory")).and_then(|bytes| bytes.parse().ok());
         report.data_bytes = report.keys.saturating_mul(KEY_OVERHEAD).saturating_add(used.unwrap_or(0));
         let wanted = redis.maxmemory().unwrap_or(0).max(report.data_bytes);
-        (report.memory_bytes, report.memory_per_node_bytes) =
-            (node_memory_for(wanted), node_memory_for(wanted / 3 * 2));
+        report.memory_bytes = node_memory_for(wanted);
+        report.memory_per_node_bytes = node_memory_for(wanted / 3 * 2);
+
         report.configure(&redis, users.as_slice().is_some_and(|users| users.len() > 1));
         report
     }
@@ -189,6 +200,7 @@ impl Report {
             start += &format!(" --{flag} {}", quoted(redis.value(name)));
         }
         start += if redis.value("requirepass").is_empty() { "" } else { " --password-file FILE" };
+
         let mut spec = NamespaceSpec::default_namespace();
         // `check_setting` has reported an unknown policy.
         let _ = spec.set_maxmemory_policy(redis.value("maxmemory-policy"));
@@ -197,6 +209,7 @@ impl Report {
         namespace.extend(redis.maxmemory().map(|bytes| format!(" --memory-max {bytes}")));
         namespace.extend((redis.persist() != Persist::Off).then(|| format!(" --persist {}", redis.persist())));
         self.configuration = vec![start, namespace];
+
         let settings: BTreeMap<_, _> =
             redis.values.iter().filter_map(|(name, value)| changed_setting(name, value)).cold_collect();
         let set = |(name, value)| format!("dcache config set {}", quoted(&format!("{name}={value}")));
@@ -207,6 +220,7 @@ impl Report {
     fn print(&self, app: &App, server: &str) -> Result<()> {
         let out = &app.out;
         out.line(&format!("{}: version {}, keys: {}\n", clean(server), clean(&self.version), self.keys))?;
+
         let mut table = Table::new(COLUMNS);
         for Finding { status, kind, name, detail } in &self.findings {
             table.row([*status, *kind, name, detail].map(clean).into());
@@ -216,9 +230,11 @@ impl Report {
             _ => out.table(&table)?,
         }
         out.line("Commands are counted since the server's start or its last CONFIG RESETSTAT.")?;
+
         let [data, one, each] = [self.data_bytes, self.memory_bytes, self.memory_per_node_bytes].map(format_size);
         out.line(&format!("\n{}\n  about {data} for the current keys", paint(Style::Bold, "Memory needed")))?;
         out.line(&format!("  {one} on one node, or {each} on each of three nodes with one replica"))?;
+
         out.line(&format!("\n{}", paint(Style::Bold, "Equivalent configuration")))?;
         self.configuration.iter().try_for_each(|line| out.line(&format!("  {}", clean(line))))
     }

@@ -18,17 +18,21 @@ pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {
         app.out.describe(&[], "Invalidation", &["tags", "prefixes", "keys", "wasDone"])?;
         return Ok(Exit::Ok);
     }
+
     if args.options.db.is_some() && !args.tags.is_empty() {
         return Err(CliError::usage("--db cannot be combined with --tag").why("a tag applies to all databases"));
     }
+
     let keys = keys_of(&args.options, &args.keys)?;
     let prefixes = keys_of(&args.options, &args.prefixes)?;
     let tags: Vec<Vec<u8>> = args.tags.iter().map(|tag| tag.as_bytes().to_vec()).collect();
+
     let mut gateway = connect(app, &args.options).await?;
     keys.iter().chain(&prefixes).try_for_each(|key| gateway.check_inside(key))?;
     if !prefixes.is_empty() || !tags.is_empty() {
         app.confirm_if_protected("Invalidate every key that has one of these prefixes or tags?")?;
     }
+
     let begun = Instant::now();
     for (kind, names) in [("KEY", &keys), ("PREFIX", &prefixes), ("TAG", &tags)] {
         for names in names.chunks(NAMES_MAX) {
@@ -39,6 +43,7 @@ pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {
             gateway.call(&request).await?;
         }
     }
+
     let done = Invalidation { tags: tags.len(), prefixes: prefixes.len(), keys: keys.len(), was_done: false };
     if app.out.is_machine() {
         app.out.object("Invalidation", &done)?;
@@ -50,8 +55,10 @@ pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {
             _ => Some(format!("{count} {name}{}", if *name == "prefix" { "es" } else { "s" })),
         };
         let names: Vec<String> = counts.iter().filter_map(named).collect();
+
         let ms = begun.elapsed().as_secs_f64() * 1000.0;
-        let (sign, names) = (paint(Style::Green, "✔"), names.join(", "));
+        let sign = paint(Style::Green, "✔");
+        let names = names.join(", ");
         let what = if args.soft { "older values are marked for refresh" } else { "no node will serve an older value" };
         app.out.status(&format!("{sign} invalidated {names} in {ms:.1} ms: {what}"));
     }

@@ -72,7 +72,8 @@ struct KeyWithValue {
 
 impl KeyWithValue {
     fn new(key: &[u8], value: Option<&[u8]>) -> KeyWithValue {
-        let (key, value) = (Encoded::new(key), value.map(Encoded::new));
+        let key = Encoded::new(key);
+        let value = value.map(Encoded::new);
         let key_encoding = key.unusual();
         let (encoding, value) = value.map(|value| (value.encoding, value.text)).unzip();
         KeyWithValue { key: key.text, key_encoding, value, encoding, ..KeyWithValue::default() }
@@ -93,9 +94,11 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
         app.out.describe(&[], "Entry", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let key = key_of(&args.options, &args.key)?;
     let mut gateway = connect(app, &args.options).await?;
     gateway.check_inside(&key)?;
+
     let mut request: Vec<Vec<u8>> = match args.touch {
         Some(_) => vec![b"GETEX".to_vec(), key.clone()],
         None => vec![b"GET".to_vec(), key.clone()],
@@ -105,6 +108,7 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
     }
     let mut requests = vec![request];
     requests.extend(app.out.is_machine().then(|| vec![b"PTTL".to_vec(), key.clone()]));
+
     let mut replies = gateway.pipeline(&requests).await?.into_iter();
     let (value, ttl) = match replies.next().unwrap_or(Value::Null) {
         // `GET` comes before `TYPE`, so that reading a string needs no other permission.
@@ -113,6 +117,7 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
         }
         value => (checked(value)?, replies.next()),
     };
+
     if !app.out.is_machine() {
         return match value {
             Value::Bulk(value) => print_value(app, &key, &value, args.raw).map(|()| Exit::Ok),
@@ -123,6 +128,7 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
             other => Err(unexpected(&other)),
         };
     }
+
     let entry = match (&value, &args.default) {
         (Value::Bulk(value), _) => KeyWithValue {
             ttl_ms: ttl.and_then(|ttl| ttl.as_integer()).and_then(|ms| u64::try_from(ms).ok()),
@@ -158,18 +164,23 @@ pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
         app.out.describe(&[], "EntryList", &["items", "each with key", "value", "encoding", "error"])?;
         return Ok(Exit::Ok);
     }
+
     if !app.out.is_machine() && !args.null {
         return Err(CliError::usage("mget requires an output format that delimits values")
             .why("values can contain any bytes, including newlines")
             .hint("use -o json, -o ndjson, or --null for NUL-separated values"));
     }
+
     let keys = keys_of(&args.options, &args.keys)?;
     let mut gateway = connect(app, &args.options).await?;
     keys.iter().try_for_each(|key| gateway.check_inside(key))?;
+
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"GET".to_vec(), key.clone()]).collect();
     let replies = gateway.pipeline(&requests).await?;
+
     let mut found = KeyCounts::default();
-    let (mut entries, mut bytes) = (Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut bytes = Vec::new();
     for (key, reply) in keys.iter().zip(&replies) {
         let value = match reply {
             Value::Bulk(value) => Some(value.as_slice()),
@@ -180,6 +191,7 @@ pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
         bytes.push(0);
         entries.push(KeyWithValue { error, ..KeyWithValue::new(key, value) });
     }
+
     match args.null {
         true => app.out.data(&bytes)?,
         false => app.out.list("EntryList", &entries)?,
@@ -244,6 +256,7 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
         app.out.describe(&[], "SetResult", &["key", "set", "previous", "previousEncoding"])?;
         return Ok(Exit::Ok);
     }
+
     let key = key_of(&args.options, &args.key)?;
     let value = match (&args.value, &args.file) {
         (_, Some(path)) => read_file(path)?,
@@ -251,8 +264,10 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
         (Some(value), None) => value.as_bytes().to_vec(),
         (None, None) => return Err(CliError::usage("missing value")),
     };
+
     let mut gateway = connect(app, &args.options).await?;
     gateway.check_inside(&key)?;
+
     let mut request = vec![b"SET".to_vec(), key.clone(), value];
     if let Some(ttl) = args.ttl {
         request.extend([b"PX".to_vec(), ttl.as_millis().to_string().into_bytes()]);
@@ -263,6 +278,7 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
         request.extend([b"TAGS".to_vec(), args.tags.len().to_string().into_bytes()]);
         request.extend(args.tags.iter().map(|tag| tag.as_bytes().to_vec()));
     }
+
     let reply = gateway.call(&request).await?;
     let previous = match &reply {
         Value::Bulk(previous) => Some(previous.as_slice()),
@@ -274,6 +290,7 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
         (true, false, false) => true,
         (false, ..) => reply != Value::Null,
     };
+
     if app.out.is_machine() && is_set {
         #[derive(Serialize)]
         #[serde(rename_all = "camelCase")]
@@ -285,6 +302,7 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
             #[serde(skip_serializing_if = "Option::is_none")]
             previous_encoding: Option<&'static str>,
         }
+
         let (previous, previous_encoding) =
             previous.map(Encoded::new).map(|encoded| (encoded.text, encoded.encoding)).unzip();
         let result = SetResult { key: Encoded::new(&key).text, set: true, previous, previous_encoding };
@@ -292,6 +310,7 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
     } else if let Some(previous) = previous {
         print_value(app, &key, previous, false)?;
     }
+
     match is_set {
         true => Ok(Exit::Ok),
         false if args.if_absent => {
@@ -344,14 +363,17 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
         app.out.describe(&[], "Deleted", &["deleted", "missing", "failed"])?;
         return Ok(Exit::Ok);
     }
+
     let mut gateway = connect(app, &args.options).await?;
     if let Some(pattern) = &args.pattern {
         return del_pattern(app, &mut gateway, pattern.as_bytes(), args).await;
     }
+
     let keys = keys_of(&args.options, &args.keys)?;
     keys.iter().try_for_each(|key| gateway.check_inside(key))?;
     let mut found = KeyCounts::default();
     unlink(app, &mut gateway, &keys, &mut found, keys.len() == 1).await?;
+
     if app.out.is_machine() {
         let count = |n: usize| n as u64;
         let deleted =
@@ -360,6 +382,7 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
     } else if found.there < keys.len() && keys.len() > 1 {
         app.out.status(&format!("dcache: deleted {} of {}", found.there, counted(keys.len(), "key")));
     }
+
     // Deleting a key that does not exist counts as success.
     KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()
 }
@@ -382,7 +405,9 @@ async fn unlink(
 async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], args: &Del) -> Result<Exit> {
     let limit = args.limit.unwrap_or(u64::MAX);
     let shown_pattern = show_bytes(pattern);
-    let (mut matched, mut first) = (0u64, Vec::new());
+
+    let mut matched = 0u64;
+    let mut first = Vec::new();
     let mut walk = super::scan::ScanWalk::new(gateway, Some(pattern), 0, BATCH as u64);
     while let Some(keys) = walk.next(gateway).await? {
         first.extend(keys.iter().take(3 - first.len().min(3)).map(|key| show_bytes(key)));
@@ -391,6 +416,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
             break;
         }
     }
+
     let print = |deleted, failed| app.out.object("Deleted", &Deleted { deleted, missing: 0, failed });
     if matched == 0 {
         app.out.status(&format!("no key matches {shown_pattern}"));
@@ -399,6 +425,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
         }
         return Ok(Exit::Ok);
     }
+
     let plan = format!("would delete about {}. First: {}", counted(matched, "key"), first.join(" "));
     if args.dry_run {
         app.out.status(&plan);
@@ -406,12 +433,14 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
         return Ok(Exit::Ok);
     }
     app.out.status(&plan);
+
     let danger = if matched >= SEVERE_FROM { Danger::Severe(&shown_pattern) } else { Danger::Moderate };
     app.confirm(
         &format!("Delete about {} matching {shown_pattern}?", counted(matched, "key")),
         danger,
         &app.target()?,
     )?;
+
     let begun = Instant::now();
     let mut progress = WorkProgress::start(&app.out, "deleting", matched);
     let mut found = KeyCounts::default();
@@ -426,6 +455,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
         progress.advance(keys.len() as u64);
     }
     progress.finish();
+
     let seconds = begun.elapsed().as_secs_f64();
     let rate = dcache_protocol::size::format_count(found.there as f64 / seconds.max(0.001));
     let sign = paint(Style::Green, "✔");
@@ -433,6 +463,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
     if app.out.is_machine() {
         print(found.there as u64, found.failed as u64)?;
     }
+
     // A key that disappeared between the scan and its deletion is not a failure.
     KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()
 }
@@ -445,6 +476,7 @@ pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
         app.out.describe(EXISTS_COLUMNS, "ExistsList", &["items", "each with key", "exists", "error"])?;
         return Ok(Exit::Ok);
     }
+
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
     struct KeyRow {
@@ -455,21 +487,28 @@ pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
         #[serde(skip_serializing_if = "Option::is_none")]
         error: Option<String>,
     }
+
     let keys = keys_of(&args.options, &args.keys)?;
     let mut gateway = connect(app, &args.options).await?;
     keys.iter().try_for_each(|key| gateway.check_inside(key))?;
+
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"EXISTS".to_vec(), key.clone()]).collect();
     let replies = gateway.pipeline(&requests).await?;
-    let (mut found, mut table, mut rows) = (KeyCounts::default(), Table::new(EXISTS_COLUMNS), Vec::new());
+
+    let mut found = KeyCounts::default();
+    let mut table = Table::new(EXISTS_COLUMNS);
+    let mut rows = Vec::new();
     for (key, reply) in keys.iter().zip(&replies) {
         let is_there = reply.as_integer() == Some(1);
         let error = found.count(app, key, reply, is_there, true);
         let arg = error.clone().unwrap_or_else(|| if is_there { "yes" } else { "no" }.into());
         table.row(vec![show_bytes(key), arg]);
+
         let encoded = Encoded::new(key);
         let key_encoding = encoded.unusual();
         rows.push(KeyRow { key: encoded.text, key_encoding, exists: error.is_none().then_some(is_there), error });
     }
+
     match app.out.is_machine() {
         true => app.out.list("ExistsList", &rows)?,
         false => app.out.table(&table)?,
@@ -482,9 +521,11 @@ pub async fn ttl(app: &App, args: &Ttl) -> Result<Exit> {
         app.out.describe(&[], "Ttl", &["key", "ttlMs (null if the key has no TTL)", "expiresAt"])?;
         return Ok(Exit::Ok);
     }
+
     let key = key_of(&args.options, &args.key)?;
     let mut gateway = connect(app, &args.options).await?;
     gateway.check_inside(&key)?;
+
     if let Some(ttl) = args.set {
         let ms = ttl.as_millis().to_string().into_bytes();
         return match gateway.call(&[b"PEXPIRE".to_vec(), key.clone(), ms]).await? {
@@ -492,6 +533,7 @@ pub async fn ttl(app: &App, args: &Ttl) -> Result<Exit> {
             _ => Err(no_such_key(&key)),
         };
     }
+
     if args.persist {
         let requests = [vec![b"PERSIST".to_vec(), key.clone()], vec![b"EXISTS".to_vec(), key.clone()]];
         for reply in gateway.pipeline(&requests).await? {
@@ -501,12 +543,14 @@ pub async fn ttl(app: &App, args: &Ttl) -> Result<Exit> {
         }
         return Err(no_such_key(&key));
     }
+
     let ttl_ms = match gateway.call(&[b"PTTL".to_vec(), key.clone()]).await? {
         Value::Integer(-2) => return Err(no_such_key(&key)),
         Value::Integer(-1) => None,
         Value::Integer(ms) => Some(u64::try_from(ms).unwrap_or(0)),
         other => return Err(unexpected(&other)),
     };
+
     if app.out.is_machine() {
         #[derive(Serialize)]
         #[serde(rename_all = "camelCase")]
@@ -516,6 +560,7 @@ pub async fn ttl(app: &App, args: &Ttl) -> Result<Exit> {
             #[serde(skip_serializing_if = "Option::is_none")]
             expires_at: Option<String>,
         }
+
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
         let expires_at = ttl_ms.map(|ms| rfc3339(now_ms.saturating_add(ms)));
         app.out.object("Ttl", &KeyOutput { key: Encoded::new(&key).text, ttl_ms, expires_at })?;
@@ -530,21 +575,25 @@ pub async fn incr(app: &App, args: &Incr) -> Result<Exit> {
         app.out.describe(&[], "Number", &["key", "value"])?;
         return Ok(Exit::Ok);
     }
+
     let key = key_of(&args.options, &args.key)?;
     let mut gateway = connect(app, &args.options).await?;
     gateway.check_inside(&key)?;
+
     let mut requests = vec![vec![b"INCRBY".to_vec(), key.clone(), args.by.to_string().into_bytes()]];
     if let Some(ttl) = args.ttl {
         // Set the TTL only if there is none, so that later increments do not extend a counter's time window.
         let ms = ttl.as_millis().to_string().into_bytes();
         requests.push(vec![b"PEXPIRE".to_vec(), key.clone(), ms, b"NX".to_vec()]);
     }
+
     let mut value = None;
     for reply in gateway.pipeline(&requests).await? {
         let reply = checked(reply)?;
         value = value.or(reply.as_integer());
     }
     let value = value.ok_or_else(|| CliError::failed("the node did not reply with a number"))?;
+
     if app.out.is_machine() {
         #[derive(Serialize)]
         struct Number {

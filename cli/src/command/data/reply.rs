@@ -19,7 +19,9 @@ pub fn annotated(value: &Value) -> Vec<String> {
     if items.is_empty() {
         return vec!["(empty array)".into()];
     }
-    let (width, mut lines) = (items.len().to_string().len(), Vec::new());
+
+    let width = items.len().to_string().len();
+    let mut lines = Vec::new();
     for (index, item) in items.into_iter().enumerate() {
         let mut prefix = format!("{:width$}) ", index + 1);
         for line in annotated(item) {

@@ -45,18 +45,22 @@ impl ScanWalk {
         if self.is_over {
             return Ok(None);
         }
-        let (cursor, count) = (self.cursor.to_string(), self.count.to_string());
+
+        let cursor = self.cursor.to_string();
+        let count = self.count.to_string();
         let mut request: Vec<&[u8]> = vec![b"SCAN", cursor.as_bytes()];
         if let Some(pattern) = &self.pattern {
             request.extend([b"MATCH", pattern.as_slice()]);
         }
         request.extend([b"COUNT", count.as_bytes()]);
         let reply = gateway.call(&request).await?;
+
         let wrong = || CliError::failed("unexpected reply to SCAN from the node");
         let [next, found] = reply.as_slice().ok_or_else(wrong)? else { return Err(wrong()) };
         let next = next.as_bytes().and_then(|text| std::str::from_utf8(text).ok()).and_then(|text| text.parse().ok());
         self.cursor = next.ok_or_else(wrong)?;
         self.is_over = self.cursor == 0;
+
         let keys: Vec<Vec<u8>> = found
             .as_slice()
             .ok_or_else(wrong)?
@@ -101,16 +105,19 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
         app.out.describe(COLUMNS, "KeyList", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let cursor: u64 = args.cursor.parse().map_err(|_| {
         CliError::usage(format!("invalid cursor {:?}", args.cursor))
             .hint("use the cursor from the `more:` line of the previous scan")
     })?;
+
     let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
     gateway.select(args.db).await?;
     let partitions = match args.with.contains(&With::Node) {
         true => Some(gateway.control()?.partitions().await?),
         false => None,
     };
+
     let limit = args.limit.unwrap_or(u64::MAX);
     let mut walk = ScanWalk::new(&gateway, args.pattern.as_ref().map(|p| p.as_bytes()), cursor, limit);
     let mut printer = Printer::new(app, args);
@@ -126,6 +133,7 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
         }
     }
     printer.finish(walk.cursor)?;
+
     if seen > 0 && !app.out.is_terminal && app.out.format == Format::Table && !app.out.is_bare() && !args.null {
         app.out.next("the first line is a header; for keys only, add -o name");
     }
@@ -155,10 +163,12 @@ async fn describe_keys(
         }
         false => Vec::new(),
     };
+
     let ttls = match with.contains(&With::Ttl) {
         true => gateway.pipeline(&request("PTTL")).await?,
         false => Vec::new(),
     };
+
     let rows = keys.iter().enumerate().map(|(position, key)| {
         let encoded = Encoded::new(key);
         ScanRow {

@@ -28,11 +28,13 @@ pub async fn run(app: &App) -> Result<Exit> {
         app.out.describe(COLUMNS, "Advice", &["items", "open", "curves", "compression", "missing"])?;
         return Ok(Exit::Ok);
     }
+
     let advice = app.control()?.advice().await?;
     if app.out.is_machine() {
         app.out.object("Advice", &advice)?;
         return Ok(key_usage::warn_missing_nodes(app, &advice.missing));
     }
+
     for one in &advice.items {
         app.out.line(&format!("{}  {}", one.id, clean(&one.message)))?;
         if let Some(command) = &one.command {
@@ -42,19 +44,27 @@ pub async fn run(app: &App) -> Result<Exit> {
     if advice.items.is_empty() {
         app.out.line("no recommendations: no change would clearly help")?;
     }
+
     if !advice.curves.is_empty() {
         app.out.line("")?;
         let mut table = Table::new(COLUMNS);
-        advice.curves.iter().for_each(|curve| table.row(cells(curve)));
+        for curve in &advice.curves {
+            table.row(cells(curve));
+        }
         app.out.table(&table)?;
     }
+
     for forecast in &advice.compression {
         if !advice.items.iter().any(|item| item.id == "MEM-A3" && item.namespace == forecast.namespace) {
-            let (name, ratio) = (clean(&forecast.namespace), forecast.ratio);
+            let name = clean(&forecast.namespace);
+            let ratio = forecast.ratio;
             app.out.status(&format!("{name}: compression would save little memory (ratio {ratio:.1})"));
         }
     }
-    advice.open.iter().for_each(|why| app.out.status(&clean(why)));
+    for why in &advice.open {
+        app.out.status(&clean(why));
+    }
+
     Ok(key_usage::warn_missing_nodes(app, &advice.missing))
 }
 

@@ -83,16 +83,20 @@ pub async fn create(app: &App, args: &BundleCreate) -> Result<Exit> {
         app.out.describe(&[], "Bundle", &["cluster", "at", "version", "file", "files", "missing"])?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let status = control.cluster().await?;
     let at = rfc3339_seconds(status.at_unix_ms);
+
     let cluster = if status.name.is_empty() { "node".into() } else { status.name.clone() };
     let dir = format!("dcache-bundle-{cluster}-{}", at.replace([':', '-'], ""));
     let path = args.out.clone().unwrap_or_else(|| PathBuf::from(format!("{dir}.tar.gz")));
     let mut file = new_file(&path)?;
+
     let about = About { cluster, at, version: VERSION, files: Vec::new(), missing: Vec::new() };
     let archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     let mut bundle = Bundle { archive, dir, at_unix_ms: status.at_unix_ms, about };
+
     let written = fill(app, &control, status, &mut bundle).await.and_then(|()| {
         let Bundle { archive, about, .. } = bundle;
         let bytes = archive.into_inner()?.finish()?;
@@ -104,6 +108,7 @@ pub async fn create(app: &App, args: &BundleCreate) -> Result<Exit> {
         let _ = std::fs::remove_file(&path);
         unwritable(&path, &error)
     })?;
+
     if app.out.is_machine() {
         #[derive(Serialize)]
         struct Created<'a> {
@@ -116,13 +121,16 @@ pub async fn create(app: &App, args: &BundleCreate) -> Result<Exit> {
         for missing in &about.missing {
             app.out.status(&format!("{} skipped {}", paint(Style::Yellow, "!"), clean(missing)));
         }
-        let (sign, size) = (paint(Style::Green, "✔"), format_size(bytes as u64));
+
+        let sign = paint(Style::Green, "✔");
+        let size = format_size(bytes as u64);
         app.out.status(&format!(
             "{sign} {} ({size}): cluster state, metrics, events and logs",
             clean(&path.display().to_string())
         ));
         app.out.status("  it contains the names of nodes, clients and users, but no keys, values or passwords");
     }
+
     Ok(if about.missing.is_empty() { Exit::Ok } else { Exit::Partial })
 }
 
@@ -134,14 +142,17 @@ async fn fill(app: &App, control: &Control, status: ClusterStatus, bundle: &mut 
     bundle.add_json("events.json", control.events(0).await)?;
     bundle.add_json("certificates.json", control.certificates().await)?;
     bundle.add_json("log-filters.json", control.log_filters().await)?;
+
     for node in &status.nodes {
         let name = &node.name;
         if !node.reachable {
             bundle.lack(name, &"the node is not responding");
             continue;
         }
+
         let query = LogQuery { age_ms: None, level: LogLevel::Trace, limit: LINES_MAX };
         bundle.add_json(&format!("nodes/{name}/log.json"), control.log_lines(Some(name), query).await)?;
+
         let own = app.control_at(&[control.beside(&node.addresses.control)], app.global.timeout);
         let metrics = match own {
             Ok(own) => own.metrics().await.map_err(|error| error.to_string()),
@@ -153,6 +164,7 @@ async fn fill(app: &App, control: &Control, status: ClusterStatus, bundle: &mut 
             Err(why) => bundle.lack(&file, &why),
         }
     }
+
     bundle.add_json("cluster.json", Ok(status))?;
     let about = serde_json::to_vec_pretty(&bundle.about)?;
     bundle.add("about.json", &about)

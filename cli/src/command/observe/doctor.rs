@@ -39,6 +39,7 @@ pub async fn run(app: &App, args: &Doctor) -> Result<Exit> {
         app.out.describe(COLUMNS, "Checkup", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let unknown =
         |requested: &&String| !CHECKS.iter().any(|check| is_selected(std::slice::from_ref(*requested), check.id));
     if let Some(unknown) = args.only.iter().find(unknown) {
@@ -47,6 +48,7 @@ pub async fn run(app: &App, args: &Doctor) -> Result<Exit> {
     if args.list {
         return list(app, &args.only);
     }
+
     let checkup = app.control()?.checkup().await;
     let mut checkup = match checkup {
         Ok(checkup) => checkup,
@@ -57,17 +59,20 @@ pub async fn run(app: &App, args: &Doctor) -> Result<Exit> {
         }
         Err(error) => return Err(error.into()),
     };
+
     checkup.findings.retain(|finding| is_selected(&args.only, &finding.check));
     let gravest = checkup.findings.iter().map(|finding| finding.level).max();
     if args.nagios {
         app.out.line(&nagios_line(&checkup, gravest))?;
         return Ok(nagios_exit(gravest));
     }
+
     if app.out.is_machine() {
         app.out.object("Checkup", &checkup)?;
     } else {
         print(app, args, &checkup)?;
     }
+
     let bound = if args.strict { Severity::Info } else { Severity::Warning };
     Ok(if gravest >= Some(bound) { Exit::Unhealthy } else { Exit::Ok })
 }
@@ -83,6 +88,7 @@ fn list(app: &App, only: &[String]) -> Result<Exit> {
         app.out.list("CheckList", &checks.iter().map(row).collect::<Vec<_>>())?;
         return Ok(Exit::Ok);
     }
+
     let mut table = Table::new(COLUMNS);
     for check in checks {
         table.row([check.id, level(check.level), check.finds, check.why].map(String::from).to_vec());
@@ -99,12 +105,14 @@ fn print(app: &App, args: &Doctor, checkup: &Checkup) -> Result<()> {
     } else {
         app.out.line(&paint(Style::Bold, &name))?;
     }
+
     for finding in &checkup.findings {
         finding_lines(finding).iter().try_for_each(|line| app.out.line(line))?;
         if let Some(check) = CHECKS.iter().find(|check| check.id == finding.check) {
             app.out.line(&format!("      why: {}", check.why))?;
         }
     }
+
     if !checkup.missing.is_empty() {
         app.out.status(&format!("results are incomplete: no response from {}", clean(&checkup.missing.join(", "))));
     }
@@ -114,12 +122,14 @@ fn print(app: &App, args: &Doctor, checkup: &Checkup) -> Result<()> {
 /// Formats the result as a Nagios status line: the status, a summary, and performance data after a `|`.
 fn nagios_line(checkup: &Checkup, gravest: Option<Severity>) -> String {
     let count = |level| checkup.findings.iter().filter(|finding| finding.level == level).count();
-    let (critical, warnings) = (count(Severity::Critical), count(Severity::Warning));
+    let critical = count(Severity::Critical);
+    let warnings = count(Severity::Warning);
     let word = match gravest {
         Some(Severity::Critical) => "CRITICAL",
         Some(Severity::Warning) => "WARNING",
         _ => "OK",
     };
+
     let describe = |finding: &Finding| {
         let text = format!("{} {}", finding.check, finding.message);
         // Nagios would parse anything after a `|` as performance data.

@@ -35,6 +35,7 @@ pub async fn events(app: &App, args: &Args) -> Result<Exit> {
         app.out.describe(COLUMNS, "Event", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
     let since_ms = args.since.map_or(0, |since| now_ms.saturating_sub(since.as_millis() as u64));
@@ -43,12 +44,14 @@ pub async fn events(app: &App, args: &Args) -> Result<Exit> {
             && event.level >= args.level.map_or(Severity::Info, EventLevel::level)
             && args.node.as_ref().is_none_or(|name| event.node.as_ref() == Some(name))
     };
+
     let mut seen = control.events(0).await?;
     let mut last = seen.last().map_or(0, |event| event.seq);
     if !args.follow {
         let wanted: Vec<&ClusterEvent> = seen.iter().filter(is_wanted).collect();
         return show(app, &wanted);
     }
+
     loop {
         for event in seen.iter().filter(is_wanted) {
             if app.out.is_machine() {
@@ -58,6 +61,7 @@ pub async fn events(app: &App, args: &Args) -> Result<Exit> {
             }
         }
         last = seen.last().map_or(last, |event| event.seq);
+
         tokio::time::sleep(FOLLOW_INTERVAL).await;
         seen = match control.events(last).await {
             Ok(events) => events,

@@ -93,7 +93,8 @@ pub fn warn_missing_nodes(app: &App, missing: &[String]) -> Exit {
 /// Prints the sample size behind the estimates to stderr, separately from the data.
 fn print_sampling_note(app: &App, usage: &Usage) {
     let seconds = usage.window_ms / 1000;
-    let (sampled, requests) = (format_count(usage.sampled as f64), format_count(usage.requests as f64));
+    let sampled = format_count(usage.sampled as f64);
+    let requests = format_count(usage.requests as f64);
     app.out.status(&match usage.sampled {
         0 => format!("no requests in the last {seconds} s"),
         _ if usage.requests == 1 => format!("based on the only request in the last {seconds} s"),
@@ -123,9 +124,13 @@ fn show(
         app.out.object("Usage", usage)?;
         return Ok(warn_missing_nodes(app, &usage.missing));
     }
+
     let mut table = Table::new(columns);
-    usage.items.iter().for_each(|row| table.row(cells(row)));
+    for row in &usage.items {
+        table.row(cells(row));
+    }
     app.out.table(&table)?;
+
     print_sampling_note(app, usage);
     Ok(warn_missing_nodes(app, &usage.missing))
 }
@@ -198,11 +203,13 @@ async fn big(app: &App, options: &KeysOptions) -> Result<Exit> {
         app.out.describe(BIG_COLUMNS, "LargestKeys", &["items", "othersAtMost", "missing"])?;
         return Ok(Exit::Ok);
     }
+
     let largest: LargestKeys = app.control()?.largest_keys(options.limit, options.namespace.as_deref()).await?;
     if app.out.is_machine() {
         app.out.object("LargestKeys", &largest)?;
         return Ok(warn_missing_nodes(app, &largest.missing));
     }
+
     let mut table = Table::new(BIG_COLUMNS);
     for key in &largest.items {
         table.row(vec![
@@ -215,6 +222,7 @@ async fn big(app: &App, options: &KeysOptions) -> Result<Exit> {
         ]);
     }
     app.out.table(&table)?;
+
     if largest.others_at_most > largest.items.last().map_or(0, |last| last.bytes) {
         // The nodes reached their limit on entries to examine, so the list may be incomplete.
         app.out.status(&format!("the list may be missing keys of up to {}", format_size(largest.others_at_most)));
@@ -227,11 +235,13 @@ async fn sample(app: &App) -> Result<Exit> {
         app.out.describe(SAMPLE_COLUMNS, "KeySample", &["sampled", "items", "missing"])?;
         return Ok(Exit::Ok);
     }
+
     let sample: KeySample = app.control()?.key_sample().await?;
     if app.out.is_machine() {
         app.out.object("KeySample", &sample)?;
         return Ok(warn_missing_nodes(app, &sample.missing));
     }
+
     let mut table = Table::new(SAMPLE_COLUMNS);
     for summary in &sample.items {
         table.row(vec![
@@ -247,6 +257,7 @@ async fn sample(app: &App) -> Result<Exit> {
         ]);
     }
     app.out.table(&table)?;
+
     app.out.status(&format!("estimated from {}", counted(format_count(sample.sampled as f64), "key")));
     Ok(warn_missing_nodes(app, &sample.missing))
 }

@@ -47,8 +47,11 @@ fn list(app: &App, text: &str) -> Result<()> {
         let row = |(name, (kind, help)): (&&str, &(&str, &str))| serde_json::json!({"name": name, "type": kind, "help": help});
         return app.out.list("MetricList", &metrics.iter().map(row).collect::<Vec<_>>());
     }
+
     let mut table = Table::new(COLUMNS);
-    metrics.iter().for_each(|(name, (kind, help))| table.row([*name, *kind, *help].map(String::from).to_vec()));
+    for (name, (kind, help)) in &metrics {
+        table.row([*name, *kind, *help].map(String::from).to_vec());
+    }
     app.out.table(&table)
 }
 
@@ -56,6 +59,7 @@ async fn scrape(app: &App, job_only: bool) -> Result<()> {
     let control = app.control()?;
     let status = control.cluster().await?;
     let is_https = control.beside("").starts_with("https");
+
     let mut lines = vec!["scrape_configs:".to_string(), "  - job_name: dcache".into()];
     if is_https {
         lines.push("    scheme: https".into());
@@ -68,9 +72,11 @@ async fn scrape(app: &App, job_only: bool) -> Result<()> {
         "    static_configs:".into(),
         "      - targets:".into(),
     ]);
+
     // A JSON string is valid YAML, and quoting prevents a name from being parsed as YAML syntax.
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     lines.extend(status.nodes.iter().map(|node| format!("          - {}", quoted(&node.addresses.control))));
     lines.push(format!("        labels: {{cluster: {}}}", quoted(&status.name)));
+
     lines.iter().skip(usize::from(job_only)).try_for_each(|line| app.out.line(line))
 }

@@ -25,11 +25,13 @@ pub async fn run(app: &App) -> Result<Exit> {
         app.out.describe(COLUMNS, "Misses", &["windowMs", "items", "missing"])?;
         return Ok(Exit::Ok);
     }
+
     let misses = app.control()?.misses().await?;
     if app.out.is_machine() {
         app.out.object("Misses", &misses)?;
         return Ok(key_usage::warn_missing_nodes(app, &misses.missing));
     }
+
     let share = |share: Option<Fraction>| share.map_or_else(|| "-".into(), |share| share.text("±"));
     let mut table = Table::new(COLUMNS);
     for one in &misses.items {
@@ -45,9 +47,11 @@ pub async fn run(app: &App) -> Result<Exit> {
         ]);
     }
     app.out.table(&table)?;
-    let (window, sampled) = (format_duration_ms(misses.window_ms), misses.items.iter().map(|one| one.sampled).sum());
+
+    let window = format_duration_ms(misses.window_ms);
+    let sampled: u64 = misses.items.iter().map(|one| one.sampled).sum();
     app.out.status(&match sampled {
-        0u64 => format!("no misses in the last {window}"),
+        0 => format!("no misses in the last {window}"),
         _ => format!(
             "estimated from {} in the last {window}",
             counted_as(format_count(sampled as f64), "sampled miss", "sampled misses")

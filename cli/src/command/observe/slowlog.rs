@@ -48,10 +48,12 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
         app.out.describe(COLUMNS, "SlowLog", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     if let Some(name) = &args.node {
         node::find(&control.cluster().await?, name)?;
     }
+
     let which = match args.by {
         SlowBy::Time => SlowLogReason::Slow,
         SlowBy::Waited => SlowLogReason::Waited,
@@ -65,9 +67,11 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
     let is_selected = |request: &SlowRequest| {
         request.at_unix_ms >= from_ms && args.node.as_ref().is_none_or(|node| *node == request.node)
     };
+
     let mut slow = control.slow_requests(which, limit).await?;
     slow.items.retain(is_selected);
     slow.items.truncate(usize::from(args.limit));
+
     if app.out.is_machine() {
         app.out.object("SlowLog", &slow)?;
     } else {
@@ -88,11 +92,13 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
             table.row(row);
         }
         app.out.table(&table)?;
+
         if args.by == SlowBy::Time
             && control.slow_requests(SlowLogReason::Waited, limit).await?.items.iter().any(is_selected)
         {
             app.out.status("other requests were slow because they waited; see dcache slowlog waited");
         }
     }
+
     Ok(key_usage::warn_missing_nodes(app, &slow.missing))
 }

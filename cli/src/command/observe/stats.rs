@@ -43,6 +43,7 @@ pub async fn stats(app: &App, args: &Args) -> Result<Exit> {
             _ => misses::run(app).await,
         };
     }
+
     if is_describing(app) {
         let fields = [
             "cluster",
@@ -60,6 +61,7 @@ pub async fn stats(app: &App, args: &Args) -> Result<Exit> {
         app.out.describe(&[], "Stats", &fields)?;
         return Ok(Exit::Ok);
     }
+
     let control = app.control()?;
     if args.prometheus {
         return prometheus(app, &control, args.node.as_deref()).await;
@@ -349,6 +351,7 @@ fn print(app: &App, args: &Args, summary: &Summary, is_stream: bool) -> Result<(
     if !out.is_machine() {
         return print_text(out, args, summary);
     }
+
     // In watch mode, print one line per refresh, even with `-o json`.
     let is_line = is_stream && out.format != Format::Yaml;
     match args.sections.as_slice() {
@@ -374,6 +377,7 @@ fn print_text(out: &Output, args: &Args, summary: &Summary) -> Result<()> {
     if !out.is_bare() {
         out.line(&paint(Style::Bold, &of))?;
     }
+
     let sections = if args.sections.is_empty() { &SECTIONS[..] } else { &args.sections[..] };
     sections.iter().try_for_each(|section| match section {
         Section::Rates => print_rates(out, summary),
@@ -429,11 +433,13 @@ fn print_latency(out: &Output, summary: &Summary) -> Result<()> {
 }
 
 fn print_memory(out: &Output, summary: &Summary) -> Result<()> {
-    let (memory, clients) = (&summary.memory, &summary.clients);
+    let memory = &summary.memory;
+    let clients = &summary.clients;
     let share = match memory.limit_bytes {
         0 => 0.0,
         limit => memory.used_bytes as f64 * 100.0 / limit as f64,
     };
+
     out.line(&format!(
         "memory      {} / {}   {share:.0}%   {}   evicted {}   expired {}   resident {}",
         format_size(memory.used_bytes),
@@ -466,6 +472,7 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
     if replication.links.is_empty() {
         return Ok(());
     }
+
     out.line(&format!(
         "replication log {}   promotions {}   discarded {}   resent {}",
         format_size(replication.log_bytes),
@@ -481,6 +488,7 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
             format_size(replication.sync_bytes)
         ))?;
     }
+
     let mut table = Table::new(LINK_COLUMNS);
     for LinkOf { from, lag } in &replication.links {
         table.row(vec![
@@ -493,12 +501,14 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
         ]);
     }
     out.table(&table)?;
+
     // Skip replicas with no unacknowledged entries. The table above already counts those that are still syncing.
     let mut behind: Vec<&ReplicaLagRow> = replication.behind.iter().filter(|replica| replica.lag.entries > 0).collect();
     behind.sort_by_key(|replica| Reverse((replica.lag.lag_ms, replica.lag.entries)));
     if behind.is_empty() {
         return Ok(());
     }
+
     let mut table = Table::new(REPLICA_COLUMNS);
     for ReplicaLagRow { from, lag } in behind.into_iter().take(REPLICAS_SHOWN) {
         table.row(vec![

@@ -28,14 +28,18 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         app.out.describe(&[], "Snapshot", &["cluster", "partitions"])?;
         return Ok(Exit::Ok);
     }
+
     if !(REFRESH_MIN..=REFRESH_MAX).contains(&args.refresh) {
         return Err(CliError::usage("--refresh must be between 200ms and 1h"));
     }
-    let theme =
-        Theme { colour: app.out.has_colour(), ascii: args.ascii || !is_utf8_locale(|name| std::env::var(name).ok()) };
+
+    let colour = app.out.has_colour();
+    let ascii = args.ascii || !is_utf8_locale(|name| std::env::var(name).ok());
+    let theme = Theme { colour, ascii };
     if let Some(path) = &args.replay {
         return replay(args, path, theme).await;
     }
+
     if args.once {
         let snapshot = dcache_tui::once(&app.control()?).await?;
         match app.out.is_machine() {
@@ -44,10 +48,12 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         }
         return Ok(Exit::Ok);
     }
+
     let has_terminal = io::stdout().is_terminal() && io::stdin().is_terminal();
     if !has_terminal && args.record.is_none() {
         return Err(no_terminal());
     }
+
     let cluster = access::cluster(app)?;
     let options = Options {
         contexts: Profiles::load()?.contexts.into_keys().collect(),
@@ -62,12 +68,16 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         theme,
         record: args.record.as_deref().map(new_file).transpose()?,
     };
+
     dcache_app::signals::leave_to_command();
     let left = match has_terminal {
         true => dcache_tui::run(options).await?,
         false => dcache_tui::record(options).await?,
     };
-    if let (Some(path), Some(recorded)) = (&args.record, left.recorded) {
+
+    if let Some(path) = &args.record
+        && let Some(recorded) = left.recorded
+    {
         let path = path.display();
         app.out.status(&format!("recorded {}, {}", counted(recorded.polls, "poll"), format_size(recorded.bytes)));
         if let Some(why) = recorded.broke_off {
@@ -75,6 +85,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         }
         app.out.next(&format!("dcache top --replay {path}"));
     }
+
     match (left.by, left.last_error) {
         (LeftBy::Interrupt, _) => Ok(Exit::Interrupted),
         (LeftBy::Terminate, _) => Ok(Exit::Terminated),

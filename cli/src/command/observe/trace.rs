@@ -41,6 +41,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
         )?;
         return Ok(Exit::Ok);
     }
+
     let filter = TraceFilter {
         client: args.client.clone(),
         key: args.key.clone(),
@@ -53,15 +54,18 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
         )
         .hint("pass --client, --key, --group or --slower, for example: dcache trace --slower 5ms"));
     }
+
     let control = app.control()?;
     let id = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
-    let id = id ^ u64::from(std::process::id()) << 40;
+    let id = id ^ (u64::from(std::process::id()) << 40);
     let begun = Instant::now();
+
     // The first request starts the trace on the nodes.
     let mut missing = control.traced(id, &filter).await?.missing;
     if !missing.is_empty() {
         key_usage::warn_missing_nodes(app, &missing);
     }
+
     let mut lines = TraceLines::default();
     // The error from the previous poll, kept so that a repeated error is printed only once.
     let mut silence: Option<String> = None;
@@ -69,6 +73,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
     while !is_over() {
         let left = args.lasts.map_or(POLL_INTERVAL, |lasts| lasts.saturating_sub(begun.elapsed()));
         tokio::time::sleep(left.min(POLL_INTERVAL)).await;
+
         match control.traced(id, &filter).await {
             Ok(found) => {
                 silence = None;
@@ -87,6 +92,7 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
             }
         }
     }
+
     Ok(if missing.is_empty() && silence.is_none() { Exit::Ok } else { Exit::Partial })
 }
 
@@ -115,7 +121,9 @@ fn line(request: &SlowRequest) -> String {
     let stages = slowlog::stages(*stages);
     let waited = ["queue", "run", "remote", "copies"].iter().zip(&stages).filter(|(_, time)| *time != "-");
     let waited: Vec<String> = waited.map(|(stage, time)| format!("{stage} {time}")).collect();
-    let (took, waited) = (format_us(*value as f64), waited.join(", "));
+    let waited = waited.join(", ");
     let waited = if waited.is_empty() { waited } else { format!("  ({waited})") };
+
+    let took = format_us(*value as f64);
     format!("{}  {}  {took:>7}  {}  {}{waited}", rfc3339(*at_unix_ms), clean(node), clean(client), clean(request))
 }

@@ -22,7 +22,10 @@ pub async fn run(app: &App, control: &Control, args: &UserImport) -> Result<Exit
     let shown = args.file.display().to_string();
     let file = acl_file::parse(&shown, &read(args, &shown)?)
         .map_err(|(line, why)| CliError::usage(format!("{shown}, line {line}: {}", clean(&why))))?;
-    file.warnings.iter().for_each(|warning| warn(app, warning));
+
+    for warning in &file.warnings {
+        warn(app, warning);
+    }
     if file.users.is_empty() {
         return Err(CliError::usage(format!("no users found in {shown}"))
             .why("each line of an ACL file starts with `user`")
@@ -31,6 +34,7 @@ pub async fn run(app: &App, control: &Control, args: &UserImport) -> Result<Exit
     if file.skipped > 0 {
         app.out.status(&format!("skipped {} of {shown} with other settings", counted(file.skipped, "line")));
     }
+
     let names = file.users.keys().map(|name| clean(name)).collect::<Vec<_>>().join(", ");
     let mut question = format!("Import {names}? Any existing rules of these users will be replaced.");
     for (name, rules) in &file.users {
@@ -40,24 +44,31 @@ pub async fn run(app: &App, control: &Control, args: &UserImport) -> Result<Exit
         };
         let mut after = before.clone();
         after.apply_all(rules, &any_command).map_err(CliError::usage)?;
+
         if name == DEFAULT_USER && risks::disables_login(&before, &after) {
             warn(app, risks::LOGIN_DISABLED);
             question += " Authentication will be turned off.";
         } else if name == DEFAULT_USER && risks::disables_login(&after, &before) {
             warn(app, "this turns authentication on: clients and operators will have to log in");
         }
-        risks::flush_warning(name, &after).iter().for_each(|warning| warn(app, warning));
+        if let Some(warning) = risks::flush_warning(name, &after) {
+            warn(app, &warning);
+        }
     }
+
     if args.dry_run {
         app.out.status(&format!("would import {names}"));
         return Ok(Exit::Ok);
     }
+
     let target = app.target()?;
     if target.protected || file.users.contains_key(DEFAULT_USER) {
         app.confirm(&question, Danger::Moderate, &target)?;
     }
+
     let users = control.change_users(&UserChange { users: file.users, ..UserChange::default() }).await?;
     app.out.status(&format!("{} {} imported: {names}", paint(Style::Green, "✔"), users.len()));
+
     if app.out.is_machine() {
         app.out.list("UserList", &users)?;
     }

@@ -22,7 +22,9 @@ const TOTAL_BYTES_MAX: usize = 2 << 20;
 
 /// Reads files, directories and stdin (`-`), and returns the objects that they declare.
 pub fn load(paths: &[PathBuf]) -> Result<ApplyRequest> {
-    let (mut loader, mut bytes) = (Loader::default(), 0);
+    let mut loader = Loader::default();
+    let mut bytes = 0;
+
     for given in paths {
         let mut count = 0;
         for path in files_in(given)? {
@@ -34,17 +36,20 @@ pub fn load(paths: &[PathBuf]) -> Result<ApplyRequest> {
             if bytes > TOTAL_BYTES_MAX {
                 return Err(CliError::usage(format!("the files are limited to {TOTAL_BYTES_MAX} bytes in total")));
             }
+
             for document in split(&path, &text) {
                 loader.add(&document)?;
                 count += 1;
             }
         }
+
         // With `--prune`, the empty output of a failed generator would otherwise delete everything.
         if count == 0 {
             return Err(CliError::usage(format!("no documents found in {}", name_of(given)))
                 .hint("for the format, see dcache help declarative"));
         }
     }
+
     Ok(loader.request)
 }
 
@@ -236,18 +241,23 @@ fn files_in(path: &Path) -> Result<Vec<PathBuf>> {
 
 /// Splits `text` at its document markers, which YAML forbids inside any value. Omits documents without content.
 fn split<'a>(path: &'a Path, text: &str) -> Vec<Document<'a>> {
-    let (mut documents, mut current) = (Vec::new(), None);
+    let mut documents = Vec::new();
+    let mut current = None;
+
     for (lines_before, line) in text.lines().flat_map(|line| line.split('\r')).enumerate() {
         let rest = line.strip_prefix("---").or(line.strip_prefix("..."));
         let rest = rest.filter(|rest| rest.is_empty() || rest.starts_with([' ', '\t']));
         documents.extend(current.take_if(|_| rest.is_some()));
+
         let line = rest.unwrap_or(line);
         let is_blank =
             line.trim().is_empty() || ["#", "%YAML", "```"].iter().any(|start| line.trim().starts_with(start));
         if current.is_some() || !is_blank {
-            current.get_or_insert(Document { path, lines_before, text: String::new() }).text.extend([line, "\n"]);
+            let document = current.get_or_insert(Document { path, lines_before, text: String::new() });
+            document.text.extend([line, "\n"]);
         }
     }
+
     documents.extend(current);
     documents
 }

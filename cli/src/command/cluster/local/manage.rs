@@ -65,6 +65,7 @@ pub fn list(app: &App) -> Result<Exit> {
         app.out.describe(COLUMNS, "LocalClusterList", &["items", "each with name, state, dataDir, nodes"])?;
         return Ok(Exit::Ok);
     }
+
     let clusters =
         names().iter().filter_map(|name| LocalCluster::load(name).transpose()).collect::<Result<Vec<_>>>()?;
     let rows: Vec<LocalClusterRow<'_>> = clusters.iter().map(LocalClusterRow::of).collect();
@@ -72,6 +73,7 @@ pub fn list(app: &App) -> Result<Exit> {
         app.out.list("LocalClusterList", &rows)?;
         return Ok(Exit::Ok);
     }
+
     let mut table = Table::new(COLUMNS);
     for row in &rows {
         let pids = row.pids();
@@ -85,6 +87,7 @@ pub fn list(app: &App) -> Result<Exit> {
         ]);
     }
     app.out.table(&table)?;
+
     if rows.is_empty() {
         app.out.next("for other clusters: dcache context list        for a cluster's nodes: dcache node list");
     }

@@ -131,9 +131,12 @@ pub(super) async fn stay(
     };
     app.out.status(&format!("Running in this terminal; Ctrl-C stops {how} ({data_note})."));
     app.out.next("dcache set hello world        dcache top");
+
     let mut tails: Vec<Tail> = cluster.nodes.iter().map(Tail::at_end).collect();
     let relay = |tails: &mut Vec<Tail>| {
-        tails.iter_mut().for_each(|tail| tail.lines(&mut |node, line| app.out.status(&format!("{node} {line}"))));
+        for tail in tails.iter_mut() {
+            tail.lines(&mut |node, line| app.out.status(&format!("{node} {line}")));
+        }
     };
     let mut running = cluster.nodes.clone();
 
@@ -163,6 +166,7 @@ pub(super) async fn stay(
             () = tokio::time::sleep(MONITOR_INTERVAL) => {}
         }
     }
+
     app.out.status("stopping (Ctrl-C again to force)");
     let _guard = await_lock(&cluster.name, &mut signals).await?;
     // Reload the record, because another command may have restarted a node.
@@ -175,6 +179,7 @@ pub(super) async fn stay(
         let _ = child.wait();
     }
     relay(&mut tails);
+
     if current.keeps_data {
         require_saved(&current, &unsaved)?;
         app.out.status(&format!("stopped; data is kept in {}", current.data_dir.display()));
@@ -262,12 +267,14 @@ impl Tail {
         }
         let Ok(read) = file.take(READ_BYTES).read_to_end(&mut self.rest) else { return };
         self.position += read as u64;
+
         let whole = match self.rest.iter().rposition(|&byte| byte == b'\n') {
             Some(last) => last + 1,
             // Emit a line that is longer than one read in chunks.
             None if self.rest.len() as u64 >= READ_BYTES => self.rest.len(),
             None => return,
         };
+
         let lines: Vec<u8> = self.rest.drain(..whole).collect();
         for line in String::from_utf8_lossy(&lines).lines() {
             each(&self.node, &dcache_app::output::clean(line));

@@ -14,7 +14,9 @@ pub async fn lost_keys(
     before: Option<&NamespaceSpec>,
     after: Option<&NamespaceSpec>,
 ) -> Result<Option<String>> {
-    let (before, after) = (pinned(before), pinned(after));
+    let before = pinned(before);
+    let after = pinned(after);
+
     let mut lost = Vec::new();
     for keys in before.iter().chain(&after).filter(|_| before != after) {
         let mut gateway = GatewayClient::open(app, None).await?;
@@ -29,6 +31,7 @@ pub async fn lost_keys(
             ));
         }
     }
+
     Ok((!lost.is_empty()).then(|| lost.join(" ")))
 }
 

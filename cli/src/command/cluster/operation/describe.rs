@@ -59,6 +59,7 @@ pub fn upgrade_step(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option
     if status.state != OperationState::Running {
         return None;
     }
+
     let name = clean(upgrade.current.as_ref()?);
     if to.is_empty() {
         return Some(match upgrade.phase? {
@@ -67,6 +68,7 @@ pub fn upgrade_step(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option
             UpgradePhase::Done => format!("{name} has restarted; moving on to the next node"),
         });
     }
+
     Some(match upgrade.phase? {
         UpgradePhase::HandsOver => format!("{name} is switching its partitions over; do not stop it yet"),
         UpgradePhase::Restarts => format!("restart {name} with {to}; it has switched its partitions over"),
@@ -115,7 +117,9 @@ pub fn moving(each: &MoveStatus) -> String {
         let names: Vec<String> = all.iter().filter(|name| !others.contains(name)).map(|name| clean(name)).collect();
         names.join(",")
     };
-    let (gives, gets) = (without(&each.from, &each.to), without(&each.to, &each.from));
+    let gives = without(&each.from, &each.to);
+    let gets = without(&each.to, &each.from);
+
     let first = |names: &[String]| names.first().map(|name| clean(name)).unwrap_or_default();
     let way = match (gives.is_empty(), gets.is_empty()) {
         // The replica set stays the same, and only the primary changes.
@@ -139,9 +143,12 @@ pub fn guard(status: &OperationStatus) -> String {
 /// Returns the success message for the operation's kind.
 pub(super) fn outcome(status: &OperationStatus) -> String {
     let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
-    let (nodes, is, took) = (nodes.join(", "), if nodes.len() == 1 { "is" } else { "are" }, took(status));
+    let is = if nodes.len() == 1 { "is" } else { "are" };
+    let nodes = nodes.join(", ");
+    let took = took(status);
     let to = clean(status.to.as_deref().unwrap_or_default());
     let moved = format!("{} moved, {} failed", status.moves_done, status.moves_failed);
+
     match status.planned_kind() {
         OperationKind::Snapshot => {
             let dir = status.snapshot.as_deref().map(clean).unwrap_or_default();

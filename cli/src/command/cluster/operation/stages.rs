@@ -30,6 +30,7 @@ impl OperationStages<'_> {
         if let Some(running) = running.as_ref().filter(|running| is_wanted && running.kind == self.wanted.kind) {
             return join(app, running.clone(), wait).await;
         }
+
         let made = control.plan(&self.wanted).await?;
         if dry_run && app.out.is_machine() {
             app.out.object("Plan", &made)?;
@@ -39,24 +40,30 @@ impl OperationStages<'_> {
             app.out.status(self.is_done);
             return Ok(Exit::Ok);
         }
+
         let show = |made: &Plan| {
             let names: Vec<String> = made.nodes.iter().map(|name| clean(name)).collect();
             app.out.status(&format!("{}: {}", self.what, names.join(", ")));
-            plan::remarks(made).iter().for_each(|line| app.out.status(line));
+            for line in plan::remarks(made) {
+                app.out.status(&line);
+            }
         };
         if dry_run {
             show(&made);
             app.out.status("no changes made");
             return Ok(Exit::Ok);
         }
+
         if let Some(running) = running {
             return Err(in_progress_error(&running));
         }
+
         let target = app.target()?;
         let confirm = |made: &Plan| {
             show(made);
             app.confirm(self.question, Danger::Moderate, &target)
         };
+
         let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
         start(app, control, request, wait, Confirmation::new(self.wanted, &confirm)).await
     }

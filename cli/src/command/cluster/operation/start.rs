@@ -50,6 +50,7 @@ pub async fn start(
     confirmation: Confirmation<'_>,
 ) -> Result<Exit> {
     (confirmation.confirm)(&request.plan)?;
+
     let mut signals = CliSignals::listen()?;
     let mut plans = 1;
     let (started, is_leaving) = loop {
@@ -58,12 +59,14 @@ pub async fn start(
             StartOutcome::Left(exit) => return Ok(exit),
             StartOutcome::Refused(error) => error,
         };
+
         let Some(wanted) = confirmation.wanted.as_ref().filter(|_| plans < PLANS_MAX) else { return Err(refused) };
         let next = control.plan(wanted).await?;
         if next.epoch == request.plan.epoch {
             // The epoch is unchanged, so the plan was not rejected for being stale.
             return Err(refused);
         }
+
         plans += 1;
         if !app.global.yes {
             app.out.status("the cluster has changed; this is the updated plan");
@@ -73,6 +76,7 @@ pub async fn start(
         }
         request.plan = next;
     };
+
     if let Some(exit) = is_leaving {
         watch::still_running(app, &started);
         return Ok(exit);
@@ -120,6 +124,7 @@ async fn begin(control: &Control, request: &StartRequest, signals: &mut CliSigna
             },
         }
     };
+
     match response.map_err(CliError::from) {
         Ok(started) => Ok(StartOutcome::Started(Box::new(started), is_leaving)),
         Err(error) if error.exit == Exit::Conflict && is_leaving.is_none() => Ok(StartOutcome::Refused(error)),

@@ -55,6 +55,7 @@ pub async fn to_end(
     let mut reporter = ProgressReporter::begin(app, flags.progress, &first);
     let mut status = first;
     let mut unknown_since: Option<Instant> = None;
+
     while !status.state.is_over() {
         let late = async {
             match until {
@@ -74,6 +75,7 @@ pub async fn to_end(
             }
             response = fetch_status(control, status.id) => response,
         };
+
         match response {
             Ok(next) => {
                 unknown_since = None;
@@ -100,6 +102,7 @@ pub async fn to_end(
             Err(error) => reporter.silent(&status, &error.to_string()),
         }
     }
+
     reporter.end(&status);
     Ok(WatchEnd::Over(Box::new(status)))
 }
@@ -118,7 +121,8 @@ pub fn still_running(app: &App, status: &OperationStatus) {
 }
 
 fn too_late(status: &OperationStatus, waited: Duration) -> CliError {
-    let (id, waited) = (status.id, format_duration_ms(waited.as_millis() as u64));
+    let id = status.id;
+    let waited = format_duration_ms(waited.as_millis() as u64);
     CliError::new(Exit::Timeout, format!("{} did not finish within {waited}", named(status)))
         .why(format!("it is still running: {}", how_far(status)))
         .hint(format!("watch it: dcache op watch {id}"))
@@ -162,6 +166,7 @@ impl ProgressReporter {
             ProgressForm::Auto if app.out.stderr_is_terminal => ProgressStyle::Board(Board::start()),
             ProgressForm::Auto | ProgressForm::Lines => ProgressStyle::Lines,
         };
+
         let now = Instant::now();
         let reporter = ProgressReporter {
             form,
@@ -171,6 +176,7 @@ impl ProgressReporter {
             last_report: (now, percent(status)),
             is_silent: false,
         };
+
         match &reporter.form {
             ProgressStyle::Board(board) => board.show(&reporter.reading(status)),
             ProgressStyle::Lines if !status.state.is_over() => reporter.line(started(status)),
@@ -187,15 +193,18 @@ impl ProgressReporter {
         if is_changed {
             self.changed.0 = Instant::now();
         }
+
         match &self.form {
             ProgressStyle::Board(board) => board.show(&self.reading(status)),
             ProgressStyle::Json if is_changed => self.json(status),
             ProgressStyle::Lines if !status.state.is_over() => {
                 // Report every change of state or step. An upgrade has few steps, and each one matters to the operator.
                 let is_turned = before.0 != status.state || before.3 != self.changed.1.3;
-                let (since, at) = (self.last_report.0.elapsed(), self.last_report.1);
+                let since = self.last_report.0.elapsed();
+                let at = self.last_report.1;
                 let is_far = percent(status) >= at + REPORT_PERCENT_STEP && since >= PERCENT_REPORT_INTERVAL;
                 let is_due = since >= REPORT_INTERVAL || is_far;
+
                 if is_turned || is_due {
                     self.last_report = (Instant::now(), percent(status));
                     self.line(self.progress(status));
@@ -296,6 +305,7 @@ impl ProgressReporter {
         let more = if more > 0 { format!("   and {more} more") } else { String::new() };
         let remark = self.remark(status, "");
         let (done, all) = status.steps();
+
         if let Some(upgrade) = &status.upgrade {
             return BoardReading {
                 moves_done: done,
@@ -307,6 +317,7 @@ impl ProgressReporter {
                 ..BoardReading::default()
             };
         }
+
         BoardReading {
             moves_done: done,
             moves: all,

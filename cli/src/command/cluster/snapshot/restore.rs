@@ -16,17 +16,21 @@ pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
     if is_describing(app) {
         return import::describe(app);
     }
+
     let snapshot = open(&args.dir, &args.key.persist_key)?;
     let known = || snapshot.manifest.namespaces.iter().map(|spec| &*spec.name);
     if let Some(name) = args.namespace.as_deref().filter(|name| !known().any(|known| known == *name)) {
         return Err(CliError::no_such("namespace", name, known()));
     }
+
     // Check for missing files before changing anything in the cluster.
     snapshot.expect_files()?;
     if !args.dry_run {
         app.confirm_if_protected(&format!("Restore {}? {}", args.dir.display(), args.on_conflict.consequence()))?;
     }
+
     make_namespaces(app, args, &snapshot).await?;
+
     let wanted = ImportFilter { replaces: args.on_conflict == OnConflict::Replace, ..ImportFilter::default() };
     let source = SnapshotSource::new(snapshot, args.namespace.clone()).into();
     import::run(app, source, wanted, (args.dry_run, args.from_start), ["restored", "would restore"]).await
@@ -45,6 +49,7 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
         Err(_) if args.dry_run => return Ok(()),
         Err(error) => return Err(error.into()),
     };
+
     for spec in snapshot.manifest.namespaces.iter().filter(is_wanted) {
         let name = clean(&spec.name);
         if there.iter().any(|known| known.spec.name == spec.name) {
@@ -54,12 +59,14 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
             app.out.status(&format!("would create namespace {name} with its saved settings"));
             continue;
         }
+
         let shape = ClusterShape::of(&control.cluster().await?);
         let adapted = spec.adapted_to(shape);
         if let Err(why) = adapted.check_fit(None, shape) {
             app.out.status(&format!("not creating {}; its keys go to the next matching namespace", clean(&why)));
             continue;
         }
+
         control.set_namespace(&adapted).await.map_err(|error| {
             CliError::from(error)
                 .hint(format!("namespace {name} does not exist and could not be created with its saved settings"))

@@ -98,20 +98,26 @@ const PANELS: &[Panel] = &[
 ];
 
 pub fn dashboard() -> String {
-    let (mut x, mut y) = (0, 0);
-    let panels = PANELS.iter().enumerate().map(|(index, panel)| {
+    let mut panels: Vec<Value> = Vec::new();
+    let mut x = 0;
+    let mut y = 0;
+    for (index, panel) in PANELS.iter().enumerate() {
         let height = if panel.is_stat { 4 } else { 8 };
         if x + panel.width > COLUMNS {
-            (x, y) = (0, y + 8);
+            x = 0;
+            y += 8;
         }
+
         let at = json!({"x": x, "y": y, "w": panel.width, "h": height});
+        panels.push(self::panel(index + 1, panel, at));
+
         x += panel.width;
         if x == COLUMNS {
-            (x, y) = (0, y + height);
+            x = 0;
+            y += height;
         }
-        self::panel(index + 1, panel, at)
-    });
-    let panels: Vec<Value> = panels.collect();
+    }
+
     let source = json!({"name": "datasource", "label": "Prometheus", "type": "datasource", "query": "prometheus"});
     let dashboard = json!({
         "title": "dcache",

@@ -27,12 +27,15 @@ pub fn cluster(app: &App) -> Result<Cluster> {
     }
     // Tracing requests for `--verbose` would corrupt the screen.
     app.out.verbose = 0;
+
     let control = app.control_of(&target, &target.endpoints, app.global.timeout.min(POLL_TIMEOUT_MAX))?;
     let known = control.clone().with_timeout(app.global.timeout);
     let connect = move || -> Connecting {
-        let (app, control) = (app.clone(), known.clone());
+        let app = app.clone();
+        let control = known.clone();
         Box::pin(async move { GatewayClient::bare_connection(&app, control).await.map_err(describe) })
     };
+
     let context = target.context.unwrap_or_else(|| target.endpoints.join(","));
     Ok(Cluster { context, protected: target.protected, control, connect: Rc::new(connect) })
 }
@@ -44,10 +47,16 @@ pub fn opener(app: &App, first: Cluster) -> OpenContext {
         if name == first.context {
             return Ok(first.clone());
         }
+
         let mut app = app.clone();
         let global = &mut app.global;
-        (global.endpoints, global.trust, global.user, global.password_file, global.token_file) = Default::default();
+        global.endpoints = Vec::new();
+        global.trust = Default::default();
+        global.user = None;
+        global.password_file = None;
+        global.token_file = None;
         global.context = Some(name.into());
+
         cluster(&app).map_err(describe)
     })
 }
