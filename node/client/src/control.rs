@@ -119,15 +119,19 @@ impl Control {
                 urls.push(url);
             }
         }
+
         if urls.is_empty() {
             return Err(Error::Endpoint { endpoint: String::new(), why: "no endpoint was specified".into() });
         }
-        if let (None, Some(url)) = (tls, urls.iter().find(|url| is_https(url))) {
+        if tls.is_none()
+            && let Some(url) = urls.iter().find(|url| is_https(url))
+        {
             return Err(Error::Endpoint {
                 endpoint: url.clone(),
                 why: "an https endpoint requires a TLS configuration".into(),
             });
         }
+
         let failed = |error: &dyn std::error::Error| Error::Malformed { endpoint: urls[0].clone(), why: root(error) };
         // Without TLS, use an empty root store to avoid loading the system's CA certificates.
         let tls = tls.cloned().map_or_else(Tls::unused, Ok).map_err(|error| failed(&error))?;
@@ -137,6 +141,7 @@ impl Control {
             .tls_backend_preconfigured(tls.config())
             .build()
             .map_err(|error| failed(&error))?;
+
         let given = urls.len();
         let known = Arc::new(Mutex::new(KnownEndpoints {
             endpoints: urls,
@@ -269,12 +274,15 @@ impl Control {
         let mut waiting = self.order().into_iter();
         let mut others_at = begun + hedge_delay;
         let mut tries: JoinSet<Tried> = JoinSet::new();
-        let (mut silent, mut refused): (Vec<String>, Vec<(String, String)>) = (Vec::new(), Vec::new());
+        let mut silent: Vec<String> = Vec::new();
+        let mut refused: Vec<(String, String)> = Vec::new();
         let mut distrusted = None;
+
         let mut start_attempt = |tries: &mut JoinSet<Tried>, silent: &mut Vec<String>, count: usize| {
             for endpoint in waiting.by_ref().take(count) {
                 silent.push(endpoint.clone());
-                let (control, path) = (self.clone(), path.to_string());
+                let control = self.clone();
+                let path = path.to_string();
                 tries.spawn(async move {
                     let result = control.exchange(Method::GET, &endpoint, &path, Vec::new(), deadline).await;
                     (endpoint, result)
@@ -282,6 +290,7 @@ impl Control {
             }
             waiting.len() > 0
         };
+
         let mut are_others_left = start_attempt(&mut tries, &mut silent, 1);
         loop {
             tokio::select! {
@@ -308,10 +317,10 @@ impl Control {
                 () = &mut expired => break,
             }
         }
+
         match silent.first() {
             Some(endpoint) => {
-                let (endpoint, after) = (short(endpoint), begun.elapsed());
-                Err(Error::Timeout { endpoint, after, outcome_unknown: false })
+                Err(Error::Timeout { endpoint: short(endpoint), after: begun.elapsed(), outcome_unknown: false })
             }
             None => Err(distrusted.unwrap_or(Error::Unreachable { tried: refused })),
         }
@@ -329,6 +338,7 @@ impl Control {
         let mut expired = pin!(expired);
         let begun = Instant::now();
         let mut tried = Vec::new();
+
         for endpoint in self.order() {
             let exchange = self.exchange(method.clone(), &endpoint, path, body.clone(), deadline);
             let result = tokio::select! {
@@ -336,6 +346,7 @@ impl Control {
                 result = exchange => Some(result),
                 () = &mut expired => None,
             };
+
             match result {
                 Some(Ok((status, body))) => {
                     self.record_success(&endpoint);
@@ -346,15 +357,18 @@ impl Control {
                     None => tried.push((short(&endpoint), root(&error))),
                 },
                 Some(Err(error)) => {
-                    let (endpoint, why) = (short(&endpoint), root(&error));
+                    let endpoint = short(&endpoint);
+                    let why = root(&error);
                     return Err(Error::Lost { endpoint, why, outcome_unknown: true });
                 }
                 None => {
-                    let (endpoint, after) = (short(&endpoint), begun.elapsed());
+                    let endpoint = short(&endpoint);
+                    let after = begun.elapsed();
                     return Err(Error::Timeout { endpoint, after, outcome_unknown: true });
                 }
             }
         }
+
         Err(Error::Unreachable { tried })
     }
 
@@ -375,6 +389,7 @@ impl Control {
         if !body.is_empty() {
             request = request.header("content-type", "application/json").body(body.clone());
         }
+
         let Some(Watcher(watch)) = &self.watcher else { return exchange(request).await };
         let mut report = ExchangeReport {
             watch: watch.as_ref(),
@@ -385,11 +400,13 @@ impl Control {
             deadline,
             is_reported: false,
         };
+
         let result = exchange(request).await;
         match &result {
             Ok((status, body)) => report.report(Ok((*status, body))),
             Err(error) => report.report(Err(&root(error))),
         }
+
         result
     }
 
@@ -433,7 +450,8 @@ struct ExchangeReport<'a> {
 
 impl ExchangeReport<'_> {
     fn report(&mut self, response: Result<(u16, &[u8]), &str>) {
-        let (method, took) = (self.method.as_str(), self.begun.elapsed());
+        let method = self.method.as_str();
+        let took = self.begun.elapsed();
         (self.watch)(&Exchange { method, url: &self.url, sent: &self.sent, response, took });
         self.is_reported = true;
     }

@@ -44,7 +44,8 @@ impl Data {
             let share = if position + 1 < addresses.len() { left / 2 } else { left };
             match tokio::time::timeout(share, open(address, tls)).await {
                 Ok(Ok(stream)) => {
-                    let (address, limits) = (address.clone(), Limits::default());
+                    let address = address.clone();
+                    let limits = Limits::default();
                     return Ok(Data { stream, address, timeout, limits, received: Vec::new(), is_broken: false });
                 }
                 Ok(Err(error)) => match Distrust::behind(&error) {
@@ -54,6 +55,7 @@ impl Data {
                 Err(_) => tried.push((address.clone(), format!("timed out after {} ms", share.as_millis()))),
             }
         }
+
         Err(Error::Unreachable { tried })
     }
 
@@ -62,7 +64,8 @@ impl Data {
         socket.set_nonblocking(true)?;
         // Reads and writes are the same system calls as for TCP.
         let stream = DataStream::Plain(tokio::net::TcpStream::from_std(std::os::fd::OwnedFd::from(socket).into())?);
-        let (address, limits) = ("this node".into(), Limits::default());
+        let address = "this node".into();
+        let limits = Limits::default();
         Ok(Data { stream, address, timeout, limits, received: Vec::new(), is_broken: false })
     }
 
@@ -102,7 +105,9 @@ impl Data {
     /// Sends `requests` as a pipeline and returns their replies in order.
     pub async fn pipeline<A: AsRef<[u8]>>(&mut self, requests: &[Vec<A>]) -> Result<Vec<Value>, Error> {
         let mut bytes = Vec::new();
-        requests.iter().for_each(|args| encode_request(args, &mut bytes));
+        for args in requests {
+            encode_request(args, &mut bytes);
+        }
         self.values(&bytes, requests.len()).await
     }
 
@@ -115,14 +120,17 @@ impl Data {
     ) -> Result<(), Error> {
         let next = |input: &[u8]| {
             let end = skip_value(input)?;
-            end.into_iter().for_each(|end| take(&input[..end]));
+            if let Some(end) = end {
+                take(&input[..end]);
+            }
             Ok(end)
         };
         self.exchange(bytes, replies, next).await
     }
 
     async fn values(&mut self, bytes: &[u8], replies: usize) -> Result<Vec<Value>, Error> {
-        let (limits, mut values) = (self.limits, Vec::new());
+        let limits = self.limits;
+        let mut values = Vec::new();
         let next = |input: &[u8]| {
             let parsed = parse_value(input, &limits)?;
             Ok(parsed.map(|(value, consumed)| {
@@ -130,6 +138,7 @@ impl Data {
                 consumed
             }))
         };
+
         self.exchange(bytes, replies, next).await?;
         Ok(values)
     }
@@ -144,9 +153,11 @@ impl Data {
     ) -> Result<(), Error> {
         if self.is_broken {
             // Nothing was sent, so the outcome is known.
-            let (endpoint, why) = (self.address.clone(), "an earlier call failed".into());
+            let endpoint = self.address.clone();
+            let why = "an earlier call failed".into();
             return Err(Error::Lost { endpoint, why, outcome_unknown: false });
         }
+
         self.is_broken = true;
         let result = match tokio::time::timeout(self.timeout, self.write_and_read(bytes, replies, next)).await {
             Ok(result) => result,
@@ -165,13 +176,15 @@ impl Data {
         mut next: impl FnMut(&[u8]) -> Result<Option<usize>, ProtocolError>,
     ) -> Result<(), Error> {
         let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
-        let (received, address) = (&mut self.received, &self.address);
+        let received = &mut self.received;
+        let address = &self.address;
         let lost = |error: std::io::Error| match Distrust::behind(&error) {
             // The node verifies the client certificate after the client considers the handshake complete, so a
             // rejection surfaces here.
             Some(why @ Distrust::Refused(_)) => Error::Distrusted { endpoint: address.clone(), why },
             _ => Error::Lost { endpoint: address.clone(), why: root(&error), outcome_unknown: true },
         };
+
         let read = async {
             let mut taken = 0;
             loop {
@@ -188,10 +201,12 @@ impl Data {
                         }
                     }
                 }
+
                 received.drain(..parsed);
                 if taken == replies {
                     return Ok(());
                 }
+
                 received.reserve(READ_BYTES.max(received.len() / 2));
                 if reader.read_buf(received).await.map_err(lost)? == 0 {
                     let why = "closed by the server".into();
@@ -199,10 +214,12 @@ impl Data {
                 }
             }
         };
+
         let write = async {
             writer.write_all(bytes).await?;
             writer.flush().await
         };
+
         tokio::pin!(read, write);
         let mut is_written = false;
         loop {

@@ -37,8 +37,10 @@ impl Tls {
             let path = path.map_or("the system's CA certificates".into(), |path| path.display().to_string());
             move |why: String| Error::TlsFile { path, why }
         };
+
         let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
         let builder = builder.with_safe_default_protocol_versions().map_err(|e| failed(None)(e.to_string()))?;
+
         let builder = match &files.ca {
             None => builder.with_platform_verifier().map_err(|error| failed(None)(error.to_string()))?,
             Some(path) => {
@@ -49,6 +51,7 @@ impl Tls {
                 builder.with_root_certificates(roots)
             }
         };
+
         let config = match &files.identity {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
@@ -64,6 +67,7 @@ impl Tls {
                 })?
             }
         };
+
         Ok(Tls(Arc::new(config)))
     }
 
@@ -161,6 +165,7 @@ impl Distrust {
         if let Some(why) = explain(error) {
             return Distrust::Other(format!("the server's certificate {why}"));
         }
+
         match error {
             rustls::Error::InvalidCertificate(error) => match error {
                 CertificateError::UnknownIssuer => Distrust::UnknownAuthority,
