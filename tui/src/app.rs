@@ -144,12 +144,15 @@ impl App {
 
     /// Switches to playback mode, which is read-only.
     pub fn play(&mut self, speed: f64) {
-        (self.playing, self.read_only) = (Some(Playing { speed, is_over: false }), true);
+        self.playing = Some(Playing { speed, is_over: false });
+        self.read_only = true;
     }
 
     /// Records whether playback has reached the end of the recording.
     pub fn set_over(&mut self, is_over: bool) {
-        self.playing.iter_mut().for_each(|playing| playing.is_over = is_over);
+        if let Some(playing) = &mut self.playing {
+            playing.is_over = is_over;
+        }
     }
 
     /// Clears all data received from the cluster, but keeps the user's view settings.
@@ -179,8 +182,13 @@ impl App {
     pub fn switch(&mut self, context: String, protected: bool, read_only: bool) {
         self.forget();
         self.states.clear();
-        (self.context, self.protected, self.read_only) = (context, protected, protected || read_only);
-        (self.opened, self.partition, self.paused) = (None, 0, false);
+
+        self.context = context;
+        self.protected = protected;
+        self.read_only = protected || read_only;
+        self.opened = None;
+        self.partition = 0;
+        self.paused = false;
     }
 
     pub fn update(&mut self, event: Event) -> LoopEffect {
@@ -193,10 +201,16 @@ impl App {
             Event::Mouse(mouse) => return self.mouse(mouse),
             Event::Paste(text) => self.insert(text.trim_end_matches(['\r', '\n'])),
             Event::Resized { width, height } => {
-                (self.size, self.focus) = (Size { width, height }, None);
-                self.views.clone().into_iter().for_each(|pane| self.render(pane));
+                self.size = Size { width, height };
+                self.focus = None;
+                for pane in self.views.clone() {
+                    self.render(pane);
+                }
             }
-            Event::Tick { now, unix_ms } => (self.now, self.unix_ms) = (now, unix_ms),
+            Event::Tick { now, unix_ms } => {
+                self.now = now;
+                self.unix_ms = unix_ms;
+            }
             Event::Fetched(fetched) => self.fetched(*fetched),
             Event::Queried(result) => self.queried(result),
             Event::Response(response) => return self.on_response(response),
@@ -231,7 +245,7 @@ impl App {
     /// Returns `true` if the displayed data is current. A paused display counts as current, because the user froze it
     /// on purpose.
     pub fn is_current(&self) -> bool {
-        self.paused || self.error.is_none() && (self.status.is_none() || self.age() <= self.stale_after())
+        self.paused || (self.error.is_none() && (self.status.is_none() || self.age() <= self.stale_after()))
     }
 
     /// Returns `true` if current data shows that `node` is serving.
@@ -263,6 +277,7 @@ impl App {
     fn key(&mut self, key: KeyEvent) -> LoopEffect {
         self.notice = None;
         let action = keymap::action(key, self.place());
+
         // Bound control keys bypass text input, so that Ctrl-C always quits.
         let is_typed =
             !key.modifiers.contains(KeyModifiers::CONTROL) || !matches!(action, Some(Action::Quit | Action::Suspend));
@@ -272,6 +287,7 @@ impl App {
         if is_typed && let Some(prompt) = self.prompt.take() {
             return self.handle_prompt_key(prompt, key);
         }
+
         if self.help && !matches!(action, Some(Action::Quit | Action::Suspend)) {
             self.help = false;
             return LoopEffect::None;
@@ -338,7 +354,9 @@ impl App {
     fn back(&mut self) {
         let panes = self.panes().to_vec();
         if panes.iter().any(|pane| !self.state(*pane).filter.is_empty()) {
-            panes.into_iter().for_each(|pane| self.state_mut(pane).filter.clear());
+            for pane in panes {
+                self.state_mut(pane).filter.clear();
+            }
         } else if self.views.pop().is_none() && self.opened.take().is_none() {
             match self.screen {
                 Screen::Slots => self.screen = Screen::Overview,
@@ -349,9 +367,13 @@ impl App {
     }
 
     fn show(&mut self, screen: Screen) -> LoopEffect {
-        (self.screen, self.opened, self.focus, self.query_due) = (screen, None, None, Duration::ZERO);
+        self.screen = screen;
+        self.opened = None;
+        self.focus = None;
+        self.query_due = Duration::ZERO;
         self.views.clear();
         self.reload(Pane::Browser);
+
         if matches!(screen, Screen::Overview | Screen::Nodes | Screen::Browser) {
             LoopEffect::None
         } else {

@@ -164,6 +164,7 @@ pub fn plan_notice(plan: &Plan) -> Notice {
         counted(plan.moves.len(), "partition"),
         format_size(plan.bytes)
     ))];
+
     let fullness = |used: u64, of: u64| used as f64 / of as f64 * 100.0;
     let fullest = plan
         .shares
@@ -179,6 +180,7 @@ pub fn plan_notice(plan: &Plan) -> Notice {
             [share.used_bytes_before, share.used_bytes_after].map(|used| fullness(used, share.memory_bytes));
         of_those(format!("memory  fullest node: {}, {before:.0} % -> {after:.0} %", share.node))
     }));
+
     notice.extend(plan.warnings.iter().map(|warning| (Meaning::Warning, warning.clone())));
     notice.push(of_those(format!(
         "limit   {}/s per node, {} concurrent moves",
@@ -197,6 +199,7 @@ pub fn failover_notice(status: &ClusterStatus, node: &NodeStatus) -> Notice {
         ),
         (Meaning::Plain, "after   it stays in the cluster as a replica".into()),
     ];
+
     if status.replicas == 0 {
         notice.push((Meaning::Warning, "this cluster has no replicas, so failover is not possible".into()));
     } else if status.partitions_in_sync < status.partitions {
@@ -223,6 +226,7 @@ pub fn steering_notice(change: &ClusterChange, operation: &OperationStatus) -> N
         operation.moves_done,
         counted(operation.moves_total, "move")
     ))];
+
     match change {
         ClusterChange::Pause { .. } => notice.push(plain("no new moves start; running moves will finish".into())),
         ClusterChange::Resume { .. } => notice.push(plain("moves resume at the configured rate".into())),

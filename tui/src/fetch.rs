@@ -32,6 +32,7 @@ const ROWS_SHOWN: u16 = 200;
 pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) -> PollResult {
     let mut cluster = control.cluster().await;
     let responded_at = tokio::time::Instant::now();
+
     let wants = if cluster.is_ok() { wants } else { Wants::default() };
     let lines = LogQuery { age_ms: None, level: LogLevel::Trace, limit: ROWS_SHOWN.into() };
     let details = PollResult {
@@ -48,6 +49,7 @@ pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) 
         lines: fetch_if(wants.lines, control.log_lines(None, lines)).await,
         ..PollResult::failed(Duration::ZERO, String::new())
     };
+
     if responded_at.elapsed() > STATUS_AGE_MAX {
         cluster = control.cluster().await;
     }

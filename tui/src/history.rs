@@ -31,25 +31,32 @@ impl History {
         if responding.is_empty() {
             return self.gap(at);
         }
+
         // Totals over different sets of nodes cannot be subtracted to get a rate.
         if std::mem::replace(&mut self.responding, responding) != self.responding {
-            self.namespaces.values_mut().chain([&mut self.cluster]).for_each(|ring| ring.last = None);
+            for ring in self.namespaces.values_mut().chain([&mut self.cluster]) {
+                ring.last = None;
+            }
         }
         for node in status.nodes.iter().filter(|node| node.report.is_none()) {
             self.nodes.entry(node.name.clone()).or_default().gap(at);
         }
+
         let mut cluster = Totals::default();
         let mut namespaces: BTreeMap<&String, Totals> = BTreeMap::new();
         for (name, report) in reports() {
-            let (counters, limit) = (Counters::of(report), report.memory_limit_bytes);
+            let counters = Counters::of(report);
+            let limit = report.memory_limit_bytes;
             self.nodes.entry(name.clone()).or_default().push(at, counters, p99_us(report), memory_share(report));
             self.last_seen.insert(name.clone(), at);
+
             // The cluster total counts each client request once, on the node that received it.
             cluster.add(
                 Counters { ops: report.traffic.commands, passed_on: 0, ..counters },
                 report.memory_used_bytes,
                 limit,
             );
+
             for stats in &report.namespaces {
                 let counters = Counters {
                     uptime_ms: report.uptime_ms,
@@ -98,11 +105,9 @@ impl History {
 
     /// Records a poll without a response.
     pub fn gap(&mut self, at: Duration) {
-        self.nodes
-            .values_mut()
-            .chain(self.namespaces.values_mut())
-            .chain([&mut self.cluster])
-            .for_each(|ring| ring.gap(at));
+        for ring in self.nodes.values_mut().chain(self.namespaces.values_mut()).chain([&mut self.cluster]) {
+            ring.gap(at);
+        }
     }
 }
 
@@ -222,11 +227,13 @@ impl SampleRing {
     fn backfill(&mut self, at: Duration, nodes: &[&[HistorySample]], limit: u64, ops: fn(&HistorySample) -> f64) {
         let oldest_ms = nodes.iter().filter_map(|samples| samples.first()).map(|sample| sample.age_ms).max();
         let Some(seconds) = oldest_ms.map(|ms| (ms / 1000).min(SAMPLES as u64)) else { return };
+
         let sample = |age: u64| {
             let nearest = nodes.iter().filter_map(|samples| samples.iter().rfind(|sample| sample.age_ms >= age * 1000));
             let samples: Vec<&HistorySample> = nearest.collect();
             let sum = |value: fn(&HistorySample) -> f64| samples.iter().copied().map(value).sum::<f64>();
-            let (hits, misses) = (sum(|s| s.rates.hits_per_second), sum(|s| s.rates.misses_per_second));
+            let hits = sum(|s| s.rates.hits_per_second);
+            let misses = sum(|s| s.rates.misses_per_second);
             Sample {
                 ops_per_second: sum(ops),
                 hit_ratio: (hits + misses > 0.0).then(|| hits / (hits + misses)),
@@ -238,6 +245,7 @@ impl SampleRing {
                 compression_cores: 0.0,
             }
         };
+
         self.samples = (0..=seconds).rev().map(|age| (at.as_secs_f64() - age as f64, Some(sample(age)))).collect();
     }
 
@@ -249,11 +257,14 @@ impl SampleRing {
         count: usize,
         metric: fn(&Sample) -> Option<f64>,
     ) -> Vec<Option<f64>> {
-        let (start, step) = (end.as_secs_f64() - span.as_secs_f64(), span.as_secs_f64() / count as f64);
+        let start = end.as_secs_f64() - span.as_secs_f64();
+        let step = span.as_secs_f64() / count as f64;
         let mut values: Vec<Option<f64>> = vec![None; count];
+
         for ((from, _), (to, sample)) in self.samples.iter().zip(self.samples.iter().skip(1)) {
             let Some(value) = sample.as_ref().and_then(metric) else { continue };
-            let (first, end) = (((from - start) / step) as usize, ((to - start) / step).ceil() as usize);
+            let first = ((from - start) / step) as usize;
+            let end = ((to - start) / step).ceil() as usize;
             for slot in values.iter_mut().take(end).skip(first) {
                 *slot = Some(slot.unwrap_or(value).max(value));
             }
@@ -291,8 +302,10 @@ fn rates(before: Duration, old: Counters, at: Duration, new: Counters) -> Option
     if seconds <= 0.0 || new.uptime_ms < old.uptime_ms {
         return None;
     }
+
     let rate = |new: u64, old: u64| new.checked_sub(old).map(|delta| delta as f64 / seconds);
-    let (hits, misses) = (rate(new.hits, old.hits)?, rate(new.misses, old.misses)?);
+    let hits = rate(new.hits, old.hits)?;
+    let misses = rate(new.misses, old.misses)?;
     Some(Sample {
         // A multi-key request can be forwarded as several sub-requests, so the difference can be too low or even
         // negative.

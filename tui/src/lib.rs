@@ -148,23 +148,29 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
     let mut recorder = begin_recording(options)?;
     app.is_recorded = recorder.as_ref().map(|_| true);
     app.read_only |= options.read_only;
-    (app.contexts, app.commands) = (options.contexts.clone(), options.commands.clone());
+    app.contexts = options.contexts.clone();
+    app.commands = options.commands.clone();
     app.screen = options.screen;
     app.size = terminal.size().context("reading the terminal size")?;
     app.refresh = options.refresh;
+
     let opened = Instant::now();
     let mut keys = EventStream::new();
     let mut signals = Signals::listen().context("listening for signals")?;
     let mut frames = tokio::time::interval(FRAME);
     frames.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
     let mut poll = Some(start(&cluster, app.wants(), &recorder, opened));
     let mut poll_at = Instant::now();
     // Set if a refresh is requested during a poll, whose result may then be out of date.
     let mut is_repeated = false;
     let mut calls = FuturesUnordered::new();
     // The query that is running, and its future.
-    let (mut query, mut reading) = (None, FuturesUnordered::new());
-    let (mut is_drawn, mut drawn_at) = (false, Instant::now());
+    let mut query = None;
+    let mut reading = FuturesUnordered::new();
+    let mut is_drawn = false;
+    let mut drawn_at = Instant::now();
+
     loop {
         let event = tokio::select! {
             biased;
@@ -213,6 +219,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
             }
             _ = frames.tick() => Event::Tick { now: opened.elapsed(), unix_ms: unix_ms() },
         };
+
         // A tick changes the screen only when a new second begins.
         is_drawn &= matches!(event, Event::Tick { unix_ms, .. } if unix_ms / 1000 == app.unix_ms / 1000);
         match app.update(event) {
@@ -232,13 +239,16 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                     app.switch(name, other.protected, options.read_only);
                     poll.take().inspect(|poll| poll.abort());
                     reading.clear();
-                    (cluster, query, poll_at) = (other, None, Instant::now());
+                    cluster = other;
+                    query = None;
+                    poll_at = Instant::now();
                 }
                 Err(why) => app.notice = Some(why),
             },
             LoopEffect::Quit => return Ok(left(&app, LeftBy::Key, recorder)),
             LoopEffect::Suspend => *terminal = terminal::suspend(options.mouse)?,
         }
+
         if poll.is_none() && Instant::now() >= poll_at {
             poll = Some(start(&cluster, app.wants(), &recorder, opened));
         }
@@ -246,10 +256,12 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
             query = app.query();
             reading = query.iter().map(|query| query::run(cluster.clone(), query.clone())).collect();
         }
+
         // Typed text is drawn with the next tick if keys arrive faster than frames.
         if !is_drawn && (app.input.is_none() || drawn_at.elapsed() >= FRAME / 10) {
             terminal.draw(|frame| tab::draw(&app, frame)).context("drawing")?;
-            (is_drawn, drawn_at) = (true, Instant::now());
+            is_drawn = true;
+            drawn_at = Instant::now();
         }
     }
 }
@@ -275,17 +287,23 @@ fn start(cluster: &Cluster, wants: Wants, recorder: &Option<Recorder>, opened: I
 pub async fn record(options: Options) -> anyhow::Result<Left> {
     let mut recorder = begin_recording(&options)?.context("no recording file was specified")?;
     let mut signals = Signals::listen().context("listening for signals")?;
-    let (opened, mut failures) = (Instant::now(), 0);
-    let (mut last_error, mut needs_login) = (None, false);
+
+    let opened = Instant::now();
+    let mut failures = 0;
+    let mut last_error = None;
+    let mut needs_login = false;
+
     let by = loop {
         let wants = recorder.wants(Wants { history: recorder.done.polls == 0, ..Wants::default() }, opened.elapsed());
         let next = async {
             let fetched = fetch::poll(options.cluster.control.clone(), wants, opened).await;
             failures = if fetched.cluster.is_ok() { 0 } else { failures + 1 };
             recorder.note(&fetched);
-            (last_error, needs_login) = (fetched.cluster.err(), fetched.needs_login);
+            last_error = fetched.cluster.err();
+            needs_login = fetched.needs_login;
             tokio::time::sleep(fetch::pause(options.refresh, failures)).await;
         };
+
         tokio::select! {
             action = signals.next() => match action {
                 SignalAction::Interrupt => break LeftBy::Interrupt,
@@ -295,10 +313,12 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
             },
             () = next => {}
         }
+
         if recorder.done.broke_off.is_some() {
             break LeftBy::Key;
         }
     };
+
     Ok(Left { by, last_error, needs_login, recorded: Some(recorder.done) })
 }
 

@@ -79,6 +79,7 @@ impl Recorder {
         if is_whole {
             self.whole_at = Some(fetched.at);
         }
+
         let newest = fetched.log.iter().flatten().flatten().last().map(|event| event.seq);
         let is_known =
             |(seq, at): (u64, Duration)| newest == Some(seq) && fetched.at.saturating_sub(at) < REPEAT_INTERVAL;
@@ -88,6 +89,7 @@ impl Recorder {
             self.log = newest.map(|seq| (seq, fetched.at)).or(self.log);
             self.line(fetched)?;
         }
+
         self.done.polls += 1;
         Ok(())
     }
@@ -122,6 +124,7 @@ impl Recording {
     pub fn open(file: File) -> anyhow::Result<Recording> {
         let mut file = BufReader::new(file);
         let mut line = Vec::new();
+
         let mut offset = read_line(&mut file, &mut line)?;
         anyhow::ensure!(!line.starts_with(b"\x1f\x8b"), "the file is compressed: decompress it with gunzip first");
         let text = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&line);
@@ -130,12 +133,14 @@ impl Recording {
             .filter(|head: &RecordingHead| head.kind == KIND)
             .ok_or_else(|| anyhow::anyhow!("not a dcache top recording"))?;
         anyhow::ensure!(head.format <= FORMAT, "this recording was written by a newer dcache: upgrade to play it");
+
         let mut polls: Vec<(Duration, u64)> = Vec::new();
         loop {
             let length = read_line(&mut file, &mut line)?;
             if length == 0 {
                 break;
             }
+
             let text = line.trim_ascii();
             match serde_json::from_slice::<PollIndex>(text) {
                 Ok(PollIndex { at }) => polls.push((Duration::from_millis(at), offset)),
@@ -145,6 +150,7 @@ impl Recording {
             }
             offset += length;
         }
+
         anyhow::ensure!(!polls.is_empty(), "the recording contains no polls");
         Ok(Recording { head, file, polls })
     }

@@ -46,7 +46,8 @@ impl Player {
 
     /// Applies all polls up to the playback position.
     fn catch_up(&mut self, app: &mut App) -> anyhow::Result<()> {
-        let (until, to) = (self.recording.until(self.at), self.at);
+        let until = self.recording.until(self.at);
+        let to = self.at;
         while self.shown < until {
             let fetched = self.recording.poll(self.shown)?;
             self.at = fetched.at;
@@ -54,6 +55,7 @@ impl Player {
             app.update(Event::Fetched(Box::new(fetched)));
             self.shown += 1;
         }
+
         self.at = to;
         self.tick(app);
         app.set_over(self.at >= self.recording.ends_at());
@@ -105,15 +107,18 @@ async fn show(
     app.screen = screen;
     app.size = terminal.size().context("reading the terminal size")?;
     app.refresh = Duration::from_millis(head.refresh_ms);
+
     // Start at the first poll, so that the screen is not empty.
     let first = recording.poll_at(0);
     let mut player = Player { recording, speed, at: first, shown: 0 };
     player.catch_up(&mut app)?;
+
     let mut keys = EventStream::new();
     let mut signals = Signals::listen().context("listening for signals")?;
     let mut frames = tokio::time::interval(FRAME);
     frames.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut last = Instant::now();
+
     loop {
         terminal.draw(|frame| tab::draw(&app, frame)).context("drawing")?;
         let event = tokio::select! {
@@ -142,6 +147,7 @@ async fn show(
                 continue;
             }
         };
+
         match app.update(event) {
             LoopEffect::Quit => return Ok(LeftBy::Key),
             LoopEffect::Suspend => {

@@ -56,14 +56,20 @@ fn draw_widgets(app: &App, frame: &mut Frame<'_>) {
     }
     if area.width < 60 || area.height < 15 {
         small(app, frame, area);
-        return app.prompt.iter().for_each(|prompt| prompt::draw(app, prompt, frame, area));
+        if let Some(prompt) = &app.prompt {
+            prompt::draw(app, prompt, frame, area);
+        }
+        return;
     }
+
     let [top, tabs, body, bottom] = split(area);
     frame.render_widget(header::header(app, top.width), top);
     header::draw_tabs(app, frame, tabs);
+
     let whole = body;
     let [notice, body] = below_notice(app, body);
     frame.render_widget(Paragraph::new(silence(app, body.width)), notice);
+
     match (&app.status, app.screen) {
         _ if app.views.last() == Some(&Pane::Value) => key::draw(app, frame, body),
         _ if !app.views.is_empty() => lists::draw_focused(app, frame, body),
@@ -84,9 +90,11 @@ fn draw_widgets(app: &App, frame: &mut Frame<'_>) {
         (Some(_), Screen::Events | Screen::Browser | Screen::Logs) => lists::draw_focused(app, frame, body),
         (Some(_), Screen::Curve) => curve::draw(app, frame, body),
     }
+
     if app.status.is_some() && !app.is_current() {
         frame.buffer_mut().set_style(body, app.theme.old());
     }
+
     footer::draw(app, frame, bottom);
     if app.help {
         let lines = help::lines(app.place(), app.theme, usize::from(area.height).saturating_sub(2));
@@ -98,7 +106,10 @@ fn draw_widgets(app: &App, frame: &mut Frame<'_>) {
             area,
         );
     }
-    app.prompt.iter().for_each(|prompt| prompt::draw(app, prompt, frame, whole));
+
+    if let Some(prompt) = &app.prompt {
+        prompt::draw(app, prompt, frame, whole);
+    }
 }
 
 /// Splits `area` into the header, tabs, body and footer.
@@ -129,16 +140,19 @@ fn below_notice(app: &App, body: Rect) -> [Rect; 2] {
 fn silence(app: &App, width: u16) -> Vec<Line<'static>> {
     let Some(status) = app.status.as_ref().filter(|_| !app.is_current()) else { return Vec::new() };
     let why = app.error.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    let (seconds, at) = (app.age().as_secs(), clock(status.at_unix_ms));
+    let seconds = app.age().as_secs();
+    let at = clock(status.at_unix_ms);
     let what = match app.needs_login {
         true => "login expired; log in again with dcache login".to_owned(),
         false => format!("no response for {seconds} s"),
     };
+
     let text = format!(
         "{} {what}{why}. Showing data as of {at}Z from {}",
         app.theme.mark(Meaning::Critical),
         status.reported_by
     );
+
     let available = usize::from(width).saturating_sub(2);
     let lines = wrap(&text, available, 2).into_iter();
     lines.map(|line| Line::styled(format!(" {line}"), app.theme.style(Meaning::Critical))).collect()
@@ -167,7 +181,8 @@ fn short(text: &str, width: usize, theme: &Theme) -> String {
 }
 
 fn centre(area: Rect, width: u16, height: u16) -> Rect {
-    let (width, height) = (width.min(area.width), height.min(area.height));
+    let width = width.min(area.width);
+    let height = height.min(area.height);
     Rect { x: area.x + (area.width - width) / 2, y: area.y + (area.height - height) / 2, width, height }
 }
 
@@ -195,17 +210,20 @@ fn small(app: &App, frame: &mut Frame<'_>, area: Rect) {
         format!("{} {word} {}{paused}", app.theme.mark(meaning), app.context),
         app.theme.style(meaning),
     )];
+
     let sample = app.history.cluster.latest().filter(|_| app.is_current());
     let ops = sample.map_or("-".into(), |s| format_count(s.ops_per_second));
     let hit = sample.and_then(|s| s.hit_ratio).map_or("-".into(), |hit| format!("{:.1}%", hit * 100.0));
     let p99 = sample.and_then(|s| s.p99_us).map_or("-".into(), |us| format!("{:.2}ms", us / 1000.0));
     lines.push(Line::from(format!("ops/s {ops}  hit {hit}  p99 {p99}")));
+
     if !app.is_current() {
         lines.extend(silence(app, area.width));
     } else if let Some((meaning, text)) = app.status.as_ref().and_then(overview::operation) {
         lines.push(Line::styled(text, app.theme.style(meaning)));
     }
     lines.extend(app.notice.iter().map(|notice| Line::styled(notice.clone(), app.theme.style(Meaning::Warning))));
+
     for node in app.nodes() {
         let (state, meaning) = state(app, node);
         let ops = match app.serves(node) {
@@ -220,6 +238,7 @@ fn small(app: &App, frame: &mut Frame<'_>, area: Rect) {
         let text = format!("{} {:<10} {state:<8} {ops:>6}", app.theme.mark(meaning), node.name);
         lines.push(Line::styled(text, app.theme.style(meaning)));
     }
+
     frame.render_widget(Paragraph::new(lines), area);
 }
 

@@ -155,6 +155,7 @@ impl Table {
             })
         };
         let mut rows: Vec<&Row> = self.rows.iter().filter(|row| filter.is_empty() || matches(row)).collect();
+
         if let Some(index) = state.sort.filter(|index| *index < self.columns.len()) {
             let value = |row: &Row| row.cells[index].value.unwrap_or(f64::NEG_INFINITY);
             match self.columns[index].is_number {
@@ -220,12 +221,16 @@ impl<T> Builder<'_, T> {
 
     /// Sets each row's id and target.
     pub fn targets(mut self, target: impl Fn(&T) -> (String, Target)) -> Self {
-        self.table.rows.iter_mut().zip(self.items).for_each(|(row, item)| (row.id, row.target) = target(item));
+        for (row, item) in self.table.rows.iter_mut().zip(self.items) {
+            (row.id, row.target) = target(item);
+        }
         self
     }
 
     pub fn meanings(mut self, meaning: impl Fn(&T) -> Meaning) -> Self {
-        self.table.rows.iter_mut().zip(self.items).for_each(|(row, item)| row.meaning = meaning(item));
+        for (row, item) in self.table.rows.iter_mut().zip(self.items) {
+            row.meaning = meaning(item);
+        }
         self
     }
 

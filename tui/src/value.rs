@@ -92,8 +92,10 @@ impl JsonState {
                 } else if previous == b':' {
                     out.push(b' ');
                 }
+
                 self.depth += usize::from(matches!(byte, b'{' | b'['));
-                (self.in_string, previous) = (byte == b'"', byte);
+                self.in_string = byte == b'"';
+                previous = byte;
             }
             out.push(byte);
         }
@@ -169,7 +171,8 @@ fn folded(bytes: &[u8], width: usize) -> Vec<String> {
     let mut lines = Vec::new();
     for line in bytes.split_inclusive(|byte| *byte == b'\n') {
         let line = line.strip_suffix(b"\r\n").or(line.strip_suffix(b"\n")).unwrap_or(line);
-        let (mut current, mut used) = (String::new(), 0);
+        let mut current = String::new();
+        let mut used = 0;
         for c in escaped(line).chars() {
             let cells = width_of(c.encode_utf8(&mut [0; 4]));
             if used + cells > width {

@@ -25,6 +25,7 @@ impl App {
         let built_in = BUILT_IN.iter().filter_map(|syntax| syntax.split(' ').next()).map(String::from);
         let contexts = self.contexts.iter().flat_map(|name| [format!("ctx {name}"), format!("context {name}")]);
         let redis = self.commands.iter().filter(|command| command.effect != Effect::NeedsConnection);
+
         let mut lines: Vec<String> = Vec::new();
         for line in screens.chain(built_in).chain(contexts).chain(redis.map(|command| command.name.clone())) {
             if line.to_lowercase().starts_with(&text)
@@ -49,9 +50,11 @@ impl App {
         let args = split_command_line(line.as_bytes()).map_err(|_| "unbalanced quotes")?;
         let words: Vec<String> = args.iter().take(2).map(|arg| String::from_utf8_lossy(arg).to_lowercase()).collect();
         let Some(name) = words.first() else { return Ok(LoopEffect::None) };
+
         self.command_history.retain(|earlier| earlier != line);
         self.command_history.push(line.into());
         self.command_history.drain(..self.command_history.len().saturating_sub(HISTORY_MAX));
+
         let screen =
             Screen::ALL.iter().map(|(_, screen)| *screen).find(|screen| screen.title().eq_ignore_ascii_case(name));
         match (name.as_str(), &args[1..], screen) {
@@ -89,6 +92,7 @@ impl App {
                 }
             }
         }
+
         Ok(LoopEffect::None)
     }
 

@@ -23,7 +23,8 @@ impl CurveView {
     }
 
     pub fn set_advice(&mut self, advice: Result<Advice, String>, at: Duration) {
-        (self.advice, self.at) = (Some(advice), at);
+        self.advice = Some(advice);
+        self.at = at;
     }
 
     fn curves(&self) -> &[NamespaceCurve] {

@@ -51,6 +51,7 @@ impl App {
                 None => self.see(Meaning::Warning, "no metadata leader is known".into()),
             }
         }
+
         for node in &status.nodes {
             let Some(old) = before.nodes.iter().find(|old| old.id == node.id) else { continue };
             let name = &node.name;
@@ -68,6 +69,7 @@ impl App {
                 _ => {}
             }
         }
+
         self.notice_takeover(&before, status);
         self.status = Some(before);
     }
@@ -79,11 +81,13 @@ impl App {
         };
         let gained = |node: &&NodeStatus| i32::from(node.partitions) > before_of(node);
         let lost = |node: &&NodeStatus| !node.serves() && i32::from(node.partitions) < before_of(node);
+
         let heirs: Vec<&str> = status.nodes.iter().filter(gained).map(|node| node.name.as_str()).collect();
         let gone: Vec<&NodeStatus> = status.nodes.iter().filter(lost).collect();
         if heirs.is_empty() || gone.is_empty() {
             return;
         }
+
         let count: i32 = gone.iter().map(|node| before_of(node) - i32::from(node.partitions)).sum();
         let gone: Vec<&str> = gone.iter().map(|node| node.name.as_str()).collect();
         self.see(

@@ -70,6 +70,7 @@ impl App {
         let LineInput { purpose, before, after, completions, recalled } = &mut input;
         let cycled = std::mem::take(completions);
         let mut text = String::new();
+
         match (key.code, key.modifiers.contains(KeyModifiers::CONTROL)) {
             (KeyCode::Esc, _) => {
                 if let Purpose::Filter(pane) = purpose {
@@ -84,7 +85,11 @@ impl App {
             },
             (KeyCode::Backspace, _) | (KeyCode::Char('h'), true) => _ = before.pop(),
             (KeyCode::Delete, _) if !after.is_empty() => _ = after.remove(0),
-            (KeyCode::Left, _) => before.pop().into_iter().for_each(|c| after.insert(0, c)),
+            (KeyCode::Left, _) => {
+                if let Some(c) = before.pop() {
+                    after.insert(0, c);
+                }
+            }
             (KeyCode::Right, _) if !after.is_empty() => before.push(after.remove(0)),
             (KeyCode::Home, _) | (KeyCode::Char('a'), true) => after.insert_str(0, &std::mem::take(before)),
             (KeyCode::End, _) | (KeyCode::Char('e'), true) => before.push_str(&std::mem::take(after)),
@@ -92,19 +97,22 @@ impl App {
             (KeyCode::Char('w'), true) => before.truncate(before.trim_end().rfind(' ').map_or(0, |space| space + 1)),
             (KeyCode::Up | KeyCode::Down, _) if *purpose == Purpose::Command => {
                 let history = &self.command_history;
-                *recalled =
-                    recalled.saturating_add_signed(if key.code == KeyCode::Up { 1 } else { -1 }).min(history.len());
-                (*before, *after) =
-                    (history.get(history.len() - *recalled).cloned().unwrap_or_default(), String::new());
+                let step = if key.code == KeyCode::Up { 1 } else { -1 };
+                *recalled = recalled.saturating_add_signed(step).min(history.len());
+                *before = history.get(history.len() - *recalled).cloned().unwrap_or_default();
+                *after = String::new();
             }
             (KeyCode::Tab, _) if *purpose == Purpose::Command => {
                 *completions =
                     if cycled.len() > 1 { [&cycled[1..], &cycled[..1]].concat() } else { self.completions(before) };
-                completions.first().into_iter().for_each(|first| before.clone_from(first));
+                if let Some(first) = completions.first() {
+                    before.clone_from(first);
+                }
             }
             (KeyCode::Char(c), false) => text.push(c),
             _ => {}
         }
+
         self.input = Some(input);
         self.insert(&text);
         LoopEffect::None
@@ -120,7 +128,8 @@ impl App {
     fn apply_filter(&mut self) {
         if let Some(LineInput { purpose: Purpose::Filter(pane), before, after, .. }) = &self.input {
             let state = self.states.entry(*pane).or_default();
-            (state.filter, state.selected) = (format!("{before}{after}"), None);
+            state.filter = format!("{before}{after}");
+            state.selected = None;
         }
     }
 

@@ -59,10 +59,12 @@ impl App {
             Ok(_) => self.failures = 0,
             Err(_) => self.failures += 1,
         }
+
         // While paused, discard the result so that the display stays frozen. The header shows PAUSED.
         if self.paused {
             return;
         }
+
         self.needs_login = fetched.needs_login;
         match fetched.cluster {
             Ok(mut status) => {
@@ -86,6 +88,7 @@ impl App {
                 self.history.gap(fetched.at);
             }
         }
+
         match fetched.partitions {
             Some(Ok(table)) => {
                 self.partitions_error = None;
@@ -94,6 +97,7 @@ impl App {
             Some(Err(why)) => self.partitions_error = Some(why),
             None => {}
         }
+
         self.log = fetched.log.or(self.log.take());
         match fetched.operations {
             Some(Ok(all)) => {
@@ -103,9 +107,11 @@ impl App {
             Some(Err(why)) => self.operations_error = Some(why),
             None => {}
         }
+
         if let Some(advice) = fetched.advice {
             self.curve.set_advice(advice, fetched.at);
         }
+
         if let Some(usage) = fetched.usage {
             self.usage_due = fetched.at + USAGE_INTERVAL;
             self.hot_keys = usage.hot.as_ref().map(|hot| hot.items.clone()).unwrap_or_default();
@@ -113,6 +119,7 @@ impl App {
             self.store(Pane::Groups, usage.groups.map(|groups| keys::groups(&self.theme, &groups)));
             self.store(Pane::Largest, usage.largest.map(|largest| keys::largest(&largest)));
         }
+
         match fetched.namespaces {
             Some(Ok(namespaces)) => {
                 self.tables.remove(&Pane::Namespaces);
@@ -121,6 +128,7 @@ impl App {
             Some(Err(why)) => self.store(Pane::Namespaces, Err(why)),
             None => {}
         }
+
         if let Some(clients) = fetched.clients {
             self.store(Pane::Clients, clients.map(|clients| activity::clients(&self.theme, &clients)));
         }
@@ -132,6 +140,7 @@ impl App {
         if let Some(lines) = fetched.lines {
             self.store(Pane::Logs, lines.map(|lines| activity::logs(&lines)));
         }
+
         // Tie the cursor to its node, so that a change of order cannot redirect an action.
         if self.state(Pane::Nodes).selected.is_none() {
             self.select(Pane::Nodes, |at| at);

@@ -74,6 +74,7 @@ impl App {
         if self.is_too_small_to_prompt() {
             return self.refuse(format!("terminal too small; run: {}", self.cli_command(&change)));
         }
+
         let notice = self.preview(&change);
         let call = match change.clone() {
             ClusterChange::Drain { node } => {
@@ -97,10 +98,11 @@ impl App {
     /// Handles a key press while a prompt is open.
     pub(super) fn handle_prompt_key(&mut self, mut prompt: PendingChange, key: KeyEvent) -> LoopEffect {
         let is_enter = key.code == KeyCode::Enter && matches!(prompt.stage, Stage::Confirming(_));
-        let is_yes = matches!(key.code, KeyCode::Char('y' | 'Y')) || is_enter && prompt.is_yes_selected;
+        let is_yes = matches!(key.code, KeyCode::Char('y' | 'Y')) || (is_enter && prompt.is_yes_selected);
         let is_no =
-            matches!(key.code, KeyCode::Esc | KeyCode::Char('n' | 'N' | 'q')) || is_enter && !prompt.is_yes_selected;
+            matches!(key.code, KeyCode::Esc | KeyCode::Char('n' | 'N' | 'q')) || (is_enter && !prompt.is_yes_selected);
         let is_turn = matches!(key.code, KeyCode::Left | KeyCode::Right | KeyCode::Tab | KeyCode::BackTab);
+
         match prompt.stage {
             Stage::Done | Stage::Failed => return LoopEffect::None,
             Stage::Confirming(call) if is_yes && !self.is_too_small_to_prompt() => {
@@ -158,12 +160,14 @@ impl App {
         if let Some((meaning, text)) = first.clone() {
             self.see(meaning, format!("requested here: {}: {text}", change.name()));
         }
+
         let begun = matches!((&change, &result), (ClusterChange::Drain { .. }, Ok(_)));
         if change.request().is_some() {
             self.reload(Pane::Browser);
             self.reload(Pane::Value);
             self.query_due = std::time::Duration::ZERO;
         }
+
         match (&change, result) {
             (_, Ok(Accepted::Operation(status))) if !self.paused => self.learn(*status),
             (ClusterChange::Command { name, .. }, Ok(Accepted::Reply(reply))) => {
@@ -173,9 +177,11 @@ impl App {
             }
             _ => {}
         }
+
         match &mut self.prompt {
             Some(prompt) if prompt.change == change && prompt.stage == Stage::Running && !begun => {
-                (prompt.stage, prompt.notice) = (stage, notice);
+                prompt.stage = stage;
+                prompt.notice = notice;
             }
             Some(prompt) if prompt.change == change && prompt.stage == Stage::Running => {
                 // Switch to the Rebalance screen, which shows the drain's progress.
@@ -186,6 +192,7 @@ impl App {
             // The user has closed this prompt, so report the result in the footer.
             _ => self.notice = first.map(|(_, text)| format!("{}: {text}", change.name())),
         }
+
         // Refresh even after a failure, because the change may still have been applied.
         LoopEffect::FetchNow
     }

@@ -57,7 +57,8 @@ impl App {
     }
 
     pub fn selected(&self, pane: Pane) -> Option<Row> {
-        let (table, state) = (self.table(pane), self.state(pane));
+        let table = self.table(pane);
+        let state = self.state(pane);
         let rows = table.listed(&state);
         rows.get(state.position(&rows)).copied().cloned()
     }
@@ -83,9 +84,11 @@ impl App {
 
     /// Moves the cursor to the row that `to` computes from its current position.
     pub(super) fn select(&mut self, pane: Pane, to: impl Fn(usize) -> usize) {
-        let (table, state) = (self.table(pane), self.state(pane));
+        let table = self.table(pane);
+        let state = self.state(pane);
         let rows = table.listed(&state);
         let index = to(state.position(&rows)).min(rows.len().saturating_sub(1));
+
         // At the top of a live list, the cursor stays on the newest row.
         let is_live = matches!(pane, Pane::Logs | Pane::Events | Pane::Trace | Pane::Slow | Pane::Large);
         let selected = rows.get(index).filter(|_| index > 0 || !is_live).map(|row| (index, row.id.clone()));
@@ -108,9 +111,11 @@ impl App {
             }
             Action::Sort(by) => {
                 // The position after the last column stands for the order of the source.
-                let (count, state) = (self.table(pane).columns.len(), self.state_mut(pane));
+                let count = self.table(pane).columns.len();
+                let state = self.state_mut(pane);
                 let next = (state.sort.unwrap_or(count) as isize + by).rem_euclid(count as isize + 1) as usize;
-                (state.sort, state.reverse) = ((next < count).then_some(next), false);
+                state.sort = (next < count).then_some(next);
+                state.reverse = false;
             }
             Action::Reverse => self.state_mut(pane).reverse ^= true,
             Action::Details => self.open_details(pane),
@@ -124,12 +129,14 @@ impl App {
             return LoopEffect::None;
         }
         self.notice = None;
+
         let pointer = Position::new(event.column, event.row);
         let click = self.clicks.borrow().iter().rev().find(|(area, _)| area.contains(pointer)).map(|found| found.1);
         let focused = self.focused();
         if let Some(Click::Pane(pane) | Click::Heading(pane, _) | Click::Row(pane, _)) = click {
             self.focus = Some(pane);
         }
+
         match (event.kind, click) {
             (MouseEventKind::ScrollUp, _) => return self.act(Action::Down(-1)),
             (MouseEventKind::ScrollDown, _) => return self.act(Action::Down(1)),
@@ -138,7 +145,8 @@ impl App {
             (_, Some(Click::Partition(partition))) => self.partition = partition,
             (_, Some(Click::Heading(pane, column))) => {
                 let state = self.state_mut(pane);
-                (state.sort, state.reverse) = (Some(column), state.sort == Some(column) && !state.reverse);
+                state.reverse = state.sort == Some(column) && !state.reverse;
+                state.sort = Some(column);
             }
             (_, Some(Click::Row(pane, index))) => {
                 let state = self.state(pane);
@@ -177,7 +185,10 @@ impl App {
     fn open_row(&mut self, pane: Pane) -> LoopEffect {
         let Some(row) = self.selected(pane) else { return LoopEffect::None };
         match row.target {
-            Target::Node(name) => (self.screen, self.opened) = (Screen::Nodes, Some(name)),
+            Target::Node(name) => {
+                self.screen = Screen::Nodes;
+                self.opened = Some(name);
+            }
             Target::Key(key) => self.open_key(key, false),
             Target::ReportedKey(name) => self.open_reported_key(&name),
             Target::Group(pattern) => {

@@ -88,11 +88,14 @@ impl Pages {
 
     /// Renders the current page of a string of `length` bytes, and notes where the next page starts.
     fn render(&mut self, title: &str, page: &[u8], length: usize, width: u16) -> Table {
-        let (offset, mut json) = (self.offset(), self.start().1);
+        let offset = self.offset();
+        let mut json = self.start().1;
         let format = *self.format.get_or_insert_with(|| Format::detect(page));
         let lines = value::lines(page, offset, format, json, usize::from(width).max(20) - 4);
+
         json.indent(page);
         self.next = Some(offset + page.len()).filter(|end| *end < length).map(|end| (end.to_string(), json));
+
         Table::lines(format!("{title} ({}{})", format.name(), self.label()), &lines)
     }
 }
@@ -101,7 +104,9 @@ impl App {
     /// Returns the read that the visible view is waiting for.
     pub fn query(&self) -> Option<Query> {
         let is_due = self.now >= self.query_due && !self.paused;
-        let (browser, key) = (&self.browser, &self.key);
+        let browser = &self.browser;
+        let key = &self.key;
+
         match self.queried_pane()? {
             Pane::Browser if !browser.pages.is_loaded => Some(Query::Scan {
                 filter: browser.filter.clone(),
@@ -124,7 +129,10 @@ impl App {
         let Some(pane) = self.queried_pane() else { return };
         self.query_due = self.now + if pane == Pane::Trace { TRACE_INTERVAL } else { CONNECTIONS_INTERVAL };
         self.text.command = None;
-        self.pages(pane).into_iter().for_each(|pages| pages.is_loaded = true);
+        if let Some(pages) = self.pages(pane) {
+            pages.is_loaded = true;
+        }
+
         let table = match result {
             // Keep the rows that were read before the error.
             Err(why) => Table { warning: Some(why), placeholder: String::new(), ..self.table(pane).into_owned() },
@@ -138,7 +146,9 @@ impl App {
             Ok(QueryResult::Key(page)) => {
                 let view = &mut self.key;
                 view.pages.next = page.next.clone().map(|cursor| (cursor, JsonState::default()));
-                (view.key, view.is_reported, view.read_at_ms) = (page.listed.key.clone(), false, self.unix_ms);
+                view.key = page.listed.key.clone();
+                view.is_reported = false;
+                view.read_at_ms = self.unix_ms;
                 view.page = Some(page);
                 return self.render(pane);
             }
@@ -149,6 +159,7 @@ impl App {
                 requests.splice(..0, found.items.into_iter().rev());
                 requests.truncate(TRACED_MAX);
                 *skipped += found.left_out;
+
                 let subject: String =
                     [&filter.key, &filter.group, &filter.client].into_iter().flatten().cloned().collect();
                 let skipped =
@@ -157,6 +168,7 @@ impl App {
                 rows::activity::timed(&title, requests, "waiting for requests ...").without(&found.missing)
             }
         };
+
         self.tables.insert(pane, table);
     }
 
@@ -257,7 +269,11 @@ impl App {
 
     /// Discards the current page, so that it is read again.
     pub(super) fn reload(&mut self, pane: Pane) {
-        self.pages(pane).into_iter().for_each(|pages| (pages.is_loaded, pages.next) = (pane == Pane::Text, None));
+        if let Some(pages) = self.pages(pane) {
+            pages.is_loaded = pane == Pane::Text;
+            pages.next = None;
+        }
+
         self.tables.remove(&pane);
         match pane {
             Pane::Browser => self.browser.keys.clear(),
@@ -283,6 +299,7 @@ impl App {
                 keys.sort_by(|a, b| a.key.name.cmp(&b.key.name));
                 // A scan may return a key twice.
                 keys.dedup_by(|a, b| a.key == b.key);
+
                 let namespace =
                     filter.namespace.as_ref().map(|(name, _)| format!("namespace {name}, ")).unwrap_or_default();
                 let (progress, placeholder) = if pages.is_loaded {
@@ -306,6 +323,7 @@ impl App {
             }
             _ => return,
         };
+
         self.tables.insert(pane, table);
     }
 

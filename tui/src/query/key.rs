@@ -45,6 +45,7 @@ pub async fn read(cluster: &Cluster, mut key: KeyRef, is_reported: bool, cursor:
         also_in.retain(|database| *database != key.database);
         data = connect(cluster, key.database).await?;
     }
+
     let kind = text(&call(&mut data, &[b"TYPE", &key.name]).await?);
     let listed = attributes(&mut data, key.database, std::slice::from_ref(&key.name)).await?.remove(0);
     let location = cluster.control.locate(key.database, &key.name).await.map_err(describe)?;
@@ -76,6 +77,7 @@ async fn read_content(data: &mut Data, kind: &str, cursor: &str, page: &mut KeyP
         "stream" => ("XLEN", "XRANGE", ["ID", "FIELDS"]),
         other => return Err(format!("this version cannot show a value of type {other}")),
     };
+
     let name = &page.listed.key.name[..];
     page.length = call(data, &[length.as_bytes(), name]).await?.as_integer().unwrap_or_default() as usize;
     let element_bytes = page.listed.bytes.unwrap_or_default() as usize / page.length.max(1);
@@ -83,6 +85,7 @@ async fn read_content(data: &mut Data, kind: &str, cursor: &str, page: &mut KeyP
         "string" => PAGE_BYTES,
         _ => (ELEMENT_BYTES_PER_PAGE / element_bytes.max(1)).clamp(1, ELEMENTS_PER_PAGE),
     };
+
     let cursor = if cursor.is_empty() { "0" } else { cursor };
     let start: usize = cursor.parse().unwrap_or_default();
     let range = match kind {
@@ -100,7 +103,8 @@ async fn read_content(data: &mut Data, kind: &str, cursor: &str, page: &mut KeyP
     let elements = match kind {
         "string" => {
             let bytes = first_page(reply.as_bytes().unwrap_or_default());
-            (page.next, page.content) = (after(bytes.len()), Content::Bytes(bytes.into()));
+            page.next = after(bytes.len());
+            page.content = Content::Bytes(bytes.into());
             return Ok(());
         }
         "list" => (start..).zip(items).map(|(index, item)| [index.to_string().into(), item]).collect(),
@@ -114,7 +118,8 @@ async fn read_content(data: &mut Data, kind: &str, cursor: &str, page: &mut KeyP
             entries
         }
     };
-    (page.next, page.content) = (next, Content::Elements(headings, elements));
+    page.next = next;
+    page.content = Content::Elements(headings, elements);
     Ok(())
 }
 

@@ -58,15 +58,18 @@ pub async fn keys(
     let is_inside = |key: &Vec<u8>| {
         filter.namespace.as_ref().is_none_or(|(name, specs)| namespace_of(specs, filter.database, key) == name)
     };
+
     // The first result comes early. Later ones are rarer, because each needs a connection.
     let deadline = Instant::now() + PARTIAL_AFTER * if cursor.is_empty() { 1 } else { 10 };
-    let (mut names, mut next) = (Vec::new(), Some(if cursor.is_empty() { "0".into() } else { cursor }));
+    let mut names = Vec::new();
+    let mut next = Some(if cursor.is_empty() { "0".into() } else { cursor });
     while let Some(cursor) = &next {
         let reply =
             call(&mut data, &[b"SCAN", cursor.as_bytes(), b"MATCH", filter.glob(), b"COUNT", STEP_KEYS]).await?;
         let found;
         (found, next) = scanned(&reply)?;
         names.extend(found.into_iter().filter(is_inside));
+
         if names.len() >= count || Instant::now() >= deadline {
             break;
         }

@@ -31,12 +31,14 @@ pub fn connections(list: &str, filter: &str) -> Table {
     }
     let warning =
         (lines.len() > CONNECTIONS_MAX).then(|| format!("showing the first {CONNECTIONS_MAX}; / searches all"));
+
     type Fields<'a> = Vec<(&'a str, &'a str)>;
     let rows: Vec<Fields<'_>> = (lines.iter().take(CONNECTIONS_MAX))
         .map(|line| line.split(' ').filter_map(|field| field.split_once('=')).collect())
         .collect();
     let field = |row: &Fields<'_>, name: &str| or_dash(row.iter().find(|field| field.0 == name).map(|field| field.1));
     let number = |row: &Fields<'_>, name: &str| field(row, name).parse::<f64>().ok();
+
     let table = Table::of(format!("Connections ({count})"), &rows)
         .text("ADDRESS", 0, |row| field(row, "addr"))
         .text("NAME", 1, |row| field(row, "name"))

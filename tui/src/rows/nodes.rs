@@ -31,6 +31,7 @@ pub fn nodes(app: &App) -> Table {
         }
     };
     let role = |node: &NodeStatus| if node.leader { Some("leader") } else { node.voter.then_some("voter") };
+
     per_node(app, format!("Nodes ({})", app.nodes().len()))
         .text("ZONE", 7, |node| or_dash(Some(&node.zone)))
         .text_cells("STATE", 1, &|node| {
@@ -56,8 +57,10 @@ pub fn owners(app: &App) -> Table {
     let ops =
         |node: &NodeStatus| app.report(node).and(app.history.nodes.get(&node.name)?.latest()).map(|s| s.ops_per_second);
     let share = |value: &dyn Fn(&NodeStatus) -> Option<f64>| app.nodes().iter().filter_map(value).sum::<f64>().max(1.0);
-    let (partitions, all_ops) = (share(&|node| Some(node.partitions.into())), share(&ops));
+    let partitions = share(&|node| Some(node.partitions.into()));
+    let all_ops = share(&ops);
     let width = (usize::from(app.size.width) / 7).min(30);
+
     per_node(app, "Balance".into())
         .number("PRIMARY", 1, whole, |node| Some(node.partitions.into()))
         .number("REPLICA", 4, whole, |node| Some(node.backups.into()))
@@ -89,6 +92,7 @@ pub fn replicas(app: &App) -> Table {
     for link in app.nodes().iter().flat_map(|from| links(app, from)) {
         *building.entry(&link.node).or_default() += f64::from(link.building);
     }
+
     let stat = |node: &NodeStatus, value: fn(&NodeReport) -> u64| Some(value(app.report(node)?) as f64);
     per_node(app, format!("Replicas  {in_sync} of {all} partitions fully in sync"))
         .number("PRIMARY", 1, whole, |node| Some(node.partitions.into()))

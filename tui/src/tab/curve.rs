@@ -27,6 +27,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let draw_lines = |lines: Vec<Line<'static>>, frame: &mut Frame<'_>| {
         frame.render_widget(Paragraph::new(lines).block(app.theme.block("Miss ratio by memory (dcache advise)")), area);
     };
+
     let advice = match &app.curve.advice {
         None => return draw_lines(vec![Line::from(" querying nodes ...")], frame),
         Some(Err(why)) => {
@@ -34,6 +35,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
         }
         Some(Ok(advice)) => advice,
     };
+
     let Some(curve) = app.curve.shown() else {
         let width = usize::from(area.width).saturating_sub(4);
         let open = advice.open.iter().flat_map(|why| wrap(why, width, 3));
@@ -43,10 +45,12 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     if area.height < SIZES_HEIGHT + CHART_HEIGHT_MIN {
         return sizes(app, curve, frame, area);
     }
+
     let [top, bottom] = Layout::vertical([Constraint::Min(5), Constraint::Length(SIZES_HEIGHT)]).areas(area);
     let shares =
         if area.width >= WIDE { [Constraint::Fill(1); 2] } else { [Constraint::Fill(1), Constraint::Length(0)] };
     let [left, right] = Layout::horizontal(shares).areas(bottom);
+
     chart(app, curve, frame, top);
     sizes(app, curve, frame, left);
     if right.width > 0 {
@@ -58,7 +62,8 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
 /// misses by a similar amount.
 fn ratio_at(points: &[CurvePoint], times: f64) -> Option<f64> {
     let after = points.iter().position(|point| point.times >= times)?;
-    let (before, after) = (points.get(after.checked_sub(1)?)?, points.get(after)?);
+    let before = points.get(after.checked_sub(1)?)?;
+    let after = points.get(after)?;
     let part = (times / before.times).log2() / (after.times / before.times).log2();
     Some(before.miss_ratio.share + (after.miss_ratio.share - before.miss_ratio.share) * part)
 }
@@ -68,18 +73,21 @@ fn chart(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
         "Miss ratio of {} by memory, estimated (dcache advise)",
         super::short(&curve.namespace, 30, &app.theme)
     );
-    let (width, height) =
-        (usize::from(area.width).saturating_sub(AXIS + 4), usize::from(area.height).saturating_sub(4));
+
+    let width = usize::from(area.width).saturating_sub(AXIS + 4);
+    let height = usize::from(area.height).saturating_sub(4);
     let most = curve.points.last().map_or(1.0, |point| point.times);
     let highest = curve.points.iter().map(|point| point.miss_ratio.share).fold(0.01, f64::max);
     let rows = plot(&app.theme, |x| Some(ratio_at(&curve.points, x * most)? / highest), width, height, false);
     let chosen = app.curve.chosen();
     let column = |times: f64| ((times / most * width as f64) as usize).min(width.saturating_sub(1));
     let cursor = chosen.map(|point| column(point.times));
+
     let (tick, side, line, corner, bar) = match app.theme.ascii {
         true => ("+", "|", "-", "+", ':'),
         false => ("┤", "│", "─", "└", '┊'),
     };
+
     let mut lines: Vec<Line<'static>> = Vec::new();
     for (number, row) in rows.iter().enumerate() {
         let share = match number {
@@ -96,6 +104,7 @@ fn chart(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
         let row: String = row.chars().enumerate().map(cell).collect();
         lines.push(Span::styled(axis, app.theme.old()) + Span::styled(row, app.theme.style(Meaning::Series(0))));
     }
+
     lines.push(Line::styled(format!("{corner:>7}{}", line.repeat(width)), app.theme.old()));
     let mut labels = "0".to_string();
     for point in curve.points.iter().filter(|point| point.times >= 1.0) {
@@ -106,6 +115,7 @@ fn chart(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
         }
     }
     lines.push(Line::styled(format!("{:>7}{labels}", ""), app.theme.old()));
+
     frame.render_widget(Paragraph::new(lines).block(app.theme.block(title)), area);
 }
 
@@ -113,6 +123,7 @@ fn sizes(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
     let around = if app.theme.ascii { "+-" } else { "±" };
     let chosen = app.curve.chosen().map(|point| point.times);
     let title = format!("Estimates: {}", super::short(&curve.namespace, 30, &app.theme));
+
     let mut lines = vec![Line::from(format!("  {:>9}{:>16}{:>8}  {:>12}", "MEMORY", "MISS", "HIT", "BACKEND LOAD"))];
     for point in &curve.points {
         let load = match point.times == 1.0 {
@@ -129,6 +140,7 @@ fn sizes(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
         );
         lines.push(Line::styled(text, app.theme.style(if is_chosen { Meaning::Selected } else { Meaning::Plain })));
     }
+
     frame.render_widget(Paragraph::new(lines).block(app.theme.block(title)), area);
 }
 

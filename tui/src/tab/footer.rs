@@ -26,6 +26,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
         _ if app.notice.is_none() => draw_hints(app, frame, area),
         _ => {}
     }
+
     let Some(notice) = &app.notice else { return };
     let width = usize::from(area.width) - 2;
     let lines = wrap(&super::short(&escape_unsafe(notice, &[]), width * (NOTICE_LINES_MAX - 1), &app.theme), width, 0);
@@ -41,6 +42,7 @@ fn draw_input(app: &App, input: &LineInput, frame: &mut Frame<'_>, area: Rect) {
     let is_command = input.purpose == Purpose::Command;
     let label =
         if is_command && app.database() != 0 { format!(" [{}]{label}", app.database()) } else { format!(" {label}") };
+
     let hint = match input.completions.as_slice() {
         _ if !is_command || input.before.is_empty() => hint.into(),
         [_, others @ ..] if !others.is_empty() => others.join("  "),
@@ -49,29 +51,32 @@ fn draw_input(app: &App, input: &LineInput, frame: &mut Frame<'_>, area: Rect) {
             _ => app.syntax(&input.before).unwrap_or_default().into(),
         },
     };
+
     // Scroll a long line, so that the cursor stays visible.
-    let (before, mut cursor) = (escape_unsafe(&input.before, &[]), label.len());
+    let before = escape_unsafe(&input.before, &[]);
+    let mut cursor = label.len();
     let hidden = before.trim_end_matches(|c: char| {
         cursor += width_of(c.encode_utf8(&mut [0; 4]));
         cursor + 8 < area.width.into()
     });
+
     let start = Span::styled(label, app.theme.style(Meaning::Selected)) + Span::raw(&before[hidden.len()..]);
     frame.set_cursor_position((area.x + start.width() as u16, area.y));
-    frame.render_widget(
-        start + Span::raw(escape_unsafe(&input.after, &[])) + Span::styled(format!("   {hint}"), app.theme.old()),
-        area,
-    );
+    let after = Span::raw(escape_unsafe(&input.after, &[]));
+    let hint = Span::styled(format!("   {hint}"), app.theme.old());
+    frame.render_widget(start + after + hint, area);
 }
 
 fn draw_hints(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let mut used = QUIT.len() + 1;
     let hints = keymap::bindings(app.place())
         .map(|binding| (binding.hint, binding.keys[0].1))
-        .filter(|(hint, action)| !(hint.is_empty() || app.read_only && action.is_change()))
+        .filter(|(hint, action)| !(hint.is_empty() || (app.read_only && action.is_change())))
         .take_while(|(hint, _)| {
             used += hint.len() + 2;
             used <= area.width.into()
         });
+
     let mut x = area.x + 1;
     for (hint, action) in hints.chain([(QUIT, Action::Quit)]) {
         let (key, label) = hint.split_at(hint.find(' ').unwrap_or_default());

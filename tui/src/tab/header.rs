@@ -31,6 +31,7 @@ pub fn header(app: &App, width: u16) -> Line<'static> {
         Span::raw("  "),
         Span::styled(format!("{} {word}", app.theme.mark(meaning)), style),
     ];
+
     if let Some(status) = &app.status {
         let served = match app.is_current() {
             true => status.nodes.iter().filter(|node| node.serves()).count().to_string(),
@@ -50,6 +51,7 @@ pub fn header(app: &App, width: u16) -> Line<'static> {
     if app.read_only && app.playing.is_none() && width >= 80 {
         spans.push(Span::styled("  read-only", app.theme.style(Meaning::Warning)));
     }
+
     let seconds = app.age().as_secs();
     let freshness = match (app.paused, &app.status) {
         _ if app.playing.is_some() => played(app),
@@ -60,6 +62,7 @@ pub fn header(app: &App, width: u16) -> Line<'static> {
         (_, Some(_)) => format!("live {seconds}s"),
         (_, None) => "no data".into(),
     };
+
     let used: usize = spans.iter().map(Span::width).sum();
     // Drop the clock if space is short, but always show the age of the data.
     let available = usize::from(width).saturating_sub(used + 1);
@@ -69,6 +72,7 @@ pub fn header(app: &App, width: u16) -> Line<'static> {
         true => with_clock,
         false => short(&freshness, available, &app.theme),
     };
+
     let gap = usize::from(width).saturating_sub(used + right.chars().count());
     spans.push(Span::raw(" ".repeat(gap.max(1))));
     let meaning = if app.paused || !app.is_current() { Meaning::Warning } else { Meaning::Plain };
@@ -95,17 +99,21 @@ pub fn tab_rows(terminal: Rect) -> u16 {
 /// Draws the tabs. If space is short, only the current one has a title.
 pub fn draw_tabs(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let has_titles = area.height > 1 || area.width >= TABS_WIDTH;
-    let (mut x, mut y) = (area.x, area.y);
+    let mut x = area.x;
+    let mut y = area.y;
     for (key, screen) in Screen::ALL {
         let title = if has_titles { format!(" {} ", screen.title()) } else { " ".into() };
         let tab = match screen == app.screen {
             true => Line::styled(format!("[{key} {}]", screen.title()), app.theme.highlight(Meaning::Plain)),
             false => Span::styled(format!(" {key}"), app.theme.style(Meaning::Selected)) + Span::raw(title),
         };
+
         let width = tab.width() as u16;
         if x + width > area.right() {
-            (x, y) = (area.x, y + 1);
+            x = area.x;
+            y += 1;
         }
+
         let place = Rect::new(x, y, width, 1).intersection(area);
         frame.render_widget(tab, place);
         app.on_click(place, Click::Action(Action::Show(screen)));

@@ -21,8 +21,11 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
             lines.push(Line::default());
         }
         let spans = [Span::styled(format!(" {label} "), app.theme.style(Meaning::Dim)), Span::raw(value + "  ")];
-        lines.last_mut().into_iter().for_each(|line| line.extend(spans.clone()));
+        if let Some(line) = lines.last_mut() {
+            line.extend(spans);
+        }
     }
+
     let [top, bottom] = Layout::vertical([Constraint::Length(lines.len() as u16 + 2), Constraint::Min(4)]).areas(area);
     frame.render_widget(
         Paragraph::new(lines).block(app.theme.block(format!("Key {}", preview(&app.key.key.name)))),
@@ -49,6 +52,7 @@ fn attributes(app: &App, page: &KeyPage) -> Vec<(&'static str, String)> {
         ("read at", format!("{}Z", clock(app.key.read_at_ms))),
     ];
     attributes.extend(also_in.iter().map(|database| ("same name in db", database.to_string())));
+
     let name = name_text(&listed.key.name);
     // Usage is polled only on the Keys screen.
     if let Some(hot) = app.hot_keys.iter().find(|hot| app.screen == crate::Screen::Keys && *hot.name == *name) {

@@ -13,7 +13,9 @@ use ratatui::widgets::Paragraph;
 const WIDE: u16 = 120;
 
 pub fn draw_focused(app: &App, frame: &mut Frame<'_>, area: Rect) {
-    app.focused().into_iter().for_each(|pane| table::draw(app, pane, frame, area));
+    if let Some(pane) = app.focused() {
+        table::draw(app, pane, frame, area);
+    }
 }
 
 pub fn draw_keys(app: &App, frame: &mut Frame<'_>, area: Rect) {
@@ -58,7 +60,9 @@ pub fn draw_namespaces(app: &App, frame: &mut Frame<'_>, area: Rect) {
 }
 
 fn draw_each(app: &App, areas: &[Rect], frame: &mut Frame<'_>) {
-    app.screen.panes().iter().zip(areas).for_each(|(pane, area)| table::draw(app, *pane, frame, *area));
+    for (pane, area) in app.screen.panes().iter().zip(areas) {
+        table::draw(app, *pane, frame, *area);
+    }
 }
 
 /// Returns the height of a table of `rows` rows, up to `max` lines.

@@ -19,13 +19,16 @@ const METRICS: [Metric; 6] = [chart::OPS, chart::P99, chart::MEMORY, chart::HITS
 
 pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let Some(node) = app.opened_node() else { return draw_with_charts(app, Pane::Nodes, &METRICS, frame, area) };
+
     let identity = identity(app, node);
     let [head, body] = Layout::vertical([Constraint::Length(identity.len() as u16), Constraint::Min(1)]).areas(area);
     frame.render_widget(Paragraph::new(identity), head);
+
     let Some(report) = app.report(node) else {
         frame.render_widget(Paragraph::new(lost(app, node)).block(app.theme.block("No metrics")), body);
         return;
     };
+
     let [charts, tables, bottom] = match body.height {
         ..18 => Layout::vertical([Constraint::Length(0), Constraint::Fill(1), Constraint::Length(5)]),
         _ => Layout::vertical([Constraint::Fill(3), Constraint::Fill(2), Constraint::Length(5)]),
@@ -66,6 +69,7 @@ fn identity(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
     let up =
         node.report.as_ref().map(|report| format!("  up {}", format_duration_ms(report.uptime_ms))).unwrap_or_default();
     let role = if node.leader { "  metadata leader" } else { "" };
+
     let mut lines = vec![
         Line::styled(
             format!(
@@ -81,6 +85,7 @@ fn identity(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
             node.addresses.gateway, node.addresses.cluster, node.addresses.control
         )),
     ];
+
     let words = describe_state(node);
     lines.extend(words.map(|words| Line::styled(format!("   {words}"), app.theme.style(Meaning::Warning))));
     lines
@@ -101,6 +106,7 @@ fn lost(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
     if !app.is_current() {
         return lines;
     }
+
     let ranges: Vec<String> = node.slot_ranges.iter().take(8).map(ToString::to_string).collect();
     if node.slots > 0 {
         lines.push(Line::from(format!(
@@ -116,17 +122,20 @@ fn lost(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
 }
 
 fn totals(report: &NodeReport) -> String {
-    let (traffic, now) = (&report.traffic, report.windows.iter().find(|window| window.name == "now"));
+    let traffic = &report.traffic;
+    let now = report.windows.iter().find(|window| window.name == "now");
     let [used, limit, resident, buffers] =
         [report.memory_used_bytes, report.memory_limit_bytes, report.resident_bytes, report.buffer_bytes]
             .map(format_size);
     let [received, sent] = [now.map(|now| now.bytes_in_per_second), now.map(|now| now.bytes_out_per_second)]
         .map(|rate| rate.map_or("-".into(), |bytes| format_size(bytes as u64)));
+
     let count = |count: u64| format_count(count as f64);
     let [clients, accepted, refused] =
         [report.connections, report.connections_total, report.connections_rejected].map(count);
     let [forwarded, failed, served, expired] =
         [traffic.forwarded, traffic.forward_errors, traffic.served_for_peers, traffic.expirations].map(count);
+
     format!(
         " memory {used} / {limit}  resident {resident}  buffers {buffers}\n \
          clients {clients}  accepted {accepted}  refused {refused}  in {received}/s  out {sent}/s\n \

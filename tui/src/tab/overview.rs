@@ -29,12 +29,14 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
         Constraint::Length(notes),
     ])
     .areas(area);
+
     let second = if top.height >= 12 { top.height / 2 } else { 1 };
     let rows: [Rect; 2] = Layout::vertical([Constraint::Fill(1), Constraint::Length(second)]).areas(top);
     let areas = rows.into_iter().flat_map(|row| grid(row, 2, 1));
     for (colour, (tile, area)) in tile_texts(app, status).iter().zip(areas).enumerate() {
         draw_tile(app, tile, colour, frame, area);
     }
+
     table::draw(app, Pane::Nodes, frame, middle);
     let findings = findings(app, status);
     let shares = if findings.is_empty() {
@@ -63,19 +65,26 @@ fn tile_texts(app: &App, status: &ClusterStatus) -> [Tile; 4] {
     let reports = || status.nodes.iter().filter(|node| app.serves(node)).filter_map(|node| node.report.as_ref());
     // Show dashes instead of zeros if no node responds.
     let known = |text: String| if reports().next().is_some() { text } else { "-".into() };
+
     let (used, limit) = reports().fold((0, 0), |(u, l), r| (u + r.memory_used_bytes, l + r.memory_limit_bytes));
     let share = if limit == 0 { "-".into() } else { format!("{:.0}", used as f64 / limit as f64 * 100.0) };
-    let (used, limit) = (known(format_size(used)), known(format_size(limit)));
+    let used = known(format_size(used));
+    let limit = known(format_size(limit));
+
     // Percentiles cannot be combined across nodes, so show the worst node's and label the tile accordingly.
     let worst = |metric: fn(&Latency) -> f64| {
         let busy = reports().map(|report| &report.latency).filter(|latency| latency.count > 0);
         busy.map(metric).reduce(f64::max).map_or("-".into(), ms)
     };
+
     let hit = sample.as_ref().and_then(|s| s.hit_ratio);
     let items = known(format_count(reports().map(|r| r.items).sum::<u64>() as f64));
     let ops = rate(|s| s.ops_per_second);
-    let (p50, p99) = (worst(|l| l.p50_us), worst(|l| l.p99_us));
-    let (evicted, expired) = (rate(|s| s.evictions_per_second), rate(|s| s.expirations_per_second));
+    let p50 = worst(|l| l.p50_us);
+    let p99 = worst(|l| l.p99_us);
+    let evicted = rate(|s| s.evictions_per_second);
+    let expired = rate(|s| s.expirations_per_second);
+
     [
         (chart::OPS, format!("ops/s {ops}"), format!("errors {}/s", rate(|s| s.errors_per_second))),
         (chart::P99, format!("p50 {p50} p99 {p99} ms"), format!("p99.9 {}  (p99 of worst node)", worst(|l| l.p999_us))),
@@ -86,13 +95,16 @@ fn tile_texts(app: &App, status: &ClusterStatus) -> [Tile; 4] {
 }
 
 fn draw_tile(app: &App, Tile { metric, short, more }: &Tile, colour: usize, frame: &mut Frame<'_>, area: Rect) {
-    let (samples, width) = (&app.history.cluster, usize::from(area.width));
+    let samples = &app.history.cluster;
+    let width = usize::from(area.width);
+
     if area.height == 1 {
         let width = width.saturating_sub(26);
         let bars = sparkline(&app.theme, &samples.last(width, metric.value), width, metric.top);
         let line = Span::raw(format!("  {short:<22} ")) + Span::styled(bars, app.theme.style(Meaning::Series(colour)));
         return frame.render_widget(line, area);
     }
+
     let title = if short.len() + more.len() + 6 <= width { &format!("{short}  {more}") } else { short };
     chart::draw(app, title, *metric, &[Series { label: "", colour, samples }], frame, area);
 }
@@ -108,10 +120,12 @@ pub fn operation(status: &ClusterStatus) -> Option<(Meaning, String)> {
         let text = moving.strip_prefix(", ").map(str::to_string);
         return text.map(|text| (Meaning::Plain, text));
     };
+
     let of = if brief.nodes.is_empty() { String::new() } else { format!(" of {}", brief.nodes.join(", ")) };
     let held = brief.held.as_ref().map(|held| format!(", held: {held}")).unwrap_or_default();
     let meaning = if brief.held.is_some() { Meaning::Warning } else { Meaning::Plain };
-    let (done, total) = (brief.moves_done, brief.moves_total);
+    let done = brief.moves_done;
+    let total = brief.moves_total;
     Some((meaning, format!("{} {}{of} {}: {done}/{total} moves{moving}{held}", brief.kind, brief.id, brief.state)))
 }
 
@@ -125,6 +139,7 @@ fn findings(app: &App, status: &ClusterStatus) -> Vec<(Meaning, String)> {
         };
         return hints.iter().map(|hint| (Meaning::Plain, hint.to_string())).collect();
     }
+
     let mut summary: Vec<(Meaning, String)> = operation(status).into_iter().collect();
     for finding in &status.findings {
         let meaning = match finding.level {

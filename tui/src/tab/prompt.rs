@@ -20,6 +20,7 @@ pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect
     // Allow for the border and one cell of padding on each side.
     let available = usize::from(width.saturating_sub(4)).max(1);
     let below = below(app, prompt, available);
+
     let mut lines: Vec<(Meaning, String)> = Vec::new();
     for (meaning, text) in &above(app, prompt) {
         let mark = match meaning {
@@ -28,6 +29,7 @@ pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect
         };
         lines.extend(wrap(&format!("{mark}{text}"), available, 2).into_iter().map(|line| (*meaning, line)));
     }
+
     let available = usize::from(area.height).saturating_sub(2 + below.len());
     if lines.len() > available {
         let hidden = lines.len() - available.saturating_sub(1);
@@ -38,21 +40,22 @@ pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect
         ));
     }
     lines.extend(below);
+
     let height = u16::try_from(lines.len() + 2).unwrap_or(u16::MAX);
     let place = centre(area, width, height);
     let lines: Vec<Line<'_>> =
         lines.into_iter().map(|(meaning, text)| Line::styled(format!(" {text}"), app.theme.style(meaning))).collect();
+
     let name = prompt.change.name();
     let title = match prompt.stage {
         Stage::Planning | Stage::Confirming(_) => format!("{}?", capitalised(&name)),
         Stage::Running => format!("{} ...", capitalised(&name)),
         Stage::Done | Stage::Failed => capitalised(&name),
     };
+
     frame.render_widget(Clear, place);
-    frame.render_widget(
-        Paragraph::new(lines).block(app.theme.block(title).border_style(app.theme.style(Meaning::Warning))),
-        place,
-    );
+    let block = app.theme.block(title).border_style(app.theme.style(Meaning::Warning));
+    frame.render_widget(Paragraph::new(lines).block(block), place);
 }
 
 fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {

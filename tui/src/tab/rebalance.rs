@@ -68,6 +68,7 @@ impl RebalanceView<'_> {
         let middle = if left < 7 { left } else { moving.clamp(4, (left / 2).max(4)) };
         let [top, middle, bottom] =
             Layout::vertical([Constraint::Length(top), Constraint::Length(middle), Constraint::Min(0)]).areas(area);
+
         let nodes = if operation.nodes.is_empty() { String::new() } else { format!(" {}", operation.nodes.join(", ")) };
         let resumes = match operation.state {
             OperationState::Paused if !self.app.read_only => ", p resumes",
@@ -76,6 +77,7 @@ impl RebalanceView<'_> {
         let state = state(operation).to_uppercase();
         let title = format!("{} {}{nodes}  {state}{resumes}", operation.id, operation.kind);
         self.boxed(&title, self.why_old(), lines, frame, top);
+
         let in_progress = operation.moving.len() as u64;
         let waiting = operation
             .moves_total
@@ -84,6 +86,7 @@ impl RebalanceView<'_> {
             .saturating_sub(in_progress);
         let title = format!("Moving now ({in_progress})  waiting {waiting}");
         self.boxed(&title, "", self.moving(operation, middle), frame, middle);
+
         let bottom = self.draw_balance(10, frame, bottom);
         let [notes, last] = match (area.width >= WIDE, bottom.height) {
             (true, _) => Layout::horizontal([Constraint::Fill(1); 2]).areas(bottom),
@@ -106,9 +109,11 @@ impl RebalanceView<'_> {
         if !self.app.read_only {
             lines.push((Meaning::Dim, "drain a node: 2, select it, D".into()));
         }
+
         let top = u16::try_from(lines.len() + 2).unwrap_or(u16::MAX);
         let [top, bottom] = Layout::vertical([Constraint::Length(top), Constraint::Min(0)]).areas(area);
         self.boxed("No active operation", self.why_old(), lines, frame, top);
+
         let bottom = self.draw_balance(operations.all.len().min(10) as u16 + 3, frame, bottom);
         table::draw(self.app, Pane::Operations, frame, bottom);
     }
@@ -152,6 +157,7 @@ impl RebalanceView<'_> {
             let share = if of == 0 { 0.0 } else { done as f64 / of as f64 };
             (gauge(&self.app.theme, share, width), format!("{:.0} %", (share * 100.0).floor()))
         };
+
         let (moves, moves_share) = bar(operation.moves_done, operation.moves_total);
         let (bytes, bytes_share) = bar(operation.bytes_done, operation.bytes_total);
         let failed = match operation.moves_failed {
@@ -175,9 +181,11 @@ impl RebalanceView<'_> {
             (Meaning::Plain, self.rate(operation)),
             guard(operation),
         ];
+
         let why = |what: &str, why: &String| (Meaning::Warning, format!("{} {what}: {why}", mark(Meaning::Warning)));
         lines.extend(operation.held.iter().map(|held| why("held", held)));
         lines.extend(operation.why.iter().map(|differs| why("not as planned", differs)));
+
         let since = self.app.unix_ms.saturating_sub(operation.started_unix_ms);
         lines.push((
             Meaning::Plain,
@@ -225,6 +233,7 @@ impl RebalanceView<'_> {
             };
             return vec![(Meaning::Plain, why)];
         }
+
         let shown = if moving.len() > available { available.saturating_sub(1) } else { moving.len() };
         let bar = usize::from(self.width).saturating_sub(60).clamp(10, 40);
         let row = |each: &MoveStatus| {
@@ -236,6 +245,7 @@ impl RebalanceView<'_> {
                 format!("{:04} {way:<23} {bar} {:>3} % {:>8}", each.partition.0, each.percent, format_size(each.bytes));
             (Meaning::Plain, text)
         };
+
         let mut lines: StyledLines = moving.iter().take(shown).map(row).collect();
         if shown < moving.len() {
             lines.push((Meaning::Dim, format!("and {} more", moving.len() - shown)));
@@ -256,7 +266,9 @@ fn guard(operation: &OperationStatus) -> (Meaning, String) {
     if guard == 0 {
         return (Meaning::Plain, "guard off: client p99 is not monitored".into());
     }
-    let (rise, allowed) = (operation.p99_rise_us as f64 / 1000.0, guard as f64 / 1000.0);
+
+    let rise = operation.p99_rise_us as f64 / 1000.0;
+    let allowed = guard as f64 / 1000.0;
     let is_over = operation.p99_rise_us > i64::try_from(guard).unwrap_or(i64::MAX);
     let meaning = if is_over { Meaning::Warning } else { Meaning::Plain };
     let slow = if is_over { ": throttling" } else { "" };

@@ -22,6 +22,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
         frame.render_widget(Paragraph::new(format!(" {text}")), area);
         return;
     };
+
     let [map, details, bottom] = split(app, area);
     draw_map(app, partitions, frame, map, details.is_empty());
     if !details.is_empty() {
@@ -77,12 +78,14 @@ fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: 
         moving => format!(", {moving} moving"),
     };
     let block = app.theme.block(format!("{what} of {count} partitions, {per_cell}{moving}{old}"));
+
     let hottest = (0..count).filter_map(|p| slot_map::value(partitions, app.view, p)).fold(0.0, f64::max);
     let selected = app.partition / grid.group;
     // Enlarge the cells to fill the panel.
     let wide = (usize::from(area.width).saturating_sub(9) / grid.columns).max(1);
     let tall = (usize::from(area.height).saturating_sub(4) / grid.rows.max(1)).max(1);
     let heat = app.theme.heat();
+
     let mut lines = Vec::new();
     for row in 0..grid.rows {
         let mut spans =
@@ -102,14 +105,17 @@ fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: 
             if cell == selected {
                 style = style.add_modifier(ratatui::style::Modifier::REVERSED);
             }
+
             spans.push(Span::styled(picture.to_string().repeat(wide), style));
             let [x, y, width, height] = [7 + cell % grid.columns * wide, 1 + row * tall, wide, tall].map(|n| n as u16);
             app.on_click(Rect::new(area.x + x, area.y + y, width, height), Click::Partition(cell * grid.group));
         }
+
         lines.push(Line::from(spans.clone()));
         spans[0] = Span::raw("      ");
         lines.extend(vec![Line::from(spans); tall - 1]);
     }
+
     lines.push(match app.view {
         MapColouring::Owner => {
             let names = partitions.table.nodes.iter().enumerate();
@@ -132,6 +138,7 @@ fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: 
     if with_details {
         lines.push(Line::from(format!(" [{:04}] {}", app.partition, short_details(partitions, app.partition))));
     }
+
     frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 
@@ -180,6 +187,7 @@ fn details_of(partitions: &PartitionPoll, partition: usize) -> Vec<String> {
     if partition >= count || !count.is_power_of_two() || count > usize::from(SLOTS) {
         return vec![" no such partition".into()];
     }
+
     let slots = PartitionId(partition as u16).slots(count as u16);
     let mut lines = vec![format!(" owner   {}", owner(partitions, partition)), format!(" slots   {slots}")];
     if !is_served(partitions, partition) {
@@ -189,6 +197,7 @@ fn details_of(partitions: &PartitionPoll, partition: usize) -> Vec<String> {
     if is_moving(partitions, partition) {
         lines.push(" moving  to other nodes (screen 5)".into());
     }
+
     let total: f64 = partitions.ops_per_second.iter().flatten().sum();
     let ops = partitions.ops_per_second.get(partition).copied().flatten();
     let share = ops.filter(|_| total > 0.0).map_or("-".into(), |ops| format!("{:.1} %", ops / total * 100.0));

@@ -42,6 +42,7 @@ pub fn draw(app: &App, title: &str, metric: Metric, series: &[Series<'_>], frame
     if area.height < 4 || area.width < AXIS + 12 {
         return;
     }
+
     let theme = &app.theme;
     let colour = |series: &Series<'_>| theme.style(Meaning::Series(series.colour));
     let labels = series.iter().filter(|series| !series.label.is_empty());
@@ -51,12 +52,15 @@ pub fn draw(app: &App, title: &str, metric: Metric, series: &[Series<'_>], frame
     let inner = block.inner(area);
     frame.render_widget(block, area);
 
-    let (width, height) = (inner.width - AXIS, inner.height);
-    let (span, points) = (app.span(), usize::from(width) * 2);
+    let width = inner.width - AXIS;
+    let height = inner.height;
+    let span = app.span();
+    let points = usize::from(width) * 2;
     let end = if app.is_current() { app.fetched_at } else { app.now };
     let resample = |series: &Series<'_>| series.samples.resample(end, span, points, metric.value);
     let values: Vec<Vec<Option<f64>>> = series.iter().map(resample).collect();
     let top = metric.top.unwrap_or_else(|| round_up(values.iter().flatten().flatten().copied().fold(0.0, f64::max)));
+
     let buffer = frame.buffer_mut();
     for (one, values) in series.iter().zip(&values).rev() {
         let curve = |x: f64| Some(values[(x * points as f64) as usize]? / top);
@@ -77,6 +81,7 @@ pub fn draw(app: &App, title: &str, metric: Metric, series: &[Series<'_>], frame
         };
         buffer.set_stringn(inner.x, inner.y + row, text, AXIS.into(), theme.old());
     }
+
     let steps = (1 + width / 30).next_power_of_two().min(4);
     for step in 0..=steps {
         let age_ms = span.as_millis() as u64 * u64::from(steps - step) / u64::from(steps);

@@ -14,6 +14,7 @@ pub fn lines(place: Place, theme: Theme, available: usize) -> Vec<Line<'static>>
             Span::styled(format!(" {:<16}", binding.names()), theme.style(Meaning::Selected)) + Span::raw(binding.help),
         );
     }
+
     let mark = |meaning| theme.mark(meaning);
     lines.push(Line::from(format!(
         " {} ok  {} warning  {} critical  > selected; - means no data, not 0",
@@ -22,6 +23,7 @@ pub fn lines(place: Place, theme: Theme, available: usize) -> Vec<Line<'static>>
         mark(Meaning::Critical)
     )));
     lines.push(Line::from(" ops/s: rate since the last poll; latency: over the last 10 s"));
+
     if lines.len() > available {
         let hidden = lines.len() - available.saturating_sub(1);
         lines.truncate(available.saturating_sub(1));

@@ -19,6 +19,7 @@ pub fn plot(
         let value = curve((column as f64 + 0.5) / columns as f64)?;
         Some(((1.0 - value.clamp(0.0, 1.0)) * rows.saturating_sub(1) as f64).round() as usize)
     };
+
     let mut cells = vec![vec![0u8; width]; height];
     let mut before: Option<usize> = None;
     for column in 0..columns {
@@ -26,6 +27,7 @@ pub fn plot(
             before = None;
             continue;
         };
+
         // Fill the rows between adjacent points, so that a steep line has no gaps.
         let from = match before {
             _ if fills => rows - 1,
@@ -41,6 +43,7 @@ pub fn plot(
         }
         before = Some(row);
     }
+
     let cell = |dots: &u8| match (dots, theme.ascii) {
         (0, _) => ' ',
         (_, true) => '*',

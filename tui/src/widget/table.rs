@@ -20,9 +20,14 @@ pub fn draw(app: &App, pane: Pane, frame: &mut Frame<'_>, area: Rect) {
     if area.height < 3 || area.width < 10 {
         return;
     }
-    let (table, state, theme) = (app.table(pane), app.state(pane), &app.theme);
+
+    let table = app.table(pane);
+    let state = app.state(pane);
+    let theme = &app.theme;
     let rows = table.listed(&state);
-    let (position, has_focus) = (state.position(&rows), app.focused() == Some(pane));
+    let position = state.position(&rows);
+    let has_focus = app.focused() == Some(pane);
+
     let filter = match state.filter.as_str() {
         "" => String::new(),
         filter => format!(" /{filter}: {} of {} ", rows.len(), table.rows.len()),
@@ -54,18 +59,21 @@ pub fn draw(app: &App, pane: Pane, frame: &mut Frame<'_>, area: Rect) {
     let place = |line: Rect, (_, x, width): Placed| Rect { x: line.x + 1 + x as u16, width: width as u16, ..line };
     let buffer = frame.buffer_mut();
     let mut put = |area: Rect, text: &str, is_number: bool, style: Style| {
-        let (width, needed) = (usize::from(area.width), width_of(text));
+        let width = usize::from(area.width);
+        let needed = width_of(text);
         let padding = if is_number { width.saturating_sub(needed) as u16 } else { 0 };
         let (end, _) = buffer.set_stringn(area.x + padding, area.y, text, width - usize::from(needed > width), style);
         if needed > width {
             buffer.set_string(end, area.y, if theme.ascii { "~" } else { "…" }, style);
         }
     };
+
     if table.columns.iter().any(|column| !column.title.is_empty())
         && let Some(line) = lines.next()
     {
         for placed in &columns {
-            let (column, is_sorted) = (&table.columns[placed.0], state.sort == Some(placed.0));
+            let column = &table.columns[placed.0];
+            let is_sorted = state.sort == Some(placed.0);
             let arrow = if is_sorted { theme.arrow(column.is_number == state.reverse) } else { "" };
             let style = theme.style(if is_sorted { Meaning::Selected } else { Meaning::Dim });
             put(
@@ -77,6 +85,7 @@ pub fn draw(app: &App, pane: Pane, frame: &mut Frame<'_>, area: Rect) {
             app.on_click(place(line, *placed), Click::Heading(pane, placed.0));
         }
     }
+
     // Scroll by whole pages, so that a click does not move the row under the pointer.
     let lines: Vec<Rect> = lines.collect();
     let first = position - position % lines.len().max(1);
@@ -93,7 +102,10 @@ pub fn draw(app: &App, pane: Pane, frame: &mut Frame<'_>, area: Rect) {
         }
         app.on_click(line, Click::Row(pane, index));
     }
-    highlighted.into_iter().for_each(|(line, meaning)| buffer.set_style(line, theme.highlight(meaning)));
+
+    if let Some((line, meaning)) = highlighted {
+        buffer.set_style(line, theme.highlight(meaning));
+    }
 }
 
 /// A column's index, offset and width.
@@ -105,7 +117,9 @@ fn layout(table: &Table, sort: Option<usize>, available: usize) -> Vec<Placed> {
     let wanted = |index: usize| table.columns[index].width.max(table.columns[index].title.len() + 1);
     let mut order: Vec<usize> = (0..table.columns.len()).collect();
     order.sort_by_key(|index| if sort == Some(*index) { 0 } else { table.columns[*index].priority });
-    let (mut chosen, mut left): (Vec<Placed>, usize) = (Vec::new(), available + 1);
+
+    let mut chosen: Vec<Placed> = Vec::new();
+    let mut left = available + 1;
     for index in order {
         let limit = if table.columns[index].is_number { available } else { TEXT_WIDTH_MIN.min(available) };
         let width = wanted(index).min(limit);
@@ -115,14 +129,19 @@ fn layout(table: &Table, sort: Option<usize>, available: usize) -> Vec<Placed> {
         left -= width + 1;
         chosen.push((index, 0, width));
     }
+
     for (index, _, width) in &mut chosen {
         let more = (wanted(*index) - *width).min(left);
-        (*width, left) = (*width + more, left - more);
+        *width += more;
+        left -= more;
     }
+
     chosen.sort_unstable();
-    let (gap, mut x) = ((1 + left / chosen.len().max(1)).min(GAP_MAX), 0);
+    let gap = (1 + left / chosen.len().max(1)).min(GAP_MAX);
+    let mut x = 0;
     for (_, offset, width) in &mut chosen {
-        (*offset, x) = (x, x + *width + gap);
+        *offset = x;
+        x += *width + gap;
     }
     chosen
 }

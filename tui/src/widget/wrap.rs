@@ -4,6 +4,7 @@
 pub fn wrap(text: &str, width: usize, indent: usize) -> Vec<String> {
     let width = width.max(1);
     let indent = " ".repeat(indent.min(width / 2));
+
     let mut lines = Vec::new();
     let mut line = String::new();
     for word in text.split(' ') {
@@ -17,6 +18,7 @@ pub fn wrap(text: &str, width: usize, indent: usize) -> Vec<String> {
             }
             line.push_str(word);
         }
+
         // Split a word that is longer than a line.
         while line.chars().count() > width {
             let rest = line.chars().skip(width).collect();
