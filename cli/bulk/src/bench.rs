@@ -71,21 +71,26 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
         app.out.describe(report::COLUMNS, report::KIND, report::FIELDS)?;
         return Ok(Exit::Ok);
     }
+
     let in_flight = usize::from(args.clients) * usize::from(args.pipeline) * args.size;
     if in_flight > SENT_BYTES_MAX {
-        let (requested, most) = (format_size(in_flight as u64), format_size(SENT_BYTES_MAX as u64));
+        let requested = format_size(in_flight as u64);
+        let most = format_size(SENT_BYTES_MAX as u64);
         return Err(CliError::usage(format!("clients would have {requested} in flight, but the limit is {most}"))
             .hint("reduce --clients, --pipeline or --size"));
     }
+
     let before = args.compare.as_deref().map(BenchReport::load).transpose()?;
     if let Some(path) = args.save.as_deref().filter(|path| path.is_dir()) {
         return Err(CliError::usage(format!("{} is a directory", path.display()))
             .hint("pass a file name, such as --save before.json"));
     }
+
     let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
     let data = Dataset::new(gateway.prefix().unwrap_or_default(), args.keys, args.size, args.duration);
     gateway.check_inside(&data.name(0))?;
     confirm(app, &mut gateway, &data).await?;
+
     let mut signals = CliSignals::listen()?;
     let gateways = Arc::new(gateway.gateways().await);
     let plan = Arc::new(BenchPlan {
@@ -114,6 +119,7 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
             written = fill::for_each_key(&gateways, &plan.data, Dataset::set, show) => written?,
         }
     }
+
     let measured = measure(&plan, &gateways, &mut signals, &line).await;
     let is_whole = measured.as_ref().is_ok_and(|measured| measured.ended.is_none());
     let is_removed = is_whole && {
@@ -127,15 +133,18 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
     if !is_removed {
         print_leftover_keys(app, &plan);
     }
+
     let measured = measured?;
     if measured.begun.is_none() {
         return Ok(measured.ended.unwrap_or(Exit::Failed));
     }
+
     let report = BenchReport::new(settings, &measured);
     report.print(&app.out, before.as_ref())?;
     if let Some(path) = &args.save {
         report.save(path)?;
     }
+
     Ok(match measured.ended {
         Some(signal) => signal,
         None if measured.tally.errors.is_empty() => Exit::Ok,
@@ -159,6 +168,7 @@ async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Resu
     }
     requests.push(vec![b"SELECT".to_vec(), gateway.database().to_string().into_bytes()]);
     let replies = gateway.pipeline(&requests).await?;
+
     // If `SELECT` failed, the following `DBSIZE` describes the wrong database.
     let sizes = replies.chunks_exact(2).map(|pair| match pair {
         [Value::Error(_), _] => None,
@@ -171,6 +181,7 @@ async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Resu
         Some(keys) => keys.to_string(),
         None => "this user is not allowed to count them".into(),
     };
+
     let target = app.target()?;
     let reserve = format_size(u64::from(data.keys) * data.value.len() as u64);
     let question = format!(
@@ -209,13 +220,16 @@ async fn measure(
     let (orders, ordered) = watch::channel(WorkerOrder::Wait);
     let (reports, mut receiver) = mpsc::channel(64);
     for thread in 0..plan.threads {
-        let (plan, gateways) = (plan.clone(), gateways.clone());
+        let plan = plan.clone();
+        let gateways = gateways.clone();
         BenchWorker { plan, gateways, thread, orders: ordered.clone(), reports: reports.clone() }.start()?;
     }
     drop(reports);
+
     line.show(format!("connecting {}", counted(plan.clients, "client")));
     let mut measured = BenchCounts::default();
-    let (mut ready, mut done) = (0, 0);
+    let mut ready = 0;
+    let mut done = 0;
     let mut end = Instant::now();
     while done < plan.threads {
         tokio::select! {
@@ -224,7 +238,8 @@ async fn measure(
                     ready += 1;
                     if ready == plan.threads {
                         let begun = Instant::now();
-                        (measured.begun, end) = (Some(begun), begun + plan.duration);
+                        measured.begun = Some(begun);
+                        end = begun + plan.duration;
                         orders.send_replace(WorkerOrder::Run(begun));
                     }
                 }
@@ -251,6 +266,7 @@ async fn measure(
             }
         }
     }
+
     if let Some(begun) = measured.begun {
         measured.took = measured.tally.last_reply.map_or(end, |last| last.max(end)).saturating_duration_since(begun);
     }

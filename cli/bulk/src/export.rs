@@ -72,6 +72,7 @@ async fn write(app: &App, args: &Args) -> Result<Exit> {
         let whole =
             tempfile::NamedTempFile::new().map_err(|error| unwritable(Path::new("a temporary file"), &error))?;
         let exit = write_to(app, args, whole.path()).await?;
+
         let mut file = File::open(whole.path()).map_err(|error| unwritable(whole.path(), &error))?;
         let mut bytes = vec![0; 1 << 20];
         loop {
@@ -81,6 +82,7 @@ async fn write(app: &App, args: &Args) -> Result<Exit> {
             }
         }
     }
+
     write_to(app, args, path).await
 }
 
@@ -95,12 +97,14 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
             app.out.status("partitions moved during the export, so keys may be missing; restarting the export");
             continue;
         }
+
         file.finish().map_err(|error| unwritable(path, &error))?;
         if target(args).0 == path {
             print(app, &report)?;
         }
         return Ok(Exit::Ok);
     }
+
     Err(CliError::new(Exit::Conflict, format!("{} was not written", path.display()))
         .why("partitions kept moving between nodes")
         .hint("wait for the moves to finish: dcache op list"))
@@ -120,6 +124,7 @@ async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mu
             && args.version.is_none_or(|version| version >= RdbVersion::REDIS_7),
         version: args.version.or(format.map(|_| RdbVersion::REDIS_7_4)),
     });
+
     let shown = TransferProgress::start(&app.out, None);
     let mut selected = None;
     while let Some(batch) = export.next_batch() {
@@ -127,9 +132,11 @@ async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mu
             gateway.call(&[&b"SELECT"[..], batch.database.to_string().as_bytes()]).await?;
             selected = Some(batch.database);
         }
+
         let replies = gateway.pipeline(&batch.requests).await?;
         export.take_replies(replies).map_err(|text| CliError::from_reply(&text))?;
         export.keep(|database, key| gateway.is_inside_of(database, key));
+
         let bytes = export.take_bytes();
         let written = match &mut rows {
             Some(rows) => rows.take(&bytes).and_then(|text| file.write(&text)),
@@ -139,7 +146,9 @@ async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mu
         shown.show(file.bytes, export.keys, 0);
     }
     shown.finish();
-    let (keys, mut partly) = (export.keys, std::mem::take(&mut export.partly));
+
+    let keys = export.keys;
+    let mut partly = std::mem::take(&mut export.partly);
     match rows {
         Some(rows) => partly.extend(rows.into_partly()),
         None => {
@@ -147,6 +156,7 @@ async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mu
             file.write(&end).and_then(|()| file.replace_head(head)).map_err(|error| unwritable(path, &error))?;
         }
     }
+
     Ok(ExportReport { file: path.display().to_string(), keys, bytes: file.bytes, partly })
 }
 

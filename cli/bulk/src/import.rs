@@ -88,6 +88,7 @@ async fn run_import(app: &App, args: &Import) -> Result<Exit> {
         let error = CliError::usage(format!("{flag} requires a server, but {} is a file", args.file.display()));
         return Err(error.hint("to follow a server: dcache import redis://HOST:PORT --live"));
     }
+
     let source = ImportSource::open(&args.file, args.format)?;
     if !args.dry_run {
         app.confirm_if_protected(&format!("Import {}? {}", source.name, args.on_conflict.consequence()))?;
@@ -96,6 +97,7 @@ async fn run_import(app: &App, args: &Import) -> Result<Exit> {
         let names: Vec<String> = source.parts().iter().map(|part| show_bytes(part.as_os_str().as_bytes())).collect();
         app.out.status(&format!("replaying the append-only file: {}", names.join(", ")));
     }
+
     let wanted = ImportFilter {
         databases: args.database.clone(),
         pattern: args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec()),
@@ -133,10 +135,13 @@ async fn load(
     if let Some(begun) = begun.as_ref().filter(|begun| begun.at > 0) {
         app.out.status(&format!("resuming the interrupted run at byte {} (use --from-start to start over)", begun.at));
     }
+
     let gateway = if is_dry { None } else { Some(GatewayClient::open(app, None).await?) };
     let mut run = ImportRun::new(app, source, wanted, gateway);
-    (run.kept, run.progress) = (kept, begun.unwrap_or_default());
+    run.kept = kept;
+    run.progress = begun.unwrap_or_default();
     run.stored = std::mem::take(&mut run.progress.stored);
+
     let mut signals = CliSignals::listen()?;
     let ended = tokio::select! {
         ended = run.finish() => ended,
@@ -146,6 +151,7 @@ async fn load(
         }
     };
     run.shown.finish();
+
     let report = &run.report;
     match ended {
         Ok(()) => {
@@ -241,6 +247,7 @@ impl<'a> ImportRun<'a> {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
+
             if self.progress.at > before {
                 gone_since = None;
             }
@@ -255,6 +262,7 @@ impl<'a> ImportRun<'a> {
                 }
                 return Err(error);
             }
+
             if gone_since.is_none() {
                 self.app.out.status(&format!("{}; retrying for {} s", error.message, GONE_MAX.as_secs()));
             }
@@ -273,17 +281,22 @@ impl<'a> ImportRun<'a> {
         if let Some(gateway) = &mut self.gateway {
             self.rules = ExpiryRules::of(gateway).await?;
         }
+
         let mut batches = self.source.read(wanted, self.progress.bookmark(), self.rules.now_ms());
         let mut large = LargeImport { begun: self.progress.begun.clone(), ..LargeImport::default() };
         while let Some(batch) = batches.recv().await {
             let ImportBatch { requests, report, bookmark, deadlines, stream_database, .. } = batch?;
             if let Some(start) = &mut self.stream_start {
                 start.database = stream_database.unwrap_or(start.database);
-                deadlines.into_iter().for_each(|(id, scope, at_ms)| start.deadlines.set(id, scope, at_ms));
+                for (id, scope, at_ms) in deadlines {
+                    start.deadlines.set(id, scope, at_ms);
+                }
             }
+
             self.report.add(report);
             self.send(requests, &mut large).await?;
             self.shown.show(self.report.bytes, self.report.keys(), self.report.skipped_keys());
+
             if let Some(bookmark) = bookmark {
                 self.progress = ImportProgress::new(bookmark, self.report.clone());
             }
@@ -294,6 +307,7 @@ impl<'a> ImportRun<'a> {
                 self.saved = Instant::now();
             }
         }
+
         match &mut self.gateway {
             Some(gateway) => self.stored.verify(self.app, gateway, &self.rules, &mut self.report).await,
             None => Ok(()),
@@ -311,6 +325,7 @@ impl<'a> ImportRun<'a> {
             }
             return Ok(());
         };
+
         // The request that decides whether a large value is written always ends its batch, so its reply is already
         // known.
         let is_part = |purpose| matches!(purpose, Purpose::First | Purpose::Next | Purpose::Last(..));
@@ -319,6 +334,7 @@ impl<'a> ImportRun<'a> {
             requests.into_iter().map(|request| (request.args, request.purpose)).unzip();
         let now_ms = self.rules.now_ms();
         let replies = gateway.pipeline(&args).await?;
+
         let mut broken = Vec::new();
         for ((args, purpose), reply) in args.iter().zip(purposes).zip(replies) {
             let key = args.get(1).map_or(&[][..], Vec::as_slice);
@@ -359,13 +375,17 @@ impl<'a> ImportRun<'a> {
                         (Purpose::CheckExists(database), _) => {
                             *large = LargeImport { begun: Some((database, key.to_vec())), ..LargeImport::default() };
                         }
-                        (Purpose::First, _) => (large.is_refused, large.error) = (false, None),
+                        (Purpose::First, _) => {
+                            large.is_refused = false;
+                            large.error = None;
+                        }
                         (Purpose::Select(database), _) => self.selected = database,
                         (Purpose::Next, _) => {}
                     }
                     continue;
                 }
             };
+
             if matches!(error.exit, Exit::Unreachable | Exit::Timeout) || matches!(purpose, Purpose::Select(_)) {
                 return Err(error);
             }
@@ -376,6 +396,7 @@ impl<'a> ImportRun<'a> {
                          again to resume",
                 ));
             }
+
             match purpose {
                 Purpose::Next => large.error = Some(error.message),
                 Purpose::Library => self.report.skipped(&error.message, b"a function library"),
@@ -387,6 +408,7 @@ impl<'a> ImportRun<'a> {
                 }
             }
         }
+
         if !broken.is_empty() {
             gateway.pipeline(&broken).await?;
         }

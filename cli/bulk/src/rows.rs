@@ -74,7 +74,9 @@ impl Row {
         let kind = kind.ok_or_else(|| {
             format!("unknown type {:?}; expected one of {}", self.kind.clone().unwrap_or_default(), names())
         })?;
+
         let name = bytes_of(&self.key, self.key_encoding.as_deref())?;
+
         let ttl_ms = match (&self.ttl, self.ttl_ms) {
             (Some(Value::Null), ms) | (None, ms) => ms,
             (Some(Value::String(text)), None) => Some(parse_duration_ms(text)?),
@@ -84,10 +86,12 @@ impl Row {
             (Some(_), _) => return Err("ttl must be a duration such as 10m, or a number of seconds".into()),
         };
         let expires_at_ms = self.expires_at_ms.or_else(|| ttl_ms.map(|ttl| now_ms.saturating_add(ttl)));
+
         let elements = elements_of(kind, self.value, self.encoding.as_deref())?;
         if elements.is_empty() {
             return Err(format!("a {} must not be empty", kind.name()));
         }
+
         let key = KeyRecord { database: self.database.into(), name, expires_at_ms, used: None, kind: Ok(kind) };
         let elements = elements.into_iter().map(Record::Element);
         Ok([Record::Key(key)].into_iter().chain(elements).chain([Record::KeyEnd { lost: None }]).collect())
@@ -147,6 +151,7 @@ fn elements_of(kind: RdbKind, value: Value, encoding: Option<&str>) -> Result<Ve
             for entry in &entries {
                 let id = entry.get("id").and_then(Value::as_str).and_then(id_in).filter(|id| *id > last_id);
                 last_id = id.ok_or("stream entries must have increasing IDs, such as 1-1")?;
+
                 let fields = entry.get("fields").and_then(Value::as_array).filter(|fields| !fields.is_empty());
                 let fields =
                     fields.ok_or("a stream entry must have fields: an array of alternating names and values")?;
@@ -157,6 +162,7 @@ fn elements_of(kind: RdbKind, value: Value, encoding: Option<&str>) -> Result<Ve
                 let fields = pairs.iter().map(|[name, value]| (name.clone(), value.clone())).collect();
                 elements.push(Element::Entry { id: last_id, begins: elements.is_empty(), fields });
             }
+
             if !elements.is_empty() {
                 elements.push(Element::State { last_id, counts: None });
             }
@@ -195,7 +201,8 @@ impl RowMaker {
                 None
             }
             Record::KeyEnd { .. } => {
-                let (key, elements) = (self.key.take()?, std::mem::take(&mut self.elements));
+                let key = self.key.take()?;
+                let elements = std::mem::take(&mut self.elements);
                 Some(self.row(key, elements))
             }
             Record::Note { .. } | Record::Library(_) | Record::End(_) => None,
@@ -209,6 +216,7 @@ impl RowMaker {
             Ok(text) if is_text => text.to_owned(),
             _ => to_base64(bytes),
         };
+
         let mut lost = BTreeMap::new();
         let value = match kind {
             RdbKind::String => {
@@ -262,6 +270,7 @@ impl RowMaker {
                     .collect(),
             ),
         };
+
         let encoding = (!is_text).then(|| BASE64.to_owned());
         self.finished(key, kind, value, encoding, lost)
     }
@@ -274,7 +283,10 @@ impl RowMaker {
         encoding: Option<String>,
         lost: BTreeMap<&'static str, ()>,
     ) -> Row {
-        lost.into_keys().for_each(|what| *self.partly.entry(what).or_default() += 1);
+        for what in lost.into_keys() {
+            *self.partly.entry(what).or_default() += 1;
+        }
+
         let name = Encoded::new(&key.name);
         Row {
             key_encoding: name.unusual().map(Into::into),

@@ -40,18 +40,22 @@ impl BenchClient {
     }
 
     pub async fn run(mut self, shared: Rc<ThreadShared>) -> io::Result<()> {
-        let (mut due, mut reads, mut bytes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut due = Vec::new();
+        let mut reads = Vec::new();
+        let mut bytes = Vec::new();
         loop {
             shared.pace.next(shared.pipeline, &mut due).await?;
             if due.is_empty() {
                 return Ok(());
             }
+
             reads.clear();
             bytes.clear();
             for _ in &due {
                 reads.push(shared.requests.borrow_mut().add(&shared.data, &mut bytes));
             }
             shared.tally.borrow_mut().bytes_sent += bytes.len() as u64;
+
             let mut sent = Sent { tally: &shared.tally, due: &due, reads: &reads, completed: 0, code: NO_REPLY };
             let result = self.connection.pipeline_encoded(&bytes, due.len(), |reply| sent.take_reply(reply)).await;
             if let Err(error) = result {
@@ -104,6 +108,8 @@ impl Sent<'_> {
 impl Drop for Sent<'_> {
     fn drop(&mut self) {
         let mut tally = self.tally.borrow_mut();
-        self.due[self.completed..].iter().for_each(|due| tally.on_no_reply(self.code, *due));
+        for due in &self.due[self.completed..] {
+            tally.on_no_reply(self.code, *due);
+        }
     }
 }

@@ -27,11 +27,13 @@ pub async fn for_each_key(
     encode: Encode,
     show: impl Fn(u32),
 ) -> Result<()> {
-    let (next, done) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicU32::new(0)));
+    let next = Arc::new(AtomicU32::new(0));
+    let done = Arc::new(AtomicU32::new(0));
     let mut connections = JoinSet::new();
     for number in 0..CONNECTIONS {
         connections.spawn(send(number, gateways.clone(), data.clone(), encode, next.clone(), done.clone()));
     }
+
     let mut ticks = tokio::time::interval(SHOW_INTERVAL);
     loop {
         tokio::select! {
@@ -57,14 +59,19 @@ async fn send(
     let batch = (BATCH_BYTES / data.value.len().max(1)).clamp(1, BATCH) as u32;
     let mut connection = gateways.connect(number).await?;
     let mut bytes = Vec::new();
+
     loop {
         let first = next.fetch_add(batch, Relaxed);
         let keys = first..first.saturating_add(batch).min(data.keys);
         if keys.is_empty() {
             return Ok(());
         }
+
         bytes.clear();
-        keys.clone().for_each(|key| encode(&data, key, &mut bytes));
+        for key in keys.clone() {
+            encode(&data, key, &mut bytes);
+        }
+
         let mut error = None;
         let check = |reply: &[u8]| {
             if let [b'-', text @ ..] = reply {
@@ -75,6 +82,7 @@ async fn send(
         if let Some(text) = error {
             return Err(CliError::from_reply(&text));
         }
+
         done.fetch_add(keys.len() as u32, Relaxed);
     }
 }

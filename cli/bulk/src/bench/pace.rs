@@ -32,8 +32,14 @@ pub struct BenchPace {
 impl BenchPace {
     pub fn new(begun: Instant, duration: Duration, schedule: Option<RequestSchedule>) -> io::Result<BenchPace> {
         let end = begun + duration;
-        let (end, closed) = (Cell::new(end), Cell::new(end + GRACE));
-        Ok(BenchPace { begun, end, closed, schedule, taken: Cell::new(0), alarm: Mutex::new(Alarm::new()?) })
+        Ok(BenchPace {
+            begun,
+            end: Cell::new(end),
+            closed: Cell::new(end + GRACE),
+            schedule,
+            taken: Cell::new(0),
+            alarm: Mutex::new(Alarm::new()?),
+        })
     }
 
     /// Waits until requests are due, and fills `due` with the scheduled times of up to `max` of them. Leaves `due`
@@ -47,11 +53,13 @@ impl BenchPace {
             }
             return Ok(());
         };
+
         let alarm = self.alarm.lock().await;
         let first = self.begun + schedule.due(self.taken.get());
         if first < self.end.get() {
             alarm.wait(first).await?;
         }
+
         let now = Instant::now();
         if now >= self.closed.get() {
             return Ok(());

@@ -97,12 +97,12 @@ impl fmt::Display for BenchSettings {
             Workload::Write => "SET",
             Workload::Mixed => "9 GET to 1 SET",
         };
-        let (keys, size) = (self.keys, format_size(self.value_bytes as u64));
+        let size = format_size(self.value_bytes as u64);
         let order = if self.zipf > 0.0 { format!("Zipf {}", self.zipf) } else { "uniform".into() };
         let duration = format_duration_ms(self.duration_ms);
-        let (clients, pipeline, gateways) = (self.clients, self.pipeline, self.gateways);
-        writeln!(f, "{workload}, {} of {size} ({order}), {duration}", counted(keys, "key"))?;
-        writeln!(f, "{}, pipeline {pipeline}, gateways: {gateways}", counted(clients, "client"))?;
+
+        writeln!(f, "{workload}, {} of {size} ({order}), {duration}", counted(self.keys, "key"))?;
+        writeln!(f, "{}, pipeline {}, gateways: {}", counted(self.clients, "client"), self.pipeline, self.gateways)?;
         match self.rate {
             Some(rate) => {
                 write!(
@@ -152,13 +152,20 @@ pub struct BenchReport {
 
 impl BenchReport {
     pub fn new(settings: BenchSettings, measured: &BenchCounts) -> BenchReport {
-        let (tally, us) = (&measured.tally, |time: Duration| time.as_nanos() as f64 / 1000.0);
+        let tally = &measured.tally;
+        let us = |time: Duration| time.as_nanos() as f64 / 1000.0;
         let at = |share| tally.waits.quantile(share).map(us);
         let latency = || {
-            let (p50, p90, p99, p999) = (at(0.5)?, at(0.9)?, at(0.99)?, at(0.999)?);
-            Some(BenchLatency { p50, p90, p99, p999, longest: us(tally.waits.longest()?) })
+            Some(BenchLatency {
+                p50: at(0.5)?,
+                p90: at(0.9)?,
+                p99: at(0.99)?,
+                p999: at(0.999)?,
+                longest: us(tally.waits.longest()?),
+            })
         };
         let round = |value: f64, digits: f64| (value * digits).round() / digits;
+
         BenchReport {
             settings,
             at_unix_ms: SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64),
@@ -226,6 +233,7 @@ impl BenchReport {
             }
             table.row(row);
         }
+
         for (code, times) in &self.errors {
             let mut row = vec![format!("  {}", clean(code)), times.to_string()];
             if let Some(before) = before {
@@ -264,6 +272,7 @@ impl BenchReport {
         let is_busy = self.generator_busy + self.generator_delayed.unwrap_or(0.0) >= BUSY;
         let requested = self.settings.rate.map(f64::from);
         let is_behind = requested.is_some_and(|requested| self.rate < requested * REACHED);
+
         if is_busy {
             notes.push(
                 "the load generator was the bottleneck, not the cluster: run it on a machine with more \
@@ -273,6 +282,7 @@ impl BenchReport {
         } else if is_behind {
             notes.push("the cluster did not keep up with the target rate".into());
         }
+
         if let Some(delayed) = self.generator_delayed.filter(|share| *share >= DELAYED) {
             notes.push(format!(
                 "the load generator waited for a CPU {:.0} % of the time, which inflates the latencies: \
@@ -280,6 +290,7 @@ impl BenchReport {
                 delayed * 100.0
             ));
         }
+
         if self.unsent > 0 {
             notes.push(format!(
                 "{} due but never sent because all clients were waiting for replies; the \
@@ -287,11 +298,13 @@ impl BenchReport {
                 counted_as(self.unsent, "request was", "requests were")
             ));
         }
+
         if before.is_some_and(|before| before.settings != self.settings) {
             notes.push(
                 "the settings differ from those of the saved run, so the results are not directly comparable".into(),
             );
         }
+
         notes
     }
 }

@@ -67,10 +67,12 @@ impl Tally {
         let now = Instant::now();
         self.bytes_received += reply.len() as u64;
         self.last_reply = Some(now);
+
         if let [b'-' | b'!', text @ ..] = reply {
             // Do not record the latency of errors, because a fast rejection would make the results look better.
             return self.failed(error_code(text), 1);
         }
+
         self.waits.add(now.saturating_duration_since(due));
         match is_read {
             true => {
@@ -114,7 +116,9 @@ impl Tally {
         self.bytes_sent += other.bytes_sent;
         self.bytes_received += other.bytes_received;
         self.last_reply = self.last_reply.max(other.last_reply);
-        other.errors.iter().for_each(|(code, times)| self.failed(code, *times));
+        for (code, times) in &other.errors {
+            self.failed(code, *times);
+        }
     }
 
     /// Returns the number of successful requests.

@@ -70,6 +70,7 @@ impl BenchWorker {
         for number in (self.thread..self.plan.clients).step_by(threads as usize) {
             clients.push(BenchClient::connect(number as usize, self.gateways.clone()).await?);
         }
+
         self.report(WorkerReport::Ready).await;
         let begun = loop {
             let order = *self.orders.borrow_and_update();
@@ -79,9 +80,11 @@ impl BenchWorker {
                 WorkerOrder::Wait | WorkerOrder::Stop => return Ok(CpuLoad::default()),
             }
         };
+
         let schedule = self.plan.rate.map(|rate| RequestSchedule { rate, threads, thread: self.thread });
         let pace = BenchPace::new(begun, self.plan.duration, schedule);
-        let (workload, keys) = (self.plan.workload, self.plan.data.keys);
+        let workload = self.plan.workload;
+        let keys = self.plan.data.keys;
         let shared = Rc::new(ThreadShared {
             pace: pace.map_err(|error| CliError::failed("cannot create a timer").why(error))?,
             data: self.plan.data.clone(),
@@ -89,11 +92,13 @@ impl BenchWorker {
             tally: RefCell::default(),
             pipeline: self.plan.pipeline,
         });
+
         let before = CpuReading::read();
         let mut running = JoinSet::new();
         for client in clients {
             running.spawn_local(client.run(shared.clone()));
         }
+
         let mut ticks = tokio::time::interval(REPORT_INTERVAL);
         let mut is_stopped = false;
         loop {
@@ -116,6 +121,7 @@ impl BenchWorker {
                 }
             }
         }
+
         let load = CpuReading::read().load_since(before);
         let mut rest = shared.tally.take();
         shared.pace.count_unsent(&mut rest);

@@ -33,6 +33,7 @@ impl RowWriter {
         if self.format == TextFormat::Csv && !std::mem::replace(&mut self.has_header, true) {
             write_record(&mut text, &COLUMNS.map(String::from))?;
         }
+
         self.reader.feed(bytes);
         while let Some(record) = self.reader.next_record().map_err(|damage| io::Error::other(damage.to_string()))? {
             let Some(row) = self.rows.take(record) else { continue };

@@ -45,8 +45,13 @@ pub struct Replay {
 impl Replay {
     /// Creates an empty server with enough memory for `bytes` of input. Relative TTLs count from `now_ms`.
     pub fn new(wanted: ImportFilter, bytes: u64, now_ms: u64) -> Replay {
-        let (libraries, report) = Default::default();
-        Replay { node: LoadedSnapshot::without_files(bytes), wanted, now_ms, libraries, report }
+        Replay {
+            node: LoadedSnapshot::without_files(bytes),
+            wanted,
+            now_ms,
+            libraries: BTreeMap::new(),
+            report: ImportReport::default(),
+        }
     }
 
     /// Loads the next part, which holds RDB data, commands, or both. The data before an error stays loaded.
@@ -56,12 +61,14 @@ impl Replay {
             // An incomplete command is parsed again after each read, so doubling keeps a long one linear.
             input.take(READ_BYTES.max(to.len()) as u64).read_to_end(to).map_err(|error| unreadable(name, &error))
         };
+
         read(&mut input, &mut reader.rest)?;
         let before = self.report.bytes;
         if reader.rest.starts_with(b"REDIS") || reader.rest.starts_with(b"VALKEY") {
             let begin = Cursor::new(std::mem::take(&mut reader.rest));
             (reader.offset, reader.rest) = self.load_rdb(name, &mut begin.chain(&mut input))?;
         }
+
         loop {
             let at = reader.offset;
             self.report.bytes = before + at;
@@ -85,7 +92,10 @@ impl Replay {
         // The databases have already been mapped.
         let mut requests = ImportRequests::new(ImportFilter { databases: Vec::new(), ..self.wanted }, self.now_ms);
         requests.report(self.report);
-        self.libraries.into_values().for_each(|code| requests.take(Record::Library(code), bytes, None));
+        for code in self.libraries.into_values() {
+            requests.take(Record::Library(code), bytes, None);
+        }
+
         if send_requests(&mut self.node, &mut requests, send)? {
             requests.flush();
             let _is_sent = requests.ready.into_iter().all(send);
@@ -113,6 +123,7 @@ impl Replay {
             }
             true
         };
+
         let reader = read_rdb(name, input, None, ImportRequests::new(filter, 0), &mut store)?;
         Ok((reader.position(), reader.unread().to_vec()))
     }
@@ -123,6 +134,7 @@ impl Replay {
             let ttl = expiry.at_ms(self.now_ms.saturating_sub(FROZEN_MS)).div_ceil(expiry.unit_ms);
             command.args[expiry.index] = ttl.to_string().into_bytes();
         }
+
         let outcome = match (&*command.name, self.wanted.target(command.database)) {
             ("FUNCTION", _) => self.change_libraries(&command),
             ("FLUSHALL", _) => self.run(0, &owned_args(&[b"FLUSHALL"]))?,
@@ -135,6 +147,7 @@ impl Replay {
             (_, Some(Err(why))) => Err(why),
             (_, Some(Ok(database))) => self.run(database, &command.args)?,
         };
+
         if let Err(why) = outcome {
             // The rest of an unknown command's error repeats its arguments, and would make each reason unique.
             let why = why.split(", with args").next().unwrap_or_default();
@@ -163,7 +176,9 @@ impl Replay {
                 if command.option(3, "FLUSH").is_some() {
                     self.libraries.clear();
                 }
-                libraries.into_iter().for_each(|code| self.add_library(code));
+                for code in libraries {
+                    self.add_library(code);
+                }
             }
             _ => return Err("unknown subcommand".into()),
         }

@@ -24,10 +24,13 @@ pub fn import_at_startup<'a>(
         let ended = run.once().await;
         run.shown.finish();
         ended?;
-        let (report, mut summary) = (&run.report, counted(run.report.keys(), "key"));
+
+        let report = &run.report;
+        let mut summary = counted(run.report.keys(), "key");
         for (reason, group) in report.skipped.iter().chain(&report.partly) {
             summary += &format!("; {}: {reason}", counted(group.keys, "key"));
         }
+
         match report.checksum {
             Some(false) => Err(CliError::failed("the checksum is wrong")),
             _ if report.skipped.keys().all(|reason| reason.starts_with(MISSING)) => Ok(summary),

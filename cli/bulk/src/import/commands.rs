@@ -103,6 +103,7 @@ impl SourceWrite {
                 Some((self.option(from, option).filter(|index| *index < end)? + 1, unit_ms, is_relative))
             })
         };
+
         let (index, unit_ms, is_relative) = match &*self.name {
             "EXPIRE" | "HEXPIRE" | "SETEX" => (2, 1000, true),
             "PEXPIRE" | "HPEXPIRE" | "PSETEX" => (2, 1, true),
@@ -159,8 +160,10 @@ impl CommandReader {
     /// Parses commands until the offset `until` is reached, the batch is full or the input runs out. Invalid input is
     /// an error only once all the commands before it have been returned.
     pub fn next(&mut self, until: u64) -> Result<Vec<SourceWrite>, String> {
-        let (mut commands, mut at) = (Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut at = 0;
         self.is_starved = false;
+
         while commands.len() < BATCH_COMMANDS && self.offset < until {
             let (args, length) = match parse(&self.rest[at..]) {
                 Ok(Some(parsed)) => parsed,
@@ -172,6 +175,7 @@ impl CommandReader {
             };
             at += length;
             self.offset += length as u64;
+
             let Some(name) = args.first().map(|name| String::from_utf8_lossy(name).to_ascii_uppercase()) else {
                 continue;
             };
@@ -184,6 +188,7 @@ impl CommandReader {
                 _ => commands.push(command),
             }
         }
+
         self.rest.drain(..at);
         Ok(commands)
     }
@@ -205,6 +210,7 @@ fn parse(input: &[u8]) -> Result<Option<Parsed>, String> {
         }
         Some(_) => {}
     }
+
     let parsed = parse_value(input, &Limits::default()).map_err(|error| error.to_string())?;
     let Some((value, length)) = parsed else { return Ok(None) };
     let args: Option<Vec<Vec<u8>>> =

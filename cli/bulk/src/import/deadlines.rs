@@ -52,7 +52,10 @@ impl Deadlines {
     /// Replaces a key's deadlines with those of a restored `DUMP` payload.
     pub fn restore(&mut self, id: u64, payload: &[u8], expires_at_ms: Option<u64>) {
         self.remove(id);
-        expires_at_ms.into_iter().for_each(|at_ms| self.set(id, Scope::Key, at_ms));
+        if let Some(at_ms) = expires_at_ms {
+            self.set(id, Scope::Key, at_ms);
+        }
+
         let reader = body_of(payload).ok().and_then(|(body, version)| PayloadReader::new(body, version).ok());
         let Some(mut reader) = reader.filter(|reader| reader.kind() == Some(RdbKind::Hash)) else { return };
         while let Ok(Some(element)) = reader.next_element() {
@@ -76,11 +79,18 @@ impl Deadlines {
             }
             ("PERSIST", [id]) => _ = self.keys.remove(id),
             ("RESTORE", [id]) => self.restore(*id, command.arg(3), None),
-            _ if command.overwrites() => ids.iter().for_each(|id| self.remove(*id)),
+            _ if command.overwrites() => {
+                for id in ids {
+                    self.remove(*id);
+                }
+            }
             _ => {}
         }
+
         if let Some(expiry) = command.expiry() {
-            ids.iter().for_each(|id| self.set(*id, expiry.scope, expiry.at_ms(now_ms)));
+            for id in ids {
+                self.set(*id, expiry.scope, expiry.at_ms(now_ms));
+            }
         }
     }
 

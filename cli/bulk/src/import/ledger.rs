@@ -58,11 +58,13 @@ impl Ledger {
         if self.ceiling.is_some_and(|ceiling| id >= ceiling) {
             return;
         }
-        let (kind, stored_at_ms) = (kind.name().into(), now_ms);
-        let key = StoredKey { database, name: name.to_vec(), kind, stored_at_ms, expires_at_ms };
+
+        let key =
+            StoredKey { database, name: name.to_vec(), kind: kind.name().into(), stored_at_ms: now_ms, expires_at_ms };
         if self.keys.insert(id, key).is_none() {
             self.bytes += ENTRY_BYTES + name.len();
         }
+
         while self.bytes > BYTES_MAX
             && let Some((id, key)) = self.keys.pop_last()
         {
@@ -101,13 +103,15 @@ impl Ledger {
         rules: &ExpiryRules,
         report: &mut ImportReport,
     ) -> Result<()> {
-        let (keys, mut missing) = (self.keys.values().collect::<Vec<_>>(), Vec::new());
+        let keys = self.keys.values().collect::<Vec<_>>();
+        let mut missing = Vec::new();
         for keys in keys.chunks(BATCH) {
             let mut keys = keys.to_vec();
             keys.sort_by_key(|key| key.database);
             let mut pipeline = Pipeline::default();
             let exists = |key: &&StoredKey| pipeline.push(key.database, owned_args(&[b"EXISTS", &key.name]));
             let indexes: Vec<usize> = keys.iter().map(exists).collect();
+
             let replies = gateway.pipeline(&pipeline.requests).await?;
             if let Some(Value::Error(text)) = replies.iter().find(|reply| matches!(reply, Value::Error(_))) {
                 let error = CliError::from_reply(text);
@@ -117,6 +121,7 @@ impl Ledger {
                 app.out.status("cannot check that the keys are still in the cluster: this user may not run EXISTS");
                 return Ok(());
             }
+
             let now_ms = rules.now_ms() + CLOCK_MARGIN_MS;
             let may_have_expired = |key: &StoredKey| {
                 let imposed = rules.imposed_ttl_ms(key.database, &key.name);
@@ -126,6 +131,7 @@ impl Ledger {
             let absent = keys.into_iter().zip(indexes).filter(|(_, index)| replies[*index] == Value::Integer(0));
             missing.extend(absent.map(|(key, _)| key).filter(|key| !may_have_expired(key)));
         }
+
         let reason = if self.ceiling.is_some() { format!("{MISSING} (estimated)") } else { MISSING.into() };
         let mut counted = 0;
         for (index, key) in missing.iter().enumerate() {

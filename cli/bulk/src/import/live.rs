@@ -73,6 +73,7 @@ pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Ex
     if let Some(time) = args.switch {
         return switch::switch(app, server, time, !args.no_pause).await;
     }
+
     if args.pattern.is_some() || args.on_conflict == OnConflict::Keep || args.dry_run || args.format.is_some() {
         let message =
             "--match, --on-conflict keep, --dry-run and --format apply only to files, not to a running server";
@@ -80,6 +81,7 @@ pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Ex
             .hint("import a dump instead: redis-cli --rdb dump.rdb, then dcache import dump.rdb"));
     }
     app.confirm_if_protected(&format!("Import {}? {}", server.name, args.on_conflict.consequence()))?;
+
     let mailbox = RefCell::new(Mailbox::default());
     let mut live = Live::connect(app, args, server, &mailbox).await?;
     let mut signals = CliSignals::listen()?;
@@ -88,6 +90,7 @@ pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Ex
         never = channel::listen(app, &mailbox), if args.live => match never {},
         signal = signals.next() => Ok(signal),
     };
+
     live.line.finish();
     if ended.as_ref().is_ok_and(|exit| *exit != Exit::Ok) {
         live.stop().await;
@@ -136,10 +139,13 @@ impl<'a> Live<'a> {
     ) -> Result<Live<'a>> {
         // Connect to the cluster first, so that the source does not start a full sync in vain.
         let mut cluster = ClusterClient::connect(app).await?;
-        let (rules, evictions) = (ExpiryRules::of(cluster.gateway().await?).await?, cluster.evictions().await?);
+        let rules = ExpiryRules::of(cluster.gateway().await?).await?;
+        let evictions = cluster.evictions().await?;
+
         let mut source = SourceClient::connect(server, app.global.timeout).await?;
         let identity = source.identity().await?;
         mailbox.borrow_mut().source = identity;
+
         Ok(Live {
             app,
             wanted: ImportFilter { databases: args.database.clone(), replaces: true, ..ImportFilter::default() },
@@ -172,7 +178,9 @@ impl<'a> Live<'a> {
             self.replay_until(received).await?;
             return self.refresh_all().await;
         }
-        let (name, keys) = (self.source.server.name.clone(), self.report.keys());
+
+        let name = self.source.server.name.clone();
+        let keys = self.report.keys();
         self.app
             .out
             .status(&format!("copied {} from {name}; replicating its writes until Ctrl-C", counted(keys, "key")));
@@ -180,12 +188,15 @@ impl<'a> Live<'a> {
             self.warn(&format!("{}; --switch will fail", self.failure().unwrap_or_default()));
         }
         self.app.out.next(&format!("to switch clients over: dcache import redis://{name} --switch"));
+
         self.follow().await
     }
 
     /// Applies the source's writes until an error occurs.
     async fn follow(&mut self) -> Result<()> {
-        let (mut identified, mut pruned) = (Instant::now(), Instant::now());
+        let mut identified = Instant::now();
+        let mut pruned = Instant::now();
+
         loop {
             self.update_guard().await;
             self.note_changed_keys().await?;
@@ -194,23 +205,28 @@ impl<'a> Live<'a> {
             if self.stale.is_due(TICK) {
                 self.refresh(true).await?;
             }
+
             self.show_status();
             self.answer_check().await?;
+
             if identified.elapsed() >= IDENTIFY_INTERVAL {
                 identified = Instant::now();
                 let identity = self.source.identity().await?;
                 self.mailbox.borrow_mut().source = identity;
             }
+
             if self.behind() > 0 || self.stale.is_due(TICK) {
                 // Let the channel and the signals be served, even if the next step does not wait.
                 tokio::task::yield_now().await;
                 continue;
             }
+
             // After a switch, the deadlines are needed to recognize the source's late deletions of expired keys.
             if pruned.elapsed() >= PRUNE_AGE && self.guard.is_none() {
                 pruned = Instant::now();
                 self.deadlines.prune(self.rules.now_ms().saturating_sub(PRUNE_AGE.as_millis() as u64));
             }
+
             match &mut self.stream {
                 // Each batch from a cluster node costs two `CLUSTER NODES` requests, so let its writes accumulate.
                 Some(stream) if self.slots.is_none() => {

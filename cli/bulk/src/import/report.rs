@@ -69,7 +69,9 @@ fn add(reasons: &mut Reasons, reason: &str, keys: u64, names: Vec<String>) {
 }
 
 fn merge(reasons: &mut Reasons, more: Reasons) {
-    more.into_iter().for_each(|(reason, group)| add(reasons, &reason, group.keys, group.first));
+    for (reason, group) in more {
+        add(reasons, &reason, group.keys, group.first);
+    }
 }
 
 pub const COLUMNS: &[Column] =
@@ -133,6 +135,7 @@ impl ImportReport {
         if out.is_machine() {
             return out.object("ImportReport", self);
         }
+
         let mut table = Table::new(COLUMNS);
         for (kind, keys) in &self.imported {
             table.row(vec![kind.clone(), keys.to_string()]);
@@ -140,6 +143,7 @@ impl ImportReport {
         if table.rows() > 0 {
             out.table(&table)?;
         }
+
         for (what, count) in [
             ("function libraries", self.libraries),
             ("expired keys", self.expired),
@@ -151,21 +155,26 @@ impl ImportReport {
                 out.status(&format!("{what}: {count}"));
             }
         }
+
         for (groups, what) in [(&self.partly, "imported without"), (&self.skipped, "skipped:")] {
             for (reason, KeyGroup { keys, first }) in groups {
                 let more = if *keys > first.len() as u64 { " …" } else { "" };
-                let (sign, reason) = (paint(Style::Yellow, "!"), clean(reason));
+                let sign = paint(Style::Yellow, "!");
+                let reason = clean(reason);
                 out.status(&format!("{sign} {what} {reason}: {} ({}{more})", counted(keys, "key"), first.join(", ")));
             }
         }
+
         if self.checksum == Some(false) {
             out.status(&format!(
                 "{} checksum mismatch: the file is corrupt or was modified after it was saved",
                 paint(Style::Red, "!")
             ));
         }
+
         let sign = if self.is_whole() { paint(Style::Green, "✔") } else { paint(Style::Yellow, "!") };
-        let (keys, size) = (self.keys(), format_size(self.bytes));
+        let keys = self.keys();
+        let size = format_size(self.bytes);
         out.status(&format!("{sign} {done} {} from {size}", counted(keys, "key")));
         Ok(())
     }

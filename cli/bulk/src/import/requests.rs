@@ -142,8 +142,15 @@ fn number(number: u64) -> Vec<u8> {
 impl ImportRequests {
     /// Creates a converter that skips keys which have expired by Unix time `now_ms`.
     pub fn new(wanted: ImportFilter, now_ms: u64) -> ImportRequests {
-        let (selected, current, tags) = Default::default();
-        ImportRequests { wanted, now_ms, selected, current, tags, batch: ImportBatch::default(), ready: Vec::new() }
+        ImportRequests {
+            wanted,
+            now_ms,
+            selected: None,
+            current: None,
+            tags: Vec::new(),
+            batch: ImportBatch::default(),
+            ready: Vec::new(),
+        }
     }
 
     /// Adds the next record. `bookmark` is set if reading can resume after it.
@@ -232,6 +239,7 @@ impl ImportRequests {
             report.left_out += 1;
             return;
         };
+
         if let Some(at_ms) = key.expires_at_ms {
             self.batch.deadlines.push((key_id(key.database, &key.name), Scope::Key, at_ms));
         }
@@ -239,15 +247,18 @@ impl ImportRequests {
             report.expired += 1;
             return;
         }
+
         let (target, kind) = match (target, key.kind) {
             (Ok(target), Ok(kind)) => (target, kind),
             (Err(why), _) => return report.skipped(&why, &key.name),
             (_, Err(what)) => return report.skipped(&format!("{what}, which dcache does not have"), &key.name),
         };
+
         if self.selected != Some(target) {
             self.push(owned_args(&[b"SELECT", target.to_string().as_bytes()]), Purpose::Select(target));
             self.selected = Some(target);
         }
+
         self.current = Some(Current {
             key,
             kind,
@@ -265,6 +276,7 @@ impl ImportRequests {
     fn element(&mut self, element: &Element) {
         let Some(mut current) = self.current.take() else { return };
         current.note(element);
+
         match &mut current.writer {
             Some(writer) => {
                 writer.element(element);
@@ -291,6 +303,7 @@ impl ImportRequests {
                 }
             }
         }
+
         self.current = Some(current);
     }
 
@@ -339,6 +352,7 @@ impl ImportRequests {
         if let Some(lost) = lost {
             self.batch.report.partly(lost, &current.key.name);
         }
+
         let mut value = StoredValue { kind: current.kind, expires_at_ms: current.key.expires_at_ms };
         if let Some((earliest, latest)) = current.field_expiries {
             self.batch.deadlines.push((key_id(current.key.database, &current.key.name), Scope::HashField, earliest));
@@ -346,6 +360,7 @@ impl ImportRequests {
                 value.expires_at_ms = Some(value.expires_at_ms.map_or(latest, |at_ms| at_ms.min(latest)));
             }
         }
+
         match current.writer.take() {
             Some(writer) => {
                 let payload = of_value(writer.finish());
@@ -380,7 +395,10 @@ impl Current {
                 let (earliest, latest) = self.field_expiries.unwrap_or((*at, *at));
                 self.field_expiries = Some((earliest.min(*at), latest.max(*at)));
             }
-            Element::Entry { id, .. } => (self.length, self.last_id) = (self.length + 1, *id),
+            Element::Entry { id, .. } => {
+                self.length += 1;
+                self.last_id = *id;
+            }
             Element::Group { name, .. } => self.group.clone_from(name),
             Element::Consumer { name, .. } => self.consumer.clone_from(name),
             Element::State { .. } | Element::Pending { .. } => {}
@@ -419,7 +437,9 @@ impl Current {
             }
             Element::Entry { id, fields, .. } => {
                 let mut request = owned_args(&[b"XADD", &key, &id_text(*id)]);
-                fields.iter().for_each(|(name, value)| request.extend([name.clone(), value.clone()]));
+                for (name, value) in fields {
+                    request.extend([name.clone(), value.clone()]);
+                }
                 return vec![request];
             }
             Element::State { last_id, counts } => {
@@ -447,11 +467,13 @@ impl Current {
                 return vec![request];
             }
         };
+
         if self.part.is_empty() {
             self.part = owned_args(&[command, &key]);
         }
         self.part_bytes += elements.iter().map(Vec::len).sum::<usize>();
         self.part.extend(elements);
+
         match self.part.len() >= PART_ARGS || self.part_bytes >= PART_BYTES {
             true => self.take_part().into_iter().collect(),
             false => Vec::new(),

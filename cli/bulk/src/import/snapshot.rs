@@ -64,10 +64,14 @@ impl SnapshotSource {
     ) -> Result<(), CliError> {
         let manifest = &self.snapshot.manifest;
         if from == 0 && self.only.is_none() {
-            manifest.libraries.values().for_each(|code| requests.take(Record::Library(code.clone().into()), 0, None));
+            for code in manifest.libraries.values() {
+                requests.take(Record::Library(code.clone().into()), 0, None);
+            }
         }
+
         let mut loaded = LoadedSnapshot::new(&self.snapshot, LOADED_BYTES);
-        let (mut at, mut files) = (0, &manifest.files[..]);
+        let mut at = 0;
+        let mut files = &manifest.files[..];
         while !files.is_empty() {
             let (group, rest) = files.split_at(count_of_group(files));
             files = rest;
@@ -75,6 +79,7 @@ impl SnapshotSource {
             if at <= from {
                 continue;
             }
+
             loaded.clear();
             for file in group {
                 if let Err(error) = loaded.load(&self.snapshot, file, self.only()) {
@@ -84,6 +89,7 @@ impl SnapshotSource {
             if !send_requests(&mut loaded, requests, send)? {
                 return Ok(());
             }
+
             // The import can resume after each group of files.
             requests.flush_at(Bookmark { at, version: RdbVersion::REDIS_7_4, database: 0, checksum: 0 });
             if !requests.ready.drain(..).all(&mut *send) {
@@ -112,14 +118,17 @@ pub(super) fn send_requests(
     let size = [owned_args(&[b"DBSIZE"])];
     let has_keys = |database: &u16| loaded.request(*database, &size).iter().any(|size| size.as_integer() > Some(0));
     let databases: Vec<u16> = (0..DATABASES).filter(has_keys).collect();
+
     let version = Some(RdbVersion::REDIS_7_4);
     let mut export = Export::new(ExportFilter { databases, pattern: None, has_libraries: false, version });
     let mut reader = FileReader::new();
     let broken = |why: String| CliError::new(dcache_app::exit::Exit::Bug, why);
+
     while let Some(batch) = export.next_batch() {
         let replies = loaded.request(batch.database, &batch.requests);
         export.take_replies(replies).map_err(broken)?;
         reader.feed(&export.take_bytes());
+
         while let Some(record) = reader.next_record().map_err(|damage| broken(damage.to_string()))? {
             if let Record::Key(key) = &record {
                 let database = u16::try_from(key.database).unwrap_or_default();

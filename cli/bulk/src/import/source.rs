@@ -69,7 +69,8 @@ pub struct ImportSource {
 
 impl From<SnapshotSource> for ImportSource {
     fn from(snapshot: SnapshotSource) -> ImportSource {
-        let (name, bytes) = (snapshot.dir(), Some(snapshot.bytes()));
+        let name = snapshot.dir();
+        let bytes = Some(snapshot.bytes());
         let path = Some(snapshot.manifest());
         ImportSource { path, name, bytes, format: None, snapshot: Some(snapshot), parts: Vec::new() }
     }
@@ -84,11 +85,14 @@ impl ImportSource {
         if path.as_os_str() == "-" {
             return Ok(source);
         }
+
         let own = fs::metadata(path).map_err(|error| unreadable(&path.display().to_string(), &error))?;
-        (source.path, source.name) = (Some(path.into()), path.display().to_string());
+        source.path = Some(path.into());
+        source.name = path.display().to_string();
         if format.is_none() || own.is_dir() {
             source.parts = files::parts_of(path)?;
         }
+
         if !source.parts.is_empty() {
             source.bytes = Some(source.parts.iter().map(|part| source.verified_length(part)).sum::<Result<u64>>()?);
         } else if own.is_file() {
@@ -174,6 +178,7 @@ impl ImportSource {
         if let Some(snapshot) = &self.snapshot {
             return snapshot.read(&mut ImportRequests::new(wanted, now_ms), at, send);
         }
+
         let aof_bytes = self.bytes.unwrap_or(PIPED_AOF_BYTES);
         if !self.parts.is_empty() {
             let mut replay = Replay::new(wanted, aof_bytes, now_ms);
@@ -183,10 +188,13 @@ impl ImportSource {
             });
             return replay.finish(send).and(loaded);
         }
-        let (mut input, mut begin) = (self.reader(None).map_err(failed)?, Vec::new());
+
+        let mut input = self.reader(None).map_err(failed)?;
+        let mut begin = Vec::new();
         input.by_ref().take(BEGIN_BYTES).read_to_end(&mut begin).map_err(failed)?;
         let format = self.detect(&begin)?;
         let mut input: Box<dyn Read + Send> = Box::new(Cursor::new(begin).chain(input));
+
         match format {
             FileFormat::Rdb => {
                 if from.is_some() {
@@ -225,6 +233,7 @@ impl ImportSource {
                 .why("the file is a tar archive")
                 .hint("unpack it with tar -xf, and import the file or directory in it"));
         }
+
         let format = self.format.unwrap_or_else(|| format_of(begin, gzip::plain_name(&self.name)));
         let is_aof = match self.path.as_ref().filter(|path| self.can_resume() && !gzip::is_compressed(path)) {
             _ if self.format.is_some() || format != FileFormat::Rdb => false,
@@ -239,6 +248,7 @@ impl ImportSource {
         if !reader.is_over() {
             return Ok(());
         }
+
         let mut rest = Vec::new();
         let read = reader.unread().chain(input).take(BEGIN_BYTES).read_to_end(&mut rest);
         let is_short = (read.map_err(|error| unreadable(&self.name, &error))? as u64) < BEGIN_BYTES;
@@ -247,6 +257,7 @@ impl ImportSource {
         if is_short && (rest.is_empty() || is_marker) {
             return Ok(());
         }
+
         Err(CliError::new(Exit::Partial, format!("{} was imported only up to byte {}", self.name, reader.position()))
             .why("more data follows the end of the RDB data, so the imported values may be out of date")
             .hint("if this is an append-only file, import it again with --format aof"))
@@ -293,6 +304,7 @@ pub(super) fn read_rdb(
             return Ok(reader);
         }
     };
+
     requests.flush();
     let _is_sent = requests.ready.into_iter().all(send);
     end.map(|()| reader).map_err(|Damage { at, why, is_foreign }| match is_foreign {
@@ -350,7 +362,9 @@ impl ProgressFile {
     pub fn of(source: &ImportSource, what: &str) -> Result<ProgressFile> {
         let Some(path) = source.path.as_ref().filter(|_| source.can_resume()) else { return Ok(ProgressFile(None)) };
         let failed = |error: io::Error| unreadable(&source.name, &error);
-        let (whole, facts) = (path.canonicalize().map_err(failed)?, fs::metadata(path).map_err(failed)?);
+        let whole = path.canonicalize().map_err(failed)?;
+        let facts = fs::metadata(path).map_err(failed)?;
+
         let only = source.snapshot.as_ref().and_then(SnapshotSource::only);
         let text = format!("{} {} {:?} {only:?} {what}", whole.display(), facts.len(), facts.modified().ok());
         let name = format!("{:016x}.json", checksum(0, text.as_bytes()));

@@ -130,10 +130,12 @@ impl<'a> TextReader<'a> {
             if text.is_empty() || at <= self.from {
                 continue;
             }
+
             if self.is_first && text.starts_with(b"[") {
                 let why = "expected one JSON object per line, found an array; convert it with `jq -c '.[]'`";
                 return Err(ReadingEnd::Foreign(why.into()));
             }
+
             let row = std::str::from_utf8(text).map_err(|_| "invalid UTF-8".to_owned());
             let row = row.and_then(|text| serde_json::from_str::<Row>(text).map_err(|error| without_place(&error)));
             self.take(row, &[], number, at)?;
@@ -143,11 +145,14 @@ impl<'a> TextReader<'a> {
 
     fn read_table(&mut self, mut input: impl BufRead, begins_at: u64) -> Result<(), ReadingEnd> {
         let first = first_line(input.fill_buf()?);
-        let (separator, mut is_declaration) = (separator_of(first), declared_separator(first).is_some());
+        let separator = separator_of(first);
+        let mut is_declaration = declared_separator(first).is_some();
         let input = WholeRows::new(input, Some(separator));
         let mut reader =
             csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(input);
-        let (mut columns, foreign) = (Vec::new(), ReadingEnd::Foreign);
+
+        let mut columns = Vec::new();
+        let foreign = ReadingEnd::Foreign;
         let mut record = csv::ByteRecord::new();
         loop {
             let line = reader.position().line();
@@ -162,12 +167,14 @@ impl<'a> TextReader<'a> {
                     });
                 }
             }
+
             let at = begins_at + reader.position().byte();
             // Spreadsheets save an empty row as a line of separators.
             let is_blank = record.iter().all(|field| field.trim_ascii().is_empty());
             if is_blank || std::mem::take(&mut is_declaration) {
                 continue;
             }
+
             if columns.is_empty() {
                 columns = columns_of(&record).map_err(foreign)?;
             } else if at > self.from {
@@ -194,7 +201,9 @@ impl<'a> TextReader<'a> {
                     });
                     self.requests.take(record, at, bookmark);
                     if index == 0 {
-                        omitted.iter().for_each(|column| self.requests.omit(column));
+                        for column in omitted {
+                            self.requests.omit(column);
+                        }
                     }
                 }
             }
@@ -209,6 +218,7 @@ impl<'a> TextReader<'a> {
                 self.requests.skip(&why, format!("line {line}").as_bytes());
             }
         }
+
         for batch in self.requests.ready.drain(..) {
             if !(self.send)(batch) {
                 return Err(ReadingEnd::Unwanted);
@@ -244,7 +254,8 @@ fn separator_of(line: &[u8]) -> u8 {
 
 /// Returns whether `text` starts like a table of keys.
 fn is_table(text: &[u8]) -> bool {
-    let (line, separator) = (first_line(text), separator_of(first_line(text)));
+    let line = first_line(text);
+    let separator = separator_of(line);
     declared_separator(line).is_some() || columns_of(&line.split(|byte| *byte == separator).collect()).is_ok()
 }
 
@@ -258,7 +269,8 @@ enum Column {
 
 /// Interprets a header row. Case and punctuation are ignored, so `Expires At ms` means `expiresAtMs`.
 fn columns_of(header: &csv::ByteRecord) -> Result<Vec<Column>, String> {
-    let (names, mut columns) = (header.iter().map(String::from_utf8_lossy).collect::<Vec<_>>(), Vec::new());
+    let names = header.iter().map(String::from_utf8_lossy).collect::<Vec<_>>();
+    let mut columns = Vec::new();
     for name in &names {
         let letters: String = name.chars().filter(|letter| letter.is_alphanumeric()).collect();
         columns.push(match COLUMNS.into_iter().find(|known| known.eq_ignore_ascii_case(&letters)) {
@@ -270,6 +282,7 @@ fn columns_of(header: &csv::ByteRecord) -> Result<Vec<Column>, String> {
             None => Column::Extra(format!("the column {name:?}")),
         });
     }
+
     if !columns.contains(&Column::Known("key")) || !columns.contains(&Column::Known("value")) {
         return Err(format!("the header row must include the columns key and value, but is {:?}", names.join(", ")));
     }
@@ -289,6 +302,7 @@ fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec
     if record.len() != columns.len() {
         return Err(format!("the row has {}, but the header has {}", counted(record.len(), "field"), columns.len()));
     }
+
     let mut fields = Map::new();
     for (column, field) in columns.iter().zip(record) {
         let name = match column {
@@ -298,6 +312,7 @@ fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec
                 continue;
             }
         };
+
         let text = std::str::from_utf8(field)
             .map_err(|_| format!("{name} is not valid UTF-8; save the table as CSV UTF-8"))?;
         let value = match name {
@@ -315,6 +330,7 @@ fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec
         };
         fields.insert(name.into(), value);
     }
+
     let is_text =
         fields.get("type").is_none_or(|kind| kind.as_str().is_some_and(|kind| kind.eq_ignore_ascii_case("string")));
     if !is_text && let Some(Value::String(text)) = fields.get("value") {
@@ -322,5 +338,6 @@ fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec
             serde_json::from_str(text).map_err(|_| "the value must be JSON unless its type is string".to_owned())?;
         fields.insert("value".into(), value);
     }
+
     serde_json::from_value(Value::Object(fields)).map_err(|error| without_place(&error))
 }

@@ -39,11 +39,13 @@ impl<R: BufRead> WholeRows<R> {
             _ => self.scanner.scan(chunk),
         };
         self.end = error.map(Err).or(chunk.is_empty().then_some(Ok(())));
+
         if let Some(whole) = whole {
             self.pending.write_all(&chunk[..whole])?;
             self.pending.rewind()?;
             self.ready = std::mem::replace(&mut self.pending, buffer());
         }
+
         self.pending.write_all(&chunk[whole.unwrap_or(0)..])?;
         let length = chunk.len();
         self.input.consume(length);
@@ -91,7 +93,8 @@ struct Scanner {
 impl Scanner {
     /// Returns the end of the last valid row in `chunk`, and the error that follows it.
     fn scan(&mut self, chunk: &[u8]) -> (Option<usize>, Option<String>) {
-        let (mut whole, is_csv) = (None, self.separator.is_some());
+        let mut whole = None;
+        let is_csv = self.separator.is_some();
         for (index, &byte) in chunk.iter().enumerate() {
             self.line += u64::from(byte == b'\n');
             self.length += 1;
@@ -99,7 +102,9 @@ impl Scanner {
                 (State::Quoted, b'"') => State::Closed,
                 (State::Quoted, _) | (State::Closed, b'"') => State::Quoted,
                 (_, b'\n' | b'\r') if is_csv || byte == b'\n' => {
-                    (whole, self.row_line, self.length) = (Some(index + 1), self.line, 0);
+                    whole = Some(index + 1);
+                    self.row_line = self.line;
+                    self.length = 0;
                     State::FieldStart
                 }
                 (State::FieldStart, b'"') if is_csv => {
@@ -112,6 +117,7 @@ impl Scanner {
                 _ => State::Unquoted,
             };
         }
+
         let error = (self.length > ROW_BYTES_MAX).then(|| match self.state {
             State::Quoted => self.unclosed(),
             _ => format!("line {} exceeds the maximum line length of {} MiB", self.row_line, ROW_BYTES_MAX >> 20),

@@ -30,11 +30,13 @@ pub fn parts_of(path: &Path) -> Result<Vec<PathBuf>> {
         };
         return listed_in(&stored(path.join(manifest)));
     }
+
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let name = gzip::plain_name(&name);
     if name.ends_with(".manifest") {
         return listed_in(path);
     }
+
     let Some((prefix, ..)) = part_name(name) else { return Ok(Vec::new()) };
     let manifest = stored(path.with_file_name(format!("{prefix}.manifest")));
     if manifest.exists() {
@@ -45,6 +47,7 @@ pub fn parts_of(path: &Path) -> Result<Vec<PathBuf>> {
         return Err(CliError::usage(format!("{} is not listed in {}", path.display(), manifest.display()))
             .hint("import the directory to get the current data, or pass --format to read only this file"));
     }
+
     let names = names_in(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))?;
     let mut parts: Vec<_> = names.iter().filter_map(|name| Some((part_name(name)?, name))).collect();
     parts.retain(|((other, ..), _)| *other == prefix);
@@ -65,14 +68,17 @@ pub fn is_preamble(begin: &[u8]) -> bool {
 
 /// Returns whether commands follow the RDB data in the file at `path`.
 pub fn has_commands(path: &Path) -> io::Result<bool> {
-    let (mut file, mut end) = (File::open(path)?, [0; 9]);
+    let mut file = File::open(path)?;
+    let mut end = [0; 9];
     // An RDB file ends with 0xFF and a checksum, so most files need not be parsed to answer this.
     let has_end = file.seek(SeekFrom::End(-9)).and_then(|_| file.read_exact(&mut end)).is_ok();
     if !has_end || (end[0] == 0xFF && !end.ends_with(b"\r\n")) {
         return Ok(false);
     }
+
     file.rewind()?;
-    let (mut reader, mut buffer) = (FileReader::new(), vec![0; READ_BYTES]);
+    let mut reader = FileReader::new();
+    let mut buffer = vec![0; READ_BYTES];
     while !reader.is_over() {
         match reader.next_record() {
             Ok(Some(_)) => {}
@@ -84,6 +90,7 @@ pub fn has_commands(path: &Path) -> io::Result<bool> {
             Err(_) => return Ok(false),
         }
     }
+
     let next = reader.unread().chain(file).read(&mut buffer)?;
     Ok(matches!(buffer[..next], [b'*' | b'#', ..]))
 }
@@ -103,7 +110,8 @@ fn stored(path: PathBuf) -> PathBuf {
 
 /// Returns the distinct names of the files in `dir`, without any `.gz` suffix.
 fn names_in(dir: &Path) -> Result<Vec<String>> {
-    let (mut names, failed) = (Vec::new(), |error| unreadable(&dir.display().to_string(), &error));
+    let mut names = Vec::new();
+    let failed = |error| unreadable(&dir.display().to_string(), &error);
     for entry in fs::read_dir(dir).map_err(failed)? {
         let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
         let plain = gzip::plain_name(&name);
@@ -115,9 +123,11 @@ fn names_in(dir: &Path) -> Result<Vec<String>> {
 }
 
 fn listed_in(manifest: &Path) -> Result<Vec<PathBuf>> {
-    let (name, mut text) = (manifest.display().to_string(), String::new());
+    let name = manifest.display().to_string();
+    let mut text = String::new();
     let read = gzip::open(manifest, 0).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
     let length = read.map_err(|error| unreadable(&name, &error))?;
+
     let files = parse_manifest(&text).filter(|_| (length as u64) < MANIFEST_BYTES_MAX);
     let files = files.ok_or_else(|| CliError::usage(format!("{name} is not the manifest of an append-only file")))?;
     Ok(files.into_iter().map(|file| stored(manifest.with_file_name(file))).collect())

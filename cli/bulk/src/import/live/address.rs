@@ -32,6 +32,7 @@ impl SourceServer {
             _ if args.file.exists() => return Ok(None),
             _ => return Err(CliError::usage(format!("cannot import from {scheme}:// URLs")).hint(FORM)),
         };
+
         let (login, place) = rest.rsplit_once('@').map_or((None, rest), |(login, place)| (Some(login), place));
         let (address, path) = place.split_once('/').unwrap_or((place, ""));
         if !path.is_empty() {
@@ -41,6 +42,7 @@ impl SourceServer {
         }
         let name = with_port(address)
             .ok_or_else(|| CliError::usage(format!("{address:?} is not a valid HOST:PORT")).hint(FORM))?;
+
         let mut login = match login {
             None | Some("") => None,
             Some(login) => {
@@ -53,6 +55,7 @@ impl SourceServer {
         if let Some(file) = &args.source_password_file {
             login = Some((login.and_then(|(user, _)| user), secret::from_file(file)?));
         }
+
         let identity = args.source_cert.clone().zip(args.source_cert_key.clone());
         let files = TlsFiles { ca: args.source_cacert.clone(), identity };
         if !is_tls && files != TlsFiles::default() {
@@ -62,6 +65,7 @@ impl SourceServer {
             .hint(format!("use rediss://{name}")));
         }
         let tls = is_tls.then(|| Tls::new(&files)).transpose()?;
+
         Ok(Some(SourceServer { name, login, tls }))
     }
 
@@ -114,7 +118,9 @@ impl SourceServer {
             }
             _ => None,
         };
-        let (error, hints) = (CliError::from(error.clone()), hint.into_iter().map(String::from).collect());
+
+        let error = CliError::from(error.clone());
+        let hints = hint.into_iter().map(String::from).collect();
         CliError { message: format!("source {}: {}", self.name, error.message), hints, ..error }
     }
 }

@@ -168,7 +168,8 @@ pub async fn subscribe(app: &App) -> Result<PushConnection> {
 
 /// Serves the channel for an import, and reconnects after each failure.
 pub async fn listen(app: &App, mailbox: &RefCell<Mailbox>) -> Infallible {
-    let (import, mut has_warned) = (rand::random(), false);
+    let import = rand::random();
+    let mut has_warned = false;
     loop {
         let Err(error) = serve(app, mailbox, import).await;
         if error.exit == Exit::Auth && !std::mem::replace(&mut has_warned, true) {

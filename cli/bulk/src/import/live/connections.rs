@@ -118,6 +118,7 @@ impl SourceClient {
                 none.insert(data)
             }
         };
+
         let replies = data.pipeline(requests).await.map_err(|error| server.away(&error.of_read()))?;
         for (request, reply) in requests.iter().zip(&replies) {
             if let Value::Error(text) = reply

@@ -40,6 +40,7 @@ impl Live<'_> {
         if self.guard.is_some() {
             return Ok(());
         }
+
         let gateway = self.cluster.gateway().await?;
         let tracked: Result<PushConnection> = async {
             let mut changes = PushConnection::beside(gateway).await?;
@@ -48,6 +49,7 @@ impl Live<'_> {
             Ok(changes)
         }
         .await;
+
         match &tracked {
             Ok(_) => self.app.out.status("switched: keys that clients change in the cluster are no longer overwritten"),
             Err(error) => self.warn_untracked(&error.message),
@@ -60,6 +62,7 @@ impl Live<'_> {
     pub(super) async fn update_guard(&mut self) {
         let Some(Guard { changes: tracked, changed, losses }) = &mut self.guard else { return };
         let Some(changes) = tracked else { return };
+
         // Tracking ends silently if the import's own connection is closed.
         let is_connected = matches!(self.cluster.attempt(&[vec![b"PING".to_vec()]]).await, Ok(Some(_)));
         let why = match changes.changed_keys().await {
@@ -71,7 +74,9 @@ impl Live<'_> {
             Ok(None) => "a database was flushed, or a node failed".into(),
             Err(error) => error.message,
         };
-        (*tracked, *changed) = (None, HashSet::new());
+
+        *tracked = None;
+        *changed = HashSet::new();
         self.warn_untracked(&why);
     }
 

@@ -67,6 +67,7 @@ impl KeyTable {
             (_, true) => cluster.pipeline(&requests).await?,
             (_, false) => source.pipeline(&requests).await?,
         };
+
         let mut replies = replies.iter();
         let keys_of = |command: &SourceWrite| {
             // A command without keys gets an error reply.

@@ -79,6 +79,7 @@ impl SourceLink {
             received: received_tx,
             applied: applied_rx,
         };
+
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let error = match runtime {
@@ -88,6 +89,7 @@ impl SourceLink {
             // The receiver may already have been dropped.
             let _ = end.send(error);
         });
+
         SourceLink { received, applied, ended }
     }
 }
@@ -191,10 +193,12 @@ impl ReplicaConnection {
             // Ignore error replies, because older servers do not support every option.
             data.call(&args).await.map_err(|error| self.server.away(&error.of_read()))?;
         }
+
         let (stream, received) = data.into_stream();
         let mut socket = SourceStream { stream: Box::new(stream), received };
         socket.send(&["PSYNC", id, after]).await.map_err(|why| self.lost(&why))?;
         let line = socket.line().await.map_err(|why| self.lost(&why))?;
+
         match line.strip_prefix('-') {
             None => Ok((socket, line)),
             Some(text) => {
@@ -215,6 +219,7 @@ impl ReplicaConnection {
         let args: Vec<&str> = line.split(' ').collect();
         let ["+FULLRESYNC", id, offset] = args[..] else { return Err(strange(&line)) };
         let begin = offset.parse().map_err(|_| strange(&line))?;
+
         let length = stream.line().await.map_err(|why| self.lost(&why))?;
         let (bytes, eof_marker) = match length.strip_prefix("$EOF:") {
             Some(eof_marker) if eof_marker.len() == EOF_MARKER_BYTES => (None, Some(eof_marker.as_bytes().to_vec())),
@@ -223,8 +228,12 @@ impl ReplicaConnection {
                 None => return Err(strange(&length)),
             },
         };
-        self.received.send_modify(|received| (received.begin, received.file_bytes) = (begin, bytes));
+        self.received.send_modify(|received| {
+            received.begin = begin;
+            received.file_bytes = bytes;
+        });
         self.id = id.into();
+
         let mut file = File::create(&self.file).map_err(|error| unwritable(&self.file, &error))?;
         let mut done = 0;
         loop {
@@ -239,10 +248,15 @@ impl ReplicaConnection {
                     (stream.received.len().min(left as usize), stream.received.len() as u64 >= left)
                 }
             };
+
             file.write_all(&stream.received[..whole]).map_err(|error| unwritable(&self.file, &error))?;
             stream.received.drain(..whole);
             done += whole as u64;
-            self.received.send_modify(|received| (received.file, received.is_file_whole) = (done, is_over));
+            self.received.send_modify(|received| {
+                received.file = done;
+                received.is_file_whole = is_over;
+            });
+
             if is_over {
                 if eof_marker.is_some() {
                     stream.received.clear();
@@ -268,6 +282,7 @@ impl ReplicaConnection {
                 stream.received.clear();
                 received_at = Instant::now();
             }
+
             stream.received.reserve(READ_BYTES);
             tokio::select! {
                 read = stream.stream.read_buf(&mut stream.received) => match read {
@@ -283,9 +298,11 @@ impl ReplicaConnection {
                     Err(_) => return Err(CliError::failed("the import stopped reading from the source")),
                 },
             }
+
             if received_at.elapsed() > SILENT_MAX {
                 return Ok(format!("no data received for {} s", SILENT_MAX.as_secs()));
             }
+
             let has = *self.applied.borrow();
             if let Err(why) = stream.send(&["REPLCONF", "ACK", &has.to_string()]).await {
                 return Ok(why);
@@ -320,6 +337,7 @@ impl ReplicaConnection {
                 }
                 Err(error) => error,
             };
+
             if since.elapsed() > GONE_MAX || !matches!(error.exit, Exit::Unreachable | Exit::Timeout | Exit::Failed) {
                 return Err(error);
             }

@@ -72,7 +72,9 @@ impl StaleKeys {
 
     /// Records that the command that ends at `offset` may have changed any key.
     pub fn touch_all(&mut self, offset: u64) {
-        self.touched.values_mut().for_each(|touched| *touched = offset);
+        for touched in self.touched.values_mut() {
+            *touched = offset;
+        }
     }
 
     /// Starts a round and returns its keys, each of which must be passed to `finish`.
@@ -167,17 +169,20 @@ impl Live<'_> {
         if self.app.out.verbose > 0 {
             self.app.out.trace(&format!("reading {} from the source", counted(keys.len(), "key")));
         }
+
         self.update_slots().await?;
         let (states, [before, after]) = self.read_source(&keys).await?;
         self.stale.read_size.adapt(&states);
+
         let mut read_at = u64::MAX;
         if follows && self.stream.is_some() {
-            let (Some(before), Some(after)) = (before, after) else {
+            let Some((before, after)) = before.zip(after) else {
                 return Err(self.source.server.refused("INFO", "NOPERM the replication offset cannot be read"));
             };
             self.replay_until(after).await?;
             read_at = before;
         }
+
         let is_written = self.restore(&keys, states).await?;
         self.update_slots().await?;
         for (key, is_written) in keys.into_iter().zip(is_written) {
@@ -192,7 +197,9 @@ impl Live<'_> {
     pub(super) async fn read_source(&mut self, keys: &[SourceKey]) -> Result<(Vec<KeyState>, [Option<u64>; 2])> {
         let has_times = self.source.has_expiry_times;
         let commands: [&[u8]; 2] = [b"DUMP", if has_times { b"PEXPIRETIME" } else { b"PTTL" }];
-        let (info, mut pipeline) = (owned_args(&[b"INFO", b"replication"]), Pipeline::default());
+
+        let info = owned_args(&[b"INFO", b"replication"]);
+        let mut pipeline = Pipeline::default();
         pipeline.requests.push(info.clone());
         let mut read = |key: &SourceKey, command: &[u8]| {
             if self.slots.as_ref().is_some_and(|slots| slots.is_importing(key)) {
@@ -202,6 +209,7 @@ impl Live<'_> {
         };
         let indexes: Vec<[usize; 2]> = keys.iter().map(|key| commands.map(|command| read(key, command))).collect();
         pipeline.requests.push(info);
+
         let since_ms = if has_times { 0 } else { self.rules.now_ms() };
         let mut replies = self.source.pipeline(&pipeline.requests).await?;
         let offsets = [replies.first(), replies.last()].map(|info| info.and_then(offset_in));
@@ -211,11 +219,14 @@ impl Live<'_> {
     /// Writes `states` to the cluster. Returns whether each key was written.
     async fn restore(&mut self, keys: &[SourceKey], states: Vec<KeyState>) -> Result<Vec<bool>> {
         self.update_guard().await;
-        let (mut pipeline, mut indexes) = (Pipeline::default(), Vec::new());
+
+        let mut pipeline = Pipeline::default();
+        let mut indexes = Vec::new();
         for (key, state) in keys.iter().zip(states) {
             let request = self.request_for(key, state);
             indexes.push(request.map(|(database, args)| (database, pipeline.push(database, args))));
         }
+
         let replies = self.cluster.pipeline(&pipeline.requests).await?;
         for (key, (database, index)) in keys.iter().zip(&indexes).filter_map(|(key, index)| Some((key, (*index)?))) {
             match (&replies[index], &mut self.scan) {
@@ -230,6 +241,7 @@ impl Live<'_> {
                 (_, None) => {}
             }
         }
+
         Ok(indexes.iter().map(Option::is_some).collect())
     }
 
@@ -238,6 +250,7 @@ impl Live<'_> {
         let has_expired = self.deadlines.has_expired(key.id(), self.rules.now_ms());
         let is_handed_over = self.slots.as_ref().is_some_and(|slots| slots.is_handed_over(key));
         let is_foreign = !is_handed_over && self.scan.as_ref().is_some_and(|scan| !scan.has_copied(key));
+
         let reason = match (self.wanted.target(key.database)?, state) {
             (_, KeyState::Missing) if is_foreign || (has_expired && self.guard.is_some()) => return None,
             (_, KeyState::Moved) => match &mut self.slots {
@@ -258,13 +271,12 @@ impl Live<'_> {
             (Ok(database), KeyState::Present { payload, expires_at_ms }) => {
                 self.deadlines.restore(key.id(), &payload, expires_at_ms);
                 let at_ms = expires_at_ms.unwrap_or(0).to_string().into_bytes();
-                let (name, options) = (key.name.clone(), owned_args(&[b"REPLACE", b"ABSTTL"]));
-                return Some((
-                    database,
-                    [b"RESTORE".to_vec(), name, at_ms, payload].into_iter().chain(options).collect(),
-                ));
+                let args = [b"RESTORE".to_vec(), key.name.clone(), at_ms, payload];
+                let options = owned_args(&[b"REPLACE", b"ABSTTL"]);
+                return Some((database, args.into_iter().chain(options).collect()));
             }
         };
+
         self.skip(&reason, key);
         None
     }

@@ -31,6 +31,7 @@ impl Live<'_> {
         let commands = stream.next(until)?;
         let keys = self.key_table.keys_of(&commands, &mut self.source, &mut self.cluster).await?;
         self.report.commands += commands.len() as u64;
+
         let mut batch = Vec::new();
         for (command, mut keys) in commands.into_iter().zip(keys) {
             if keys.is_empty() && !command.is_message() {
@@ -54,9 +55,13 @@ impl Live<'_> {
         if batch.is_empty() {
             return Ok(());
         }
+
         self.update_guard().await;
         self.update_slots().await?;
-        let (now_ms, mut pipeline, mut sent) = (self.rules.now_ms(), Pipeline::default(), Vec::new());
+
+        let now_ms = self.rules.now_ms();
+        let mut pipeline = Pipeline::default();
+        let mut sent = Vec::new();
         for (mut command, keys) in batch {
             let ids: Vec<u64> = keys.iter().map(SourceKey::id).collect();
             // The cluster has expired the key too. A client may be creating it again at this moment.
@@ -64,9 +69,13 @@ impl Live<'_> {
             if is_expiry && self.guard.is_some() {
                 continue;
             }
+
             let deadline = ids.iter().map(|id| self.deadlines.soonest(*id)).min().filter(|_| !command.overwrites());
             self.deadlines.apply(&command, &ids, now_ms);
-            keys.iter().for_each(|key| self.remember(key));
+            for key in &keys {
+                self.remember(key);
+            }
+
             match self.wanted.target(command.database) {
                 Some(Ok(database)) if self.is_replayable(&command) && self.is_current(&command, &keys, deadline) => {
                     let index = pipeline.push(database, std::mem::take(&mut command.args));
@@ -75,9 +84,11 @@ impl Live<'_> {
                 _ => self.stale.mark_all(keys, command.end),
             }
         }
+
         let replies = self.cluster.attempt(&pipeline.requests).await?;
         // A deadline may have passed, or a slot may have moved, while the requests were in flight.
         self.update_slots().await?;
+
         for (index, command, keys, deadline) in sent {
             let is_applied = match replies.as_ref().map(|replies| &replies[index]) {
                 None | Some(Value::Error(_)) => false,
@@ -118,17 +129,21 @@ impl Live<'_> {
         if self.slots.as_ref().is_some_and(|slots| slots.is_migration_step(command)) {
             return Ok(());
         }
+
         let is_wanted = |index| command.number(index).is_some_and(|number| self.wanted.target(number).is_some());
         let mut pipeline = Pipeline::default();
         match (&*command.name, self.wanted.target(command.database)) {
             ("SWAPDB", _) if !is_wanted(1) && !is_wanted(2) => {}
             ("FLUSHALL", _) if !self.wanted.databases.is_empty() => {
-                self.wanted.databases.iter().for_each(|(_, to)| _ = pipeline.push(*to, owned_args(&[b"FLUSHDB"])));
+                for (_, to) in &self.wanted.databases {
+                    pipeline.push(*to, owned_args(&[b"FLUSHDB"]));
+                }
             }
             ("FLUSHALL" | "FUNCTION" | "SCRIPT" | "SWAPDB", _) => _ = pipeline.push(0u16, command.args.clone()),
             (_, Some(Ok(database))) => _ = pipeline.push(database, command.args.clone()),
             _ => {}
         }
+
         if pipeline.requests.is_empty() {
             return Ok(());
         }
@@ -136,9 +151,11 @@ impl Live<'_> {
             self.skip("run on the source after the switch", &label);
             return Ok(());
         }
+
         if command.name.starts_with("FLUSH") {
             self.stale.touch_all(command.end);
         }
+
         for reply in self.cluster.pipeline(&pipeline.requests).await? {
             let Value::Error(text) = reply else { continue };
             // Each primary of a source cluster sends the same change of a library.

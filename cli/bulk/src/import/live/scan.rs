@@ -52,14 +52,18 @@ impl Scan {
     ) {
         let [_, _, _, payload, ..] = request else {
             self.copied.remove(&key.id());
-            self.ledger.iter_mut().for_each(|ledger| ledger.forget(database, &key.name));
+            if let Some(ledger) = &mut self.ledger {
+                ledger.forget(database, &key.name);
+            }
             return;
         };
+
         let is_new = self.copied.insert(key.id());
         let Some(ledger) = &mut self.ledger else {
             report.commands += 1;
             return;
         };
+
         let reader = body_of(payload).ok().and_then(|(body, version)| PayloadReader::new(body, version).ok());
         let Some(kind) = reader.and_then(|reader| reader.kind()) else { return };
         ledger.record(database, &key.name, kind, Some(deadline_ms), now_ms);
@@ -107,6 +111,7 @@ impl Live<'_> {
         let databases = self.source_databases().await?;
         let mut pages = KeyPages::new(databases.clone());
         self.scan = Some(Scan { changes, databases, ledger: Some(Ledger::default()), ..Scan::default() });
+
         self.report.libraries = self.copy_libraries().await?;
         while let Some(keys) = pages.next(&mut self.source).await? {
             self.stale.mark_all(keys, 0);
@@ -116,6 +121,7 @@ impl Live<'_> {
             }
             self.line.show(format!("copied {}", counted(self.report.keys(), "key")));
         }
+
         let ledger = self.scan.as_mut().and_then(|scan| scan.ledger.take()).unwrap_or_default();
         ledger.verify(self.app, self.cluster.gateway().await?, &self.rules, &mut self.report).await
     }
@@ -131,11 +137,13 @@ impl Live<'_> {
             .why(why)
             .hint("run the import again; keys deleted on the source stay in the cluster until you delete them")
         };
+
         let names = changes.changed_keys().await.map_err(|error| lost(error.message))?;
         let names = names.ok_or_else(|| lost("a database was flushed".into()))?;
         if names.is_empty() {
             return Ok(());
         }
+
         let in_use = self.source_databases().await?;
         let Some(scan) = &mut self.scan else { return Ok(()) };
         scan.databases.extend(in_use);
@@ -161,12 +169,14 @@ impl Live<'_> {
         {
             self.warn("function libraries are not imported, because the source refuses FUNCTION LIST");
         }
+
         let code = |library: &Value| {
             let mut fields = library.as_slice()?.iter().map(Value::as_bytes);
             fields.find(|field| *field == Some(b"library_code"))?;
             Some(owned_args(&[b"FUNCTION", b"LOAD", b"REPLACE", fields.next()??]))
         };
         let requests: Vec<_> = list.as_slice().unwrap_or_default().iter().filter_map(code).collect();
+
         let mut loaded = 0;
         for reply in self.cluster.pipeline(&requests).await? {
             match reply {
@@ -178,12 +188,14 @@ impl Live<'_> {
     }
 
     async fn track_source(&self) -> Result<PushConnection> {
-        let (server, timeout) = (&self.source.server, self.source.timeout);
+        let server = &self.source.server;
+        let timeout = self.source.timeout;
         let tracked = async {
             let mut changes = PushConnection::open(server.connect(timeout).await?, timeout).await?;
             changes.call(&["CLIENT", "TRACKING", "ON", "BCAST"]).await?;
             Ok(changes)
         };
+
         tracked.await.map_err(|error: CliError| {
             CliError::new(error.exit, format!("cannot follow the writes to {} without CLIENT TRACKING", server.name))
                 .why(error.message)

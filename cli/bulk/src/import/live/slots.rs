@@ -156,11 +156,13 @@ impl Slots {
         lines.retain(|fields| fields.len() >= 8);
         lines.sort_by_key(|fields| !fields[2].contains("myself"));
         self.nodes = lines.iter().map(|fields| fields[0].into()).collect();
+
         let primary = lines.first().and_then(|own| lines.iter().find(|fields| fields[0] == own[3]));
         let list = primary.or(lines.first()).and_then(|fields| fields.get(8)).copied().unwrap_or_default();
         if list == self.list && !self.ownership.is_empty() {
             return;
         }
+
         self.list = list.into();
         self.ownership = vec![Ownership::Foreign; usize::from(SLOTS)];
         // The list has ranges such as `0-5460`, followed by migrations such as `[93->-ID]` and `[77-<-ID]`.
@@ -171,12 +173,14 @@ impl Slots {
                 Some(slot) => (slot, slot, Ownership::Importing),
                 None => (first, rest, Ownership::Owned),
             };
-            if let (Ok(first), Ok(last)) = (first.parse::<usize>(), last.parse::<usize>())
+            if let Ok(first) = first.parse::<usize>()
+                && let Ok(last) = last.parse::<usize>()
                 && let Some(slots) = self.ownership.get_mut(first..=last)
             {
                 slots.fill(ownership);
             }
         }
+
         self.settled_after.resize(usize::from(SLOTS), u64::MAX);
         for (after, ownership) in self.settled_after.iter_mut().zip(&self.ownership) {
             *after = if *ownership == Ownership::Owned { offset.min(*after) } else { u64::MAX };
@@ -216,6 +220,7 @@ impl Live<'_> {
         if !inbox.is_empty() {
             self.update_slots().await?;
         }
+
         let Some(slots) = &mut self.slots else { return Ok(()) };
         for message in inbox {
             match message {
@@ -230,6 +235,7 @@ impl Live<'_> {
                 _ => {}
             }
         }
+
         for message in slots.outgoing() {
             // A message that is lost or refused leaves its keys unconfirmed, which `--switch` reports.
             let request = owned_args(&[b"PUBLISH", CHANNEL.as_bytes(), message.encode()?.as_bytes()]);

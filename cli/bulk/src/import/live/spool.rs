@@ -61,6 +61,7 @@ impl SpoolWriter {
                 Some(file) => file,
                 none => none.insert(File::create(&path).map_err(failed)?),
             };
+
             let available = PART_BYTES - self.at % PART_BYTES;
             let (now, later) = bytes.split_at(bytes.len().min(available as usize));
             file.write_all(now).map_err(failed)?;
@@ -88,6 +89,7 @@ impl SpoolReader {
             let path = part(&self.dir, self.at);
             let begin = self.at % PART_BYTES;
             let now = left.min(PART_BYTES - begin);
+
             let mut read = || {
                 let mut file = File::open(&path)?;
                 file.seek(SeekFrom::Start(begin))?;
@@ -98,6 +100,7 @@ impl SpoolReader {
                 Ok(_) => return Err(CliError::failed(format!("{} was truncated unexpectedly", path.display()))),
                 Err(error) => return Err(CliError::failed(format!("cannot read {}", path.display())).why(error)),
             }
+
             self.at += now;
             left -= now;
             if self.at.is_multiple_of(PART_BYTES) {

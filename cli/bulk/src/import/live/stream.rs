@@ -97,6 +97,7 @@ impl Live<'_> {
             self.app.out.status(&format!("{} ({why}); copying its keys with SCAN and DUMP instead", error.message));
             return Ok(false);
         }
+
         let file = stream.spool.file();
         let source = ImportSource::open(&file, Some(FileFormat::Rdb))?;
         let gateway = self.cluster.take().await?;
@@ -106,12 +107,18 @@ impl Live<'_> {
         run.shown.finish();
         self.report = run.report;
         ended?;
+
         // Free the file's disk space for the commands.
         std::fs::remove_file(&file).map_err(|error| spool::unwritable(&file, &error))?;
+
         let StreamStart { database, deadlines } = run.stream_start.unwrap_or_default();
-        (stream.reader.database, stream.reader.offset) = (database, stream.link.received.borrow().begin);
+        stream.reader.database = database;
+        stream.reader.offset = stream.link.received.borrow().begin;
         stream.backlog_end = stream.received();
-        (self.stream, self.deadlines, self.line) = (Some(stream), deadlines, LiveLine::start(&self.app.out));
+        self.stream = Some(stream);
+        self.deadlines = deadlines;
+        self.line = LiveLine::start(&self.app.out);
+
         if let Some(slots) = &mut self.slots {
             slots.finish_loading(&mut self.source).await?;
         }
@@ -128,8 +135,11 @@ impl Live<'_> {
                 let shown = shown.get_or_insert_with(|| TransferProgress::start(&self.app.out, received.file_bytes));
                 shown.show_bytes(received.file);
             }
+
             if received.is_file_whole {
-                shown.into_iter().for_each(|shown| shown.finish());
+                if let Some(shown) = shown {
+                    shown.finish();
+                }
                 return Ok(());
             }
             stream.wait().await?;

@@ -39,17 +39,21 @@ pub async fn switch(app: &App, server: SourceServer, time: Duration, pauses: boo
                 "leave the import running, and pause the primary: dcache import redis://{host}:{port} --switch"
             )));
     }
-    let (channel, identity) = (subscribe(app).await?, source.identity().await?);
+
+    let channel = subscribe(app).await?;
+    let identity = source.identity().await?;
     let mut imports = Imports { channel, source: identity, id: rand::random(), statuses: BTreeMap::new() };
     imports.discover(imports_in(&info)).await?;
     imports.wait(None, Instant::now(), time).await.map_err(|error| error.hint("the source was not paused"))?;
 
-    let (mut signals, begun) = (CliSignals::listen()?, Instant::now());
+    let mut signals = CliSignals::listen()?;
+    let begun = Instant::now();
     if pauses {
         source.expect(&["CLIENT", "PAUSE", &time.as_millis().to_string(), "WRITE"]).await.map_err(|error| {
             error.hint("if the source cannot pause writes, stop its writers yourself and add --no-pause")
         })?;
     }
+
     let checked = async {
         let offset = offset_in(&source.expect(&["INFO", "replication"]).await?).unwrap_or_default();
         imports.wait(Some(SwitchCheck { id: rand::random(), offset }), begun, time).await
@@ -58,6 +62,7 @@ pub async fn switch(app: &App, server: SourceServer, time: Duration, pauses: boo
         checked = checked => checked,
         signal = signals.next() => Err(CliError::new(signal, "the switch was interrupted")),
     };
+
     let left = time.saturating_sub(begun.elapsed()).as_secs();
     let compared = match ended {
         Ok(compared) => compared,
@@ -70,6 +75,7 @@ pub async fn switch(app: &App, server: SourceServer, time: Duration, pauses: boo
             });
         }
     };
+
     let sign = paint(Style::Green, "✔");
     app.out.status(&format!(
         "{sign} the cluster has caught up with all writes to {name}, and {} equal",
@@ -116,7 +122,9 @@ impl Imports {
     /// `begun`. Returns the number of keys that were compared.
     async fn wait(&mut self, check: Option<SwitchCheck>, begun: Instant, time: Duration) -> Result<u64> {
         loop {
-            let (name, mut compared, mut pending) = (&self.source.name, 0, None);
+            let name = &self.source.name;
+            let mut compared = 0;
+            let mut pending = None;
             for status in self.statuses.values() {
                 match status {
                     Status::Failed(why) => {
@@ -130,6 +138,7 @@ impl Imports {
                     Status::Following(_) => {}
                 }
             }
+
             // A result that arrives after the pause has ended no longer describes the source.
             if begun.elapsed() >= time {
                 return Err(CliError::new(

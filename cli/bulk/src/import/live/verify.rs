@@ -80,11 +80,15 @@ impl Live<'_> {
         if self.scan.is_some() && self.guard.is_none() {
             self.report.libraries = self.copy_libraries().await?;
         }
+
         let evictions = self.cluster.evictions().await?;
         let has_evicted = evictions.is_none() || evictions != self.evictions;
-        let (mut sample, mut absent): (BTreeSet<_>, Vec<_>) = (self.recent.iter().cloned().collect(), Vec::new());
+
+        let mut sample: BTreeSet<_> = self.recent.iter().cloned().collect();
+        let mut absent: Vec<_> = Vec::new();
         for database in self.source_databases().await? {
-            let (mut pages, mut seen) = (KeyPages::new([database]), 0);
+            let mut pages = KeyPages::new([database]);
+            let mut seen = 0;
             while (has_evicted || seen < EXISTENCE_KEYS)
                 && absent.len() < SCANNED_KEYS
                 && let Some(keys) = pages.next(&mut self.source).await?
@@ -94,9 +98,13 @@ impl Live<'_> {
                 absent.extend(self.absent(keys).await?);
             }
         }
+
         // Compare the absent keys first, because the size limit may cut the list short.
-        absent.iter().for_each(|key| _ = sample.remove(key));
+        for key in &absent {
+            sample.remove(key);
+        }
         let keys: Vec<SourceKey> = absent.into_iter().chain(sample).filter(|key| !self.is_guarded(key)).collect();
+
         let (compared, differences) = self.compare(&keys).await?;
         Ok(match (differences.len(), self.failure()) {
             (_, Some(failure)) => Status::Failed(failure),
@@ -121,13 +129,19 @@ impl Live<'_> {
 
     /// Compares `keys` on both sides. Returns the number compared, and a description of each difference.
     async fn compare(&mut self, mut keys: &[SourceKey]) -> Result<(u64, Vec<String>)> {
-        let (mut size, mut bytes, mut compared, mut differences) = (ReadSize::default(), 0, 0, Vec::new());
+        let mut size = ReadSize::default();
+        let mut bytes = 0;
+        let mut compared = 0;
+        let mut differences = Vec::new();
+
         while !keys.is_empty() && bytes < SAMPLE_BYTES_MAX {
             let (chunk, rest) = keys.split_at(size.keys().min(keys.len()));
             keys = rest;
+
             let started_ms = self.rules.now_ms();
             let (originals, _) = self.read_source(chunk).await?;
             size.adapt(&originals);
+
             let mut pipeline = Pipeline::default();
             let read = |key: &SourceKey| {
                 [&b"DUMP"[..], b"PEXPIRETIME"]
@@ -135,6 +149,7 @@ impl Live<'_> {
             };
             let indexes: Vec<[usize; 2]> = chunk.iter().map(read).collect();
             let copies = states_in(&mut self.cluster.pipeline(&pipeline.requests).await?, &indexes, 0);
+
             let window = (started_ms.saturating_sub(EXPIRY_TOLERANCE_MS), self.rules.now_ms() + EXPIRY_TOLERANCE_MS);
             for ((key, original), copy) in chunk.iter().zip(&originals).zip(&copies) {
                 bytes += original.bytes();
@@ -204,9 +219,14 @@ fn digest(payload: &[u8], until_ms: u64) -> Option<u64> {
         value.hash(&mut hasher);
         hasher.finish()
     }
+
     let (body, version) = body_of(payload).ok()?;
     let mut reader = PayloadReader::new(body, version).ok()?;
-    let (kind, mut sum, mut index, mut group) = (reader.kind()?.name(), 0u64, 0u64, Vec::new());
+    let kind = reader.kind()?.name();
+    let mut sum = 0u64;
+    let mut index = 0u64;
+    let mut group = Vec::new();
+
     while let Some(element) = reader.next_element().ok()? {
         index += 1;
         let part = match element {
