@@ -95,8 +95,10 @@ impl Election {
     /// leader.
     pub async fn run(self) {
         let LeaderDetector { raft, me, last_contact, .. } = &self.detector;
-        let (mut since, mut timeout) = (Instant::now(), election_timeout());
+        let mut since = Instant::now();
+        let mut timeout = election_timeout();
         let mut known_vote = Vote::default();
+
         loop {
             let is_calm = last_contact.lock().is_some_and(|(_, at)| at.elapsed() < CALM_FOR)
                 || raft.metrics().borrow().state == ServerState::Leader;
@@ -109,6 +111,7 @@ impl Election {
                 // The process was stalled, so messages from the leader may still be unread. Restart the timer.
                 since = Instant::now();
             }
+
             let (state, vote, voters) = {
                 let metrics = raft.metrics();
                 let metrics = metrics.borrow();
@@ -117,6 +120,7 @@ impl Election {
                 }
                 (metrics.state, metrics.vote, metrics.membership_config.membership().get_joint_config().clone())
             };
+
             let is_voter = voters.iter().any(|config| config.contains(&me.0));
             if let Some((_, at)) = *last_contact.lock() {
                 since = since.max(at);
@@ -126,6 +130,7 @@ impl Election {
             if state == ServerState::Leader || !is_voter || has_voted {
                 since = Instant::now();
             }
+
             // The only voter has no leader to wait for.
             let is_alone = is_voter && state == ServerState::Follower && voters.iter().all(|config| config.len() == 1);
             let is_retry = timeout < ELECTION.1;
@@ -133,6 +138,7 @@ impl Election {
             if since.elapsed() + head_start < self.detector.timeout().scale(timeout) && !is_alone {
                 continue;
             }
+
             let would_win = self.would_win(&voters).await;
             // Another node may have been elected during the pre-vote. Do not depose it.
             let has_changed =
@@ -141,8 +147,10 @@ impl Election {
                 // This fails only if the log has stopped, which the next iteration detects.
                 let _ = raft.trigger().elect().await;
             }
+
             // Retry after a random delay, to break ties with other candidates.
-            (since, timeout) = (Instant::now(), between(HEARTBEAT, ELECTION.1));
+            since = Instant::now();
+            timeout = between(HEARTBEAT, ELECTION.1);
             if last_contact.lock().is_some_and(|(_, at)| at.elapsed() < ELECTION.0) {
                 timeout = self::election_timeout();
             }
@@ -168,6 +176,7 @@ impl Election {
                 would.unwrap_or(false).then_some(*voter)
             })
             .collect();
+
         let mut granted = BTreeSet::from([me.0]);
         let is_majority = |granted: &BTreeSet<RaftId>| {
             voters.iter().all(|config| config.intersection(granted).count() > config.len() / 2)

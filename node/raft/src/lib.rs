@@ -243,6 +243,7 @@ impl MetadataLog {
         if let Some(purged) = store.purged().filter(|purged| Some(*purged) > state.applied()) {
             return Err(OpenError::NoSnapshot { dir: disk.path(""), purged: purged.index });
         }
+
         let config = Config {
             cluster_name: "dcache".into(),
             election_timeout_min: FailureTimeout::DEFAULT.raft_append().as_millis() as u64 + 1,
@@ -262,6 +263,7 @@ impl MetadataLog {
         // shutdown.
         let config =
             Arc::new(Config { heartbeat_interval: failure_timeout.raft_append().as_millis() as u64, ..config });
+
         let committed = state.watch();
         let is_restart = store.has_voted();
         let vote_lease = Arc::new(VoteLease::new(is_restart));
@@ -272,6 +274,7 @@ impl MetadataLog {
             last_responses: last_responses.clone(),
         };
         let raft = Raft::new(id.0, config, network, store, state).await.map_err(|error| stopped(&error))?;
+
         let last_contact: Arc<Mutex<LeaderContact>> = Arc::default();
         let detector = LeaderDetector {
             raft: raft.clone(),
@@ -284,6 +287,7 @@ impl MetadataLog {
         let beaten_at = Arc::new(Mutex::new(Instant::now()));
         tokio::spawn(beat(raft.clone(), beaten_at.clone(), last_contact.clone()));
         let leadership = follow(&raft, id, Arc::clone(&last_contact), Arc::clone(&vote_lease), failure_timeout);
+
         Ok(MetadataLog {
             id,
             raft,
@@ -335,12 +339,14 @@ impl MetadataLog {
         let reached = metrics.replication?;
         let last = metrics.last_log_index.unwrap_or(0);
         let is_current = |at: &Option<LogId>| at.is_some_and(|at| at.index + NEARLY_ALL >= last);
+
         let last_responses = self.last_responses.lock().clone();
         let is_silent = |node: &NodeId| {
             let is_responsive =
                 last_responses.get(&node.0).is_some_and(|at| at.elapsed() <= self.failure_timeout.raft_silence());
             *node != self.id && !is_responsive
         };
+
         let known = self.leadership.borrow();
         let all: BTreeSet<NodeId> = metrics.membership_config.nodes().map(|(id, _)| NodeId(*id)).collect();
         Some(Members {
@@ -388,24 +394,24 @@ impl MetadataLog {
                 format!("the change is {bytes} bytes, larger than the metadata log's limit of {COMMAND_BYTES_MAX}");
             return Ok(Err(ChangeRefused::Invalid(why)));
         }
+
         // The protocol level never decreases, so a command that is allowed now is still allowed when it is applied.
         if let Err(refusal) = self.committed().borrow().check_level(&command) {
             return Ok(Err(refusal));
         }
+
         let until = Instant::now() + deadline;
         loop {
             self.await_quorum(until).await?;
-            let forward = match timeout_at(
-                until,
-                self.raft.client_write(Stamped { at_unix_ms: (self.unix_ms)(), command: command.clone() }),
-            )
-            .await
-            {
+
+            let stamped = Stamped { at_unix_ms: (self.unix_ms)(), command: command.clone() };
+            let forward = match timeout_at(until, self.raft.client_write(stamped)).await {
                 Err(_) => return Err(ProposeError::TimedOut),
                 Ok(Ok(response)) => return Ok(response.data.0.unwrap_or(Err(ChangeRefused::NoChange))),
                 Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => forward,
                 Ok(Err(error)) => return Err(ProposeError::Stopped(error.to_string())),
             };
+
             let known = self.leadership.borrow().clone();
             if !known.is_me {
                 // openraft's view is more recent, but it may name a leader that has failed. Use it only if some leader
@@ -413,6 +419,7 @@ impl MetadataLog {
                 let leader = known.leader.and(forward.leader_id.map(NodeId)).or(known.leader);
                 return Err(ProposeError::NotLeader { leader });
             }
+
             // This node has just lost its leadership, or has not fully established it yet.
             if Instant::now() + RETRY_INTERVAL >= until {
                 return Err(ProposeError::NotLeader { leader: None });
@@ -518,6 +525,7 @@ fn follow(
     let mut metrics = raft.metrics();
     let first = leadership(&metrics.borrow_and_update(), me, *last_contact.lock(), timeout);
     let (sender, receiver) = watch::channel(first);
+
     tokio::spawn(async move {
         while metrics.changed().await.is_ok() {
             let mut next = leadership(&metrics.borrow_and_update(), me, *last_contact.lock(), timeout);
@@ -532,6 +540,7 @@ fn follow(
                 has_changed
             });
         }
+
         let why = match &metrics.borrow().running_state {
             Err(Fatal::Stopped) => None,
             Err(fatal) => Some(fatal.to_string()),
@@ -543,6 +552,7 @@ fn follow(
                 "the metadata log stopped; this node keeps serving and will vote again once its data directory is writable: {why}"
             );
         }
+
         sender.send_modify(|last| *last = Leadership { voters: last.voters.clone(), stopped, ..Leadership::default() });
     });
     receiver
@@ -555,6 +565,7 @@ fn leadership(metrics: &LogMetrics, me: NodeId, last_contact: LeaderContact, tim
     let leader = metrics.current_leader.map(NodeId).filter(|leader| *leader == me || is_in_contact(leader));
     let is_me = leader == Some(me);
     let acknowledged = metrics.millis_since_quorum_ack.map(Duration::from_millis);
+
     Leadership {
         leader,
         is_me,

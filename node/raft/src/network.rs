@@ -127,12 +127,10 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = RaftConnection;
 
     async fn new_client(&mut self, target: RaftId, _node: &RaftNode) -> RaftConnection {
-        let (transport, vote_lease, last_responses) =
-            (self.transport.clone(), self.vote_lease.clone(), self.last_responses.clone());
         RaftConnection {
-            transport,
-            vote_lease,
-            last_responses,
+            transport: self.transport.clone(),
+            vote_lease: self.vote_lease.clone(),
+            last_responses: self.last_responses.clone(),
             target: NodeId(target),
             batch_size: INITIAL_BATCH_ENTRIES,
             awaits_response: false,
@@ -156,6 +154,7 @@ pub(super) async fn call<T: DeserializeOwned>(
         rpc.push(b'\n');
         rpc.extend_from_slice(attached);
     }
+
     let response = transport.call(to, rpc, deadline).await.map_err(|error| Unreachable::new(&error))?;
     match serde_json::from_slice(&response) {
         Ok(LogResponse::Success(response)) => Ok(response),
@@ -188,9 +187,11 @@ impl RaftConnection {
         if self.is_behind || old <= INITIAL_BATCH_ENTRIES {
             return Ok(None);
         }
+
         let last = rpc.entries[old - 1].log_id;
         let probe = AppendEntriesRequest { prev_log_id: Some(last), entries: Vec::new(), ..*rpc };
         let response: AppendEntriesResponse<RaftId> = self.call(LogMessage::Append(probe), b"", deadline).await?;
+
         self.last_responses.lock().insert(self.target.0, Instant::now());
         self.is_behind = !response.is_success();
         Ok(response.is_success().then_some(last))
@@ -206,17 +207,22 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
         if let Some(last) = self.probe(&rpc, option.hard_ttl()).await? {
             return Ok(AppendEntriesResponse::PartialSuccess(Some(last)));
         }
+
         let has_entries = !rpc.entries.is_empty();
         if has_entries && std::mem::replace(&mut self.awaits_response, true) {
             self.batch_size = (self.batch_size / 4).max(1);
         }
+
         let sent =
             cut(&mut rpc.entries, self.batch_size).map_err(|error| RPCError::Network(NetworkError::new(&error)))?;
         let response = self.call(LogMessage::Append(rpc), b"", option.hard_ttl()).await?;
+
         if has_entries {
-            (self.awaits_response, self.batch_size) = (false, (self.batch_size * 2).min(MAX_BATCH_ENTRIES));
+            self.awaits_response = false;
+            self.batch_size = (self.batch_size * 2).min(MAX_BATCH_ENTRIES);
         }
         self.last_responses.lock().insert(self.target.0, Instant::now());
+
         Ok(match (response, sent) {
             (AppendEntriesResponse::Success, Some(last)) => AppendEntriesResponse::PartialSuccess(Some(last)),
             (response, _) => response,
@@ -301,6 +307,7 @@ pub async fn respond(
         Ok(Addressed { to, .. }) => return (failed(format!("this is node {me}, not {to}")), None),
         Err(error) => return (failed(format!("invalid metadata log message: {error}")), None),
     };
+
     match message {
         LogMessage::Append(rpc) => {
             let leader = rpc.vote.leader_id().voted_for().map(NodeId);
@@ -329,6 +336,7 @@ pub async fn respond(
             if let Err(why) = AppliedState::read(attached) {
                 return (failed(format!("invalid snapshot: {why}")), None);
             }
+
             let leader = vote.leader_id().voted_for().map(NodeId);
             let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(attached.to_vec())) };
             let response = raft.install_full_snapshot(vote, snapshot).await.map(|response| response.vote);

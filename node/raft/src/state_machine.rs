@@ -90,10 +90,13 @@ impl StateMachine {
                 inner.state.apply(entry);
             }
         }
+
         let membership = openraft::Membership::new(vec![BTreeSet::from([me])], None);
-        (inner.state.applied, inner.state.membership) = (Some(at), LogMembership::new(Some(at), membership));
+        inner.state.applied = Some(at);
+        inner.state.membership = LogMembership::new(Some(at), membership);
         // Advance the epoch, so that nodes that had applied more changes do not treat this metadata as stale.
         Arc::make_mut(&mut inner.state.metadata).epoch.0 += EPOCHS_AHEAD;
+
         let json = serde_json::to_vec(&inner.state)?;
         Snapshots::write(&*inner.snapshots.disk, at.index, &json)?;
         Ok(inner.state.metadata.clone())
@@ -170,10 +173,12 @@ impl StateMachine {
     /// Writes a snapshot durably. It becomes the one sent to other nodes, unless a newer one exists.
     async fn keep(&self, meta: SnapshotMeta, json: Vec<u8>) -> io::Result<()> {
         let json = Arc::new(json);
-        let (disk, content) = (self.inner.lock().snapshots.disk.clone(), json.clone());
+        let disk = self.inner.lock().snapshots.disk.clone();
+        let content = json.clone();
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let file = disk.clone();
         disk::on(&disk, move || Snapshots::write(&*file, index, &content)).await?;
+
         let newest = &mut self.inner.lock().snapshots.newest;
         if newest.as_ref().is_none_or(|(newest, _)| newest.last_log_id <= meta.last_log_id) {
             *newest = Some((meta, json));
@@ -223,8 +228,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         if (state.applied, &state.membership) != (meta.last_log_id, &meta.last_membership) {
             return Err(failed("the snapshot's content does not match its metadata".into()).into());
         }
+
         let kept = self.keep(meta.clone(), json).await;
         kept.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
+
         let mut inner = self.inner.lock();
         inner.published.send_replace(state.metadata.clone());
         inner.state = state;

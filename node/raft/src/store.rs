@@ -79,9 +79,12 @@ impl LogStore {
             let record: LogRecord = serde_json::from_slice(body).map_err(|error| error.to_string())?;
             content.change(record)
         })?;
+
         let hint = disk.read(HINT).map_err(StoreError::io(&disk.path(HINT)))?.unwrap_or_default();
         content.committed = read_hint(&hint).filter(|committed| Some(committed.index) <= content.last_index());
-        let (content, wal) = (Arc::new(Mutex::new(content)), Arc::new(Mutex::new(wal)));
+
+        let content = Arc::new(Mutex::new(content));
+        let wal = Arc::new(Mutex::new(wal));
         Ok(LogStore { content, wal, disk, awaits_snapshots: false })
     }
 
@@ -276,9 +279,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let failed = |error: io::Error| StorageError::from(StorageIOError::write_logs(&error));
         let mut content = self.content.lock().clone();
         content.change(LogRecord::Purge(log_id)).map_err(io::Error::other).map_err(failed)?;
+
         if self.awaits_snapshots {
             self.until_snapshot(log_id.index).await.map_err(failed)?;
         }
+
         let replace = move |store: &LogStore| {
             store.replace(&content)?;
             *store.content.lock() = content;

@@ -84,10 +84,12 @@ impl Wal {
                 HEADER.to_vec()
             }
         };
+
         let damaged = |at: usize, why: String| StoreError::Damaged { path: path.clone(), at, why };
         let Some(mut rest) = bytes.strip_prefix(HEADER) else {
             return Err(damaged(0, "missing or unsupported log header".into()));
         };
+
         let mut at = HEADER.len();
         loop {
             let (body, after) = match next_record(rest) {
@@ -100,6 +102,7 @@ impl Wal {
             at += rest.len() - after.len();
             rest = after;
         }
+
         if !rest.is_empty() {
             tracing::warn!(path = %path.display(), bytes = rest.len(), "dropped an incomplete record at the end of the log");
             disk.truncate(name, at as u64).map_err(StoreError::io(&path))?;
@@ -176,11 +179,13 @@ fn next_record(bytes: &[u8]) -> Result<Option<BodyAndRest<'_>>, String> {
     if bytes.iter().all(|byte| *byte == 0) {
         return Ok(None);
     }
+
     let word = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
     let length = word(0) as usize;
     if crc32(&head[..4]) != word(4) || !(1..=BODY_BYTES_MAX).contains(&length) {
         return Err("invalid record length".into());
     }
+
     let Some((body, after)) = rest.split_at_checked(length) else { return Ok(None) };
     if crc32(body) != word(8) {
         return if after.is_empty() { Ok(None) } else { Err("checksum mismatch".into()) };
