@@ -322,6 +322,7 @@ impl ClusterStatus {
             |node: &&NodeStatus| node.serves() && node.share == Share::Full && node.maintenance_until_unix_ms == 0;
         let weight: u64 = self.nodes.iter().filter(may_serve).map(|node| u64::from(node.weight)).sum();
         let partitions: u64 = self.nodes.iter().map(|node| u64::from(node.partitions)).sum();
+
         let is_settled = |node: &&NodeStatus| {
             self.operation.is_none() && node.report.as_ref().is_some_and(|report| report.uptime_ms >= SETTLED_MS)
         };

@@ -35,10 +35,12 @@ pub fn glob_of_prefix(prefix: &[u8]) -> Vec<u8> {
 /// Returns `true` if all of `text` matches `pattern`. Returns `false` if the step budget runs out.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let mut budget = STEPS + STEPS_PER_BYTE * (pattern.len() + text.len());
-    let (mut at, mut taken) = (0, 0);
+    let mut at = 0;
+    let mut taken = 0;
     // The backtracking point: the pattern position after the last `*`, and the text position where that `*` currently
     // ends.
     let mut star: Option<(usize, usize)> = None;
+
     loop {
         if pattern.get(at) == Some(&b'*') {
             at += 1;
@@ -48,6 +50,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
             star = Some((at, taken));
             continue;
         }
+
         let (length, is_match) = match (at < pattern.len(), text.get(taken)) {
             (false, None) => return true,
             (true, None) => return false,
@@ -58,14 +61,17 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
             Some(left) => left,
             None => return false,
         };
+
         if is_match {
             at += length;
             taken += 1;
             continue;
         }
+
         let Some((behind, given)) = &mut star else { return false };
         *given += 1;
-        (at, taken) = (*behind, *given);
+        at = *behind;
+        taken = *given;
     }
 }
 

@@ -429,17 +429,21 @@ impl NamespaceSpec {
             }
             _ => {}
         }
+
         if self.memory_max_bytes == Some(0) {
             return Err("memory maximum must be greater than 0; omit it for no maximum".into());
         }
-        if let (Some(min), Some(max)) = (self.memory_min_bytes, self.memory_max_bytes)
+        if let Some(min) = self.memory_min_bytes
+            && let Some(max) = self.memory_max_bytes
             && min > max
         {
             return Err(format!("memory minimum {min} exceeds the maximum {max}"));
         }
+
         if self.ttl_jitter_percent.is_some_and(|percent| !(1..=TTL_JITTER_PERCENT_MAX).contains(&percent)) {
             return Err(format!("TTL jitter must be 1 to {TTL_JITTER_PERCENT_MAX} percent; omit it for no jitter"));
         }
+
         if self.replicas.is_some_and(|replicas| replicas > REPLICAS_MAX) {
             return Err(format!("a namespace can have at most {REPLICAS_MAX} replicas"));
         }
@@ -447,8 +451,10 @@ impl NamespaceSpec {
         if self.min_in_sync.is_some_and(|least| !(1..=replicas).contains(&least)) {
             return Err(format!("min-in-sync must be 1 to {replicas}: it counts in-sync nodes, including the primary"));
         }
+
         if self.max_staleness_ms.is_some_and(|most| !MAX_STALENESS_MS.contains(&most)) {
-            let (least, most) = (MAX_STALENESS_MS.start(), MAX_STALENESS_MS.end());
+            let least = MAX_STALENESS_MS.start();
+            let most = MAX_STALENESS_MS.end();
             return Err(format!(
                 "maximum staleness must be {least} to {most} ms; omit it for the default of \
                      {MAX_STALENESS_MS_DEFAULT} ms"
@@ -466,18 +472,22 @@ impl NamespaceSpec {
             }
             _ => {}
         }
+
         if self.default_ttl_ms == Some(0) || self.max_ttl_ms == Some(0) {
             return Err("a TTL must be greater than 0; omit it for no TTL".into());
         }
-        if let (Some(default), Some(max)) = (self.default_ttl_ms, self.max_ttl_ms)
+        if let Some(default) = self.default_ttl_ms
+            && let Some(max) = self.max_ttl_ms
             && default > max
         {
             return Err(format!("default TTL {default} ms exceeds the maximum TTL {max} ms"));
         }
+
         if self.tags.len() > TAG_RULES_MAX {
             return Err(format!("a namespace can have at most {TAG_RULES_MAX} tag rules"));
         }
         self.tags.iter().try_for_each(|rule| rule.parse::<TagRule>().map(|_| ()))?;
+
         self.check_fills()?;
         self.check_grace()
     }
@@ -511,6 +521,7 @@ impl NamespaceSpec {
                     .into()),
             };
         };
+
         if !GRACE_MS.contains(&grace_ms) {
             return Err("the stale-while-revalidate window must be 1 second to 7 days".into());
         }
@@ -527,11 +538,14 @@ impl NamespaceSpec {
                     .into(),
             );
         }
-        if let (Some(ahead_ms), Some(ttl_ms)) = (self.ahead_ms, self.max_ttl_ms.or(self.default_ttl_ms))
+
+        if let Some(ahead_ms) = self.ahead_ms
+            && let Some(ttl_ms) = self.max_ttl_ms.or(self.default_ttl_ms)
             && ahead_ms >= ttl_ms
         {
             return Err(format!("`refresh-ahead` ({ahead_ms} ms) must be shorter than the TTL ({ttl_ms} ms)"));
         }
+
         if self.consistency == Consistency::Strong {
             return Err(
                 "a strong namespace cannot use stale-while-revalidate, because its reads are never stale".into()

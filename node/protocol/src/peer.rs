@@ -103,7 +103,8 @@ impl ReplicationHello {
 
     /// Encodes the sender's identity for the wire.
     pub fn encode(self) -> [u8; ReplicationHello::BYTES] {
-        let (node, incarnation) = (u128::from(self.node.0), u128::from(self.incarnation.0));
+        let node = u128::from(self.node.0);
+        let incarnation = u128::from(self.incarnation.0);
         (node << 64 | incarnation).to_le_bytes()
     }
 
@@ -232,13 +233,16 @@ impl DataHeader {
         ];
         let further = further.into_iter().filter(|(_, number)| *number != 0);
         let bytes = DataHeader::BYTES_MIN + further.clone().count() * size_of::<u64>();
+
         out.extend_from_slice(&((bytes + request.len()) as u32).to_le_bytes());
         out.extend_from_slice(&self.id.to_le_bytes());
         out.extend_from_slice(&self.database.to_le_bytes());
 
         let resp = if self.no_touch { self.resp | DataHeader::NO_TOUCH } else { self.resp };
         out.push(further.clone().fold(resp, |byte, (flag, _)| byte | flag));
-        further.for_each(|(_, number)| out.extend_from_slice(&number.to_le_bytes()));
+        for (_, number) in further {
+            out.extend_from_slice(&number.to_le_bytes());
+        }
         out.extend_from_slice(request);
     }
 
@@ -248,6 +252,7 @@ impl DataHeader {
         let (id, rest) = frame.split_first_chunk::<8>()?;
         let (database, rest) = rest.split_first_chunk::<2>()?;
         let (&resp, mut request) = rest.split_first()?;
+
         let mut further = |flag| {
             if resp & flag == 0 {
                 return Some(0);
@@ -256,12 +261,16 @@ impl DataHeader {
             request = rest;
             Some(u64::from_le_bytes(*number))
         };
-        let (user, epoch) = (further(DataHeader::HAS_USER)?, further(DataHeader::HAS_EPOCH)?);
-        let (host, writer) = (further(DataHeader::HAS_HOST)?, further(DataHeader::HAS_WRITER)?);
+        let user = further(DataHeader::HAS_USER)?;
+        let epoch = further(DataHeader::HAS_EPOCH)?;
+        let host = further(DataHeader::HAS_HOST)?;
+        let writer = further(DataHeader::HAS_WRITER)?;
+
         let no_touch = resp & DataHeader::NO_TOUCH != 0;
         let resp = resp & DataHeader::VERSION_MASK;
 
-        let (id, database) = (u64::from_le_bytes(*id), u16::from_le_bytes(*database));
+        let id = u64::from_le_bytes(*id);
+        let database = u16::from_le_bytes(*database);
         let header = DataHeader { id, database, resp, user, epoch, host, writer, no_touch };
         matches!(resp, 2 | 3).then_some((header, request))
     }

@@ -80,7 +80,9 @@ impl SlotRange {
     /// Merges adjacent slots or ranges into as few ranges as possible. `parts` must be in ascending order.
     pub fn join<T: Into<SlotRange>>(parts: impl IntoIterator<Item = T>) -> Vec<SlotRange> {
         let mut ranges: Vec<SlotRange> = Vec::new();
-        parts.into_iter().for_each(|part| SlotRange::push(&mut ranges, part.into()));
+        for part in parts {
+            SlotRange::push(&mut ranges, part.into());
+        }
         ranges
     }
 

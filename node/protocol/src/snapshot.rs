@@ -133,12 +133,13 @@ impl FromStr for Schedule {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Schedule, String> {
-        let mut words = text.splitn(3, ' ');
-        let (Some(interval), Some(keep), Some(to)) = (words.next(), words.next(), words.next()) else {
+        let words: Vec<&str> = text.splitn(3, ' ').collect();
+        let [interval, keep, to] = words[..] else {
             return Err("expected an interval, a number of snapshots to keep and a directory, such as 6h 28 \
                  /backup/dcache"
                 .into());
         };
+
         let every_ms = parse_duration_ms(interval).ok().filter(|ms| Schedule::INTERVAL_RANGE_MS.contains(ms));
         let keep = keep.parse().ok().filter(|keep| (1..=Schedule::KEEP_MAX).contains(keep));
         Ok(Schedule {

@@ -54,13 +54,16 @@ impl<K: Ord, V, I: Iterator<Item = (K, V)>> ColdCollect<K, V> for I {}
 fn sorting_swaps(len: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) -> Vec<usize> {
     let mut source: Vec<usize> = (0..len).collect();
     source.sort_by(|a, b| compare(*a, *b));
+
     let mut destination = vec![0; len];
     for (to, from) in source.iter().enumerate() {
         destination[*from] = to;
     }
+
     // Each swap displaces the element at `index`, so record where to find it.
     for index in 0..len {
-        let (from, to) = (source[index], destination[index]);
+        let from = source[index];
+        let to = destination[index];
         source[to] = from;
         destination[from] = to;
     }

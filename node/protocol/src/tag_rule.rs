@@ -45,6 +45,7 @@ fn pieces(text: &str, names: &mut Vec<String>, is_pattern: bool) -> Result<Vec<T
             pieces.push(TemplatePart::Rest);
             return Ok(pieces);
         }
+
         let field = special.strip_prefix('{').and_then(|field| field.split_once('}'));
         let Some((name, after)) = field.filter(|(name, _)| !name.is_empty() && !name.contains(['{', '*'])) else {
             return Err(match special.starts_with('*') {
@@ -52,6 +53,7 @@ fn pieces(text: &str, names: &mut Vec<String>, is_pattern: bool) -> Result<Vec<T
                 false => "a field must be written as {name}".into(),
             });
         };
+
         let known = names.iter().position(|known| known == name);
         match (is_pattern, known) {
             (true, None) => {
@@ -67,6 +69,7 @@ fn pieces(text: &str, names: &mut Vec<String>, is_pattern: bool) -> Result<Vec<T
         }
         rest = after;
     }
+
     if !rest.is_empty() {
         pieces.push(TemplatePart::Text(rest.as_bytes().into()));
     }
@@ -87,6 +90,7 @@ impl FromStr for TagRule {
         if pattern.is_empty() || tag.is_empty() {
             return Err(wrong("the key pattern and the tag must not be empty"));
         }
+
         let mut names = Vec::new();
         let pattern = pieces(pattern, &mut names, true).map_err(|why| wrong(&why))?;
         let tag = pieces(tag, &mut names, false).map_err(|why| wrong(&why))?;
@@ -119,6 +123,7 @@ impl TagRule {
         if !rest.is_empty() {
             return None;
         }
+
         let bytes = |piece: &TemplatePart| match piece {
             TemplatePart::Text(text) => text.to_vec(),
             TemplatePart::Field(place) => fields[*place].to_vec(),

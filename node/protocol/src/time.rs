@@ -9,10 +9,13 @@ const CYCLE_MS: u64 = 146_097 * 86_400_000;
 /// Formats Unix milliseconds as a UTC timestamp, such as `2026-11-23T14:02:11.250Z`.
 pub fn rfc3339(unix_ms: u64) -> String {
     // `time` stops at the year 9999, so whole calendar cycles are added to the year separately.
-    let (cycles, rest_ms) = (unix_ms / CYCLE_MS, unix_ms % CYCLE_MS);
+    let cycles = unix_ms / CYCLE_MS;
+    let rest_ms = unix_ms % CYCLE_MS;
     let at = UtcDateTime::UNIX_EPOCH + Duration::from_millis(rest_ms);
+
     let (year, month, day) = at.to_calendar_date();
-    let (year, month) = (u64::from(year.unsigned_abs()) + 400 * cycles, u8::from(month));
+    let year = u64::from(year.unsigned_abs()) + 400 * cycles;
+    let month = u8::from(month);
     let (hours, minutes, seconds, ms) = at.as_hms_milli();
     format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{ms:03}Z")
 }

@@ -327,11 +327,15 @@ pub fn name_text(bytes: &[u8]) -> Box<str> {
     while end > 0 && bytes.get(end).is_some_and(|next| next & 0xc0 == 0x80) {
         end -= 1;
     }
+
     let mut text = String::with_capacity(end);
     for chunk in bytes[..end].utf8_chunks() {
         text.push_str(chunk.valid());
-        chunk.invalid().iter().for_each(|byte| text.push_str(&format!("\\x{byte:02x}")));
+        for byte in chunk.invalid() {
+            text.push_str(&format!("\\x{byte:02x}"));
+        }
     }
+
     if end < bytes.len() {
         text.push('…');
     }

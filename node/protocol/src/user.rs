@@ -177,8 +177,14 @@ impl User {
             _ if is("off") => self.is_on = false,
             _ if is("sanitize-payload") => self.skips_sanitizing = false,
             _ if is("skip-sanitize-payload") => self.skips_sanitizing = true,
-            _ if is("nopass") => (self.is_open, self.passwords) = (true, Vec::new()),
-            _ if is("resetpass") => (self.is_open, self.passwords) = (false, Vec::new()),
+            _ if is("nopass") => {
+                self.is_open = true;
+                self.passwords = Vec::new();
+            }
+            _ if is("resetpass") => {
+                self.is_open = false;
+                self.passwords = Vec::new();
+            }
             _ if is("clearselectors") => self.selectors.truncate(1),
             _ if is("reset") => *self = User::default(),
             Some((">" | "<", password)) => {
@@ -232,17 +238,36 @@ impl Selector {
             self.namespaces = names?;
             return Ok(());
         }
+
         match rule.split_at_checked(1) {
-            _ if is("allkeys") || rule == "~*" => (self.has_all_keys, self.keys) = (true, Vec::new()),
-            _ if is("resetkeys") => (self.has_all_keys, self.keys) = (false, Vec::new()),
-            _ if is("allchannels") || rule == "&*" => (self.has_all_channels, self.channels) = (true, Vec::new()),
-            _ if is("resetchannels") => (self.has_all_channels, self.channels) = (false, Vec::new()),
+            _ if is("allkeys") || rule == "~*" => {
+                self.has_all_keys = true;
+                self.keys = Vec::new();
+            }
+            _ if is("resetkeys") => {
+                self.has_all_keys = false;
+                self.keys = Vec::new();
+            }
+            _ if is("allchannels") || rule == "&*" => {
+                self.has_all_channels = true;
+                self.channels = Vec::new();
+            }
+            _ if is("resetchannels") => {
+                self.has_all_channels = false;
+                self.channels = Vec::new();
+            }
             _ if is("resetdbs") || rule.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("db=")) => {
                 return Err(RuleError::Databases);
             }
             _ if is("allnamespaces") => self.namespaces = Vec::new(),
-            _ if is("allcommands") || is("+@all") => (self.allows_others, self.commands) = (true, Vec::new()),
-            _ if is("nocommands") || is("-@all") => (self.allows_others, self.commands) = (false, Vec::new()),
+            _ if is("allcommands") || is("+@all") => {
+                self.allows_others = true;
+                self.commands = Vec::new();
+            }
+            _ if is("nocommands") || is("-@all") => {
+                self.allows_others = false;
+                self.commands = Vec::new();
+            }
             Some(("~", pattern)) => self.add_keys(true, true, pattern)?,
             Some(("%", rest)) => {
                 // `%RW` without a pattern is accepted, as in Redis, and treated as an empty pattern.
@@ -265,7 +290,8 @@ impl Selector {
                 }
             }
             Some((sign @ ("+" | "-"), name)) => {
-                let (allows, name) = (sign == "+", name.to_ascii_lowercase());
+                let allows = sign == "+";
+                let name = name.to_ascii_lowercase();
                 check_text(&name)?;
                 check(allows, &name)?;
                 self.add_command(allows, name);
@@ -361,6 +387,7 @@ impl fmt::Display for Selector {
         if !keys.is_empty() {
             write!(f, "{keys} ")?;
         }
+
         if !self.has_all_channels {
             f.write_str("resetchannels ")?;
         }
@@ -368,6 +395,7 @@ impl fmt::Display for Selector {
         if !channels.is_empty() {
             write!(f, "{channels} ")?;
         }
+
         if let Some(namespaces) = self.namespaces_text() {
             write!(f, "{namespaces} ")?;
         }

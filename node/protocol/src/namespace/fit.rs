@@ -62,11 +62,13 @@ impl NamespaceSpec {
         use MisfitKind::{Ignored, Impossible, Unsatisfied};
         let mut misfits = Vec::new();
         let mut add = |kind, message: String| misfits.push(Misfit { kind, message });
+
         if let Some(Match::Prefix(prefix)) = &self.matches
             && prefix.ends_with('*')
         {
             add(Impossible, format!("prefix {prefix:?} is matched literally, not as a pattern; omit the trailing *"));
         }
+
         match (self.replicas, shape.replicas) {
             (Some(wanted), Some(kept)) if wanted > kept => {
                 add(Impossible, format!("replicas {wanted} exceeds the cluster's replica count of {kept}"))
@@ -93,22 +95,28 @@ impl NamespaceSpec {
             ),
             _ => {}
         }
+
         let has_replicas = shape.replicas.is_some_and(|kept| kept > 0);
         if self.replicas == Some(0) && has_replicas && self.persist.is_some_and(|persist| persist != Persist::Off) {
             let why = "in a cluster with replicas, a switchover or restart drops unreplicated keys";
             add(Impossible, format!("persist cannot be combined with replicas 0: {why}"));
         }
-        if let (Some(min), Some(limit)) = (self.memory_min_bytes, shape.memory_bytes)
+
+        if let Some(min) = self.memory_min_bytes
+            && let Some(limit) = shape.memory_bytes
             && min > limit
         {
-            let (min, limit) = (format_size(min), format_size(limit));
+            let min = format_size(min);
+            let limit = format_size(limit);
             add(Unsatisfied, format!("memory-min {min} applies per node, but the smallest node has only {limit}"));
         }
+
         if self.evict == super::EvictionScope::Expiring && self.eviction == super::Eviction::None {
             add(Ignored, "evict expiring has no effect with eviction none".into());
         } else if self.evict == super::EvictionScope::Expiring && self.default_ttl_ms.or(self.max_ttl_ms).is_some() {
             add(Ignored, "evict expiring protects no new key, because default-ttl or max-ttl gives each a TTL".into());
         }
+
         if self.max_staleness_ms.is_some() && self.reads == Reads::Primary {
             add(Ignored, "max-staleness has no effect unless reads is set to any or zone".into());
         }
@@ -119,9 +127,11 @@ impl NamespaceSpec {
         } else if self.reads == Reads::Zone && !shape.has_zones {
             add(Ignored, "reads zone uses only a gateway's own replicas unless nodes are in different zones".into());
         }
+
         if self.minority_writes && self.replicas == Some(0) {
             add(Ignored, "minority-writes has no effect with replicas 0".into());
         }
+
         misfits
     }
 

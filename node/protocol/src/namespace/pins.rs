@@ -64,7 +64,7 @@ impl Pins {
 
     fn search(&self, database: u16, key: &[u8]) -> Option<Slot> {
         let (prefix, slot) = self.0.iter().find(|(prefix, _)| key.starts_with(prefix))?;
-        (database == 0 || !prefix.is_empty() && database & PINNED == 0).then_some(*slot)
+        (database == 0 || (!prefix.is_empty() && database & PINNED == 0)).then_some(*slot)
     }
 }
 

@@ -256,10 +256,13 @@ impl Parser {
                 }
                 Some(_) => {}
             }
-            (self.prefix, self.is_alike) = (RequestPrefix::NONE, false);
+
+            self.prefix = RequestPrefix::NONE;
+            self.is_alike = false;
             if input[0] != b'*' {
                 return self.inline(input);
             }
+
             let Some(line) = self.line(input, ProtocolError::TooBigMultibulkCount)? else {
                 return Ok(Progress::Incomplete { wanted: 1 });
             };
@@ -273,6 +276,7 @@ impl Parser {
             }
             self.phase = Phase::BulkHeader { remaining };
         }
+
         self.bulks(input)
     }
 
@@ -337,6 +341,7 @@ impl Parser {
                 return None;
             }
         }
+
         for _ in read..args {
             let rest = &input[at..];
             let (length, header) = short_header(rest, b'$')?;
@@ -347,6 +352,7 @@ impl Parser {
             self.ranges.push((at + header) as u32..(at + end) as u32);
             at += end + 2;
         }
+
         if !self.is_alike {
             self.prefix = RequestPrefix::new(input, self.ranges[self.first].clone(), args);
         }
@@ -370,6 +376,7 @@ impl Parser {
                 // below.
                 Phase::Start => return Ok(Progress::Incomplete { wanted: 1 }),
             };
+
             let end = self.position + length;
             let Some(terminator) = input.get(end..end + 2) else {
                 return Ok(Progress::Incomplete { wanted: end + 2 - input.len() });
@@ -377,6 +384,7 @@ impl Parser {
             if terminator != b"\r\n" {
                 return Err(ProtocolError::UnterminatedBulk);
             }
+
             self.ranges.push(self.position as u32..end as u32);
             self.position = end + 2;
             self.searched = self.position;
@@ -413,6 +421,7 @@ impl Parser {
         if end - start > self.limits.inline_bytes_max {
             return Err(too_big);
         }
+
         self.searched = end;
         match input.get(end + 1) {
             None => Ok(None),
@@ -436,11 +445,13 @@ impl Parser {
         if found.is_none() {
             return Ok(Progress::Incomplete { wanted: 1 });
         }
+
         let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
         split_inline(line, &mut self.unquoted, &mut self.ranges)?;
         if self.ranges.len() - self.first > self.limits.args_max {
             return Err(ProtocolError::TooBigInline);
         }
+
         self.is_inline = true;
         self.position = end + 1;
         let is_empty = self.ranges.len() == self.first;
@@ -541,6 +552,7 @@ pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
         [b'1'..=b'9', ..] if digits.len() <= 19 => {}
         _ => return None,
     }
+
     let mut magnitude: u64 = 0;
     for &digit in digits {
         if !digit.is_ascii_digit() {
@@ -549,12 +561,14 @@ pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
         // This cannot overflow: 19 digits are below 10^19, which fits in a `u64`.
         magnitude = magnitude * 10 + u64::from(digit - b'0');
     }
+
     if is_negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
 /// Splits a command line into arguments, with the quoting rules of `redis-cli`.
 pub fn split_command_line(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
-    let (mut unquoted, mut ranges) = (Vec::new(), Vec::new());
+    let mut unquoted = Vec::new();
+    let mut ranges = Vec::new();
     split_inline(line, &mut unquoted, &mut ranges)?;
     Ok(ranges.into_iter().map(|range| unquoted[range.start as usize..range.end as usize].to_vec()).collect())
 }

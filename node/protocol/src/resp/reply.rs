@@ -273,6 +273,7 @@ fn write_integer(value: i64, line: &mut [u8]) -> usize {
             break;
         }
     }
+
     if value < 0 {
         first -= 1;
         line[first] = b'-';
@@ -304,11 +305,13 @@ pub fn write_double(value: f64, out: &mut Vec<u8>) {
     if value.abs() <= WHOLE_MAX && value.trunc() == value {
         return push_integer(value.abs() as i64, out);
     }
+
     let (digits, count, exponent) = shortest_digits(value.abs());
     let digits = &digits[..count];
     let count = count as i32;
     // value = digits × 10^scale
     let scale = exponent - (count - 1);
+
     if scale >= 0 && exponent < count + 7 {
         out.extend_from_slice(digits);
         out.extend(std::iter::repeat_n(b'0', scale as usize));

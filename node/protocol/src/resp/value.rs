@@ -143,6 +143,7 @@ fn skip(input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
     let mut pending = [0u64; DEPTH_MAX + 1];
     pending[0] = 1;
     let mut depth = 0;
+
     loop {
         while pending[depth] == 0 {
             if depth == 0 {
@@ -150,6 +151,7 @@ fn skip(input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
             }
             depth -= 1;
         }
+
         let Some((head, line_end)) = head(&input[position..], limits)? else { return bounded(input, limits) };
         position += line_end;
         let nested = match head {
@@ -172,6 +174,7 @@ fn skip(input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
                 count
             }
         };
+
         pending[depth] -= 1;
         if nested > 0 {
             depth += 1;
@@ -191,6 +194,7 @@ fn head(input: &[u8], limits: &Limits) -> Result<Option<(FirstLine, usize)>, Pro
     if !b"+-:$*_#,(!=%~>|".contains(&kind) {
         return Err(ProtocolError::UnknownType { got: kind });
     }
+
     let Some(end) = input.iter().take(limits.inline_bytes_max + 2).position(|&b| b == b'\r') else {
         let is_too_long = input.len() > limits.inline_bytes_max + 1;
         return if is_too_long { Err(ProtocolError::TooBigInline) } else { Ok(None) };
@@ -200,6 +204,7 @@ fn head(input: &[u8], limits: &Limits) -> Result<Option<(FirstLine, usize)>, Pro
         Some(b'\n') => {}
         Some(_) => return Err(ProtocolError::MalformedReply),
     }
+
     let text = &input[1..end];
     let head = match kind {
         b'$' | b'*' if text == b"-1" => FirstLine::Line,
