@@ -194,6 +194,7 @@ impl Cluster {
         if metadata.nodes.get(&self.shared.id).is_some_and(|me| me.incarnation == incarnation) {
             self.was_registered.store(true, Ordering::Relaxed);
         }
+
         self.config_warnings(&metadata);
         let others = metadata.nodes.values().filter(|node| node.id != self.shared.id);
         self.shared.book.follow(others.map(|node| (node.id, &node.addresses)));
@@ -242,6 +243,7 @@ impl Cluster {
             peers: self.peers.clone(),
             addresses: Arc::default(),
         });
+
         let failed = |error: &dyn std::fmt::Display| {
             internal(format!("cannot open the metadata log in {}: {error}", dir.display()))
         };
@@ -255,6 +257,7 @@ impl Cluster {
             failure_timeout: self.shared.failure_timeout(),
         };
         let log = MetadataLog::open(options).await.map_err(|error| failed(&error))?;
+
         *self.log.write() = Some(log.clone());
         tasks::spawn_on(&self.runtime, heartbeat::follow_leadership(self.clone(), log.leadership()));
         Ok(log)
@@ -264,8 +267,10 @@ impl Cluster {
     /// error, it is reopened once the disk is writable again.
     async fn follow_log(self: Arc<Cluster>, mut log: MetadataLog) {
         loop {
-            let (mut committed, mut leadership) = (log.committed(), log.leadership());
+            let mut committed = log.committed();
+            let mut leadership = log.leadership();
             self.feed(&committed.borrow_and_update().clone(), leadership.borrow_and_update().leader);
+
             loop {
                 let changed = tokio::select! {
                     changed = committed.changed() => changed,
@@ -274,9 +279,11 @@ impl Cluster {
                 if changed.is_err() {
                     break;
                 }
-                let (metadata, lead) = (committed.borrow_and_update().clone(), leadership.borrow_and_update().clone());
+                let metadata = committed.borrow_and_update().clone();
+                let lead = leadership.borrow_and_update().clone();
                 self.feed(&metadata, lead.leader);
             }
+
             if leadership.borrow().stopped.is_none() {
                 return;
             }
@@ -322,6 +329,7 @@ impl Cluster {
         timeout: Duration,
     ) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
         let Some(log) = self.log() else { return self.apply_alone(command).await };
+
         let until = Instant::now() + timeout;
         let mut reason = String::from("no leader is known");
         loop {
@@ -334,6 +342,7 @@ impl Cluster {
                     hints: vec!["check which nodes are up: dcache cluster status".into()],
                 });
             }
+
             let leader = match log.propose(command.clone(), left).await {
                 Ok(result) => return Ok(result),
                 Err(error) => {
@@ -347,6 +356,7 @@ impl Cluster {
                     }
                 }
             };
+
             match leader.filter(|leader| *leader != self.shared.id) {
                 None => {}
                 Some(leader) => match self.call(leader, &Call::Propose { command: command.clone() }, left).await {
@@ -481,6 +491,7 @@ impl Cluster {
             let _ = self.beats.send(heartbeat::HeartbeatInput::Heartbeat { cluster_id, node, responder });
             lease = receiver.await.unwrap_or(None);
         }
+
         let lead = self.lead();
         let leader = lead.leader.filter(|_| lead.quorum);
         // Without a leader, pass on only first-hand addresses, because the committed ones may all be out of date.
@@ -597,7 +608,9 @@ impl Transport for RaftTransport {
         rpc: Vec<u8>,
         deadline: Duration,
     ) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>> {
-        let (shared, peers, endpoint) = (self.shared.clone(), self.peers.clone(), self.address_of(to));
+        let shared = self.shared.clone();
+        let peers = self.peers.clone();
+        let endpoint = self.address_of(to);
         Box::pin(async move {
             let failed = |why: String| TransportError { why };
             let address = endpoint.ok_or_else(|| failed("no address is known".into()))?;

@@ -247,21 +247,25 @@ impl Config {
         };
         check_header(&file, options.file.as_deref())?;
         let mut warnings = [options.warnings.clone(), filter::startup_warnings()].concat();
+
         let name = options.name.clone().or(file.name).unwrap_or_else(default_name);
         if !is_name(&name) {
             return Err(ConfigError::usage(format!("invalid node name {name:?}"))
                 .why("a name must have 1 to 64 letters, digits, '-', '_' or '.'")
                 .hint("set a valid name: dcache node start --name cache-a1"));
         }
+
         let zone = options.zone.clone().or(file.zone).unwrap_or_default();
         if !zone.is_empty() && !is_name(&zone) {
             return Err(ConfigError::usage(format!("invalid zone {zone:?}"))
                 .why("a zone must have 1 to 64 letters, digits, '-', '_' or '.'"));
         }
+
         let weight = options.weight.or(file.weight);
         if let Some(weight) = weight.filter(|weight| !(1..=10_000).contains(weight)) {
             return Err(ConfigError::usage(format!("invalid weight {weight}: must be from 1 to 10000")));
         }
+
         let (memory_bytes, memory_is_default) =
             memory(options.memory.as_deref().or(file.memory.as_deref()), &mut warnings)?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -270,6 +274,7 @@ impl Config {
             return Err(ConfigError::usage(format!("invalid worker count {workers}: must be from 1 to {WORKERS_MAX}"))
                 .hint("omit the option to use one worker per CPU core"));
         }
+
         let insecure = options.insecure.unwrap_or(file.insecure);
         let bind = options.bind.as_deref().or(file.bind.as_deref()).map(bind_address).transpose()?;
         let resolve = |flag: &str, given: Option<&String>, port: u16, is_guarded: bool| {
@@ -279,6 +284,7 @@ impl Config {
         let gateway = resolve("gateway", options.gateway.as_ref().or(file.gateway.as_ref()), 6379, insecure)?;
         let cluster = resolve("listen", options.listen.as_ref().or(file.listen.as_ref()), 7400, insecure)?;
         let control = resolve("control", options.control.as_ref().or(file.control.as_ref()), 7401, insecure)?;
+
         let join = if options.join.is_empty() { &file.join } else { &options.join };
         let join: Vec<String> =
             join.iter().map(|text| address("join", text, "127.0.0.1:7402")).collect::<Result<_, _>>()?;
@@ -287,6 +293,7 @@ impl Config {
             return Err(ConfigError::usage("--token-file requires --join")
                 .hint("specify the cluster to join: dcache node start --join HOST:PORT --token-file FILE"));
         }
+
         let data_dir = match options.data_dir.clone().or(file.data_dir) {
             Some(dir) => expand_dir(dir)?,
             None => xdg::data_dir()
@@ -297,12 +304,14 @@ impl Config {
                 .join("dcache")
                 .join(&name),
         };
+
         let is_guarded = insecure || refuses_remote_peers(&data_dir, token_file.is_some() || join.is_empty());
         let peers = resolve("peers", options.peers.as_ref().or(file.peers.as_ref()), 7402, is_guarded)?;
         let memcached = match options.memcached.as_ref().or(file.memcached.as_ref()) {
             Some(address) => Some(resolve("memcached", Some(address), 11211, insecure)?),
             None => None,
         };
+
         let sentinel = options.sentinel.as_ref().or(file.sentinel.as_ref());
         let sentinel = sentinel.map(|address| resolve("sentinel", Some(address), 26379, insecure)).transpose()?;
         let sentinel_password = options.sentinel_password_file.clone().or(file.sentinel_password_file);
@@ -310,11 +319,13 @@ impl Config {
         if sentinel_password.is_some() && sentinel.is_none() {
             warnings.push("--sentinel-password-file has no effect without --sentinel".into());
         }
+
         let (sockets, socket_mode) = unix_sockets(
             [options.socket.clone().or(file.socket), options.memcached_socket.clone().or(file.memcached_socket)],
             options.socket_mode.clone().or(file.socket_mode),
             &mut warnings,
         )?;
+
         if let Some(bind) = bind
             && [gateway, cluster, control, peers]
                 .iter()
@@ -324,6 +335,7 @@ impl Config {
         {
             warnings.push(format!("bind address {bind} has no effect, because every port has a host of its own"));
         }
+
         let announce = options.announce.as_ref().or(file.announce.as_ref()).map(|host| announced(host)).transpose()?;
         if announce.is_none()
             && let Some(address) = [gateway, cluster, control, peers].iter().find(|a| a.ip().is_unspecified())
@@ -332,22 +344,27 @@ impl Config {
                 .why("other nodes and clients connect to the address that a node advertises")
                 .hint("specify a host that they can reach: dcache node start --announce cache-a1.internal"));
         }
+
         let mut listeners = vec![("gateway", gateway), ("listen", cluster), ("control", control), ("peers", peers)];
         warnings.extend(announce.as_ref().and_then(|host| advertise::unreachable(host, &listeners)));
         listeners.extend(sentinel.map(|address| ("sentinel", address)));
         // The memcached port is not advertised.
         listeners.extend(memcached.map(|address| ("memcached", address)));
         advertise::check_distinct(&listeners)?;
+
         let given = [options.bind.clone().or(file.bind), options.control.clone().or(file.control)];
         let host_names = given.into_iter().chain([announce.clone(), os::host_name()]).flatten();
         let host_names = host_names.map(|name| name.split(':').next().unwrap_or_default().trim().to_owned()).collect();
+
         let password =
             options.password_file.clone().or(file.password_file).map(|path| password_in(&path)).transpose()?;
         let password = password.or_else(|| redis.first_password.clone());
+
         let log = LogFormat::parse(options.log_format.as_deref().or(file.log_format.as_deref()))?;
         let audit = AuditTo::parse(options.audit.as_deref().or(file.audit.as_deref()))?;
         let otlp = options.otlp_endpoint.as_ref().or(file.otlp_endpoint.as_ref());
         let otlp = otlp.map(|text| OtlpEndpoint::resolve(text, &mut warnings)).transpose()?;
+
         let persist_within = match options.persist_within.as_deref().or(file.persist_within.as_deref()) {
             None => PERSIST_TIMEOUT,
             Some(text) => parse_duration_ms(text).map(Duration::from_millis).map_err(|why| {
@@ -358,7 +375,9 @@ impl Config {
         };
         let persist_key = if options.persist_key.is_empty() { &file.persist_key } else { &options.persist_key };
         let persist_keys = persist_key.iter().map(|text| key_source(text)).collect::<Result<_, _>>()?;
+
         let tls = tls::resolve(&options.tls, file.tls, memcached.is_some(), &mut warnings)?;
+
         Ok(Config {
             name,
             zone,
@@ -435,6 +454,7 @@ fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool),
         let bytes = machine.map_or(1 << 30, |all| all / 4).max(MEMORY_BYTES_MIN);
         return Ok((bytes, true));
     };
+
     let bytes = match text.trim().strip_suffix('%') {
         Some(percent) => {
             let percent = percent.trim().parse().ok().filter(|percent: &f64| percent.is_finite());
@@ -449,6 +469,7 @@ fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool),
             parse_size(text).map_err(|why| ConfigError::usage(format!("invalid memory limit {text:?}")).why(why))?
         }
     };
+
     if bytes < MEMORY_BYTES_MIN {
         return Err(ConfigError::usage(format!("memory limit {text} is too small"))
             .why(format!("a node needs at least {}", format_size(MEMORY_BYTES_MIN)))
@@ -555,6 +576,7 @@ fn announced(text: &str) -> Result<String, ConfigError> {
         return Err(wrong("expected a host without a port, because each listener has its own port".into())
             .hint(format!("specify only the host: --announce {host}")));
     }
+
     let host = parse_host(text).map_err(|why| {
         wrong(why).hint("specify the host name or IP address that clients and other nodes use to reach this node")
     })?;

@@ -82,7 +82,8 @@ pub async fn serve(listener: std::net::TcpListener, cluster: Arc<Cluster>, passw
 impl Sentinel {
     /// Returns the current topology, and notifies the connections if it has changed.
     fn refresh(&self) -> Arc<Topology> {
-        let (shared, metadata) = (&self.cluster.shared, self.cluster.metadata());
+        let shared = &self.cluster.shared;
+        let metadata = self.cluster.metadata();
         // Leases can lapse during an election, which does not mean that this node is cut off.
         let recently = process::monotonic().saturating_sub(metadata.failure_timeout().gateway_retry());
         let is_current = !metadata.is_formed() || shared.core.has_lease(recently);
@@ -150,7 +151,8 @@ impl Sentinel {
     async fn admit(&self, mut stream: TcpStream) -> io::Result<()> {
         let shared = &self.cluster.shared;
         sockets::tune_client(&stream, sockets::CLIENT_KEEPALIVE)?;
-        let (remote, local) = (stream.peer_addr()?, stream.local_addr()?);
+        let remote = stream.peer_addr()?;
+        let local = stream.local_addr()?;
         let mut connection = ConnectionInfo { remote, local, is_encrypted: false };
 
         let mut stream = match shared.tls.as_ref().map(|tls| (tls, tls.settings.listeners.gateway)) {
@@ -172,7 +174,9 @@ impl Sentinel {
     }
 
     async fn converse(&self, mut stream: Stream, connection: ConnectionInfo) -> io::Result<()> {
-        let (mut input, mut out, mut changes) = (Vec::new(), Vec::new(), self.topology.subscribe());
+        let mut input = Vec::new();
+        let mut out = Vec::new();
+        let mut changes = self.topology.subscribe();
         let mut parser = Parser::new(Limits { request_bytes_max: REQUEST_BYTES_MAX, ..Limits::default() });
         let mut session = Session::new(connection.remote.ip(), self.password.is_none());
         let address = Some(connection.remote.ip());
@@ -205,6 +209,7 @@ impl Sentinel {
                     out.extend(format!("-ERR {error}\r\n").bytes());
                 }
             }
+
             if !delay.is_zero() {
                 sleep(delay).await;
             }

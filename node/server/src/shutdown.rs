@@ -94,11 +94,13 @@ pub async fn wait_and_stop(
         never = systemd::report(cluster) => match never {},
         never = cluster.log_readiness(begun) => match never {},
     };
+
     let timeout = LEAVE_TIMEOUT + persist_within + SHUTDOWN_TIMEOUT;
     match &shutdown_reason {
         Some(ShutdownReason::Restart) => systemd::restarting(timeout),
         _ => systemd::stopping(timeout),
     }
+
     let clients = cluster.shared.core.clients().count();
     match &shutdown_reason {
         Some(ShutdownReason::Removed) => tracing::info!(clients, "this node was removed from the cluster: stopping"),
@@ -113,8 +115,10 @@ pub async fn wait_and_stop(
             }
         }
     }
+
     stop.send_replace(StopPhase::Orderly);
-    let (last, is_removed) = (cluster.clone(), matches!(shutdown_reason, Some(ShutdownReason::Removed)));
+    let last = cluster.clone();
+    let is_removed = matches!(shutdown_reason, Some(ShutdownReason::Removed));
     let ended = tokio::task::spawn_blocking(move || {
         for thread in threads {
             // A thread that panicked has already printed its message to stderr.

@@ -100,13 +100,16 @@ pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
     process::monotonic();
     process::decline_huge_pages();
     process::separate_heaps();
+
     let log_file = config.redis.path("logfile").map(|path| {
         let failed = ConfigError::failed(format!("cannot write to the logfile {}", path.display()));
         telemetry::LogFile::open(path).map_err(|error| failed.why(error.to_string()))
     });
     process::keep_files_private();
     telemetry::start(config.log, log_file.transpose()?, config.redis.log_filter());
+
     let listeners = Listeners::bind(&config)?;
+
     if !config.join.is_empty()
         && let Some(retired) = Identity::retire(&config.data_dir)?
     {
@@ -126,10 +129,12 @@ pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
         identity.state.known = enrollment.known;
         identity.save().map_err(|error| failed(error.to_string()))?;
     }
+
     let admin_token = AdminToken::make(&config.data_dir)?;
     let _pid_file = redis::write_pid_file(&config.redis);
     let temporary = config.redis.is_data_dir_temporary.then(|| config.data_dir.clone());
     let served = serve(config, (tls, links), listeners, identity, admin_token, hooks, begun);
+
     if let Some(Err(error)) = temporary.map(std::fs::remove_dir_all) {
         tracing::warn!("cannot remove the temporary data directory: {error}");
     }
@@ -171,6 +176,7 @@ fn serve(
     };
     let mut metadata = identity.first_metadata(&me, !config.join.is_empty());
     let import = redis::apply(&config, &mut identity, &mut metadata)?;
+
     let (stop, stopping) = watch::channel(StopPhase::No);
     let files = process::raise_open_files();
     let clients_max = files.saturating_sub(FILES_RESERVED).clamp(16, CLIENTS_MAX) as usize;
@@ -194,16 +200,19 @@ fn serve(
     if let Some(cluster) = &identity.state.cluster {
         core.set_failure_timeout(cluster.failure_timeout);
     }
+
     let owner = identity.state.cluster.as_ref().map_or(me.id, |cluster| cluster.cluster_id);
     let store = Store::open(core.clone(), &config.data_dir, owner, &config.persist_keys)
         .context("cannot open the persisted data")?;
     persist::recover_standalone(&store, &mut metadata, identity.before);
     let metadata = Arc::new(metadata);
     core.publish(metadata.clone(), None);
+
     let book = AddressBook::default();
     for (id, addresses) in identity.state.known.iter().filter(|(id, _)| **id != me.id) {
         book.learn(*id, addresses);
     }
+
     let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("cannot start the audit log")?;
     let shared = Arc::new(Shared {
         watchdog: Watchdog::new(config.workers, process::monotonic()),
@@ -230,6 +239,7 @@ fn serve(
         requests: ApiRequests::default(),
         spans: config.otlp.is_some().then(Arc::default),
     });
+
     audit::listen(&shared.core, shared.audit.clone());
     if config.insecure {
         shared.audit.record(audit::AuditEvent {
@@ -238,9 +248,11 @@ fn serve(
             ..audit::AuditEvent::default()
         });
     }
+
     script_threads::start(&shared).context("cannot start the script threads")?;
     shared.core.set_system_memory(os::memory_bytes().unwrap_or(0));
     let (pool, workers) = worker::start(&shared, config.workers, clients_max).context("cannot start the workers")?;
+
     let runtime = timers::Runtime::new;
     let control_runtime = runtime().context("cannot create the control runtime")?;
     let (inputs, control_inputs) = mpsc::unbounded_channel::<ControlInput>();
@@ -255,6 +267,7 @@ fn serve(
         let host = config.announce.as_deref().or(host.filter(|_| address.ip().is_unspecified()));
         cluster.sentinel.get_or_init(|| listeners::advertised(address, host));
     }
+
     banner(&config, &me, &cluster, &bound);
     let main_runtime = runtime().context("cannot create the signal runtime")?;
     // Listen before the node reports that it is ready: from then on it may receive SIGTERM.
@@ -263,6 +276,7 @@ fn serve(
     if config.debug_commands {
         shared.core.allow_debug();
     }
+
     start_control(control_runtime, &cluster, pool.clone(), peers, control_inputs, config.join.clone())?;
     start_heartbeat(heartbeat_runtime, &cluster, heartbeat_messages)?;
     let http = start_http(&cluster, control_listener, config.host_names.as_slice().into())?;
@@ -278,12 +292,16 @@ fn serve(
     });
     start_memory(&shared)?;
     start_disk(&cluster)?;
+
     // Only threads that serve clients are joined. The others end with the process.
     let running = [http, acceptor].into_iter().chain(workers).collect();
     let (shutdown_reason, saved) =
         main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, config.persist_within, begun));
+
     cluster.remember_addresses();
-    export.into_iter().for_each(otlp::OtlpExporter::finish);
+    if let Some(exporter) = export {
+        exporter.finish();
+    }
     if let Some(log) = cluster.log() {
         main_runtime.block_on(async {
             // Committed entries are already on disk, so it is safe to exit if the log does not stop in time.
@@ -291,12 +309,14 @@ fn serve(
         });
     }
     shared.audit.finish();
+
     if let Some(ShutdownReason::Outdated { level }) = shutdown_reason {
         anyhow::bail!(
             "the cluster is at protocol level {level}, but {VERSION} supports only up to level {LEVEL}: \
                  start a newer build; a cluster cannot be downgraded once every node has run a newer release"
         );
     }
+
     // A node that is started with `--join` after its removal is meant to join again, which takes a new identity.
     let rejoins = shutdown_reason == Some(ShutdownReason::Removed)
         && !config.join.is_empty()
@@ -343,7 +363,8 @@ fn start_http(
     host_names: Arc<[String]>,
 ) -> anyhow::Result<JoinHandle<()>> {
     let runtime = timers::Runtime::new().context("cannot create the HTTP runtime")?;
-    let (cluster, listeners) = (cluster.clone(), sockets::with_beside(listener));
+    let cluster = cluster.clone();
+    let listeners = sockets::with_beside(listener);
     Ok(threads::spawn_beside("http", move || runtime.block_on(http::serve(listeners, cluster, host_names)))?)
 }
 
@@ -356,9 +377,11 @@ fn start_acceptor(
     awaits_keys: bool,
     on_accepting: fn(),
 ) -> anyhow::Result<JoinHandle<()>> {
-    let (cluster, shared) = (cluster.clone(), cluster.shared.clone());
+    let cluster = cluster.clone();
+    let shared = cluster.shared.clone();
     let acceptor = shared.tls.as_ref().map(|tls| start_tls_acceptor(tls, &shared)).transpose()?;
     let runtime = timers::Runtime::new().context("cannot create the acceptor runtime")?;
+
     Ok(threads::spawn("acceptor", move || {
         runtime.block_on(async {
             tasks::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
@@ -375,7 +398,8 @@ fn start_acceptor(
 fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
     memory::make_room_on_demand(shared);
 
-    let (core, shared) = (shared.core.clone(), shared.clone());
+    let core = shared.core.clone();
+    let shared = shared.clone();
     threads::spawn_beside("compress", move || compression::run(&core))?;
     threads::spawn_beside("memory", move || shared.memory.watch(&shared.core, &shared.buffers)).map(drop)
 }
@@ -407,7 +431,9 @@ fn start_tls_acceptor(tls: &Arc<ListenerTls>, shared: &Arc<Shared>) -> anyhow::R
     let runtime = runtime.context("cannot create the TLS runtime")?;
     let acceptor = Arc::new(ClientAcceptor::new(tls.clone(), runtime.handle().clone()));
     shared.core.set_certificate(tls.certificate());
-    let (tls, core) = (tls.clone(), shared.core.clone());
+
+    let tls = tls.clone();
+    let core = shared.core.clone();
     threads::spawn_beside("tls", move || runtime.block_on(tls::watch(tls, core)))?;
     Ok(acceptor)
 }

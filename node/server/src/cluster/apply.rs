@@ -24,19 +24,23 @@ pub fn plan(
     request: &ApplyRequest,
     by: &str,
 ) -> Result<(Command, ApplyResult), ChangeRefused> {
-    let (settings, mut remarks) = (core.settings().items, Vec::new());
+    let settings = core.settings().items;
+    let mut remarks = Vec::new();
     let set = change_set(core, metadata, request, &settings, &mut remarks).map_err(ChangeRefused::Invalid)?;
     let command = Command::Apply { set: Box::new(ChangeSet { by: by.into(), ..set }) };
+
     let mut after = metadata.clone();
     match after.apply(&command, 0) {
         Ok(_) | Err(ChangeRefused::NoChange) => {}
         Err(refusal) => return Err(refusal),
     }
     let changes = diff::between(metadata, &after, &settings);
+
     // Plan IDs are compared only between a dry run and the request that follows it, so the hash need not be stable.
     let mut hasher = DefaultHasher::new();
     format!("{changes:?}").hash(&mut hasher);
-    let (plan, risks) = (to_hex(&hasher.finish().to_be_bytes()), users::risks(metadata, &after));
+    let plan = to_hex(&hasher.finish().to_be_bytes());
+    let risks = users::risks(metadata, &after);
     Ok((command, ApplyResult { plan, applied: false, changes, risks, remarks }))
 }
 
@@ -60,23 +64,29 @@ fn change_set(
     if !is_name(&request.owner) {
         return Err(format!("invalid owner {:?}: must be 1 to 64 letters, digits, '-', '_' or '.'", request.owner));
     }
+
     let mut set = ChangeSet { owner: request.owner.clone(), ..ChangeSet::default() };
-    let (mut declared, shape) = (BTreeSet::new(), shape(metadata));
+    let mut declared = BTreeSet::new();
+    let shape = shape(metadata);
     for spec in &request.namespaces {
-        let (name, before) = (&spec.name, metadata.namespaces.get(&spec.name));
+        let name = &spec.name;
+        let before = metadata.namespaces.get(&spec.name);
         if !declared.insert((ObjectKind::Namespace, name)) {
             return Err(format!("namespace {name} is declared twice"));
         }
+
         spec.check_fit(before, shape)?;
         remarks.extend(spec.warnings(before, shape).iter().map(|warning| format!("namespace {name}: {warning}")));
         if before != Some(spec) {
             set.namespaces.push(spec.clone());
         }
     }
+
     for (name, user) in &request.users {
         declared.insert((ObjectKind::User, name));
         users::plan(metadata, name, user, &mut set).map_err(|why| format!("user {name}: {why}"))?;
     }
+
     let typed = request.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).cold_collect();
     let values = core.understood(&typed)?;
     for setting in settings {
@@ -86,6 +96,7 @@ fn change_set(
             set.settings.insert(setting.name.clone(), value.clone());
         }
     }
+
     for (kind, owners) in &metadata.owners {
         for (name, owner) in owners {
             match (declared.contains(&(*kind, name)), *owner == request.owner) {
@@ -101,6 +112,7 @@ fn change_set(
             }
         }
     }
+
     Ok(set)
 }
 

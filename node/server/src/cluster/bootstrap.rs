@@ -43,6 +43,7 @@ impl Cluster {
         if let Some(result) = already_formed(&self.metadata(), &spec)? {
             return Ok(result);
         }
+
         // Memory limits and zones are not known yet. Neither can make a setting impossible.
         let shape = ClusterShape {
             replicas: Some(spec.replicas),
@@ -51,6 +52,7 @@ impl Cluster {
             has_zones: true,
         };
         spec.namespaces.iter().try_for_each(|namespace| namespace.check_fit(None, shape)).map_err(invalid)?;
+
         let nodes = self.identify_all(&spec, drop_keys).await?;
         let records = records(&spec, &nodes);
         let candidates: Vec<Candidate> = records
@@ -64,10 +66,12 @@ impl Cluster {
         if dry_run {
             return Ok(InitResult { outcome: InitOutcome::Planned, cluster_id: String::new(), plan });
         }
+
         let known: BTreeMap<NodeId, Addresses> = records.iter().map(|n| (n.id, n.addresses.clone())).cold_collect();
         self.adopt_all(cluster_id, &spec, &known, drop_keys).await?;
         let voters: Vec<NodeId> = records.iter().take(voters_of(records.len())).map(|node| node.id).collect();
         self.elect(&voters, &records).await?;
+
         let mut namespaces = spec.namespaces.clone();
         let mine = self.identity.lock().state.standalone.clone();
         // Carry over the users from when this node was standalone. Adoption has already cleared the metadata in effect.
@@ -78,11 +82,13 @@ impl Cluster {
                 namespaces.push(namespace);
             }
         }
+
         let form = Command::Form { cluster_id, spec: spec.clone(), nodes: records.clone(), table, namespaces, users };
         match self.propose(form).await? {
             Ok(_) | Err(ChangeRefused::AlreadyFormed) => {}
             Err(refusal) => return Err(invalid(refusal.to_string())),
         }
+
         self.await_formed(&spec).await?;
         self.await_spread_voters().await;
         Ok(InitResult { outcome: InitOutcome::Formed, cluster_id: cluster_id.to_string(), plan })
@@ -102,6 +108,7 @@ impl Cluster {
                 ],
             });
         }
+
         let nodes: Vec<PeerIdentity> = calls.into_iter().flatten().collect();
         check_nodes(spec, &nodes, self.shared.id, drop_keys)?;
         Ok(nodes)
@@ -131,9 +138,11 @@ impl Cluster {
         known: &BTreeMap<NodeId, Addresses>,
         drop_keys: bool,
     ) -> Result<(), ApiError> {
-        let (cluster_name, failure_timeout) = (spec.name.clone(), spec.failure_timeout);
+        let cluster_name = spec.name.clone();
+        let failure_timeout = spec.failure_timeout;
         let membership = KnownMembership { cluster_id, cluster_name: cluster_name.clone(), failure_timeout };
         let call = Call::Adopt { cluster_id, cluster_name, known: known.clone(), drop_keys, failure_timeout };
+
         let others = known.iter().filter(|(id, _)| **id != self.shared.id);
         let calls = others
             .map(|(id, addresses)| self.peers.call_node(*id, &addresses.peers, &call, failure_timeout.disk_request()));
@@ -149,6 +158,7 @@ impl Cluster {
                 Err(error) => return Err(error.to_api()),
             }
         }
+
         self.adopt(membership, known.clone(), drop_keys).await
     }
 
@@ -182,9 +192,11 @@ impl Cluster {
             }
             None => {}
         }
+
         if self.shared.core.items() > 0 && !drop_keys {
             return Err(holds_keys(&self.me.read().name, self.shared.core.items()));
         }
+
         {
             let mut identity = self.identity.lock();
             identity.state.cluster = Some(membership);
@@ -195,10 +207,12 @@ impl Cluster {
             identity.state.known = known.clone();
         }
         self.save_identity().await?;
+
         self.shared.core.set_failure_timeout(failure_timeout);
         for (id, addresses) in known.iter().filter(|(id, _)| **id != self.shared.id) {
             self.shared.book.learn(*id, addresses);
         }
+
         // The send fails only if the process is exiting.
         let _ = self.inputs.send(ControlInput::Committed(Arc::new(Metadata { cluster_id: None, ..Metadata::empty() })));
         self.open_log().await
@@ -306,6 +320,7 @@ impl Cluster {
         if identity.node.id == self.shared.id {
             return Ok(Contact::Myself);
         }
+
         let mine = self.identity.lock().state.cluster.clone();
         if let Some(mine) = mine {
             // This node is already a member, so it only needs the current addresses of the other nodes.
@@ -328,6 +343,7 @@ impl Cluster {
                 identity.node.name
             ));
         }
+
         let node = self.me.read().clone();
         let mut target = address.to_string();
         for _ in 0..5 {
@@ -355,18 +371,20 @@ impl Cluster {
     pub async fn take_in(self: &Arc<Cluster>, node: NodeRecord) -> Response {
         let lead = self.lead();
         let metadata = self.metadata();
-        let (Some(cluster_id), Some(_)) = (metadata.cluster_id, self.log()) else {
+        let Some(cluster_id) = metadata.cluster_id.filter(|_| self.log().is_some()) else {
             return Response::Failed(conflict("this node is not in a cluster".into()));
         };
         if lead.leader != Some(self.shared.id) {
             return Response::NotLeader { leader: lead.leader };
         }
+
         // A node that is down may have lost its addresses, and a namesake is being replaced.
         let mut others = metadata.nodes.values().filter(|other| other.state == NodeState::Up && other.id != node.id);
         if let Some(error) = others.find_map(|other| address_conflict(other, &node).filter(|_| other.name != node.name))
         {
             return Response::Failed(error);
         }
+
         self.shared.book.learn(node.id, &node.addresses);
         // The node gets no partitions until an `Add` operation assigns them.
         let node = NodeRecord { share: Share::Joined, ..node };
@@ -408,6 +426,7 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
             spec.rebuild_after_ms
         )));
     }
+
     if spec.nodes.is_empty() || spec.nodes.len() > NODES_MAX {
         return Err(invalid(format!(
             "a new cluster must have 1 to {NODES_MAX} nodes, but the list has {}",
@@ -417,6 +436,7 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
     if spec.nodes.len() > usize::from(spec.partitions) {
         return Err(invalid(format!("{} partitions are too few for {} nodes", spec.partitions, spec.nodes.len())));
     }
+
     let mut addresses = BTreeSet::new();
     for node in &spec.nodes {
         if !addresses.insert(&node.peers) {
@@ -426,6 +446,7 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
             return Err(invalid(format!("the weight of {} must be from 1 to 10000", node.peers)));
         }
     }
+
     let mut names = BTreeSet::new();
     for namespace in &spec.namespaces {
         namespace.check().map_err(invalid)?;
@@ -437,7 +458,9 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
 }
 
 fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<InitResult>, ApiError> {
-    let (Some(cluster_id), Some(before)) = (metadata.cluster_id, &metadata.spec) else { return Ok(None) };
+    let Some(cluster_id) = metadata.cluster_id else { return Ok(None) };
+    let Some(before) = &metadata.spec else { return Ok(None) };
+
     // The file may have either the initial replica count or the current one.
     let replicas = if spec.replicas == before.replicas { before.replicas } else { metadata.replica_count() };
     let before = &ClusterSpec { replicas, ..before.clone() };
@@ -449,6 +472,7 @@ fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<Init
         let outcome = InitOutcome::AlreadyFormed;
         return Ok(Some(InitResult { outcome, cluster_id: cluster_id.to_string(), plan }));
     }
+
     let mut hints = vec!["running init again cannot change the settings that a cluster was created with".into()];
     if before.replicas != spec.replicas {
         hints.push(format!("to change the replica count: dcache cluster replicas {}", spec.replicas));
@@ -464,6 +488,7 @@ fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<Init
 /// Describes the fields that differ between two specs.
 fn differences(before: &ClusterSpec, after: &ClusterSpec) -> Vec<String> {
     let mut found = Vec::new();
+
     if before.name != after.name {
         found.push(format!("name: {} -> {}", before.name, after.name));
     }
@@ -483,9 +508,11 @@ fn differences(before: &ClusterSpec, after: &ClusterSpec) -> Vec<String> {
     if before.failure_timeout != after.failure_timeout {
         found.push(format!("failure-timeout: {} -> {}", before.failure_timeout, after.failure_timeout));
     }
+
     if before.nodes != after.nodes {
         let list = |spec: &ClusterSpec| spec.nodes.iter().map(|n| n.peers.clone()).collect::<Vec<_>>().join(", ");
-        let (old, new) = (list(before), list(after));
+        let old = list(before);
+        let new = list(after);
         found.push(if old == new {
             "nodes: same addresses, different settings".into()
         } else {
@@ -495,6 +522,7 @@ fn differences(before: &ClusterSpec, after: &ClusterSpec) -> Vec<String> {
     if before.namespaces != after.namespaces {
         found.push("namespaces differ; change them with: dcache namespace set".into());
     }
+
     found
 }
 
@@ -502,6 +530,7 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
     if !nodes.iter().any(|node| node.node.id == me) {
         return Err(invalid("the node that received the request is not in the list".into()));
     }
+
     let mut ids = BTreeMap::new();
     let mut names = BTreeMap::new();
     let begun: BTreeSet<NodeId> = nodes.iter().filter_map(|node| node.cluster_id).collect();
@@ -522,6 +551,7 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
         if let Some(error) = nodes[..index].iter().find_map(|other| address_conflict(&other.node, &node.node)) {
             return Err(error);
         }
+
         if !spec.failure_timeout.is_default() && node.node.level < FAILURE_TIMEOUT {
             return Err(conflict(format!(
                 "failure-timeout requires protocol level {FAILURE_TIMEOUT}, but {name} runs {} at level \
@@ -532,6 +562,7 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
         if node.node.version != VERSION {
             return Err(conflict(format!("{name} runs version {}, but this node runs {VERSION}", node.node.version)));
         }
+
         if node.formed || begun.len() > 1 {
             return Err(conflict(format!("{name} belongs to cluster {}", node.cluster_name)));
         }
@@ -545,7 +576,8 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
 /// Returns an error if two nodes advertise the same cluster or peer address. Other ports may be meant for each node's
 /// own machine, so `doctor` only reports them.
 fn address_conflict(one: &NodeRecord, other: &NodeRecord) -> Option<ApiError> {
-    let (a, b) = (&one.addresses, &other.addresses);
+    let a = &one.addresses;
+    let b = &other.addresses;
     let ports = [("cluster", &a.cluster, &b.cluster), ("peer", &a.peers, &b.peers)];
     let (port, address, _) = ports.into_iter().find(|(_, a, b)| a == b)?;
     Some(ApiError {

@@ -33,9 +33,11 @@ impl Cluster {
         let mut last = Some(self.shared.id);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            if self.log().is_none() || self.metadata().is_formed() && self.shared.core.has_lease(process::monotonic()) {
+            let has_lease = || self.metadata().is_formed() && self.shared.core.has_lease(process::monotonic());
+            if self.log().is_none() || has_lease() {
                 continue;
             }
+
             let known: Vec<NodeId> = self.shared.book.all().into_keys().collect();
             last = known.iter().find(|node| Some(**node) > last).or(known.first()).copied();
             if let Some(node) = last {

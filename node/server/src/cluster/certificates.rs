@@ -48,14 +48,19 @@ impl Cluster {
     fn follow_links(&self) -> Result<(), String> {
         // Read the metadata under the lock, so that concurrent calls cannot store an older state last.
         let _in_order = self.following_links.lock();
-        let (links, metadata) = (&self.shared.links, self.metadata());
-        if let (Some(cluster), Some(authority)) = (metadata.cluster_id, &metadata.authority) {
+        let links = &self.shared.links;
+        let metadata = self.metadata();
+        if let Some(cluster) = metadata.cluster_id
+            && let Some(authority) = &metadata.authority
+        {
             links.follow(cluster, authority).map_err(|error| format!("cannot save the peer TLS settings: {error}"))?;
         }
+
         let hosts = hosts_of(&self.me.read().addresses);
         if !links.needs_certificate(&hosts) {
             return Ok(());
         }
+
         links.renew(&hosts)?;
         self.note_renewed();
         tracing::info!("issued a new certificate for peer connections");
@@ -65,9 +70,10 @@ impl Cluster {
     /// Handles [`Call::TakeKey`]: decrypts and stores the cluster key that another node sent.
     pub fn take_key(&self, sealed: &SealedKey) -> Response {
         let metadata = self.metadata();
-        let (Some(cluster), Some(authority)) = (metadata.cluster_id, &metadata.authority) else {
+        let Some((cluster, authority)) = metadata.cluster_id.zip(metadata.authority.as_ref()) else {
             return Response::Failed(unavailable("this node has not received the cluster CA yet".into()));
         };
+
         let links = &self.shared.links;
         let Some(key) = links.open_sealed(sealed, cluster).filter(|key| key.opens(authority.newest_key(), cluster))
         else {
@@ -75,6 +81,7 @@ impl Cluster {
                 "this node has a different cluster CA, or restarted during the key exchange".into(),
             ));
         };
+
         let taken = links.take_key(key).map_err(|error| format!("cannot write cluster.key: {error}"));
         match taken.and_then(|()| self.follow_links()) {
             Ok(()) => Response::HoldsKey,

@@ -36,9 +36,12 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
     let mut outputs = Vec::new();
     let mut discarded = 0;
     let mut logger = EventLogger::new(process::unix_ms());
-    let (proposing, proposals) = (Arc::new(Semaphore::new(PROPOSALS_MAX)), Arc::new(Notify::new()));
+
+    let proposing = Arc::new(Semaphore::new(PROPOSALS_MAX));
+    let proposals = Arc::new(Notify::new());
     let notify = proposals.clone();
     cluster.shared.core.replication().on_proposal(Arc::new(move || notify.notify_one()));
+
     let repair = Arc::new(Mutex::new((Repair::default(), LostSince::default())));
     let interval = [SAMPLE_INTERVAL, REPAIR_INTERVAL];
     let [mut sample, mut repairing] = interval.map(|interval| {
@@ -46,6 +49,7 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         timer
     });
+
     loop {
         let input = tokio::select! {
             input = inputs.recv() => match input {
@@ -57,7 +61,9 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
 
                 let stats = cluster.with_engine(sample_stats).await;
                 let metadata = cluster.metadata();
-                logger.events(metadata.cluster_id, &metadata.events, process::unix_ms()).into_iter().for_each(log_event);
+                for event in logger.events(metadata.cluster_id, &metadata.events, process::unix_ms()) {
+                    log_event(event);
+                }
                 if stats.discarded > discarded {
                     let entries = stats.discarded - discarded;
                     tracing::warn!(entries, "discarded entries because another node was promoted without them");
@@ -76,6 +82,7 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
                 continue;
             }
         };
+
         control.step(input, &mut outputs);
         for output in outputs.drain(..) {
             perform(&cluster, output).await;
@@ -122,7 +129,8 @@ fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals
     }
 
     let command = Command::Change { from: cluster.shared.core.config().member(), changes };
-    let (cluster, proposals) = (cluster.clone(), proposals.clone());
+    let cluster = cluster.clone();
+    let proposals = proposals.clone();
     tasks::spawn(async move {
         if let Err(error) = cluster.propose(command).await {
             tracing::debug!("failed to commit a replica set change: {}", error.message);
@@ -162,7 +170,9 @@ async fn run_repair(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)
         cluster.shared.core.jobs().remove(Job::Repair);
         return repair.follow();
     };
+
     super::disk_recovery::decide(&cluster, &log, waiting).await;
+
     let mut is_complete = true;
     for task in repair.step(process::monotonic(), &cluster.metadata(), &members) {
         let result = match &task {
@@ -180,6 +190,7 @@ async fn run_repair(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)
             (task, Err(error)) => tracing::debug!(?task, "repair task failed: {error}"),
         }
     }
+
     // Single failures are routine during elections, so they show only as a last success that stops advancing.
     if is_complete {
         cluster.shared.core.jobs().record(Job::Repair, process::unix_ms(), Ok(()));

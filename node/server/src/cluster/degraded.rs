@@ -27,7 +27,9 @@ const REOPEN_INTERVAL: Duration = Duration::from_secs(2);
 impl Cluster {
     /// Polls other nodes for metadata until the log can be reopened, and returns the reopened log.
     pub(crate) async fn run_without_log(self: &Arc<Cluster>) -> MetadataLog {
-        let (mut turn, mut tried_at) = (0, Instant::now());
+        let mut turn = 0;
+        let mut tried_at = Instant::now();
+
         loop {
             if tried_at.elapsed() >= REOPEN_INTERVAL {
                 tried_at = Instant::now();
@@ -40,6 +42,7 @@ impl Cluster {
                     Err(error) => tracing::debug!("cannot reopen the metadata log yet: {}", error.message),
                 }
             }
+
             let metadata = self.metadata();
             let others: Vec<NodeId> = metadata.peers_besides(self.shared.id).map(|(node, _)| node).collect();
             let leader_hint = *self.leader_hint.lock();
@@ -47,6 +50,7 @@ impl Cluster {
                 .filter(|leader| *leader != self.shared.id)
                 .or_else(|| others.get(turn % others.len().max(1)).copied());
             turn += 1;
+
             let call = Call::Metadata { epoch: metadata.epoch };
             let response = match target {
                 Some(node) => self.call(node, &call, self.shared.failure_timeout().metadata_poll()).await.ok(),
@@ -57,18 +61,21 @@ impl Cluster {
                 _ => (None, None),
             };
             let newer = newer.filter(|newer| newer.cluster_id == metadata.cluster_id);
+
             *self.leader_hint.lock() = leader;
             if newer.is_some() || leader != leader_hint {
                 self.feed(newer.as_ref().unwrap_or(&metadata), leader);
                 self.beat(heartbeat::Input::Leadership { leader, lead: None });
             }
+
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Handles [`Call::Metadata`]: returns the leader, and the metadata if it is newer than `epoch`.
     pub(crate) fn metadata_after(&self, epoch: Epoch) -> Response {
-        let (lead, metadata) = (self.lead(), self.metadata());
+        let lead = self.lead();
+        let metadata = self.metadata();
         let newer = (metadata.is_formed() && metadata.epoch > epoch).then(|| Box::new((*metadata).clone()));
         Response::Metadata { leader: lead.leader.filter(|_| lead.quorum), metadata: newer }
     }

@@ -90,18 +90,20 @@ async fn request(
     // A node learns the cluster's failure timeout only when it joins.
     let stream = dial::connect(address, FailureTimeout::DEFAULT).await.map_err(later)?;
     let nameless = stream.peer_addr().map_err(later)?.ip().into();
-    let mut stream = TlsConnector::from(config.clone()).connect(nameless, stream).await.map_err(|error| match error
-        .get_ref()
-        .and_then(|error| error.downcast_ref::<rustls::Error>())
-    {
-        Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Failed::Refused(
-            ConfigError::failed(format!("the join token does not match the cluster at {address}"))
-                .why("that cluster's CA is not the one named in the token")
-                .hint("check that --join is the peer port, which is 7402 by default")
-                .hint("or create a token on a node of that cluster: dcache cluster token create"),
-        ),
-        _ => Failed::NotYet(format!("TLS handshake failed: {error}")),
+    let handshake = TlsConnector::from(config.clone()).connect(nameless, stream).await;
+    let mut stream = handshake.map_err(|error| {
+        let cause = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
+        match cause {
+            Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Failed::Refused(
+                ConfigError::failed(format!("the join token does not match the cluster at {address}"))
+                    .why("that cluster's CA is not the one named in the token")
+                    .hint("check that --join is the peer port, which is 7402 by default")
+                    .hint("or create a token on a node of that cluster: dcache cluster token create"),
+            ),
+            _ => Failed::NotYet(format!("TLS handshake failed: {error}")),
+        }
     })?;
+
     let question = Call::Enroll { secret: token.secret.clone(), node };
     let respond = async {
         stream.write_all(&Hello { kind: LinkKind::Control, is_addressed: false }.encode()).await?;
@@ -109,6 +111,7 @@ async fn request(
         let (_, body) = read_frame(&mut stream, CONTROL_FRAME_BYTES_MAX).await?;
         Ok(serde_json::from_slice(&body)?)
     };
+
     match respond.await.map_err(later)? {
         Response::Enrolled(enrollment) => Ok(*enrollment),
         Response::Failed(error) if error.code == ErrorCode::Forbidden => {
@@ -162,6 +165,7 @@ impl Cluster {
                 hints: vec!["enable encryption: dcache cluster secure".into()],
             });
         };
+
         let token = JoinSecret::new(&authority.root);
         let expires_unix_ms = dcache_node_io::sys::process::unix_ms() + lasts.as_millis() as u64;
         let change = JoinTokenChange::Create { hash: hash_of(&token.secret), expires_unix_ms, uses };
@@ -179,11 +183,13 @@ impl Cluster {
             let message = "unknown join token".into();
             return Err(ApiError { code: ErrorCode::Forbidden, message, why: None, hints: Vec::new() });
         }
+
         let change = JoinTokenChange::Use { hash, node };
         match self.propose(Command::ChangeTokens { change }).await? {
             Ok(_) | Err(ChangeRefused::NoChange) => {}
             Err(refusal) => return Err(forbidden_or(ErrorCode::Forbidden, &refusal)),
         }
+
         let metadata = self.metadata();
         let unavailable = || crate::cluster::unavailable("this node has no certificate yet".into());
         let authority = metadata.authority.clone().ok_or_else(unavailable)?;

@@ -36,6 +36,7 @@ impl Cluster {
         let me = self.shared.core.config().member();
         let mut changes = self.watch_metadata();
         let mut visited = Instant::now();
+
         loop {
             // Inspect every metadata change, because a maintenance window may end before the next poll.
             let interval = if self.wants_failback.load(Ordering::Acquire) { POLL_INTERVAL } else { IDLE_POLL_INTERVAL };
@@ -43,6 +44,7 @@ impl Cluster {
             if is_time {
                 visited = Instant::now();
             }
+
             let metadata = self.metadata();
             let Some(record) = metadata.nodes.get(&me.node).filter(|_| metadata.is_formed()) else { continue };
             if record.maintenance_until_unix_ms > 0 {
@@ -52,12 +54,14 @@ impl Cluster {
             if !self.wants_failback.load(Ordering::Acquire) || !may || self.unready().is_some() {
                 continue;
             }
+
             let served: Vec<NodeId> =
                 failback_candidates(&metadata, me).filter_map(|partition| Some(partition.primary?.node)).collect();
             if served.is_empty() {
                 self.wants_failback.store(false, Ordering::Release);
                 continue;
             }
+
             let others = metadata.nodes.keys().filter(|node| served.contains(node));
             // Ignore failures: the request is repeated at the next poll.
             let call = Call::Failback { to: me };
@@ -68,13 +72,16 @@ impl Cluster {
     /// Starts a switchover of up to [`MAX_CONCURRENT`] partitions that this node serves and whose preferred primary is
     /// `to`.
     pub(crate) fn fail_back(&self, to: Member) {
-        let (metadata, me) = (self.metadata(), self.shared.core.config().member());
+        let metadata = self.metadata();
+        let me = self.shared.core.config().member();
+
         // Writes pause until the switchover commits. Skip it if the leader is down or stopping, or they would wait for
         // an election.
         let leader = self.lead().leader.and_then(|leader| metadata.nodes.get(&leader));
         if !leader.is_some_and(|leader| leader.state == NodeState::Up && !leader.is_stopping) {
             return;
         }
+
         let needs_failback =
             |partition: &Configuration| partition.primary == Some(me) && prefers_primary(partition, to);
         let candidates = metadata.table.iter().enumerate().filter(|(_, partition)| needs_failback(partition));

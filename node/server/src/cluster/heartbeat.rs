@@ -41,8 +41,10 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
     let me = cluster.me.read().clone();
     let mut machine = Heartbeats::new(me, acting.borrow_and_update().clone());
     let pending = RefCell::new(BTreeMap::<u64, oneshot::Sender<Option<Epoch>>>::new());
-    let (mut next_request_id, mut outputs) = (0, Vec::new());
+    let mut next_request_id = 0;
+    let mut outputs = Vec::new();
     let mut probed_at = process::monotonic();
+
     loop {
         if process::monotonic() >= probed_at + PROBE_INTERVAL {
             probed_at = process::monotonic();
@@ -51,6 +53,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                 tasks::spawn(probe(cluster.clone(), voters));
             }
         }
+
         let wait = machine.next_tick().saturating_sub(process::monotonic());
         let due = timers::before(Instant::now() + wait, machine.early());
         let input = tokio::select! {
@@ -79,6 +82,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
                 }
             },
         };
+
         machine.step(process::monotonic(), input, &mut outputs);
         for output in outputs.drain(..) {
             match output {
@@ -154,11 +158,13 @@ fn announce_busy(cluster: &Arc<Cluster>, peers: &Arc<Peers>) {
 async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
     let Some(cluster_id) = cluster.cluster_id() else { return };
     let Some(address) = cluster.shared.book.peer_address(to) else { return };
+
     // Read the clock before sending, because the lease is measured from this instant.
     let sent = process::monotonic();
     let clock = Some(cluster.shared.core.clock_reading());
     let call = Call::Heartbeat { cluster_id, node: cluster.me.read().clone(), clock };
     let response = peers.call_node(to, &address, &call, cluster.shared.failure_timeout().heartbeat_reply()).await;
+
     if let Ok(Response::Heartbeat { leader, known, lease, clock }) = response
         && known.contains_key(&to)
     {
@@ -180,7 +186,8 @@ async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
 /// Counts the voters whose host refuses connections to the peer port, which shows that they are stopped and not just
 /// unreachable.
 async fn probe(cluster: Arc<Cluster>, voters: Vec<NodeId>) {
-    let (since, timeout) = (process::monotonic(), cluster.shared.failure_timeout());
+    let since = process::monotonic();
+    let timeout = cluster.shared.failure_timeout();
     let addresses = voters.into_iter().filter_map(|voter| cluster.shared.book.peer_address(voter));
     let attempts = addresses.map(|address| async move {
         dial::connect(&address, timeout).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)

@@ -76,13 +76,16 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
             return;
         }
     };
+
     let stop = cluster.shared.stop.clone();
     let mut refusals = sockets::Refusals::of("the peer port");
     let mut arriving = Unidentified::default();
     loop {
         match listener.accept().await {
             Ok((stream, remote)) => {
-                let (cluster, pool, stop) = (cluster.clone(), pool.clone(), stop.clone());
+                let cluster = cluster.clone();
+                let pool = pool.clone();
+                let stop = stop.clone();
                 let handshakes = handshakes.clone();
                 let lost_place = arriving.take_place(pool.room());
                 tasks::spawn(async move {
@@ -148,6 +151,7 @@ enum Greeted {
 async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) -> io::Result<Greeted> {
     let links = cluster.shared.links.clone();
     let timeout = cluster.shared.failure_timeout().handshake();
+
     let (kind, incoming) = match is_encrypted(&stream).await? {
         Some(true) => {
             let config = links.server().ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
@@ -164,9 +168,11 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             let shaken = shaking.join_next().await.ok_or_else(|| io::Error::other("the TLS handshake did not run"))?;
             let shaken = shaken.unwrap_or_else(|error| Err(io::Error::other(error)));
             let mut encrypted = shaken.inspect_err(|_| links.note_refused())?;
+
             if encrypted.get_ref().1.peer_certificates().is_none() {
                 return Ok(Greeted::Enters(Box::new(encrypted)));
             }
+
             let there = peer_of(encrypted.get_ref().1);
             // Read the epoch first, so that the refusal never claims a later epoch than the one it is based on.
             let epoch = cluster.shared.core.view().metadata.epoch;
@@ -179,6 +185,7 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
                     "the peer's certificate identifies {there:?}, which is not a member"
                 )));
             }
+
             let kind = read_hello(&mut encrypted, cluster).await?;
             let (stream, session) = encrypted.into_inner();
             (kind, Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })
@@ -259,6 +266,7 @@ async fn read_hello(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster:
     let mut hello = [0; Hello::BYTES];
     tokio::time::timeout(timeout, stream.read_exact(&mut hello)).await??;
     let Hello { kind, is_addressed } = Hello::decode(hello).map_err(io::Error::other)?;
+
     if is_addressed {
         let mut addressee = [0; Addressee::BYTES];
         tokio::time::timeout(timeout, stream.read_exact(&mut addressee)).await??;
@@ -280,6 +288,7 @@ async fn serve_calls(
     sockets::tune_link(stream.stream(), cluster.shared.failure_timeout())?;
     let peer = stream.node();
     let (mut reader, mut writer) = tokio::io::split(stream);
+
     let (responses, mut ready) = mpsc::channel::<(u64, Vec<u8>)>(CALLS_MAX);
     let in_progress = Arc::new(Semaphore::new(CALLS_MAX));
     let reading = async {
@@ -287,7 +296,9 @@ async fn serve_calls(
             let (id, body) = read_frame(&mut reader, CONTROL_FRAME_BYTES_MAX).await?;
             cluster.shared.still_admits(peer)?;
             let call: Call = serde_json::from_slice(&body)?;
-            let (cluster, responses) = (cluster.clone(), responses.clone());
+
+            let cluster = cluster.clone();
+            let responses = responses.clone();
             let permit = in_progress.clone().acquire_owned().await.map_err(io::Error::other)?;
             tasks::spawn(async move {
                 let _permit = permit;
@@ -302,12 +313,14 @@ async fn serve_calls(
             });
         }
     };
+
     let writing = async {
         while let Some((id, body)) = ready.recv().await {
             write_frame(&mut writer, id, &body).await?;
         }
         io::Result::Ok(())
     };
+
     tokio::select! {
         result = reading => result,
         result = writing => result,

@@ -109,8 +109,11 @@ impl Cluster {
 
     /// Applies a command on a standalone node and saves the result.
     pub(super) async fn apply_alone(&self, command: Command) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
-        let (file, applied, inputs) = (self.identity.clone(), self.applied.clone(), self.inputs.clone());
+        let file = self.identity.clone();
+        let applied = self.applied.clone();
+        let inputs = self.inputs.clone();
         let acting = self.metadata();
+
         let apply = move || {
             let mut applied = applied.lock();
             let mut metadata = (**applied.get_or_insert(acting)).clone();
@@ -121,6 +124,7 @@ impl Cluster {
                     file.lock().state.standalone = before;
                     return Err(cannot_write(error));
                 }
+
                 let metadata = Arc::new(metadata);
                 *applied = Some(metadata.clone());
                 // The control loop puts the metadata into effect. The send fails only if the process is exiting.
@@ -128,6 +132,7 @@ impl Cluster {
             }
             Ok(result)
         };
+
         self.unblock(apply).await?
     }
 }

@@ -49,10 +49,12 @@ const JOINED_FOR: Duration = Duration::from_secs(2);
 pub async fn drive(cluster: Arc<Cluster>) {
     let mut acting = cluster.watch_metadata();
     let mut operations = Operations::default();
-    let (mut felt_at, mut joined_since) = (None, None);
+    let mut felt_at = None;
+    let mut joined_since = None;
     // Latency is sampled in a separate task, so that an unresponsive node cannot block the driver.
     let (felt, pressure) = watch::channel(Pressure::default());
     let felt = Arc::new(felt);
+
     loop {
         let metadata = acting.borrow_and_update().clone();
         // A standalone node applies commands without a leader.
@@ -60,12 +62,15 @@ pub async fn drive(cluster: Arc<Cluster>) {
         let members = cluster.log().filter(MetadataLog::leads_with_quorum).and_then(|log| log.members());
         let leads = members.is_some();
         let is_in_progress = metadata.operation().is_some();
+
         if (leads || is_alone) && is_in_progress {
             if felt_at.is_none_or(|at: Instant| at.elapsed() >= SAMPLE_INTERVAL) {
                 felt_at = Some(Instant::now());
-                let (cluster, felt) = (cluster.clone(), felt.clone());
+                let cluster = cluster.clone();
+                let felt = felt.clone();
                 tasks::spawn(async move { _ = felt.send_replace(cluster.feel().await) });
             }
+
             let pressure = &pressure.borrow().clone();
             let members = members.unwrap_or_default();
             for command in operations.step(process::monotonic(), &metadata, &members, pressure) {
@@ -83,6 +88,7 @@ pub async fn drive(cluster: Arc<Cluster>) {
                     Err(error) => tracing::debug!("failed to commit an operation step: {error}"),
                 }
             }
+
             upgrade::step(&cluster, &metadata).await;
             secure::step(&cluster, &metadata).await;
             *cluster.p99_rise_us.lock() = operations.p99_rise_us(pressure);
@@ -90,12 +96,14 @@ pub async fn drive(cluster: Arc<Cluster>) {
             operations.follow();
             felt_at = None;
         }
+
         if leads {
             cluster.end_maintenance(&metadata).await;
         }
         if leads && !is_in_progress {
             cluster.add_joined(&metadata, &mut joined_since).await;
         }
+
         let turn = operations.until_turn(process::monotonic());
         let wait = match is_in_progress {
             true if turn > Duration::ZERO => turn.min(POLL_INTERVAL),
@@ -147,6 +155,7 @@ impl Cluster {
             return;
         }
         *since = None;
+
         let request = PlanRequest::of(OperationKind::Add);
         let begun = async {
             let plan = self.plan(&request).await?;
@@ -274,6 +283,7 @@ impl Cluster {
                 Pace::MAX_CONCURRENT_MOVES
             )));
         }
+
         let epoch = self.commit(Command::StepOperation { operation: parsed, step }).await?;
         self.metadata_at(epoch).await;
         self.operation(id, false).await
@@ -359,6 +369,7 @@ impl Cluster {
             percent = reports.iter().flat_map(|r| &r.moves).map(|each| (each.partition, each.percent)).cold_collect();
             p99_rise_us = rise;
         }
+
         let totals = if is_over { operation.totals } else { Totals::of(&operation.moves) };
         let name = |node: &NodeId| {
             let named_then = operation.nodes.iter().position(|of| of == node).and_then(|at| operation.names.get(at));
@@ -379,6 +390,7 @@ impl Cluster {
                 MoveState::Waiting | MoveState::Failed => 0,
             },
         };
+
         let moving: Vec<MoveStatus> =
             operation.moves.iter().filter(|each| each.state == MoveState::Moving).map(status).collect();
         let in_progress: u64 = moving.iter().map(|each| each.bytes / 100 * u64::from(each.percent)).sum();

@@ -51,7 +51,8 @@ impl FirstSync {
     fn missing(&self, now: Duration, held: ReplicaCount) -> Option<ReplicaCount> {
         let mut progress = self.0.lock();
         if held.in_sync != progress.in_sync {
-            (progress.in_sync, progress.since) = (held.in_sync, now);
+            progress.in_sync = held.in_sync;
+            progress.since = now;
         }
         progress.is_over |= held.in_sync >= held.wanted || now.saturating_sub(progress.since) >= REPLICA_STALL_TIMEOUT;
         (!progress.is_over).then_some(held)
@@ -64,7 +65,8 @@ impl Cluster {
     /// Before then, the node would report partitions that failed over in its absence as unserved, so clients wait in
     /// the listen backlog instead. The wait is bounded because the node cannot rejoin without a quorum.
     pub async fn until_in_place(&self) {
-        let (me, until) = (self.shared.core.config().member(), Instant::now() + REJOIN_TIMEOUT);
+        let me = self.shared.core.config().member();
+        let until = Instant::now() + REJOIN_TIMEOUT;
         let is_in_place = || {
             let view = self.shared.core.view();
             let known = view.metadata.nodes.get(&me.node);
@@ -78,7 +80,10 @@ impl Cluster {
 
     /// Returns the reason that this node is not ready, or `None` if it is ready.
     pub fn unready(&self) -> Option<String> {
-        let (metadata, lead, now) = (self.metadata(), self.lead(), process::monotonic());
+        let metadata = self.metadata();
+        let lead = self.lead();
+        let now = process::monotonic();
+
         if let Some((thread, pause)) = self.shared.watchdog.longest_stall(now, self.shared.failure_timeout()) {
             return Some(format!("thread {thread} has been stalled for {} s", pause.as_secs()));
         }
@@ -91,12 +96,14 @@ impl Cluster {
         if self.is_importing.load(Acquire) {
             return Some("importing the keys of Redis".into());
         }
+
         if lead.leader.is_none() {
             return Some("no metadata leader".into());
         }
         if metadata.is_formed() && !lead.quorum {
             return Some("the metadata log has no quorum".into());
         }
+
         let awaited = self.shared.core.awaited_for_invalidations().join(", ");
         if !awaited.is_empty() {
             return Some(format!(
@@ -107,6 +114,7 @@ impl Cluster {
         if metadata.is_formed() && !self.shared.core.has_lease(now) {
             return Some("no lease: the metadata leader has not responded yet, or considers this node down".into());
         }
+
         match self.unserved() {
             Unserved { reading: 0, waiting: 0 } => {}
             Unserved { reading: 0, waiting } => {
@@ -119,6 +127,7 @@ impl Cluster {
                 return Some(format!("{} loading from disk", counted_as(reading, "partition is", "partitions are")));
             }
         }
+
         if !metadata.is_formed() {
             return None;
         }
@@ -128,7 +137,7 @@ impl Cluster {
 
     /// Returns whether keys are being imported, or loaded from files that can be read.
     pub fn is_loading_keys(&self) -> bool {
-        self.is_importing.load(Acquire) || self.unserved().reading > 0 && self.shared.store.unreadable().is_none()
+        self.is_importing.load(Acquire) || (self.unserved().reading > 0 && self.shared.store.unreadable().is_none())
     }
 
     pub fn unserved(&self) -> Unserved {

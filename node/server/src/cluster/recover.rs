@@ -29,6 +29,7 @@ impl Cluster {
                 Some("repair its disk first, or run the recovery on another surviving node".into()),
             ));
         }
+
         let lead = self.lead();
         if lead.quorum {
             return Err(conflict(
@@ -36,6 +37,7 @@ impl Cluster {
                 Some("to remove a node that is permanently lost: dcache cluster forget NAME".into()),
             ));
         }
+
         let there = self.reachable_nodes(&metadata).await;
         let is_responsive = |voter: &&NodeId| **voter == self.shared.id || there.iter().any(|(node, _)| node == *voter);
         let up = lead.voters.iter().filter(is_responsive).count();
@@ -56,6 +58,7 @@ impl Cluster {
                 )),
             ));
         }
+
         let is_lost = |voter: &&NodeId| !is_responsive(voter);
         let name = |node: &NodeId| metadata.nodes.get(node).map_or(node.to_string(), |node| node.name.clone());
         let lost: Vec<String> = lead.voters.iter().filter(is_lost).map(name).collect();
@@ -63,9 +66,11 @@ impl Cluster {
             lost = lost.join(", "),
             "recovering from quorum loss at an operator's request: this node becomes the only voter"
         );
+
         self.shared.core.distrust_invalidations();
         log.shutdown().await;
-        let (dir, me) = (self.identity.lock().raft_dir(), self.shared.id);
+        let dir = self.identity.lock().raft_dir();
+        let me = self.shared.id;
         let rewriting = self.unblock(move || {
             let disk = dcache_node_raft::LogDirectory::open(&dir).map_err(|error| error.to_string())?;
             dcache_node_raft::vote_alone(disk, me).map_err(|error| error.to_string())
@@ -74,6 +79,7 @@ impl Cluster {
         // Reopen the log from disk even if the rewrite failed.
         self.open_log().await?;
         rewritten.map_err(|why| internal(format!("cannot rewrite the metadata log: {why}")))?;
+
         let until = Instant::now() + self.shared.failure_timeout().recovery();
         while !self.lead().quorum {
             if Instant::now() >= until {

@@ -155,11 +155,15 @@ impl Peers {
         {
             return link.clone();
         }
+
         links.retain(|_, link| !link.frames.is_closed());
         let (frames, outgoing) = mpsc::channel(CALLS_MAX);
         let link = ControlLink { frames, next_id: Arc::new(AtomicU64::new(IDENTIFY_ID + 1)) };
         links.insert(address.to_string(), link.clone());
-        let (shared, address, kind) = (self.shared.clone(), address.to_string(), self.kind);
+
+        let shared = self.shared.clone();
+        let address = address.to_string();
+        let kind = self.kind;
         tasks::spawn_on(&self.runtime, async move {
             if let Err(error) = carry(&shared, &address, kind, outgoing).await {
                 tracing::debug!(peer = address, "control link failed: {error}");
@@ -190,6 +194,7 @@ async fn carry(
                 return Err(io::Error::other(why));
             }
         };
+
     let pending: PendingCalls = Arc::new(Mutex::new(Some(HashMap::new())));
     let reading = read_responses(reader, pending.clone());
     let writing = async {
@@ -202,6 +207,7 @@ async fn carry(
                 // closes when that node goes away.
                 continue;
             }
+
             {
                 let mut pending = pending.lock();
                 let Some(pending) = pending.as_mut() else { return Ok(()) };
@@ -216,6 +222,7 @@ async fn carry(
             }
             write_frame(&mut writer, id, &body).await?;
         }
+
         // Wait for the outstanding responses before closing the link.
         let has_response =
             || pending.lock().as_ref().is_none_or(|pending| pending.values().all(|call| call.is_closed()));
@@ -224,6 +231,7 @@ async fn carry(
         }
         Ok(())
     };
+
     let result = tokio::select! { result = reading => result, result = writing => result };
     // Dropping the senders fails every pending call.
     pending.lock().take();
@@ -290,6 +298,7 @@ pub async fn read_frame(reader: &mut (impl AsyncRead + Unpin), bytes_max: usize)
             format!("invalid control frame length: {length} bytes"),
         ));
     }
+
     // Most frames are small. For a large one, grow the buffer as data arrives instead of trusting the declared length.
     let mut body = Vec::with_capacity((length - 8).min(BODY_BYTES_FIRST));
     reader.take((length - 8) as u64).read_to_end(&mut body).await?;

@@ -17,9 +17,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Runs until the process exits.
 pub async fn run(cluster: Arc<Cluster>) {
-    let (mut logged, mut recorded) = (LostKeys::default(), [0; LossCause::ALL.len()]);
-    let (mut acting, mut warned) = (cluster.watch_metadata(), Vec::new());
+    let mut logged = LostKeys::default();
+    let mut recorded = [0; LossCause::ALL.len()];
+    let mut acting = cluster.watch_metadata();
+    let mut warned = Vec::new();
     acting.mark_changed();
+
     loop {
         let lost = cluster.shared.core.lost_keys().totals();
         for cause in LossCause::ALL.into_iter().filter(|cause| lost.of(*cause) > logged.of(*cause)) {
@@ -28,6 +31,7 @@ pub async fn run(cluster: Arc<Cluster>) {
             cluster.shared.core.lost_keys().set_last_loss(process::unix_ms());
         }
         logged = lost;
+
         let has_changed = acting.has_changed().unwrap_or_default();
         let metadata = acting.borrow_and_update().clone();
         if metadata.nodes.contains_key(&cluster.shared.id) {
@@ -38,12 +42,14 @@ pub async fn run(cluster: Arc<Cluster>) {
                 }
             }
         }
+
         let weight = cluster.warnings.lock().weight;
         let me = cluster.me.read().clone();
         if let Some(change) = metadata.zone_and_weight_change(&me, weight) {
             // A failed proposal is retried in the next iteration.
             let _ = cluster.propose(change).await;
         }
+
         if has_changed {
             let warnings: Vec<String> =
                 namespaces::findings(&metadata).into_iter().map(|found| found.message).collect();
@@ -52,6 +58,7 @@ pub async fn run(cluster: Arc<Cluster>) {
             }
             warned = warnings;
         }
+
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -77,6 +77,7 @@ impl Cluster {
         if !self.metadata().is_formed() || !self.has_quorum_within(RETURN_TIMEOUT).await {
             return;
         }
+
         let stopping = Command::SetStopping { node: me.node, incarnation: me.incarnation };
         // Use the default timeout even if the cluster has a longer one. The other voters may be stopping too, and
         // shutdown should not wait for them.
@@ -89,8 +90,10 @@ impl Cluster {
                 "switched over {} in {took_ms} ms; {kept} had no replica to promote",
                 counted(moved, "partition")
             );
+
             self.shed_clients(stopping).await;
             self.until_voters_are_whole().await;
+
             // Partitions that only this node holds would be dropped once it is marked down. Keep them so that they can
             // be saved to disk.
             self.shared.core.keep_lost();
@@ -102,6 +105,7 @@ impl Cluster {
             }
             Ok::<(), String>(())
         };
+
         match tokio::time::timeout(timeout, leaving).await {
             Ok(Ok(())) => {}
             Ok(Err(why)) => tracing::warn!("stopping without a switchover: {why}"),
@@ -164,6 +168,7 @@ impl Cluster {
             .nodes
             .values()
             .filter(|node| node.id != self.shared.id && node.state == NodeState::Up && !node.is_stopping);
+
         let before = Call::Metadata { epoch: Epoch(epoch.0.saturating_sub(1)) };
         let each = others.map(|node| async {
             while let Ok(Response::Metadata { metadata: None, .. }) =
@@ -185,6 +190,7 @@ impl Cluster {
             all.map(|(number, _)| PartitionId(number as u16)).collect()
         };
         let at_first = served(&acting.borrow_and_update()).len();
+
         loop {
             let metadata = acting.borrow_and_update().clone();
             let stays = |member: &Member| {
@@ -193,6 +199,7 @@ impl Cluster {
             let may_go = |number: &PartitionId| metadata.table[number.index()].in_sync.iter().any(stays);
             let left = served(&metadata);
             let going: Vec<PartitionId> = left.iter().copied().filter(may_go).take(MAX_CONCURRENT).collect();
+
             // If a partition has no in-sync replica, this node holds its only copy. Keep waiting while a replica may
             // still catch up.
             let builds = |node: &NodeId| {
@@ -206,11 +213,16 @@ impl Cluster {
             if (going.is_empty() && !may_come) || begun.elapsed() >= timeout {
                 break;
             }
-            going.iter().for_each(|number| self.shared.core.hand_over(*number));
+
+            for number in going {
+                self.shared.core.hand_over(number);
+            }
             self.shared.replication_links.flush(&self.shared.core);
+
             // Check again after a metadata change or the timeout.
             let _ = tokio::time::timeout(POLL_INTERVAL, acting.changed()).await;
         }
+
         let kept = served(&acting.borrow()).len();
         FailoverResult {
             node: self.me.read().name.clone(),

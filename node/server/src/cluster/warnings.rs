@@ -31,8 +31,12 @@ pub struct ConfigWarnings {
 impl ConfigWarnings {
     /// Takes the warnings and the settings to watch from `config`.
     pub fn of(config: &Config) -> ConfigWarnings {
-        let (permanent, password) = (config.warnings.clone(), config.password.clone());
-        ConfigWarnings { permanent, password, weight: config.weight, ..ConfigWarnings::default() }
+        ConfigWarnings {
+            permanent: config.warnings.clone(),
+            password: config.password.clone(),
+            weight: config.weight,
+            ..ConfigWarnings::default()
+        }
     }
 
     /// Returns the warnings that apply to the node `me` under `metadata`.
@@ -43,6 +47,7 @@ impl ConfigWarnings {
                 "--join {address} is ignored, because the data directory belongs to a different cluster"
             ));
         }
+
         // The metadata lists this node once it has loaded its users.
         let Some(registered) = metadata.nodes.get(&me.id) else { return warnings };
         if let Some((hash, user)) = self.password.as_ref().zip(find(&metadata.users, DEFAULT_USER)) {
@@ -56,6 +61,7 @@ impl ConfigWarnings {
                 ));
             }
         }
+
         warnings.extend(metadata.zone_and_weight_warnings(me, self.weight));
         if metadata.nodes.values().any(|other| other.name == me.name && other.id != me.id) {
             warnings.push(format!(

@@ -44,9 +44,11 @@ pub fn parse(path: &str, text: &str) -> Result<AclFile, (usize, String)> {
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
     let numbered = text.lines().map(str::trim_ascii).zip(1..);
     let lines: Vec<(&str, usize)> = numbered.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).collect();
+
     let is_setting = |line: &str| SETTINGS.iter().any(|prefix| first_word(line).starts_with(prefix));
     let is_config =
-        path.ends_with(".conf") || !path.ends_with(".acl") && lines.iter().any(|(line, _)| is_setting(line));
+        path.ends_with(".conf") || (!path.ends_with(".acl") && lines.iter().any(|(line, _)| is_setting(line)));
+
     let mut reader = Reader { is_config, ..Reader::default() };
     for (line, number) in lines {
         reader.read_line(line, number).map_err(|why| (number, why))?;
@@ -71,7 +73,7 @@ impl Reader {
             "user" => self.read_user(line)?,
             _ if !self.is_config
                 || !is_setting_name(&word)
-                || word != "requirepass" && word != "loadmodule" && has_rules(line) =>
+                || (word != "requirepass" && word != "loadmodule" && has_rules(line)) =>
             {
                 check_spaces(line)?;
                 return Err("expected `user`, followed by a name and rules".into());
@@ -103,11 +105,13 @@ impl Reader {
         let [name, rules @ ..] = args else { return Err("missing user name".into()) };
         let name = String::from_utf8(name.clone()).map_err(|_| "the user name is not valid UTF-8")?;
         check_user_name(&name)?;
+
         let hashed: Result<Vec<String>, _> = rules.iter().map(|rule| hash_rule(rule)).collect();
         let hashed = hashed.map_err(|why| why.to_string())?;
         let joined = joined_rules(&hashed)?.into_iter().map(String::from);
         let rules: Vec<String> = std::iter::once("reset".to_owned()).chain(joined).collect();
         User::default().apply_all(&rules, &any_command)?;
+
         match self.file.users.insert(name.clone(), rules) {
             Some(_) => Err(format!("user {name} is defined more than once")),
             None => Ok(()),
@@ -120,8 +124,11 @@ impl Reader {
         if allows_all_channels {
             let names_channels = |rule: &String| rule.starts_with('&') || rule.eq_ignore_ascii_case("resetchannels");
             let unrestricted = file.users.values_mut().filter(|rules| !rules.iter().any(names_channels));
-            unrestricted.for_each(|rules| rules.push("allchannels".into()));
+            for rules in unrestricted {
+                rules.push("allchannels".into());
+            }
         }
+
         if password.is_empty() {
             return file;
         }
@@ -163,7 +170,8 @@ fn check_spaces(line: &str) -> Result<(), String> {
 
 /// Splits a `redis.conf` line into arguments. The quoting rules are those of an inline RESP command.
 pub(super) fn unquoted(line: &str) -> Result<Vec<Vec<u8>>, String> {
-    let (input, mut parser) = (format!("{line}\r\n"), Parser::new(Limits::default()));
+    let input = format!("{line}\r\n");
+    let mut parser = Parser::new(Limits::default());
     match parser.parse(input.as_bytes()) {
         Ok(Progress::Request { .. }) => Ok(parser.args(input.as_bytes()).iter().map(<[u8]>::to_vec).collect()),
         _ => Err("the line has unbalanced quotes or is too long".into()),

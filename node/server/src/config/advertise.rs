@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 pub fn check_distinct(listeners: &[(&str, SocketAddr)]) -> Result<(), ConfigError> {
     for (index, (flag, address)) in listeners.iter().enumerate() {
         let covers = |wide: &SocketAddr, other: &SocketAddr| {
-            wide.ip() == other.ip() || wide.ip().is_unspecified() && wide.is_ipv4() == other.is_ipv4()
+            wide.ip() == other.ip() || (wide.ip().is_unspecified() && wide.is_ipv4() == other.is_ipv4())
         };
         let collides = |other: &SocketAddr| {
             address.port() != 0 && address.port() == other.port() && (covers(address, other) || covers(other, address))

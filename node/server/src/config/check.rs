@@ -31,13 +31,18 @@ pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     let mut warnings = config.warnings.clone();
     let mut directives = Vec::new();
     for (line, is_warning) in config.redis.report_lines() {
-        if is_warning { &mut warnings } else { &mut directives }.push(line);
+        if is_warning {
+            warnings.push(line);
+        } else {
+            directives.push(line);
+        }
     }
     if let Some(tls) = config.tls.clone().map(ListenerTls::open).transpose()? {
         warnings.extend(tls.validity_warning().or_else(|| tls.expiry_warning()));
         warnings.extend(tls.name_warning(config.announce.as_deref()));
     }
     warnings.extend(config.otlp.as_ref().and_then(|endpoint| endpoint.client().err()));
+
     let dir = &config.data_dir;
     let starts_as_new_node = !config.join.is_empty() && Identity::is_removed(dir);
     let state = if starts_as_new_node { None } else { Identity::peek(dir)? };
@@ -51,6 +56,7 @@ pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
             .why(why)
             .hint("check --persist-key, and run the check as the node's user, with the node's environment")
     })?;
+
     if let Some(state) = &state {
         LinkTls::open(dir, state.id)?;
         STATE_FILES.iter().try_for_each(|name| open_all(&dir.join(name), 1))?;
@@ -59,6 +65,7 @@ pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     if let Some(path) = config.token_file.filter(|_| state.is_none_or(|state| state.cluster.is_none())) {
         JoinSecret::from_file(path)?;
     }
+
     Ok(CheckReport { file: options.file.clone().or(options.redis_conf.clone()), directives, warnings })
 }
 

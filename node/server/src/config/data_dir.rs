@@ -123,6 +123,7 @@ impl Identity {
     pub fn retire(dir: &Path) -> Result<Option<PathBuf>, ConfigError> {
         let Some(id) = removed_id(dir) else { return Ok(None) };
         let _lock = lock(dir)?;
+
         let retired = dir.join(format!("removed-{id}"));
         let move_files = || {
             fs::create_dir_all(&retired)?;
@@ -148,9 +149,11 @@ impl Identity {
                 .why(error.to_string())
                 .hint("check its permissions and free space, or choose another: --data-dir DIR")
         };
+
         fs::create_dir_all(dir).map_err(|e| failed("create data directory", e))?;
         keep_private(dir).map_err(|e| failed("restrict permissions in", e))?;
         let lock = lock(dir)?;
+
         let path = dir.join("node.json");
         let state = match fs::read(&path) {
             Ok(bytes) => read_state(&path, &bytes)?,
@@ -171,6 +174,7 @@ impl Identity {
             }
             Err(error) => return Err(failed("read node.json in", error)),
         };
+
         let incarnation = Incarnation(random_u64().map_err(|e| failed("generate an incarnation id for", e))?);
         let before = state.incarnation;
         let state = IdentityFile { incarnation: Some(incarnation), ..state };
@@ -200,6 +204,7 @@ impl Identity {
             // While the node waits for a cluster, an operator running `cluster init` authenticates as on any new node.
             return Metadata { users: first_users, ..Metadata::empty() };
         }
+
         let fresh = Metadata::standalone(me.clone());
         match &self.state.standalone {
             // This process serves every partition, regardless of the previous process's partition table.
@@ -256,6 +261,7 @@ fn read_state(path: &Path, bytes: &[u8]) -> Result<IdentityFile, ConfigError> {
     if state.format != FORMAT {
         return Err(damaged(format!("the file has format {}, but this build reads format {FORMAT}", state.format)));
     }
+
     if state.is_removed {
         let cluster = state.cluster.as_ref().map(|cluster| cluster.cluster_name.as_str()).unwrap_or_default();
         return Err(ConfigError::failed(format!(
@@ -287,6 +293,7 @@ fn lock(dir: &Path) -> Result<File, ConfigError> {
     let mut file = File::options().read(true).write(true).create(true).truncate(false).open(&path).map_err(|e| {
         ConfigError::failed(format!("cannot open {}", path.display())).why(e.to_string()).hint("check its permissions")
     })?;
+
     let locked = file.try_lock();
     if let Err(TryLockError::Error(error)) = &locked {
         return Err(ConfigError::failed(format!("cannot lock data directory {}", dir.display()))
@@ -307,6 +314,7 @@ fn lock(dir: &Path) -> Result<File, ConfigError> {
                  --control 127.0.0.1:0 --peers 127.0.0.1:0",
             ));
     }
+
     file.set_len(0).and_then(|()| write!(file, "{}", std::process::id())).map_err(|e| {
         ConfigError::failed(format!("cannot write {}", path.display())).why(e.to_string()).hint("check free space")
     })?;

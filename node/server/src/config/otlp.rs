@@ -57,6 +57,7 @@ impl OtlpEndpoint {
         if url.query().is_some() || url.fragment().is_some() {
             return Err(invalid("the URL must not have a query or a fragment".into()));
         }
+
         let path = url.path().trim_end_matches('/').to_string();
         if let Some(base) = ["/v1/metrics", "/v1/traces"].iter().find_map(|signal| path.strip_suffix(signal)) {
             let mut base_url = url.clone();
@@ -70,11 +71,13 @@ impl OtlpEndpoint {
                 "port {GRPC_PORT} is normally used for OTLP over gRPC; OTLP over HTTP usually uses port 4318"
             ));
         }
+
         let below = |signal: &str| {
             let mut url = url.clone();
             url.set_path(&format!("{path}{signal}"));
             url
         };
+
         let headers = std::env::var(HEADERS).unwrap_or_default();
         let mut attributes = read_attributes(&std::env::var(ATTRIBUTES).unwrap_or_default()).unwrap_or_else(|| {
             warnings.push(format!("{ATTRIBUTES} is ignored: expected name=value pairs with percent-encoded values"));
@@ -82,6 +85,7 @@ impl OtlpEndpoint {
         });
         let service = std::env::var(SERVICE_NAME).ok().filter(|name| !name.is_empty());
         attributes.extend(service.map(|name| ("service.name".into(), name)));
+
         Ok(OtlpEndpoint {
             attributes,
             metrics: below("/v1/metrics"),

@@ -95,7 +95,7 @@ pub struct RedisConfig {
 impl RedisConfig {
     /// Reads the Redis configuration that `options` name, and fills in the options that are not set.
     pub(super) fn load(options: &mut StartOptions) -> Result<RedisConfig, ConfigError> {
-        let (mut reader, mut config) = (Reader::default(), RedisConfig::default());
+        let mut config = RedisConfig::default();
         if options.redis_conf.is_none() && options.redis_args.is_none() {
             return Ok(config);
         }
@@ -103,9 +103,12 @@ impl RedisConfig {
             return Err(ConfigError::usage("a node cannot read both a node.yaml and a Redis configuration")
                 .hint("give the settings that Redis lacks as flags or environment variables"));
         }
+
+        let mut reader = Reader::default();
         options.redis_conf.iter().try_for_each(|path| reader.read_file(path, 0))?;
         options.redis_args.iter().try_for_each(|args| reader.read_args(args))?;
         config.add_all(&reader.directives)?;
+
         let dir = PathBuf::from(".").join(&reader.dir).canonicalize().map_err(|error| {
             ConfigError::usage(format!("cannot use dir {}", reader.dir.display())).why(error.to_string())
         })?;
@@ -113,12 +116,14 @@ impl RedisConfig {
         for (name, value) in DEFAULTS {
             config.values.entry(name.into()).or_insert_with(|| value.into());
         }
+
         if options.password_file.is_some() && !config.value("requirepass").is_empty() {
             return Err(ConfigError::usage("both requirepass and --password-file set the default user's password")
                 .hint("remove one of them"));
         }
         config.read_output_limits()?;
         config.read_users(&reader.directives)?;
+
         if let Some(ms) = config.persist().every_ms() {
             let every = format_duration_ms(ms);
             let text = format!(
@@ -130,6 +135,7 @@ impl RedisConfig {
             let name = if config.value("appendonly") == "yes" { "appendonly" } else { "save" };
             config.report.insert(name.into(), Verdict::Differs(text));
         }
+
         config.fill_in(options)?;
         let state = options.data_dir.clone().and_then(|dir| Identity::peek(&expand_dir(dir).ok()?).ok()?);
         config.is_standalone = options.join.is_empty() && state.is_none_or(|state| state.cluster.is_none());
@@ -283,7 +289,8 @@ fn limited_classes(limits: &str) -> String {
     let limits = limits.to_ascii_lowercase();
     let words: Vec<&str> = limits.split_ascii_whitespace().collect();
     let mut classes: BTreeMap<&str, &[&str]> = words.chunks(4).map(|class| (class[0], class)).cold_collect();
-    classes
-        .retain(|name, class| class.len() < 4 || bytes_of(class[1]) != Some(0) && !["slave", "replica"].contains(name));
+    classes.retain(|name, class| {
+        class.len() < 4 || (bytes_of(class[1]) != Some(0) && !["slave", "replica"].contains(name))
+    });
     classes.into_values().collect::<Vec<_>>().concat().join(" ")
 }

@@ -58,6 +58,7 @@ pub fn resolve(
         }),
     };
     let path = |flag: &Option<PathBuf>, in_file: Option<PathBuf>| flag.clone().or(in_file).map(expand_dir).transpose();
+
     let all = mode("mode", &flags.mode, &file.mode)?;
     let listener = |name, flag, in_file| Ok(mode(name, flag, in_file)?.or(all));
     let gateway = listener("gateway", &flags.gateway, &file.gateway)?;
@@ -66,7 +67,9 @@ pub fn resolve(
     let memcached = listener("memcached", &flags.memcached, &file.memcached)?;
     let client_certificates =
         mode("client-certificates", &flags.client_certificates, &file.client_certificates)?.unwrap_or_default();
-    let (cert, key) = (path(&flags.cert, file.cert)?, path(&flags.key, file.key)?);
+
+    let cert = path(&flags.cert, file.cert)?;
+    let key = path(&flags.key, file.key)?;
     let ca = path(&flags.ca, file.ca)?;
     let names = if flags.names.is_empty() { file.names } else { flags.names.clone() };
     let (cert, key) = match (cert, key) {
@@ -89,6 +92,7 @@ pub fn resolve(
                 .why("a certificate and its private key must be set together"));
         }
     };
+
     if ca.is_none() && client_certificates != TlsMode::Off {
         return Err(ConfigError::usage(format!("client certificates are {client_certificates}, but no CA is set"))
             .why("a client certificate is accepted only if a trusted CA signed it")
@@ -104,6 +108,7 @@ pub fn resolve(
         )));
     }
     let names = names.iter().map(|name| host(name)).collect::<Result<_, _>>()?;
+
     // A node with a certificate offers TLS, but by default it rejects unencrypted clients only if they would bypass the
     // check of client certificates.
     let usual = if client_certificates == TlsMode::Required { TlsMode::Required } else { TlsMode::Optional };
@@ -124,6 +129,7 @@ fn unenforced(listeners: ListenerModes, client_certificates: TlsMode, has_memcac
     ports.extend(has_memcached.then_some(("memcached", listeners.memcached)));
     let is_all_off = ports.iter().all(|(_, mode)| *mode == TlsMode::Off);
     ports.retain(|(_, mode)| *mode != TlsMode::Required);
+
     if client_certificates == TlsMode::Required && !ports.is_empty() {
         let open: Vec<String> = ports.iter().map(|(port, mode)| format!("--tls-{port} is {mode}")).collect();
         return Some(format!(

@@ -160,6 +160,7 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
         (!name.is_empty()).then(|| format!("`{name}`"))
     };
     let subject = || field().unwrap_or_else(|| "a value".into());
+
     let message = match error {
         Error::NullIntoString { .. } => format!("{} is empty", subject()),
         Error::DuplicateMappingKey { key: Some(key), .. } => match first_line_of(key, line, text) {
@@ -188,6 +189,7 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
             first.split_once(" at line ").map_or(first.clone(), |(message, _)| message.to_string())
         }
     };
+
     match deceiving(text) {
         // A lookalike character usually causes a parse error somewhere else, so report the character first.
         Some((at, name, meant)) => (format!("line {at} has {name}; replace it with {meant} ({message})"), None),

@@ -124,7 +124,8 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
             caller.note_login(&operator);
             throttle.await;
 
-            let (subject, who) = (AccessSubject::default(), operator.clone());
+            let subject = AccessSubject::default();
+            let who = operator.clone();
             request.extensions_mut().insert(operator);
             request.extensions_mut().insert(subject.clone());
             let response = next.run(request).await;
@@ -199,7 +200,8 @@ impl Caller {
 
     /// Records a login in the audit log, unless the same user was the last to log in on this connection.
     fn note_login(&self, operator: &Operator) {
-        let (mut known, name) = (self.known.lock(), operator.name());
+        let mut known = self.known.lock();
+        let name = operator.name();
         if name.is_some() && *known != name {
             *known = name;
             self.audit().record_counted(AuditEvent { result: "ok", ..self.event_of("login", operator) });
@@ -210,6 +212,7 @@ impl Caller {
         if let Some(origin) = origin::foreign_origin(headers) {
             return Err(NoLogin::ForeignOrigin(origin));
         }
+
         let shared = &self.cluster.shared;
         let view = shared.core.view();
         let users = view.users();
@@ -218,6 +221,7 @@ impl Caller {
         // node that is not in a cluster yet.
         let is_known = users.are_known() || (route.path == FORMS_A_CLUSTER && !self.cluster.is_member());
         let role = if is_known { Role::Admin } else { Role::View };
+
         let credentials = match shown(headers) {
             Credentials::Nothing if route.path == change_events::PATH => token_in_query(uri),
             credentials => credentials,
@@ -268,12 +272,14 @@ impl Caller {
 
     fn log_in(&self, shown: Credentials) -> Result<Operator, NoLogin> {
         let shared = &self.cluster.shared;
-        let (view, now) = (shared.core.view(), process::unix_ms());
+        let view = shared.core.view();
+        let now = process::unix_ms();
         let known = |user: &Arc<Permissions>, is_by_token| Operator {
             user: Some(Arc::clone(&user.name)),
             role: user.account.role(),
             is_by_token,
         };
+
         match shown {
             Credentials::Nothing => {
                 let user = self.certified_name.as_ref().and_then(|name| view.users().find(name));
@@ -335,6 +341,7 @@ impl Caller {
             why: Some(why.into()),
             hints,
         };
+
         let (message, why) = match why {
             NoLogin::ForeignOrigin(origin) => {
                 let message = format!("requests from the origin {origin:?} are not allowed");
@@ -359,6 +366,7 @@ impl Caller {
             NoLogin::NotTried => (format!("{what}, but no credentials were provided"), None),
             NoLogin::Wrong { why, .. } => (format!("{what}, but the credentials were rejected"), Some(why)),
         };
+
         let mut hints = vec!["run `dcache login`, or pass --user NAME and --password-file FILE".to_owned()];
         if !self.is_remote {
             let path = self.cluster.shared.admin_token.path.display();

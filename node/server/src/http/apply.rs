@@ -22,14 +22,16 @@ async fn apply(
     Extension(subject): Extension<AccessSubject>,
     Json(request): Json<ApplyRequest, { body::LIST_VALUES_MAX }>,
 ) -> ApiResult<ApplyResult> {
-    let (core, metadata) = (&cluster.shared.core, cluster.metadata());
+    let core = &cluster.shared.core;
+    let metadata = cluster.metadata();
     let owns_users =
         metadata.owners.get(&ObjectKind::User).is_some_and(|all| all.values().any(|of| *of == request.owner));
     // This applies to dry runs too, because their result shows whether a password is correct.
-    if operator.role < Role::Admin && (!request.users.is_empty() || request.prune && owns_users) {
+    if operator.role < Role::Admin && (!request.users.is_empty() || (request.prune && owns_users)) {
         let message = format!("declaring or pruning users requires the admin role, but your role is {}", operator.role);
         return Err(Failure::new(ErrorCode::Forbidden, message));
     }
+
     let by = operator.user.as_deref().unwrap_or_default();
     let (command, mut result) = plan(core, &metadata, &request, by).map_err(|refusal| match refusal {
         ChangeRefused::Invalid(why) => Failure::invalid(why),

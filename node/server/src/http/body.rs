@@ -53,7 +53,9 @@ pub async fn receive(request: Request) -> Result<Bytes, Failure> {
 
 /// Returns an upper bound of the number of values in `json`, without parsing it.
 pub fn count_values(json: &[u8]) -> usize {
-    let (mut values, mut is_in_string, mut is_escaped) = (1, false, false);
+    let mut values = 1;
+    let mut is_in_string = false;
+    let mut is_escaped = false;
     for byte in json {
         match byte {
             _ if is_escaped => is_escaped = false,

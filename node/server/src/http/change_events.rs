@@ -58,11 +58,14 @@ pub async fn invalidate(
     if !content_type.is_some_and(|text| text.to_ascii_lowercase().contains("json")) {
         return Err(Failure::invalid("the request must have the header Content-Type: application/json".into()));
     }
+
     let body = body::receive(request).await?;
     // The tombstone that follows a deleted row has no value.
     let body: &RawValue = serde_json::from_slice(if body.is_empty() { b"null" } else { &body[..] })
         .map_err(|error| Failure::invalid(format!("the request body is not valid JSON: {error}")))?;
-    let (mut result, mut batch) = (ChangeInvalidation::default(), Batch::default());
+
+    let mut result = ChangeInvalidation::default();
+    let mut batch = Batch::default();
     for event in fields::events(body.get()) {
         let mut is_matched = false;
         for (kind, filled) in templates.fill(event) {
@@ -74,6 +77,7 @@ pub async fn invalidate(
         }
         result.events += 1;
         result.unmatched_events += u64::from(!is_matched);
+
         if batch.bytes >= BATCH_BYTES_MAX {
             std::mem::take(&mut batch).invalidate(&cluster, &templates, &mut result.invalidated).await?;
         }
@@ -81,6 +85,7 @@ pub async fn invalidate(
             tokio::task::yield_now().await;
         }
     }
+
     batch.invalidate(&cluster, &templates, &mut result.invalidated).await?;
     record(&result);
     wrap("Invalidation", result)
@@ -108,7 +113,8 @@ impl Batch {
         templates: &Templates,
         total: &mut Invalidation,
     ) -> Result<(), Failure> {
-        let (database, soft) = (templates.database, templates.soft);
+        let database = templates.database;
+        let soft = templates.soft;
         let mut request = InvalidateRequest { database, soft, ..InvalidateRequest::default() };
         for (kind, name) in self.names {
             match kind {
@@ -117,6 +123,7 @@ impl Batch {
                 NameKind::Key => request.keys.push(name),
             }
         }
+
         let done = carry_out(cluster, &request).await?;
         total.tags += done.tags;
         total.prefixes += done.prefixes;

@@ -36,6 +36,7 @@ pub(super) async fn carry_out(cluster: &Cluster, request: &InvalidateRequest) ->
     if !id.is_empty() && shared.core.has_done(id) {
         return Ok(Invalidation { was_done: true, ..Invalidation::default() });
     }
+
     let database = request.database.to_string();
     for (kind, names) in [("KEY", &request.keys), ("PREFIX", &request.prefixes), ("TAG", &request.tags)] {
         for names in names.chunks(NAMES_MAX) {
@@ -49,14 +50,20 @@ pub(super) async fn carry_out(cluster: &Cluster, request: &InvalidateRequest) ->
     if !id.is_empty() {
         execute(cluster, &database, &[b"INVALIDATE", b"ID", id]).await?;
     }
-    let (tags, prefixes, keys) = (request.tags.len(), request.prefixes.len(), request.keys.len());
-    Ok(Invalidation { tags, prefixes, keys, was_done: false })
+
+    Ok(Invalidation {
+        tags: request.tags.len(),
+        prefixes: request.prefixes.len(),
+        keys: request.keys.len(),
+        was_done: false,
+    })
 }
 
 async fn execute(cluster: &Cluster, database: &str, args: &[&[u8]]) -> Result<(), Failure> {
     let reply = cluster.shared.requests.request(database, args).await;
     let reply = reply.ok_or_else(|| Failure::new(ErrorCode::Unavailable, "too many pending invalidations".into()))?;
     let Some(error) = reply.strip_prefix(b"-") else { return Ok(()) };
+
     let text = String::from_utf8_lossy(error).trim_end().to_owned();
     let (code, message) = text.split_once(' ').unwrap_or((&text, &text));
     let code = match code {

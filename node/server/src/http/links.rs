@@ -34,7 +34,8 @@ async fn certificate_rotate(State(cluster): ClusterState) -> ApiResult<List<Cert
 
 /// Lists the join tokens that are still valid, without their secrets.
 async fn token_list(State(cluster): ClusterState) -> ApiResult<List<JoinTokenStatus>> {
-    let (metadata, now) = (cluster.metadata(), dcache_node_io::sys::process::unix_ms());
+    let metadata = cluster.metadata();
+    let now = dcache_node_io::sys::process::unix_ms();
     let items = metadata.tokens.iter().filter(|token| !token.is_over(now)).map(|token| JoinTokenStatus {
         id: token.hash.chars().take(8).collect(),
         expires_unix_ms: token.expires_unix_ms,

@@ -43,7 +43,9 @@ async fn lines(State(cluster): ClusterState, Query(query): Query<LinesQuery>) ->
     if !(1..=LINES_MAX).contains(&limit) {
         return Err(Failure::invalid(format!("invalid limit {limit}: must be from 1 to {LINES_MAX}")));
     }
-    let (node, query) = (query.node, LogQuery { age_ms: query.age_ms, level: query.level, limit });
+
+    let node = query.node;
+    let query = LogQuery { age_ms: query.age_ms, level: query.level, limit };
     wrap("LogLineList", cluster.log_lines(node.as_deref(), query).await?)
 }
 

@@ -76,8 +76,10 @@ pub async fn all(cluster: &Arc<Cluster>) -> Metrics {
 fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
     let traffic = &report.traffic;
     let cut = &cluster.shared.cut;
+
     let metric = metrics.begin("dcache_build_info", Gauge, "Version of this node.");
     metric.add(&[("version", dcache_protocol::VERSION), ("node", &report.name)], 1u64);
+
     let gauges = [
         ("dcache_uptime_seconds", "Time since the node started.", report.uptime_ms / 1000),
         ("dcache_epoch", "Epoch of the metadata in effect on this node.", report.epoch.0),
@@ -92,7 +94,10 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
         ("dcache_items", "Number of entries stored.", report.items),
         ("dcache_connections", "Number of connected clients.", report.connections),
     ];
-    gauges.into_iter().for_each(|(name, help, value)| metrics.one(name, Gauge, help, value));
+    for (name, help, value) in gauges {
+        metrics.one(name, Gauge, help, value);
+    }
+
     let counters = [
         ("dcache_connections_accepted_total", "Client connections accepted.", report.connections_total),
         (
@@ -117,7 +122,10 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
             traffic.round_retries,
         ),
     ];
-    counters.into_iter().for_each(|(name, help, value)| metrics.one(name, Counter, help, value));
+    for (name, help, value) in counters {
+        metrics.one(name, Counter, help, value);
+    }
+
     // Existing dashboards use this name. As a counter it would belong to the metric family `dcache_connections` and
     // clash with that gauge, so it is untyped.
     metrics.one(
@@ -126,6 +134,7 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
         "Alias of dcache_connections_accepted_total.",
         report.connections_total,
     );
+
     let metric = metrics.begin(
         "dcache_clients_closed_total",
         Counter,
@@ -143,6 +152,7 @@ fn process_metrics(metrics: &mut Metrics) {
         "Total user and system CPU time in seconds.",
         process::cpu_time().iter().sum::<Duration>().as_secs_f64(),
     );
+
     let gauges = [
         ("process_resident_memory_bytes", "Resident memory size in bytes.", Some(process::resident_bytes())),
         ("process_open_fds", "Number of open file descriptors.", process::open_files()),
@@ -154,7 +164,9 @@ fn process_metrics(metrics: &mut Metrics) {
         ),
     ];
     for (name, help, value) in gauges {
-        value.into_iter().for_each(|value| metrics.one(name, Gauge, help, value));
+        if let Some(value) = value {
+            metrics.one(name, Gauge, help, value);
+        }
     }
 }
 
@@ -169,6 +181,7 @@ fn listener_metrics(metrics: &mut Metrics, cluster: &Cluster) {
         metric.add(&[("door", listener), ("tls", "no")], counts.plain.load(Relaxed));
         metric.add(&[("door", listener), ("tls", "yes")], counts.encrypted.load(Relaxed));
     }
+
     let Some(tls) = &shared.tls else { return };
     type Getter = fn(&ConnectionCounts) -> &AtomicU64;
     let counters: [(&str, &str, Getter); 2] = [
@@ -183,6 +196,7 @@ fn listener_metrics(metrics: &mut Metrics, cluster: &Cluster) {
             metric.add(&[("door", listener)], value_of(counts).load(Relaxed));
         }
     }
+
     metrics.one(
         "dcache_tls_certificate_expiry_timestamp_seconds",
         Gauge,
@@ -222,22 +236,27 @@ fn disk_metrics(metrics: &mut Metrics, report: &NodeReport) {
         ("dcache_disk_written_bytes_total", Counter, "Bytes of data written to disk.", disk.bytes_written),
         ("dcache_disk_errors_total", Counter, "Failed reads and writes of data files.", disk.errors),
     ];
-    stats.into_iter().for_each(|(name, kind, help, value)| metrics.one(name, kind, help, value));
+    for (name, kind, help, value) in stats {
+        metrics.one(name, kind, help, value);
+    }
 }
 
 /// Adds the peer TLS metrics if `cluster secure` has been run.
 fn link_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     let stats = cluster.shared.links.stats();
     let Some(certificate) = stats.certificate else { return };
+
     let metric = metrics.begin("dcache_links", Gauge, "Open outbound peer connections, by whether they use TLS.");
     metric.add(&[("tls", "no")], stats.plain);
     metric.add(&[("tls", "yes")], stats.encrypted);
+
     let metric = metrics.begin(
         "dcache_links_refused_total",
         Counter,
         "Connections rejected on the peer port because they had no valid certificate.",
     );
     metric.add(&[], stats.refused);
+
     metrics.one(
         "dcache_links_certificate_expiry_timestamp_seconds",
         Gauge,
@@ -255,10 +274,12 @@ fn command_metrics(metrics: &mut Metrics, cluster: &Cluster) {
             metric.add(&[("command", command), ("result", result)], value);
         }
     }
+
     let metric = metrics.begin("dcache_errors_total", Counter, "Error replies, by error prefix.");
     for (kind, count) in cluster.shared.core.errors_by_kind() {
         metric.add(&[("kind", &kind)], count);
     }
+
     let metric = metrics.begin(
         "dcache_stage_seconds_total",
         Counter,
@@ -271,6 +292,7 @@ fn command_metrics(metrics: &mut Metrics, cluster: &Cluster) {
     {
         metric.add(&[("stage", stage)], time.as_secs_f64());
     }
+
     let metric = metrics.begin(
         "dcache_request_duration_seconds",
         Histogram,
@@ -312,7 +334,9 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
             metric.add(&[("namespace", &namespace.name)], value_of(namespace));
         }
     }
+
     compression::namespace_metrics(metrics, report);
+
     let metric = metrics.begin("dcache_sampled_misses_total", Counter, "Misses by cause, estimated from sampled keys.");
     for namespace in &misses.namespaces {
         for cause in MissCause::ALL {
@@ -320,6 +344,7 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
             metric.add(&labels, namespace.total.of(cause));
         }
     }
+
     let metric = metrics.begin(
         "dcache_miss_ratio_at",
         Gauge,
@@ -331,6 +356,7 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
             metric.add(&labels, point.miss_ratio.share);
         }
     }
+
     let metric = metrics.begin(
         "dcache_namespace_memory_max_bytes",
         Gauge,
@@ -341,6 +367,7 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
             metric.add(&[("namespace", &namespace.name)], max);
         }
     }
+
     let help = "Always 1. The eviction label is the configured policy, and the policy label is the one in effect.";
     let metric = metrics.begin("dcache_namespace_policy_info", Gauge, help);
     for namespace in &report.namespaces {
@@ -377,6 +404,7 @@ fn replication_metrics(metrics: &mut Metrics, stats: &ReplicationStats) {
             metric.add(&[("to", &link.node)], value_of(link));
         }
     }
+
     let others = [
         ("dcache_replication_log_bytes", Gauge, "Size of the replication log.", stats.log_bytes),
         (
@@ -411,7 +439,9 @@ fn replication_metrics(metrics: &mut Metrics, stats: &ReplicationStats) {
             stats.overflowed,
         ),
     ];
-    others.into_iter().for_each(|(name, kind, help, value)| metrics.one(name, kind, help, value));
+    for (name, kind, help, value) in others {
+        metrics.one(name, kind, help, value);
+    }
 }
 
 #[cfg(test)]

@@ -44,6 +44,7 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>,
     let mut open: BTreeMap<u64, OpenConnections> = BTreeMap::new();
     let uses = Arc::new(AtomicU64::new(0));
     let mut refusals = sockets::Refusals::of("the control API port");
+
     for number in 0.. {
         let (stream, remote) = loop {
             match listener.accept().await {
@@ -54,6 +55,7 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>,
                 }
             }
         };
+
         open.retain(|_, connection| !connection.task.is_finished());
         if open.len() >= CONNECTIONS_MAX
             && let Some(oldest) = open.iter().min_by_key(|(_, open)| open.used.load(Relaxed)).map(|(number, _)| *number)
@@ -61,6 +63,7 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>,
         {
             oldest.task.abort();
         }
+
         let used = Arc::new(AtomicU64::new(uses.fetch_add(1, Relaxed)));
         let is_remote = stream.local_addr().is_ok_and(|local| protected_mode::is_remote(remote, local));
         let caller = Caller {
@@ -96,11 +99,13 @@ async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: Connecti
     if sockets::tune_client(&stream, sockets::CLIENT_KEEPALIVE).is_err() {
         return;
     }
+
     let counts = &shared.connections.control;
     let Some((tls, mode)) = shared.tls.as_ref().map(|tls| (tls, tls.settings.listeners.control)) else {
         counts.accept(false);
         return converse(stream, router, caller, uses).await;
     };
+
     let is_encrypted = match mode {
         TlsMode::Off => Ok(None),
         TlsMode::Optional | TlsMode::Required => is_encrypted(&stream).await,

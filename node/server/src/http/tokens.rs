@@ -42,7 +42,8 @@ async fn token_list(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
 ) -> ApiResult<List<TokenStatus>> {
-    let (metadata, now) = (cluster.metadata(), unix_ms());
+    let metadata = cluster.metadata();
+    let now = unix_ms();
     let users = metadata.users.iter().filter(|(name, _)| operator.may_have_tokens_of(name));
     let all = users.flat_map(|(name, account)| account.tokens.iter().map(move |token| (name, token)));
     let items = all.filter(|(_, token)| !token.is_over(now)).map(|(name, token)| status(name, token)).collect();
@@ -59,6 +60,7 @@ async fn token_make(
     let user = request.user.or_else(|| operator.user.as_deref().map(str::to_owned));
     let user = user.unwrap_or_else(|| DEFAULT_USER.to_owned());
     subject.is(&user);
+
     let forbidden = |message: String, hint: String| Failure::new(ErrorCode::Forbidden, message).hint(hint);
     if !operator.may_have_tokens_of(&user) {
         let message =
@@ -70,11 +72,13 @@ async fn token_make(
         let hint = format!("log in with the password: --user {user} --password-file FILE");
         return Err(forbidden("only an admin's token can be used to create other tokens".into(), hint));
     }
+
     check_name(&request.name).map_err(Failure::invalid)?;
     let life = request.life_ms.unwrap_or(LIFE_MS);
     if !(1..=LIFE_MS_MAX).contains(&life) {
         return Err(Failure::invalid("a token's lifetime must be greater than zero and at most 366 days".into()));
     }
+
     let account = find(&cluster.metadata().users, &user);
     let account = account.ok_or_else(|| Failure::new(ErrorCode::NotFound, format!("no user named {user:?}")))?;
     if account.rules.is_open || !account.rules.is_on {
@@ -86,6 +90,7 @@ async fn token_make(
         };
         return Err(Failure::invalid(format!("user {user} {why}")).hint(hint));
     }
+
     let mut random = [0; RANDOM_BYTES];
     rand::RngCore::fill_bytes(&mut rand::thread_rng(), &mut random);
     let text = text_of(&random);
@@ -97,6 +102,7 @@ async fn token_make(
         made_unix_ms: now,
         ends_unix_ms: now + life,
     };
+
     let status = status(&user, &token);
     commit(&cluster, Command::AddToken { user, token }).await?;
     wrap("NewToken", NewToken { status, token: text })
@@ -118,6 +124,7 @@ async fn token_delete(
             .hint("list the tokens: dcache token list".into())
     };
     let status = found.ok_or_else(missing)?;
+
     commit(&cluster, Command::DeleteToken { id }).await?;
     wrap("Token", status)
 }

@@ -76,9 +76,13 @@ async fn user_change(
 }
 
 async fn apply(cluster: &Arc<Cluster>, change: UserChange) -> Result<(), Failure> {
-    let (mut rules, roles) = (change.users, change.roles);
+    let mut rules = change.users;
+    let roles = change.roles;
     // Assigning a role creates the user if it does not exist.
-    roles.keys().for_each(|name| _ = rules.entry(name.clone()).or_default());
+    for name in roles.keys() {
+        rules.entry(name.clone()).or_default();
+    }
+
     for (name, rules) in &mut rules {
         let failed = |why: String| Failure::invalid(format!("user {name}: {why}"));
         let hashed: Result<Vec<String>, _> = rules.iter().map(|rule| hash_rule(rule.as_bytes())).collect();
@@ -87,6 +91,7 @@ async fn apply(cluster: &Arc<Cluster>, change: UserChange) -> Result<(), Failure
         let mut user = find(&cluster.metadata().users, name).map(|known| known.rules.clone()).unwrap_or_default();
         user.apply_all(rules, &check_command).map_err(failed)?;
     }
+
     // Validate the change first, so that an invalid one is rejected before it reaches the metadata log.
     changed(&cluster.metadata().users, &rules, Epoch(1)).map_err(Failure::invalid)?;
     commit(cluster, Command::SetUsers { rules, roles }).await
@@ -125,10 +130,9 @@ async fn user_log(
 ) -> ApiResult<List<UserRefusal>> {
     let mut items = cluster.shared.core.user_refusals();
     if caller.role < Role::Operate {
-        items
-            .iter_mut()
-            .filter(|item| item.reason == "key")
-            .for_each(|item| item.object = groups::hidden(&item.object));
+        for item in items.iter_mut().filter(|item| item.reason == "key") {
+            item.object = groups::hidden(&item.object);
+        }
     }
     wrap("UserLog", List { items })
 }

@@ -36,14 +36,22 @@ pub struct Session {
 
 impl Session {
     pub fn new(ip: IpAddr, is_logged_in: bool) -> Session {
-        let (name, subscriptions, gateway) = Default::default();
-        Session { ip, is_closed: false, is_logged_in, version: Version::Resp2, name, subscriptions, gateway }
+        Session {
+            ip,
+            is_closed: false,
+            is_logged_in,
+            version: Version::Resp2,
+            name: Vec::new(),
+            subscriptions: BTreeSet::new(),
+            gateway: None,
+        }
     }
 
     /// Appends a `+switch-master` message for each subscription, if the client's gateway has changed.
     pub fn notify(&mut self, topology: &Topology, out: &mut Vec<u8>) {
         let Some(new) = topology.gateway_for(self.ip) else { return };
         let Some(old) = self.gateway.replace(new.clone()).filter(|old| old != new) else { return };
+
         let mut reply = Reply::new(out, self.version);
         for (is_pattern, subscribed) in &self.subscriptions {
             let head: &[&[u8]] = match is_pattern {
@@ -55,7 +63,9 @@ impl Session {
             };
             for name in &topology.names {
                 reply.push(head.len() + 2);
-                head.iter().for_each(|part| reply.bulk(part));
+                for part in head {
+                    reply.bulk(part);
+                }
                 reply.bulk(SWITCH_CHANNEL);
                 reply.bulk(format!("{name} {} {} {} {}", old.host, old.port, new.host, new.port));
             }
@@ -137,6 +147,7 @@ impl Session {
             [b"3", rest @ ..] => (Version::Resp3, rest),
             _ => return Err("NOPROTO unsupported protocol version".into()),
         };
+
         while let [option, rest @ ..] = options {
             options = match (&*word(option), rest) {
                 ("auth", [user, password, rest @ ..]) => self.log_in(log_in, user, password).map(|()| rest)?,
@@ -152,15 +163,21 @@ impl Session {
                 "NOAUTH HELLO must be called with the client already authenticated, or with the AUTH option".into()
             );
         }
+
         self.version = version;
         reply.set_version(version);
+
         reply.map(6);
-        ["server", "redis", "version", REDIS_VERSION, "proto"].iter().for_each(|text| reply.bulk(text));
+        for text in ["server", "redis", "version", REDIS_VERSION, "proto"] {
+            reply.bulk(text);
+        }
         reply.integer(version.number().into());
         // No command of this port takes a client ID.
         reply.bulk("id");
         reply.integer(1);
-        ["mode", "sentinel", "modules"].iter().for_each(|text| reply.bulk(text));
+        for text in ["mode", "sentinel", "modules"] {
+            reply.bulk(text);
+        }
         reply.array(0);
         Ok(())
     }
@@ -175,10 +192,11 @@ impl Session {
         // Without a gateway no name is known, so that the client asks another Sentinel.
         let masters = self.masters(topology);
         let find = |name: &[u8]| masters.iter().find(|master| master.0.as_bytes() == name).ok_or(NO_SUCH_MASTER);
-        let (others, quorum) =
-            (topology.sentinels.len().to_string(), (topology.sentinels.len().div_ceil(2) + 1).to_string());
+        let others = topology.sentinels.len().to_string();
+        let quorum = (topology.sentinels.len().div_ceil(2) + 1).to_string();
         let counts =
             [("role-reported", "master"), ("num-slaves", "0"), ("num-other-sentinels", &others), ("quorum", &quorum)];
+
         match (subcommand, args) {
             ("get-master-addr-by-name" | "get-primary-addr-by-name", [name]) => match find(name) {
                 Ok((_, gateway)) => strings(reply, &[gateway.host.as_bytes(), gateway.port.as_bytes()]),
@@ -187,7 +205,9 @@ impl Session {
             ("master" | "primary", [name]) => find(name).map(|master| describe(reply, *master, "master", &counts))?,
             ("masters" | "primaries", []) => {
                 reply.array(masters.len());
-                masters.iter().for_each(|master| describe(reply, *master, "master", &counts));
+                for master in &masters {
+                    describe(reply, *master, "master", &counts);
+                }
             }
             ("replicas" | "slaves", [name]) => find(name).map(|_| reply.array(0))?,
             ("sentinels", [name]) => {
@@ -219,7 +239,9 @@ impl Session {
     }
 
     fn info(&self, topology: &Topology) -> String {
-        let (masters, sentinels) = (self.masters(topology), topology.sentinels.len() + 1);
+        let masters = self.masters(topology);
+        let sentinels = topology.sentinels.len() + 1;
+
         let mut text = format!(
             "# Server\r\nredis_version:{REDIS_VERSION}\r\ndcache_version:{VERSION}\r\nredis_mode:sentinel\r\nrun_id:{}\r\n\
              \r\n# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n",
@@ -235,13 +257,15 @@ impl Session {
     }
 
     fn change_subscriptions(&mut self, command: &str, args: &[&[u8]], reply: &mut Reply<'_>) -> Result<(), String> {
-        let (is_pattern, adds) = (command.starts_with('p'), !command.contains("un"));
+        let is_pattern = command.starts_with('p');
+        let adds = !command.contains("un");
         let is_too_long = args.iter().any(|name| name.len() > CHANNEL_BYTES_MAX);
         if adds && (is_too_long || self.subscriptions.len() + args.len() > SUBSCRIPTIONS_MAX) {
             return Err(format!(
                 "ERR the limit is {SUBSCRIPTIONS_MAX} subscriptions of {CHANNEL_BYTES_MAX} bytes each"
             ));
         }
+
         let mut names: Vec<Option<Vec<u8>>> = match args {
             [] => self
                 .subscriptions
@@ -252,6 +276,7 @@ impl Session {
             _ => args.iter().map(|name| Some(name.to_vec())).collect(),
         };
         names.resize(names.len().max(1), None);
+
         for name in names {
             reply.push(3);
             reply.bulk(command);
@@ -276,7 +301,9 @@ fn word(arg: &[u8]) -> String {
 
 fn strings(reply: &mut Reply<'_>, items: &[&[u8]]) {
     reply.array(items.len());
-    items.iter().for_each(|item| reply.bulk(item));
+    for item in items {
+        reply.bulk(item);
+    }
 }
 
 fn describe(reply: &mut Reply<'_>, (name, instance): (&str, &Instance), flags: &str, more: &[(&str, &str)]) {

@@ -48,7 +48,7 @@ pub fn advertised(address: SocketAddr, announce: Option<&str>) -> String {
 
 impl Listeners {
     pub fn bind(config: &Config) -> Result<Listeners, ConfigError> {
-        let (redis, mut clients) = (&config.redis, Vec::new());
+        let redis = &config.redis;
         let keepalive = redis.keepalive.unwrap_or(sockets::CLIENT_KEEPALIVE);
         let mode = |kind| config.tls.as_ref().map_or(TlsMode::Off, |tls| mode_of(&tls.listeners, kind));
         let bind = |name: &str, flag: &str, address: SocketAddr| {
@@ -59,6 +59,8 @@ impl Listeners {
             let address = listener.local_addr().map_err(|error| ConfigError::failed(error.to_string()))?;
             Ok::<_, ConfigError>((listener, address))
         };
+
+        let mut clients = Vec::new();
         let mut extra_gateways = Vec::new();
         for &ExtraGateway { address, is_optional, requires_tls } in &redis.extra_gateways {
             let kind = ListenerKind::Gateway;
@@ -74,6 +76,7 @@ impl Listeners {
                 Err(error) => return Err(ConfigError::failed(format!("cannot listen on {address}: {error}"))),
             }
         }
+
         let mut bind_for_clients = |kind: ListenerKind, flag: &str, address: SocketAddr| {
             if redis.is_tcp_off && kind != ListenerKind::Memcached {
                 return Ok::<_, ConfigError>(SocketAddr::new(address.ip(), 0));
@@ -86,12 +89,15 @@ impl Listeners {
         };
         let gateway = bind_for_clients(ListenerKind::Gateway, "gateway", config.gateway)?;
         let cluster = bind_for_clients(ListenerKind::Cluster, "listen", config.cluster)?;
-        let (control, peers) = (bind("control", "control", config.control)?, bind("peers", "peers", config.peers)?);
+        let (control, control_address) = bind("control", "control", config.control)?;
+        let (peers, peers_address) = bind("peers", "peers", config.peers)?;
         let memcached = config
             .memcached
             .map(|address| bind_for_clients(ListenerKind::Memcached, "memcached", address))
             .transpose()?;
-        let sentinel = config.sentinel.map(|address| bind("sentinel", "sentinel", address)).transpose()?.unzip();
+        let sentinel = config.sentinel.map(|address| bind("sentinel", "sentinel", address)).transpose()?;
+        let (sentinel, sentinel_address) = sentinel.unzip();
+
         let mut socket_files = Vec::new();
         for (path, kind) in &config.sockets {
             let (listener, file) = bind_unix(path, config.socket_mode).map_err(|error| {
@@ -102,9 +108,10 @@ impl Listeners {
             clients.push(ClientListener { socket: listener.into(), kind: *kind, tls: TlsMode::Off, keepalive });
             socket_files.push(file);
         }
-        let main = [gateway, cluster, control.1, peers.1];
-        let bound = BoundAddresses { main, memcached, sentinel: sentinel.1, extra_gateways };
-        Ok(Listeners { clients, control: control.0, peers: peers.0, sentinel: sentinel.0, bound, socket_files })
+
+        let main = [gateway, cluster, control_address, peers_address];
+        let bound = BoundAddresses { main, memcached, sentinel: sentinel_address, extra_gateways };
+        Ok(Listeners { clients, control, peers, sentinel, bound, socket_files })
     }
 }
 

@@ -69,6 +69,7 @@ pub fn apply(
     if !redis.is_given() || !redis.is_standalone {
         return Ok(None);
     }
+
     let before: Record = match std::fs::read(config.data_dir.join(RECORD_FILE)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             Record { is_imported: metadata.persists(), ..Record::default() }
@@ -83,19 +84,22 @@ pub fn apply(
             Err(why) => return Err(why).context("cannot apply the Redis configuration"),
         }
     }
+
     let dump = redis.dump();
     let record = Record {
         users: redis.users.keys().cloned().collect(),
         settings: redis.settings.keys().cloned().collect(),
-        is_imported: before.is_imported || dump.is_none() && metadata.persists(),
+        is_imported: before.is_imported || (dump.is_none() && metadata.persists()),
     };
+
     // A crash between the two files must neither skip the import nor forget a user that has to be deleted.
-    let (users, settings) =
-        ([&before.users[..], &record.users].concat(), [&before.settings[..], &record.settings].concat());
+    let users = [&before.users[..], &record.users].concat();
+    let settings = [&before.settings[..], &record.settings].concat();
     Record { users, settings, ..record }.save(&config.data_dir)?;
     identity.state.standalone = Some(metadata.clone());
     identity.save().context("cannot write node.json")?;
     record.save(&config.data_dir)?;
+
     if let Some(file) = dump.as_ref().filter(|_| record.is_imported) {
         tracing::info!("{} is imported only at the first start; to load it now, use dcache import", file.display());
         return Ok(None);

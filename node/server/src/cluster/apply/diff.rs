@@ -23,6 +23,7 @@ pub fn between(before: &Metadata, after: &Metadata, settings: &[Setting]) -> Vec
             _ if old == new => return,
             _ => ObjectAction::Update,
         };
+
         let field = |name: &String| FieldChange {
             name: name.clone(),
             before: old.get(name).cloned(),
@@ -31,20 +32,24 @@ pub fn between(before: &Metadata, after: &Metadata, settings: &[Setting]) -> Vec
         let fields = names(&old, &new).into_iter().map(field).filter(|field| field.before != field.after).collect();
         changes.push(ObjectChange { object, name: name.into(), action, fields });
     };
+
     for name in names(&before.namespaces, &after.namespaces) {
         let fields = |of: &Metadata| of.namespaces.get(name).map(namespace_fields).unwrap_or_default();
         compare(ObjectKind::Namespace, name, [before, after].map(fields));
     }
+
     for name in names(&before.users, &after.users) {
         let old = find(&before.users, name);
         let known = old.as_ref().map(|account| &account.rules.passwords[..]).unwrap_or_default();
         let fields = |of: &Metadata| find(&of.users, name).map(|user| user_fields(&user, known)).unwrap_or_default();
         compare(ObjectKind::User, name, [before, after].map(fields));
     }
+
     for setting in settings {
         let fields = |of: &Metadata| Fields::from([("value".into(), stored_value(of, setting).into())]);
         compare(ObjectKind::Setting, &setting.name, [before, after].map(fields));
     }
+
     changes
 }
 

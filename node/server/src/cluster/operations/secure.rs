@@ -44,6 +44,7 @@ impl Cluster {
         if request.to.as_ref().is_some_and(|to| to != NEW_ROOT || metadata.links() != TlsMode::Required) {
             return Err(not_encrypted());
         }
+
         let old = |node: &&NodeRecord| node.level < SECURE_LINKS;
         let old: Vec<String> = metadata.nodes.values().filter(old).map(version_label).collect();
         if !old.is_empty() {
@@ -54,12 +55,14 @@ impl Cluster {
                 hints: vec!["upgrade them first: dcache cluster upgrade start --to VERSION".into()],
             });
         }
+
         let is_done = metadata.links() == TlsMode::Required && request.to.is_none();
         let nodes: Vec<&NodeRecord> = metadata.nodes.values().filter(|_| !is_done).collect();
         let down = nodes.iter().filter(|node| node.state == NodeState::Down);
         let warnings = down.map(|node| format!("{} is down; the operation will wait for it", node.name)).collect();
         let mut names: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();
         names.cold_sort();
+
         Ok(Plan {
             id: plan_id(&format!("secure {:?} {names:?} {}", request.to, metadata.topology.0)),
             cluster: metadata.name.clone(),
@@ -100,7 +103,9 @@ pub(crate) fn stages(metadata: &Metadata, operation: &Operation) -> Option<(u64,
 pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     let running = metadata.operation().filter(|operation| operation.state == OperationState::Running);
     let running = running.filter(|operation| operation.kind == OperationKind::Secure);
-    let (Some(operation), Some(id)) = (running, metadata.cluster_id) else { return };
+    let Some(operation) = running else { return };
+    let Some(id) = metadata.cluster_id else { return };
+
     let step = |step| Command::StepOperation { operation: operation.id, step };
     let command = match next(cluster, metadata, id).await {
         Ok(Some(change)) => Command::ChangeAuthority { change },
@@ -108,6 +113,7 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
         Err(held) if operation.held.as_ref() == Some(&held) => return,
         Err(held) => step(OperationStep::Held(Some(held))),
     };
+
     // A failed proposal is retried on the next iteration.
     let _ = cluster.propose(command).await;
 }
@@ -124,9 +130,10 @@ async fn next(cluster: &Arc<Cluster>, metadata: &Metadata, id: NodeId) -> Result
             _ => Err(format!("the leader, {}, has lost its cluster key", cluster.me.read().name)),
         };
     };
-    if let (TlsMode::Required, Some(Renewal::Wanted)) = (authority.links, &authority.renewal) {
+    if authority.links == TlsMode::Required && matches!(authority.renewal, Some(Renewal::Wanted)) {
         return make(cluster, id).await.map(Some);
     }
+
     // Distribute the key at every stage, because nodes may have joined since the previous one.
     hand_over_key(cluster, metadata, &key, id).await?;
     Ok(Some(match (authority.links, &authority.renewal) {

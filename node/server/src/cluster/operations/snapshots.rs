@@ -31,15 +31,18 @@ impl Cluster {
         let dir = check_dir(&request.to).map_err(invalid)?.to_owned();
         let metadata = self.metadata();
         self.expect_none(&metadata)?;
+
         let old = metadata.nodes.values().filter(|node| node.level < SNAPSHOTS);
         let old: Vec<String> = old.map(|node| format!("{} runs {}", node.name, node.version)).collect();
         if !old.is_empty() {
             let message = format!("some nodes do not support snapshots: {}", old.join(", "));
             return Err(conflict(message, "upgrade them first: dcache cluster upgrade start --to VERSION"));
         }
+
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
         let tried = join_all(up.map(|node| self.probe_dir(node, &dir))).await;
         tried.into_iter().collect::<Result<(), ApiError>>()?;
+
         let begins = process::unix_ms();
         let name = rfc3339_seconds(begins).replace(':', "");
         let directory = format!("{dir}/{name}");
@@ -51,6 +54,7 @@ impl Cluster {
             ));
         }
         let bytes = self.partition_table().await.memory_bytes;
+
         let part = |number: u16| Move {
             partition: PartitionId(number),
             from: Vec::new(),
@@ -78,7 +82,9 @@ impl Cluster {
         start: Start,
         before: u64,
     ) -> Result<OperationStatus, ApiError> {
-        let (mut changes, until) = (self.watch_metadata(), Instant::now() + self.shared.failure_timeout().request());
+        let mut changes = self.watch_metadata();
+        let until = Instant::now() + self.shared.failure_timeout().request();
+
         loop {
             let topology = changes.borrow_and_update().topology;
             match self.begin(Start { topology, ..start.clone() }, before).await {

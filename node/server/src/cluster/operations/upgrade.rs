@@ -56,6 +56,7 @@ fn phase(metadata: &Metadata, upgrade: &Upgrade, node: &NodeRecord) -> UpgradePh
     if is_new(upgrade, node) && node.state == NodeState::Up {
         return if of_node().all(is_in_sync) { UpgradePhase::Done } else { UpgradePhase::ComesInSync };
     }
+
     let serves = |partition: &dcache_cluster::failover::Configuration| {
         partition.primary.is_some_and(|primary| primary.node == node.id) && partition.in_sync.len() > 1
     };
@@ -99,6 +100,7 @@ impl Cluster {
                 "specify the version: dcache cluster upgrade start --to VERSION",
             ));
         };
+
         let leader = self.lead().leader;
         let is_named = |node: &&NodeRecord| request.nodes.is_empty() || request.nodes.contains(&node.name);
         if let Some(name) = request.nodes.iter().find(|name| !metadata.nodes.values().any(|node| node.name == **name)) {
@@ -111,6 +113,7 @@ impl Cluster {
         let is_wanted = |node: &&NodeRecord| if is_restart { is_named(node) } else { node.version != to };
         let mut nodes: Vec<&NodeRecord> = metadata.nodes.values().filter(is_wanted).collect();
         nodes.cold_sort_by_key(|node| (leader == Some(node.id), &node.name));
+
         let mut warnings: Vec<String> = Vec::new();
         for node in nodes.iter().filter(|node| node.state == NodeState::Down) {
             warnings.push(format!("{} is down; the operation will wait for it when its turn comes", node.name));
@@ -129,6 +132,7 @@ impl Cluster {
                 namespace.name
             ));
         }
+
         let names: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();
         Ok(Plan {
             id: plan_id(&format!("{to} {names:?} {}", metadata.topology.0)),
@@ -154,6 +158,7 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
         return;
     };
     let Some(upgrade) = &operation.upgrade else { return };
+
     let step = match upgrade.current.and_then(|node| metadata.nodes.get(&node)) {
         None => match next(cluster.shared.id, metadata, operation, upgrade) {
             Some(next) if awaits_replicas(metadata, next) => {
@@ -200,6 +205,7 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
             }
         },
     };
+
     if matches!(&step, OperationStep::Held(held) if *held == operation.held) {
         return;
     }
@@ -247,6 +253,7 @@ pub(crate) fn status_of(metadata: &Metadata, operation: &Operation) -> Option<Up
     let name = |node: &NodeId| metadata.nodes.get(node).map_or_else(|| node.to_string(), |node| node.name.clone());
     let current = upgrade.current.filter(|_| !operation.state.is_over()).and_then(|node| metadata.nodes.get(&node));
     let phase = current.map(|node| phase(metadata, upgrade, node));
+
     // A node that has reverted to a different version no longer counts as done, unless the operation has already ended.
     let runs_it =
         |id: &NodeId| operation.state.is_over() || metadata.nodes.get(id).is_some_and(|node| is_new(upgrade, node));

@@ -11,7 +11,9 @@ use std::sync::Arc;
 impl Cluster {
     /// Schedules a reload of the TLS files. Returns `false` if this node has none.
     pub(crate) fn reload_files(&self) -> bool {
-        self.shared.tls.iter().for_each(|tls| tls.schedule_check());
+        if let Some(tls) = &self.shared.tls {
+            tls.schedule_check();
+        }
         self.shared.tls.is_some()
     }
 

@@ -69,6 +69,7 @@ impl Cluster {
         let begun = Instant::now();
         let metadata = self.metadata();
         let lead = self.lead();
+
         let mut nodes = Vec::new();
         let calls = metadata.nodes.values().map(|node| async move { (node, self.report_of(node).await) });
         for (node, report) in join_all(calls).await {
@@ -76,6 +77,7 @@ impl Cluster {
             nodes.push(node_status(&metadata, node, report, is_leader, lead.voters.contains(&node.id)));
         }
         nodes.cold_sort_by(|a, b| a.name.cmp(&b.name));
+
         let unowned = slots_where(&metadata, |node| node.is_none());
         let replicas = ReplicaHealth::of(&metadata);
         let operation = metadata.operation().map(|operation| brief(&metadata, operation));
@@ -93,10 +95,12 @@ impl Cluster {
             };
             health::assess(snapshot)
         };
+
         let served: Vec<NodeId> = nodes.iter().filter(|node| node.serves()).map(|node| node.id).collect();
         let slots_unserved = slots_where(&metadata, |node| node.is_none_or(|node| !served.contains(&node.id)));
         let primary = |p: &PartitionId| metadata.table[p.index()].primary;
         let is_served = |p: &PartitionId| primary(p).is_some_and(|primary| served.contains(&primary.node));
+
         ClusterStatus {
             name: metadata.name.clone(),
             id: metadata.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
@@ -158,6 +162,7 @@ impl Cluster {
             }
         });
         let columns: Vec<Option<PartitionColumns>> = join_all(calls).await;
+
         let index: BTreeMap<NodeId, usize> = records.iter().enumerate().map(|(i, node)| (node.id, i)).cold_collect();
         let mut table = PartitionTable {
             epoch: metadata.epoch,
@@ -174,6 +179,7 @@ impl Cluster {
             let at = |column: fn(&PartitionColumns) -> &Vec<u64>| {
                 stats.and_then(|f| column(f).get(number)).copied().unwrap_or_default()
             };
+
             table.primary.push(owner.map(|i| i as u16));
             table.served.push(is_up && stats.is_some_and(is_same));
             table.ops.push(at(|c| &c.ops));
@@ -183,6 +189,7 @@ impl Cluster {
             table.ops_a_second.push(at(|c| &c.ops_a_second));
             table.moving.push(partition.moving.is_some());
         }
+
         table.pinned_prefixes =
             metadata.namespaces.values().filter_map(|spec| Some(spec.pinned_prefix()?.into())).collect();
         table
@@ -191,9 +198,11 @@ impl Cluster {
     /// Runs the status checks and the more detailed diagnostics (`GET /v1/doctor`).
     pub async fn checkup(self: &Arc<Cluster>) -> Checkup {
         let question = Question { by: UsageBy::Keys, namespace: None, rows: KEYS_INSPECTED };
-        let (hot, largest) = (self.usage(question), self.largest_keys(KEYS_INSPECTED, None));
+        let hot = self.usage(question);
+        let largest = self.largest_keys(KEYS_INSPECTED, None);
         let calls = join5(self.status(), self.partition_table(), hot, largest, self.misses());
         let (status, partitions, hot, largest, misses) = calls.await;
+
         let metadata = &self.metadata();
         let evidence = Evidence {
             status: &status,
@@ -218,6 +227,7 @@ impl Cluster {
         let calls = metadata.nodes.values().map(|node| async move { (node.name.clone(), self.report_of(node).await) });
         let reports = join_all(calls).await;
         let missing: Vec<String> = reports.iter().filter(|(_, r)| r.is_err()).map(|(name, _)| name.clone()).collect();
+
         let of = |name: &str| {
             let stats = reports.iter().flat_map(|(_, report)| report).flat_map(|report| &report.namespaces);
             let mut sum = NamespaceStats { name: name.into(), ..NamespaceStats::default() };
@@ -226,12 +236,13 @@ impl Cluster {
             }
             sum
         };
+
         let statuses = metadata.namespaces.values().map(|spec| {
             let mut stats = NamespaceStats { eviction: spec.eviction, ..of(&spec.name) };
             let nodes = metadata.nodes.len() as u64;
             let on_all = |bytes: Option<u64>| bytes.map(|bytes| bytes.saturating_mul(nodes));
-            (stats.memory_max_bytes, stats.memory_min_bytes) =
-                (on_all(spec.memory_max_bytes), on_all(spec.memory_min_bytes));
+            stats.memory_max_bytes = on_all(spec.memory_max_bytes);
+            stats.memory_min_bytes = on_all(spec.memory_min_bytes);
             NamespaceStatus { spec: spec.clone(), stats, missing: missing.clone() }
         });
         statuses.collect()
@@ -250,9 +261,11 @@ impl Cluster {
 
     /// Returns the slot, partition, node and namespace of `key` in database `number` (`GET /v1/locate`).
     pub fn locate(&self, number: u16, key: &[u8]) -> Location {
-        let (metadata, view) = (self.metadata(), self.shared.core.view());
+        let metadata = self.metadata();
+        let view = self.shared.core.view();
         let slot = view.slot_in(view.database(number), key);
         let namespace = view.namespace(view.namespace_of(number, key)).name.clone();
+
         let is_replicated =
             !metadata.namespaces.values().any(|spec| spec.name == namespace && spec.replicas == Some(0));
         let partition = metadata.of_slot(slot);

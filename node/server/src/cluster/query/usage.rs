@@ -69,7 +69,9 @@ impl Cluster {
     ) -> Result<NodeResponses<T>, ApiError> {
         let metadata = self.metadata();
         let is_requested = |record: &NodeRecord| node.is_none_or(|name| record.name == name);
-        if let (Some(name), false) = (node, metadata.nodes.values().any(is_requested)) {
+        if let Some(name) = node
+            && !metadata.nodes.values().any(is_requested)
+        {
             return Err(ApiError {
                 code: ErrorCode::NotFound,
                 message: format!("no node named {name:?}"),
@@ -89,7 +91,9 @@ impl Cluster {
         let metadata = self.metadata();
         let nodes = metadata.nodes.values().filter(|node| is_requested(node));
         let calls = nodes.map(|node| async { (node.name.clone(), self.query_one(node, &call).await) });
-        let (mut responses, mut missing) = (Vec::new(), Vec::new());
+
+        let mut responses = Vec::new();
+        let mut missing = Vec::new();
         for (name, response) in join_all(calls).await {
             match response.and_then(&extract) {
                 Some(response) => responses.push((name, response)),
@@ -135,17 +139,22 @@ impl Cluster {
         missing.extend(others);
         missing.cold_sort();
         missing.dedup();
+
         let metadata = self.metadata();
         let serving = |partition: u16| {
             let holder = metadata.table.get(PartitionId(partition).index())?.holder()?;
             metadata.nodes.get(&holder).map(|node| node.name.clone())
         };
+
         // Groups are merged by their redacted names. Keys are merged by their full names and redacted afterwards.
         if question.by == UsageBy::Groups && (!sees_key_names || metadata.hides_key_names()) {
             let requested = usage.iter_mut().flat_map(|(_, usage)| &mut usage.rows).map(|row| &mut row.name);
             let kept = stored.iter_mut().flat_map(|(_, stored)| &mut stored.keys).map(|key| &mut key.name);
-            requested.chain(kept).for_each(|name| *name = groups::hidden(name));
+            for name in requested.chain(kept) {
+                *name = groups::hidden(name);
+            }
         }
+
         let mut response = usage::merge(&question, unnamed(usage), unnamed(stored), missing, serving);
         if question.by == UsageBy::Keys {
             self.hide(response.items.iter_mut().map(|row| &mut row.name));
@@ -156,7 +165,9 @@ impl Cluster {
     /// Redacts key names if the `key-names` setting hides them from operators.
     fn hide<'n>(&self, names: impl Iterator<Item = &'n mut String>) {
         if self.metadata().hides_key_names() {
-            names.for_each(|name| *name = groups::hidden(name));
+            for name in names {
+                *name = groups::hidden(name);
+            }
         }
     }
 
@@ -201,6 +212,7 @@ impl Cluster {
             _ => None,
         };
         let (nodes, missing) = self.query_all(Call::Trace { id, filter }, extract).await;
+
         let mut all = TracedRequests { missing, ..TracedRequests::default() };
         for (node, requests) in nodes {
             all.left_out += requests.left_out;
@@ -222,6 +234,7 @@ impl Cluster {
         missing.extend(others);
         missing.cold_sort();
         missing.dedup();
+
         let metadata = self.metadata();
         let namespaces: Vec<_> = metadata.namespaces.values().collect();
         let node_bytes: Vec<u64> = metadata.nodes.values().map(|node| node.memory_bytes).collect();
@@ -250,6 +263,7 @@ impl Cluster {
             _ => None,
         };
         let (nodes, missing) = self.query_all(Call::SlowLog { which, count }, extract).await;
+
         let of_node = |(node, requests): (String, SlowRequests)| {
             requests.items.into_iter().map(move |request| SlowRequest { node: node.clone(), ..request })
         };

@@ -31,6 +31,7 @@ impl RedisConfig {
         self.set(&mut options.socket, "unixsocket", self.path("unixsocket"));
         let mode = self.values.get("unixsocketperm").filter(|mode| *mode != "0" && options.socket.is_some()).cloned();
         self.set(&mut options.socket_mode, "unixsocketperm", mode);
+
         let format = if self.value("log-format") == "json" { "json" } else { "text" };
         self.set(&mut options.log_format, "log-format", Some(format.into()));
         self.set(
@@ -38,12 +39,14 @@ impl RedisConfig {
             "enable-debug-command",
             Some(self.value("enable-debug-command") == "yes"),
         );
+
         let memory = self.maxmemory().map_or(UNLIMITED_MEMORY.into(), |bytes| node_memory_for(bytes).to_string());
         options.memory.get_or_insert(memory);
         self.keepalive = self.value("tcp-keepalive").parse().ok().map(Duration::from_secs);
         if std::env::var_os("DCACHE_LOG").is_some() {
             self.overridden("loglevel");
         }
+
         if options.data_dir.is_none() {
             options.data_dir = Some(self.data_dir(options)?);
         }
@@ -97,6 +100,7 @@ impl RedisConfig {
             }
             None => self.hosts()?,
         };
+
         let mut gateways = Vec::new();
         for (name, requires_tls) in [("port", false), ("tls-port", true)] {
             if options.gateway.is_some() && !requires_tls {
@@ -106,6 +110,7 @@ impl RedisConfig {
                 gateways.push(ExtraGateway { address: (host, port).into(), is_optional, requires_tls });
             }
         }
+
         let is_standalone = options.join.is_empty() && options.peers.is_none() && options.bind.is_none();
         let others = [
             ("listen", &mut options.listen, 7400),
@@ -116,6 +121,7 @@ impl RedisConfig {
             self.movable_ports.push(flag);
             *option = gateways.iter().any(|gateway| gateway.address.port() == default).then(|| ":0".into());
         }
+
         match (&options.gateway, gateways.is_empty()) {
             (Some(_), true) => self.overridden("bind"),
             (Some(_), false) => {}
@@ -171,12 +177,14 @@ impl RedisConfig {
         if own.exists() || !options.join.is_empty() {
             return Ok(own);
         }
+
         if self.persist() != Persist::Off {
             // In Redis, the keys follow `dbfilename` when the port changes.
             let siblings = std::fs::read_dir(&dir).into_iter().flatten().flatten();
             let named = siblings.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
             return Ok(named.map(|entry| entry.path()).filter(|path| is_unused(path)).min().unwrap_or(own));
         }
+
         // Redis writes no file without persistence, so its containers often have a read-only file system.
         let spare = [std::env::temp_dir(), "/dev/shm".into()].into_iter().find(|dir| check_writable(dir).is_ok());
         let Some(spare) = spare.filter(|_| check_writable(&own).is_err()) else { return Ok(own) };

@@ -156,15 +156,18 @@ fn parse_line(line: &str, place: &str) -> Result<Directive, ConfigError> {
 /// Expands wildcards in the last component of a path.
 fn matching(pattern: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     let has_wildcard = |text: &[u8]| text.iter().any(|byte| b"*?[".contains(byte));
-    let (dir, name) = (pattern.parent().unwrap_or(pattern), pattern.file_name().unwrap_or_default().as_encoded_bytes());
-    if !has_wildcard(name) || !dir.exists() && has_wildcard(dir.as_os_str().as_encoded_bytes()) {
+    let dir = pattern.parent().unwrap_or(pattern);
+    let name = pattern.file_name().unwrap_or_default().as_encoded_bytes();
+    if !has_wildcard(name) || (!dir.exists() && has_wildcard(dir.as_os_str().as_encoded_bytes())) {
         return Ok(vec![pattern.into()]);
     }
+
     let list = std::fs::read_dir(Path::new(".").join(dir)).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
     let entries = match list {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Vec::new(),
         list => list.map_err(|error| ConfigError::usage(format!("cannot list {}: {error}", dir.display())))?,
     };
+
     let is_match = |file: &[u8]| !file.starts_with(b".") && glob::matches(name, file, Case::Sensitive);
     let found = entries.iter().filter(|entry| is_match(entry.file_name().as_encoded_bytes()));
     Ok(found.map(std::fs::DirEntry::path).collect::<std::collections::BTreeSet<_>>().into_iter().collect())

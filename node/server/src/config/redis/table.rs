@@ -139,10 +139,12 @@ pub fn classify(name: &str, args: &[String]) -> Option<(Verdict, String)> {
         Ok(value) => (Verdict::Applied(text.into()), value),
         Err(why) => (Verdict::Refused(why), String::new()),
     };
+
     let number = bytes_of(&value).map_or_else(|| value.clone(), |bytes| bytes.to_string());
     if let Some(checked) = check_directive(name, &number).filter(|_| name != "client-output-buffer-limit") {
         return Some(applied(Syntax::Text.parse(args).and(checked).map(|_| number), AS_SETTING));
     }
+
     let &(_, rule, text) = RULES.iter().find(|row| row.0.split(' ').any(|pattern| matches(pattern, name)))?;
     let is_neutral = |values: &[&str]| values.iter().any(|neutral| *neutral == value || matches(neutral, &value));
     let verdict = match rule {

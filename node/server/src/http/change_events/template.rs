@@ -102,8 +102,10 @@ impl Templates {
         if self.templates.len() == TEMPLATES_MAX {
             return Err(Failure::invalid(format!("at most {TEMPLATES_MAX} templates are allowed")));
         }
+
         let invalid = |why: &str| Failure::invalid(format!("the template {template:?} can never match: {why}"));
-        let (mut parts, mut rest) = (Vec::new(), template);
+        let mut parts = Vec::new();
+        let mut rest = template;
         while let Some((before, after)) = rest.split_once('{') {
             let (path, after) = after.split_once('}').ok_or_else(|| invalid("a brace is not closed"))?;
             if path.is_empty() || path.split('.').count() > PATH_DEPTH_MAX {
@@ -113,6 +115,7 @@ impl Templates {
             rest = after;
         }
         parts.push(Part::Literal(rest.into()));
+
         self.templates.push((kind, parts));
         Ok(())
     }

@@ -16,8 +16,11 @@ pub fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport) {
     ];
     for (name, help, value_of) in gauges {
         let metric = metrics.begin(name, Gauge, help);
-        namespaces().for_each(|(namespace, stats)| metric.add(&[("namespace", namespace)], value_of(&stats)));
+        for (namespace, stats) in namespaces() {
+            metric.add(&[("namespace", namespace)], value_of(&stats));
+        }
     }
+
     let metric = metrics.begin("dcache_compression_cpu_seconds_total", Counter, "Estimated CPU time of compression.");
     // A counter starts at zero, so that its first increase is not lost.
     for (namespace, stats) in report.namespaces.iter().map(|it| (&*it.name, it.compression.unwrap_or_default())) {

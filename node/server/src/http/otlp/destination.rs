@@ -39,27 +39,37 @@ pub enum SendFailure {
 impl Destination {
     /// Creates a destination. `signal` names its data in log messages.
     pub fn new(signal: &'static str, url: Url) -> Destination {
-        let (backoff, retry_at) = (BACKOFF_FIRST, Instant::now());
-        Destination { signal, url, error: None, was_partial: false, backoff, retry_at, is_throttled: false }
+        Destination {
+            signal,
+            url,
+            error: None,
+            was_partial: false,
+            backoff: BACKOFF_FIRST,
+            retry_at: Instant::now(),
+            is_throttled: false,
+        }
     }
 
     /// Returns `true` if a request may be sent now. The final export waits only for a delay that the collector asked
     /// for.
     pub fn is_ready(&self, is_final: bool) -> bool {
-        Instant::now() >= self.retry_at || is_final && !self.is_throttled
+        Instant::now() >= self.retry_at || (is_final && !self.is_throttled)
     }
 
     /// Posts a message and returns the number of spans or data points that the collector rejected. Logs once when
     /// exports start failing, and once when they recover.
     pub async fn send(&mut self, http: &reqwest::Client, message: Vec<u8>) -> Result<u64, SendFailure> {
-        let (signal, url) = (self.signal, self.url.as_str());
+        let signal = self.signal;
+        let url = self.url.as_str();
         let (why, failure) = match post(http, &self.url, message).await {
             Ok(partial) => {
                 self.backoff = BACKOFF_FIRST;
                 if self.error.take().is_some() {
                     tracing::info!(url, "the OpenTelemetry collector is accepting {signal} again");
                 }
-                let (rejected, why) = (u64::try_from(partial.rejected_spans).unwrap_or(0), partial.error_message);
+
+                let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0);
+                let why = partial.error_message;
                 let is_partial = rejected > 0 || !why.is_empty();
                 if !std::mem::replace(&mut self.was_partial, is_partial) && is_partial {
                     tracing::warn!(url, rejected, why, "the OpenTelemetry collector rejected part of the {signal}");
@@ -68,6 +78,7 @@ impl Destination {
             }
             Err(failed) => failed,
         };
+
         if self.error.replace(why.clone()).is_none() {
             tracing::warn!(url, why, "cannot export {signal} to the OpenTelemetry collector; clients are not affected");
         }
@@ -75,7 +86,8 @@ impl Destination {
             // Jitter keeps the nodes of a cluster from retrying together.
             let backoff = self.backoff.mul_f64(0.8 + 0.4 * rand::random::<f64>());
             self.retry_at = Instant::now() + backoff.max(requested.unwrap_or_default());
-            (self.backoff, self.is_throttled) = ((self.backoff * 2).min(BACKOFF_MAX), requested.is_some());
+            self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
+            self.is_throttled = requested.is_some();
         }
         Err(failure)
     }
@@ -88,6 +100,7 @@ async fn post(
 ) -> Result<ExportTracePartialSuccess, (String, SendFailure)> {
     let request = http.post(url.clone()).header(CONTENT_TYPE, "application/x-protobuf").body(message);
     let mut response = request.send().await.map_err(|error| (root(&error), SendFailure::Later(None)))?;
+
     let status = response.status();
     // The specification names only 200, but gateways in front of a collector also respond with 202 or 204.
     if !status.is_success() {
@@ -103,6 +116,7 @@ async fn post(
         };
         return Err((format!("the collector responded with {status}"), failure));
     }
+
     let mut body = Vec::new();
     while let Ok(Some(bytes)) = response.chunk().await {
         body.extend_from_slice(&bytes);
@@ -110,6 +124,7 @@ async fn post(
             return Ok(ExportTracePartialSuccess::default());
         }
     }
+
     // The response to a metrics export has the same fields, so one type decodes both.
     let response = ExportTraceServiceResponse::decode(&body[..]).ok();
     Ok(response.and_then(|response| response.partial_success).unwrap_or_default())

@@ -165,6 +165,7 @@ fn span(request: &QueuedSpan) -> Span {
         attributes.push(text("client.address", host.trim_matches(['[', ']'])));
         attributes.extend(port.parse().ok().map(|port| attribute("client.port", AttributeValue::Int(port))));
     }
+
     let Stages { queue, run, node, replication } = request.stages;
     let stages = [
         ("dcache.queue_us", queue),
@@ -176,11 +177,13 @@ fn span(request: &QueuedSpan) -> Span {
         let us = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
         attributes.push(attribute(key, AttributeValue::Int(us)));
     }
+
     let mut status = None;
     if let Some(error) = &request.error {
         attributes.extend(["db.response.status_code", "error.type"].map(|key| text(key, error.as_str())));
         status = Some(Status { code: STATUS_CODE_ERROR });
     }
+
     let origin = if request.parent.is_some() { IS_REMOTE } else { 0 };
     Span {
         trace_id: request.parent.map_or_else(rand::random::<[u8; 16]>, |parent| parent.trace).to_vec(),

@@ -17,8 +17,11 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// Starts each scheduled snapshot when it is due. Runs until the process exits.
 pub async fn run(cluster: Arc<Cluster>) {
-    let (mut acting, jobs) = (cluster.watch_metadata(), cluster.shared.core.jobs());
-    let (mut known, mut not_before) = (None, Duration::ZERO);
+    let mut acting = cluster.watch_metadata();
+    let jobs = cluster.shared.core.jobs();
+    let mut known = None;
+    let mut not_before = Duration::ZERO;
+
     loop {
         let metadata = acting.borrow_and_update().clone();
         let is_alone = !cluster.is_member() && !metadata.is_formed();
@@ -26,8 +29,10 @@ pub async fn run(cluster: Arc<Cluster>) {
         let schedule = metadata.snapshot_schedule().filter(|_| leads);
         if schedule != known {
             jobs.remove(Job::SnapshotStart);
-            (known, not_before) = (schedule, Duration::ZERO);
+            known = schedule;
+            not_before = Duration::ZERO;
         }
+
         if let Some(schedule) = &known
             && metadata.operation().is_none()
             && process::monotonic() >= not_before
@@ -40,6 +45,7 @@ pub async fn run(cluster: Arc<Cluster>) {
                 jobs.record(Job::SnapshotStart, process::unix_ms(), Ok(()));
             }
         }
+
         // The sender lives as long as the process.
         if metadata.snapshot_schedule().is_some() {
             let _ = tokio::time::timeout(POLL_INTERVAL, acting.changed()).await;

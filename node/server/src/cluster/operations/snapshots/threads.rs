@@ -32,7 +32,9 @@ impl DirectoryThreads {
         if busy.len() >= THREADS_MAX || busy.contains(dir) {
             return false;
         }
-        let (all, own) = (self.clone(), dir.to_owned());
+
+        let all = self.clone();
+        let own = dir.to_owned();
         let spawned = threads::spawn_beside("snapshot", move || {
             work();
             all.0.lock().remove(&own);
@@ -49,7 +51,8 @@ impl DirectoryThreads {
     ) -> Result<T, ApiError> {
         let result = tokio::time::timeout(timeout, async {
             loop {
-                let ((sender, receiver), work) = (oneshot::channel(), work.clone());
+                let (sender, receiver) = oneshot::channel();
+                let work = work.clone();
                 // The send fails if the caller has timed out.
                 if self.try_spawn(dir, move || drop(sender.send(work()))) {
                     return receiver.await;
@@ -57,6 +60,7 @@ impl DirectoryThreads {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
+
         let Ok(result) = result.await else {
             let message = format!("directory {dir} is not responding");
             return Err(ApiError { code: ErrorCode::Timeout, message, why: None, hints: Vec::new() });
@@ -68,7 +72,8 @@ impl DirectoryThreads {
 impl Cluster {
     /// Checks that this node can write its part of a snapshot to `dir`.
     pub(crate) async fn probe_own_dir(&self, dir: &str) -> Result<(), ApiError> {
-        let (shared, path) = (self.shared.clone(), dir.to_owned());
+        let shared = self.shared.clone();
+        let path = dir.to_owned();
         // Respond before the calling node times out, so that it learns the cause.
         let timeout = self.shared.failure_timeout().disk_request() * 3 / 4;
         self.snapshot_probes.run(dir, timeout, move || shared.store.probe_dir(&path, shared.id)).await?
@@ -79,26 +84,32 @@ impl Cluster {
 ///
 /// Operations that ended before this process started get one too, which completes their clean-up.
 pub async fn run_writers(cluster: Arc<Cluster>) {
-    let (mut acting, me) = (cluster.watch_metadata(), cluster.shared.core.config().member());
-    let (writers, mut started) = (DirectoryThreads::default(), BTreeSet::new());
+    let mut acting = cluster.watch_metadata();
+    let me = cluster.shared.core.config().member();
+    let writers = DirectoryThreads::default();
+    let mut started = BTreeSet::new();
+
     loop {
         let metadata = acting.borrow_and_update().clone();
         started.retain(|id| metadata.operations.contains_key(id));
         // Until this process's registration is committed, the metadata may be stale.
         let is_registered = metadata.nodes.get(&me.node).is_some_and(|node| node.incarnation == me.incarnation);
+
         let mut is_waiting = false;
         for operation in metadata.operations.values().rev().filter(|_| is_registered) {
             let Some(snapshot) = operation.snapshot.as_ref().filter(|_| !started.contains(&operation.id)) else {
                 continue;
             };
             let parent = snapshot.dir.rsplit_once('/').map_or("", |(parent, _)| parent);
-            let (cluster, id) = (cluster.clone(), operation.id);
+            let cluster = cluster.clone();
+            let id = operation.id;
             if writers.try_spawn(parent, move || write(&cluster, id)) {
                 started.insert(id);
             } else {
                 is_waiting = true;
             }
         }
+
         if is_waiting {
             tokio::time::sleep(POLL_INTERVAL).await;
         } else {
