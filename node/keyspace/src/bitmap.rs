@@ -49,16 +49,19 @@ fn change<R>(
         let (part, is_other, result) = changed(value);
         Ok((first, if is_other { part } else { Vec::new() }, (is_other, result)))
     };
+
     let (is_other, result) = match splice(context, key, namespace, of_value)? {
         Some((_, done)) => done,
         None => {
             let before =
                 context.lock(key).peek(context.database, key, context.now_ms).map(|entry| entry.value().bytes());
             let mut guard = context.reserve_and_lock(key, namespace, bytes.max(before.unwrap_or(0) as usize))?;
+
             let (mut value, expires_at_ms) = match guard.peek(context.database, key, context.now_ms) {
                 Some(entry) => (string_of(entry.value())?.to_vec(), entry.expires_at_ms()),
                 None => (Vec::new(), context.expiry_of_write(namespace, None)),
             };
+
             let (part, is_other, result) = changed(&value);
             value.resize(value.len().max(first + part.len()), 0);
             value[first..first + part.len()].copy_from_slice(&part);
@@ -66,6 +69,7 @@ fn change<R>(
             (is_other, result)
         }
     };
+
     if is_other {
         context.notify(EventClass::STRING, "setbit", key);
     }
@@ -80,6 +84,7 @@ pub fn setbit(context: &mut Context<'_>) -> Result<(), WireError> {
         b"1" => true,
         _ => return Err(error("bit is not an integer or out of range")),
     };
+
     let at = (offset / 8) as usize;
     let was_set = change(context, context.arg(1), (at, at + 1, at + 1), |bytes| {
         let mask = 0x80 >> (offset % 8);
@@ -87,6 +92,7 @@ pub fn setbit(context: &mut Context<'_>) -> Result<(), WireError> {
         bytes[0] = if bit { bytes[0] | mask } else { bytes[0] & !mask };
         was_set
     })?;
+
     context.reply.integer(i64::from(was_set));
     Ok(())
 }
@@ -95,11 +101,13 @@ pub fn setbit(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn getbit(context: &mut Context<'_>) -> Result<(), WireError> {
     let offset = bit_offset(context.arg(2), None)?;
     let key = context.arg(1);
+
     let mut guard = context.lock(key);
     let bit = match context.value(&mut guard, key) {
         Some(value) => bit_at(string_of(value)?, offset),
         None => false,
     };
+
     context.reply.integer(i64::from(bit));
     Ok(())
 }
@@ -118,6 +126,7 @@ impl Range {
         if args.len() > 3 {
             return Err(WireError::Syntax);
         }
+
         let number = |at: usize| parse_integer(&args[at]).ok_or(WireError::NotInteger);
         let mut range = Range { first: 0, last: -1, has_last: args.len() > 1, is_in_bits: false };
         if !args.is_empty() {
@@ -126,6 +135,7 @@ impl Range {
         if !unit_first && args.len() > 1 {
             range.last = number(1)?;
         }
+
         if let Some(unit) = args.get(2) {
             range.is_in_bits = match unit {
                 _ if is(unit, "bit") => true,
@@ -136,6 +146,7 @@ impl Range {
         if args.len() > 1 {
             range.last = number(1)?;
         }
+
         Ok(range)
     }
 
@@ -143,10 +154,12 @@ impl Range {
     fn bits(&self, bytes: usize) -> std::ops::Range<u64> {
         let total = bytes as i64 * if self.is_in_bits { 8 } else { 1 };
         let from_end = |index: i64| if index < 0 { index.saturating_add(total).max(0) } else { index };
-        let (first, last) = (from_end(self.first), from_end(self.last).min(total - 1));
+        let first = from_end(self.first);
+        let last = from_end(self.last).min(total - 1);
         if first > last {
             return 0..0;
         }
+
         let factor = if self.is_in_bits { 1 } else { 8 };
         first as u64 * factor..(last as u64 + 1) * factor
     }
@@ -161,17 +174,21 @@ pub fn bitcount(context: &mut Context<'_>) -> Result<(), WireError> {
     let range = Range::parse(context.args.from(2), false)?;
     // Only `BITCOUNT` treats a reversed negative range as empty. `BITPOS` may clamp it to the first byte.
     let is_nothing = range.first < 0 && range.last < 0 && range.first > range.last;
+
     let mut guard = context.lock(key);
     let bytes = match context.value(&mut guard, key) {
         Some(value) => string_of(value)?,
         None => b"",
     };
+
     let bits = if is_nothing { 0..0 } else { range.bits(bytes.len()) };
-    let (first, end) = ((bits.start / 8) as usize, (bits.end.div_ceil(8)) as usize);
+    let first = (bits.start / 8) as usize;
+    let end = bits.end.div_ceil(8) as usize;
     let mut count: u64 = bytes[first..end.max(first)].iter().map(|byte| u64::from(byte.count_ones())).sum();
     // Subtract the bits of the first and last byte that lie outside the range.
     let outside = (bits.start / 8 * 8..bits.start).chain(bits.end..bits.end.next_multiple_of(8));
     count -= outside.filter(|offset| bit_at(bytes, *offset)).count() as u64;
+
     context.reply.integer(if bits.is_empty() { 0 } else { count as i64 });
     Ok(())
 }
@@ -185,11 +202,13 @@ pub fn bitpos(context: &mut Context<'_>) -> Result<(), WireError> {
         _ => return Err(error("The bit argument must be 1 or 0.")),
     };
     let range = Range::parse(context.args.from(3), true)?;
+
     let mut guard = context.lock(key);
     let Some(value) = context.value(&mut guard, key) else {
         context.reply.integer(if wanted { -1 } else { 0 });
         return Ok(());
     };
+
     let bytes = string_of(value)?;
     let bits = range.bits(bytes.len());
     let passed = if wanted { 0 } else { 0xff };
@@ -203,6 +222,7 @@ pub fn bitpos(context: &mut Context<'_>) -> Result<(), WireError> {
         found = (bit_at(bytes, offset) == wanted).then_some(offset);
         offset += 1;
     }
+
     context.reply.integer(match found {
         Some(offset) => offset as i64,
         // Without an explicit end, the string is treated as padded with zeros on the right.
@@ -214,12 +234,14 @@ pub fn bitpos(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `BITOP AND|OR|XOR|NOT destkey key [key ...]`.
 pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (operation, target) = (context.arg(1), context.arg(2));
     let operations = ["and", "or", "xor", "not"];
-    let operation = operations.into_iter().find(|name| is(operation, name)).ok_or(WireError::Syntax)?;
+    let requested = context.arg(1);
+    let target = context.arg(2);
+    let operation = operations.into_iter().find(|name| is(requested, name)).ok_or(WireError::Syntax)?;
     if operation == "not" && context.args.len() != 4 {
         return Err(error("BITOP NOT must be called with a single source key."));
     }
+
     let mut sources: Vec<Vec<u8>> = Vec::new();
     let mut kept = SlotLock::new();
     for key in context.args.iter().skip(3) {
@@ -229,12 +251,15 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
         });
     }
     drop(kept);
+
     let length = sources.iter().map(Vec::len).max().unwrap_or(0);
     let mut sources = sources.into_iter();
     let mut result = sources.next().unwrap_or_default();
     result.resize(length, 0);
     if operation == "not" {
-        result.iter_mut().for_each(|byte| *byte = !*byte);
+        for byte in &mut result {
+            *byte = !*byte;
+        }
     }
     for source in sources {
         let others = source.iter().copied().chain(std::iter::repeat(0));
@@ -246,6 +271,7 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
             };
         }
     }
+
     if result.is_empty() {
         context.delete_for_nothing(target)?;
     } else {
@@ -255,6 +281,7 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
         context.put(&mut guard, target, ValueRef::String(&result), expires_at_ms, namespace)?;
         context.notify(EventClass::STRING, "set", target);
     }
+
     context.reply.integer(length as i64);
     Ok(())
 }
@@ -299,9 +326,10 @@ impl Field {
 
     fn set(&self, bytes: &mut [u8], value: i128) {
         for bit in 0..self.width {
-            let (at, mask) = ((self.offset + u64::from(bit)) / 8, 0x80u8 >> ((self.offset + u64::from(bit)) % 8));
+            let offset = self.offset + u64::from(bit);
+            let mask = 0x80u8 >> (offset % 8);
             let is_set = value >> (self.width - 1 - bit) & 1 != 0;
-            let byte = &mut bytes[at as usize];
+            let byte = &mut bytes[(offset / 8) as usize];
             *byte = if is_set { *byte | mask } else { *byte & !mask };
         }
     }
@@ -315,6 +343,7 @@ impl Field {
         if (least..=most).contains(&value) {
             return Some(value);
         }
+
         match overflow {
             Overflow::Wrap => Some(self.of_bits(value as u64)),
             Overflow::Saturate => Some(value.clamp(least, most)),
@@ -331,6 +360,7 @@ fn field_kind(kind: &[u8]) -> Result<(u32, bool), WireError> {
         [b'u', digits @ ..] => (false, digits),
         _ => return Err(invalid()),
     };
+
     let most = if is_signed { 64 } else { 63 };
     let width = parse_integer(digits).filter(|width| (1..=most).contains(width)).ok_or_else(invalid)?;
     Ok((width as u32, is_signed))
@@ -367,7 +397,8 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
                 return Err(error("BITFIELD_RO only supports the GET subcommand"));
             }
             let number = parse_integer(context.arg(at + 3)).ok_or(WireError::NotInteger)?;
-            acts.push((field, if is(arg, "set") { Act::Set(number) } else { Act::Add(number) }, overflow));
+            let act = if is(arg, "set") { Act::Set(number) } else { Act::Add(number) };
+            acts.push((field, act, overflow));
             at += 4;
         } else if is(arg, "overflow") && left >= 1 {
             overflow = match context.arg(at + 1) {
@@ -381,11 +412,13 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
             return Err(WireError::Syntax);
         }
     }
+
     let key = context.arg(1);
     let writes = acts.iter().filter(|act| !matches!(act.1, Act::Get)).map(|act| act.0.bytes()).max();
     if writes.is_some_and(|bytes| bytes > STRING_BYTES_MAX) {
         return Err(error("bit offset is not an integer or out of range"));
     }
+
     let results: Vec<Option<i128>> = match writes {
         None => {
             let mut guard = context.lock(key);
@@ -409,6 +442,7 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
                         Act::Set(number) => (i128::from(*number), true),
                         Act::Add(by) => (before + i128::from(*by), false),
                     };
+
                     let after = field.fitted(value, *overflow)?;
                     field.set(bytes, after);
                     Some(if returns_previous { before } else { after })
@@ -417,6 +451,7 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
             })?
         }
     };
+
     context.reply.array(results.len());
     for result in results {
         match result {

@@ -32,10 +32,12 @@ impl Context<'_> {
     /// Parses a timeout in seconds and returns its deadline on the monotonic clock, or `None` to block indefinitely.
     pub fn until(&self, text: &[u8]) -> Result<Option<Duration>, WireError> {
         let Some(timeout) = timeout_of(text)? else { return Ok(None) };
+
         // Redis rejects a deadline that overflows `i64` Unix milliseconds.
         let ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let ends = self.now_ms.checked_add(ms).and_then(|end| i64::try_from(end).ok());
         ends.ok_or_else(|| error("timeout is out of range"))?;
+
         Ok((self.keyspace.monotonic)().checked_add(timeout))
     }
 
@@ -60,11 +62,13 @@ fn pop_first(
 ) -> Result<(), WireError> {
     let until = context.until(context.arg(context.args.len() - 1))?;
     let keys: Vec<&[u8]> = context.args.iter().take(context.args.len() - 1).skip(1).collect();
+
     for key in &keys {
         if !context.is_promised(key) && pop(context, key)? {
             return Ok(());
         }
     }
+
     context.reply.null_array();
     context.wait_for(kind, &keys, until);
     Ok(())
@@ -75,6 +79,7 @@ fn pop(context: &mut Context<'_>, end: ListEnd) -> Result<(), WireError> {
         let events = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), end.popped());
         let popped = context.shrink(key, Kind::List, events, |list| Ok(end.pop(list, 1)))?;
         let Some(item) = popped.first() else { return Ok(false) };
+
         context.reply.array(2);
         context.reply.bulk(key);
         context.reply.bulk(item);
@@ -99,13 +104,15 @@ fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd, until: Optio
     } else if list::move_item(context, from, to)? {
         return Ok(());
     }
+
     context.wait_for(Kind::List, &[source], until);
     Ok(())
 }
 
 /// Implements `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`.
 pub fn blmove(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (from, to) = (ListEnd::parse(context.arg(3))?, ListEnd::parse(context.arg(4))?);
+    let from = ListEnd::parse(context.arg(3))?;
+    let to = ListEnd::parse(context.arg(4))?;
     let until = context.until(context.arg(5))?;
     move_item(context, from, to, until)
 }
@@ -129,6 +136,7 @@ fn pop_scored(context: &mut Context<'_>, is_highest: bool) -> Result<(), WireErr
     pop_first(context, Kind::SortedSet, |context, key| {
         let popped = sorted_set::take_ends(context, key, 1, is_highest)?.pop();
         let Some((member, score)) = popped else { return Ok(false) };
+
         context.reply.array(3);
         context.reply.bulk(key);
         context.reply.bulk(member);

@@ -96,6 +96,7 @@ pub(super) fn parse_double(text: &[u8]) -> Option<f64> {
     if text.is_empty() || text.len() >= TEXT_BYTES_MAX || text[0].is_ascii_whitespace() {
         return None;
     }
+
     let value = number_of(text)?;
     let is_too_large = value.is_infinite() && text.iter().any(u8::is_ascii_digit);
     let is_too_small = value == 0.0 && {
@@ -120,6 +121,7 @@ fn number_of(text: &[u8]) -> Option<f64> {
     if text.len() - unsigned.len() > 1 {
         return None;
     }
+
     if unsigned.starts_with("0x") || unsigned.starts_with("0X") {
         return Extended::parse(text.as_bytes()).map(Extended::to_f64);
     }
@@ -211,6 +213,7 @@ impl<'a> Context<'a> {
             |removed| when(*removed > 0, names),
             |edit| Ok(elements.iter().filter(|element| remove(edit, element)).count()),
         )?;
+
         self.reply.integer(removed as i64);
         Ok(())
     }
@@ -246,6 +249,7 @@ impl<'a> Context<'a> {
         let namespace = self.namespace_of(key);
         let expires_at_ms = self.expiry_of_write(namespace, None);
         let place = (self.database, key);
+
         let mut key_change = KeyChange::Same;
         let changed = guard.edit(place, kind, namespace, expires_at_ms, reserve, self.now_ms, |edit| {
             let was_empty = edit.is_empty();
@@ -257,9 +261,11 @@ impl<'a> Context<'a> {
             };
             result
         });
+
         if changed.is_ok() && matches!(key_change, KeyChange::New) {
             self.check_stored_fill(guard, key, true)?;
         }
+
         match changed {
             Ok(result) => result.map(|result| (result, key_change)),
             Err(Unedited::WrongKind) => Err(WireError::WrongType),
@@ -273,7 +279,9 @@ impl<'a> Context<'a> {
         if key_change == KeyChange::New {
             self.notify(EventClass::NEW, "new", key);
         }
-        names.iter().for_each(|name| self.notify(class_of(kind), name, key));
+        for name in names {
+            self.notify(class_of(kind), name, key);
+        }
         if key_change == KeyChange::Gone {
             self.notify(EventClass::GENERIC, "del", key);
         }
@@ -291,6 +299,7 @@ impl<'a> Context<'a> {
     pub fn store_collection(&self, key: &[u8], value: Option<Value>, event: &'static str) -> Result<(), WireError> {
         let Some(value) = value else { return self.delete_for_nothing(key) };
         let class = class_of(value.kind());
+
         // Hold the lock while emitting the events.
         let (_guard, is_new) = self.put_collection(key, value, None, NewTags::default())?;
         if is_new {
@@ -319,10 +328,12 @@ impl<'a> Context<'a> {
         tags: NewTags,
     ) -> Result<(Guard<'a>, bool), WireError> {
         self.may_have_collections()?;
+
         let namespace = self.namespace_of(key);
-        let mut guard =
-            self.reserve_and_lock(key, namespace, ValueRef::from(&value).beside_key().len() + tags.bytes_needed())?;
+        let reserve = ValueRef::from(&value).beside_key().len() + tags.bytes_needed();
+        let mut guard = self.reserve_and_lock(key, namespace, reserve)?;
         let is_new = self.keyspace.events.are_watched() && guard.peek(self.database, key, self.now_ms).is_none();
+
         let expires_at_ms = self.expiry_of_write(namespace, requested_ms);
         tags.give(self, &mut guard, key);
         let set = guard.set_value(self.database, key, value, expires_at_ms, namespace, self.now_ms);
@@ -386,6 +397,7 @@ impl<'a> ScanOptions<'a> {
                 walk.has_no_values = true;
                 continue;
             }
+
             let value = argv.next().ok_or(WireError::Syntax)?;
             if is(arg, "count") {
                 let requested = parse_integer(value).ok_or(WireError::NotInteger)?;
@@ -407,13 +419,15 @@ impl<'a> ScanOptions<'a> {
         reply: &mut Reply<'_>,
         step: impl FnOnce(&ScanOptions<'a>, &mut dyn FnMut(ScannedElement<'_>)) -> u64,
     ) {
-        let (mut found, mut count) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut count = 0;
         let mut items = Reply::new(&mut found, reply.version());
         let next = step(self, &mut |met| {
             let (ScannedElement::Field(key, _) | ScannedElement::Member(key) | ScannedElement::Scored(key, _)) = met;
             if self.pattern.is_some_and(|pattern| !glob::matches(pattern, key, Case::Sensitive)) {
                 return;
             }
+
             items.bulk(key);
             count += 1;
             match met {
@@ -430,6 +444,7 @@ impl<'a> ScanOptions<'a> {
                 ScannedElement::Field(..) | ScannedElement::Member(_) => {}
             }
         });
+
         reply.array(2);
         reply.bulk_display(&next);
         reply.array(count);
@@ -447,6 +462,7 @@ pub(super) fn parse_draws(text: &[u8], are_pairs: bool) -> Result<i64, WireError
     if are_pairs && !(-(i64::MAX / 2)..=i64::MAX / 2).contains(&count) {
         return Err(error("value is out of range"));
     }
+
     Ok(count.max(-DRAWN_MAX))
 }
 
@@ -457,6 +473,7 @@ pub(super) fn distinct(count: usize, below: usize, rng: &mut dyn FnMut() -> u64)
         let other = place + (rng() % (below - place) as u64) as usize;
         all.swap(place, other);
     }
+
     all.truncate(count);
     all
 }

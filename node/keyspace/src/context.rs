@@ -316,12 +316,14 @@ impl<'a> Context<'a> {
         if expires_at_ms.is_some_and(|at| at <= self.now_ms) {
             return guard.remove(self.database, key, self.now_ms).map(|_| ()).map_err(refused);
         }
+
         let is_new = self.keyspace.events.are_watched()
             && self.keyspace.events.is_of_use(EventClass::NEW)
             && guard.peek(self.database, key, self.now_ms).is_none();
         if is_new {
             self.note(EventClass::NEW, "new", self.database, key);
         }
+
         let set = guard.set(self.database, key, value, expires_at_ms, namespace, self.now_ms);
         set.map_err(refused)
     }
@@ -365,6 +367,7 @@ impl<'a> Context<'a> {
         let spec = self.namespace(namespace);
         let default = spec.default_ttl_ms.map(|ttl| self.now_ms.saturating_add(ttl));
         let expires_at_ms = self.expiry_within(namespace, requested_ms.or(default))?;
+
         let Some(percent) = spec.ttl_jitter_percent else { return Some(expires_at_ms) };
         let most = (u128::from(expires_at_ms.saturating_sub(self.now_ms)) * u128::from(percent) / 100) as u64;
         Some(expires_at_ms - self.keyspace.random.draw() % (most + 1))

@@ -33,6 +33,7 @@ fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
         Kind::Stream => dcache_rdb::RdbKind::Stream,
         _ => dcache_rdb::RdbKind::String,
     };
+
     let mut writer = ValueWriter::new(kind, RdbVersion::REDIS_7_4);
     if let Some(text) = value.as_string() {
         writer.text(text);
@@ -49,6 +50,7 @@ fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
             _ => {}
         });
     }
+
     of_value(writer.finish())
 }
 
@@ -56,6 +58,7 @@ fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
 pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
     // Never dump a stale value, because it would be restored elsewhere as a fresh one.
     context.only_reads = false;
+
     let key = context.arg(1);
     let mut guard = context.lock(key);
     match context.value(&mut guard, key) {
@@ -80,6 +83,7 @@ fn restored(context: &Context<'_>, body: &[u8], version: RdbVersion) -> Option<O
         dcache_rdb::RdbKind::Hash => Kind::Hash,
         dcache_rdb::RdbKind::Stream => Kind::Stream,
     };
+
     let mut is_whole = true;
     let epoch_ms = context.keyspace.unix.epoch_ms();
     let value = context.build(kind, |edit| {
@@ -110,6 +114,7 @@ fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, epoch_ms: i64) -> Optio
             _ => return None,
         }
     }
+
     // An empty collection is invalid, unless it is a hash whose fields have all expired.
     (!edit.is_empty() || has_expired).then_some(())
 }
@@ -120,8 +125,13 @@ const IDLE_MS_MAX: u64 = u32::MAX as u64;
 /// Implements `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`, plus dcache's
 /// `TAGHASHES` and `TAGDUMP` options.
 pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, payload) = (context.arg(1), context.arg(3));
-    let (mut replaces, mut is_absolute, mut used, mut tags) = (false, false, None, NewTags::default());
+    let key = context.arg(1);
+    let payload = context.arg(3);
+
+    let mut replaces = false;
+    let mut is_absolute = false;
+    let mut used = None;
+    let mut tags = NewTags::default();
     let mut args = context.args.iter().skip(4);
     while let Some(arg) = args.next() {
         if is(arg, "replace") {
@@ -157,10 +167,12 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
     let tags = tags.with_those_of(context, [])?;
+
     let is_there = || context.lock(key).peek(context.database, key, context.now_ms).is_some();
     if !replaces && is_there() {
         return Err(WireError::Other("BUSYKEY Target key name already exists.".into()));
     }
+
     let ttl = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let ttl = u64::try_from(ttl).map_err(|_| error("Invalid TTL value, must be >= 0"))?;
     let (body, version) = body_of(payload).map_err(error)?;
@@ -170,6 +182,7 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
         (at_ms, true) => Some(at_ms.saturating_add_signed(context.keyspace.unix.epoch_ms())),
         (ttl, false) => Some(context.now_ms.saturating_add(ttl)),
     };
+
     match value.filter(|_| requested_ms.is_none_or(|at| at > context.now_ms)) {
         None => context.delete_for_nothing(key)?,
         Some(Value::String(text)) => {
@@ -189,6 +202,7 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
             context.notify(EventClass::GENERIC, "restore", key);
         }
     }
+
     let namespace = context.namespace_of(key);
     if is_absolute && requested_ms.is_some() && context.namespace(namespace).ttl_jitter_percent.is_some() {
         // An absolute expiry belongs to a value that already existed, so remove the jitter. `EXPIRE` applies none
@@ -199,6 +213,7 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
     if let Some(used) = used {
         context.lock(key).set_use(context.database, key, used, context.now_ms);
     }
+
     context.reply.ok();
     Ok(())
 }

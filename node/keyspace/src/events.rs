@@ -207,7 +207,7 @@ impl Events {
     /// Returns whether an event of `class` would be published or would invalidate a client-side cache.
     pub fn is_of_use(&self, class: EventClass) -> bool {
         let is_published = self.has(WatchReason::PUBLISHED) && self.wanted().has(class);
-        is_published || class.is_change() && self.has(WatchReason::TRACKED)
+        is_published || (class.is_change() && self.has(WatchReason::TRACKED))
     }
 
     /// Queues an event, or flags a loss if the queue is full. Safe to call under any lock, because the queue's mutex is

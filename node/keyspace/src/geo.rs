@@ -54,7 +54,8 @@ fn gather(x: u64) -> u32 {
 
 fn encode_within(place: Coordinates, steps: u32, latitude_max: f64) -> GeoCell {
     let part = |value: f64, max: f64| ((value + max) / (2.0 * max) * (1u64 << steps) as f64) as u32;
-    let (latitude, longitude) = (part(place.latitude, latitude_max), part(place.longitude, LONGITUDE_MAX));
+    let latitude = part(place.latitude, latitude_max);
+    let longitude = part(place.longitude, LONGITUDE_MAX);
     GeoCell { bits: spread(latitude) | spread(longitude) << 1, steps }
 }
 
@@ -66,7 +67,9 @@ impl GeoCell {
     /// Returns the cell's south-west and north-east corners.
     fn area(self) -> (Coordinates, Coordinates) {
         let scale = (1u64 << self.steps) as f64;
-        let (latitude, longitude) = (f64::from(gather(self.bits)), f64::from(gather(self.bits >> 1)));
+        let latitude = f64::from(gather(self.bits));
+        let longitude = f64::from(gather(self.bits >> 1));
+
         let at = |part: f64, max: f64| -max + part / scale * (2.0 * max);
         let corner = |more: f64| Coordinates {
             longitude: at(longitude + more, LONGITUDE_MAX),
@@ -103,11 +106,13 @@ fn place_of(score: f64) -> Coordinates {
 }
 
 fn distance(one: Coordinates, other: Coordinates) -> f64 {
-    let (latitude, other_latitude) = (one.latitude.to_radians(), other.latitude.to_radians());
+    let latitude = one.latitude.to_radians();
+    let other_latitude = other.latitude.to_radians();
     let v = ((other.longitude.to_radians() - one.longitude.to_radians()) / 2.0).sin();
     if v == 0.0 {
         return EARTH_RADIUS_M * (other_latitude - latitude).abs();
     }
+
     let u = ((other_latitude - latitude) / 2.0).sin();
     let a = u * u + latitude.cos() * other_latitude.cos() * v * v;
     2.0 * EARTH_RADIUS_M * a.sqrt().asin()
@@ -152,19 +157,24 @@ pub fn geoadd(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         at += 1;
     }
+
     let rest = context.args.from(at);
     if rest.is_empty() || !rest.len().is_multiple_of(3) || (adding.if_absent && adding.if_present) {
         return Err(WireError::Syntax);
     }
+
     let element = |at: usize| -> Result<(f64, &[u8]), WireError> {
         let cell = encode(parse_place(&rest[at], &rest[at + 1])?, STEPS);
         Ok((cell.bits as f64, rest.get(at + 2).unwrap_or_default()))
     };
     let elements: Vec<(f64, &[u8])> = (0..rest.len()).step_by(3).map(element).collect::<Result<_, _>>()?;
+
     let reserve = bytes_needed(elements.iter().map(|element| element.1));
     let (new, changed) = context
         .edit(context.arg(1), Kind::SortedSet, reserve, Adding::event_names, |set| adding.put_all(set, &elements))?;
-    context.reply.integer((new + if adding.returns_changed { changed } else { 0 }) as i64);
+
+    let count = if adding.returns_changed { new + changed } else { new };
+    context.reply.integer(count as i64);
     Ok(())
 }
 
@@ -173,6 +183,7 @@ pub fn geopos(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let set = context.sorted_set(&mut guard, key)?;
+
     context.reply.array(context.args.len() - 2);
     for member in context.args.iter().skip(2) {
         match set.and_then(|set| set.score(member)) {
@@ -204,6 +215,7 @@ pub fn geodist(context: &mut Context<'_>) -> Result<(), WireError> {
         5 => unit_of(context.arg(4))?,
         _ => return Err(WireError::Syntax),
     };
+
     let mut guard = context.lock(key);
     let set = context.sorted_set(&mut guard, key)?;
     let place = |at: usize| set.and_then(|set| set.score(&context.args[at])).map(place_of);
@@ -220,12 +232,14 @@ pub fn geohash(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let set = context.sorted_set(&mut guard, key)?;
+
     context.reply.array(context.args.len() - 2);
     for member in context.args.iter().skip(2) {
         let Some(score) = set.and_then(|set| set.score(member)) else {
             context.reply.null();
             continue;
         };
+
         // Re-encode for the standard latitude range of ±90°. Only 52 of the 55 bits are known, so the last character is
         // always `0`.
         let bits = encode_within(place_of(score), STEPS, 90.0).bits;
@@ -279,7 +293,9 @@ impl SearchArea {
         let (width, height) = self.extent();
         let latitude = (height / EARTH_RADIUS_M).to_degrees();
         let at = |latitude: f64| (width / EARTH_RADIUS_M / latitude.to_radians().cos()).to_degrees();
-        let (top, bottom) = (at(center.latitude + latitude), at(center.latitude - latitude));
+        let top = at(center.latitude + latitude);
+        let bottom = at(center.latitude - latitude);
+
         // The edge nearer to the pole spans more degrees of longitude.
         let has_pole = center.latitude.abs() + latitude >= 90.0;
         let longitude = match center.latitude < 0.0 {
@@ -287,6 +303,7 @@ impl SearchArea {
             true => bottom,
             false => top,
         };
+
         let corner = |sign: f64| Coordinates {
             longitude: center.longitude + sign * longitude,
             latitude: center.latitude + sign * latitude,
@@ -299,8 +316,10 @@ impl SearchArea {
         let (least, most) = self.bounds(center);
         let mut steps = steps_for(self.radius(), center.latitude);
         let mut cell = encode(center, steps);
+
         let covers = |cell: GeoCell| {
-            let (low, high) = (cell.moved(-1, -1).area().0, cell.moved(1, 1).area().1);
+            let low = cell.moved(-1, -1).area().0;
+            let high = cell.moved(1, 1).area().1;
             // At the edges of the map, neighboring cells wrap around to the opposite side.
             let wraps = |low: f64, high: f64, least: f64, most: f64| low > high || (low <= least && high >= most);
             let (center_low, center_high) = cell.area();
@@ -308,6 +327,7 @@ impl SearchArea {
             let reaches_up = high.latitude >= most.latitude || high.latitude < center_high.latitude;
             let width = 3.0 * (center_high.longitude - center_low.longitude);
             let is_wide = width >= 360.0 || most.longitude - least.longitude <= width * 2.0 / 3.0;
+
             reaches_down
                 && reaches_up
                 && is_wide
@@ -317,14 +337,13 @@ impl SearchArea {
             steps -= 1;
             cell = encode(center, steps);
         }
+
         let (low, high) = cell.area();
-        let (mut south, mut north, mut west, mut east) = (true, true, true, true);
-        if steps >= 2 {
-            south = low.latitude >= least.latitude;
-            north = high.latitude <= most.latitude;
-            west = low.longitude >= least.longitude;
-            east = high.longitude <= most.longitude;
-        }
+        let south = steps < 2 || low.latitude >= least.latitude;
+        let north = steps < 2 || high.latitude <= most.latitude;
+        let west = steps < 2 || low.longitude >= least.longitude;
+        let east = steps < 2 || high.longitude <= most.longitude;
+
         let around = [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)]
             .into_iter()
             .filter(|(x, y)| (*x <= 0 || east) && (*x >= 0 || west) && (*y <= 0 || north) && (*y >= 0 || south));
@@ -344,6 +363,7 @@ fn steps_for(radius: f64, latitude: f64) -> u32 {
     if radius == 0.0 {
         return STEPS;
     }
+
     let mut steps = 1i32;
     let mut reach = radius;
     while reach < MERCATOR_MAX {
@@ -351,6 +371,7 @@ fn steps_for(radius: f64, latitude: f64) -> u32 {
         steps += 1;
     }
     steps -= 2;
+
     // A degree of longitude is shorter near the poles, so use larger cells there.
     if latitude.abs() > 66.0 {
         steps -= 1;
@@ -432,6 +453,7 @@ impl<'a> GeoSearch<'a> {
     ) -> Result<(), WireError> {
         let mut at = 0;
         let stored_by_name = self.target.is_some();
+
         while let Some(argument) = args.get(at) {
             let left = args.len() - at - 1;
             let arg = |index: usize| args.get(at + index).unwrap_or_default();
@@ -519,6 +541,7 @@ impl<'a> GeoSearch<'a> {
                 break;
             }
         }
+
         let order = if self.order == SortOrder::None && self.count > 0 && !self.takes_any {
             SortOrder::Nearest
         } else {
@@ -529,6 +552,7 @@ impl<'a> GeoSearch<'a> {
             SortOrder::Nearest => found.sort_by(|one, other| one.distance.total_cmp(&other.distance)),
             SortOrder::Farthest => found.sort_by(|one, other| other.distance.total_cmp(&one.distance)),
         }
+
         if self.count > 0 {
             found.truncate(self.count);
         }
@@ -543,6 +567,7 @@ impl<'a> GeoSearch<'a> {
         if self.takes_any && self.count == 0 {
             return Err(error("the ANY argument requires COUNT argument"));
         }
+
         let found = {
             let mut guard = context.lock(key);
             match context.sorted_set(&mut guard, key)? {
@@ -553,16 +578,20 @@ impl<'a> GeoSearch<'a> {
                 }
             }
         };
+
         if let Some(target) = self.target {
             let count = found.len();
-            let (by_distance, unit) = (self.stores_distance, self.unit);
+            let by_distance = self.stores_distance;
+            let unit = self.unit;
             let elements =
                 found.into_iter().map(|of| (of.member, if by_distance { of.distance / unit } else { of.score }));
             let event = if is_by_radius(context) { "georadiusstore" } else { "geosearchstore" };
             store(context, target, elements, event)?;
+
             context.reply.integer(count as i64);
             return Ok(());
         }
+
         context.reply.array(found.len());
         let options = usize::from(self.with_distance) + usize::from(self.with_hash) + usize::from(self.with_place);
         for of in found {
@@ -610,14 +639,17 @@ fn search(context: &mut Context<'_>, key_at: usize, target: Option<usize>) -> Re
     let name = String::from_utf8_lossy(context.arg(0)).into_owned();
     let key = context.arg(key_at);
     is_there(context, key)?;
+
     let mut search = GeoSearch { target: target.map(|at| context.arg(at)), ..GeoSearch::new() };
     search.options(context.args.from(key_at + 1), true, false, &|member| place_in(context, key, member))?;
+
     if search.is_uncentered() {
         return Err(error(format!("exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")));
     }
     if search.shape.is_none() {
         return Err(error(format!("exactly one of BYRADIUS and BYBOX can be specified for {name}")));
     }
+
     search.reply(context, key)
 }
 
@@ -641,7 +673,8 @@ fn around_place(context: &mut Context<'_>, may_store: bool) -> Result<(), WireEr
 }
 
 fn around_member(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> {
-    let (key, member) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let member = context.arg(2);
     let mut search = GeoSearch { member: Some(member), center: place_in(context, key, member)?, ..GeoSearch::new() };
     if search.center.is_some() {
         search.radius(context.arg(3), context.arg(4))?;

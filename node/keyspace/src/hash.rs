@@ -38,6 +38,7 @@ fn put_pairs(context: &Context<'_>) -> Result<i64, WireError> {
     if !args.len().is_multiple_of(2) {
         return Err(context.wrong_arity());
     }
+
     context.edit(
         context.arg(1),
         Kind::Hash,
@@ -52,7 +53,9 @@ fn put_pairs(context: &Context<'_>) -> Result<i64, WireError> {
 
 /// Implements `HSETNX key field value`.
 pub fn hsetnx(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (field, value) = (context.arg(2), context.arg(3));
+    let field = context.arg(2);
+    let value = context.arg(3);
+
     let is_set = context.edit(
         context.arg(1),
         Kind::Hash,
@@ -66,13 +69,16 @@ pub fn hsetnx(context: &mut Context<'_>) -> Result<(), WireError> {
             Ok(is_absent)
         },
     )?;
+
     context.reply.integer(i64::from(is_set));
     Ok(())
 }
 
 /// Implements `HGET key field`.
 pub fn hget(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, field) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let field = context.arg(2);
+
     let mut guard = context.lock(key);
     match context.hash(&mut guard, key)?.and_then(|hash| hash.get(field)) {
         Some(value) => context.reply.bulk(value),
@@ -86,6 +92,7 @@ pub fn hmget(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let hash = context.hash(&mut guard, key)?;
+
     context.reply.array(context.args.len() - 2);
     for field in context.args.iter().skip(2) {
         match hash.and_then(|hash| hash.get(field)) {
@@ -101,6 +108,7 @@ pub fn hgetall(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let hash = context.hash(&mut guard, key)?;
+
     context.reply.map(hash.map_or(0, |hash| hash.len()));
     if let Some(hash) = hash {
         hash.each(|field, value| {
@@ -116,8 +124,11 @@ pub fn hkeys(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let hash = context.hash(&mut guard, key)?;
+
     context.reply.array(hash.map_or(0, |hash| hash.len()));
-    hash.into_iter().for_each(|hash| hash.each(|field, _| context.reply.bulk(field)));
+    if let Some(hash) = hash {
+        hash.each(|field, _| context.reply.bulk(field));
+    }
     Ok(())
 }
 
@@ -126,8 +137,11 @@ pub fn hvals(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let hash = context.hash(&mut guard, key)?;
+
     context.reply.array(hash.map_or(0, |hash| hash.len()));
-    hash.into_iter().for_each(|hash| hash.each(|_, value| context.reply.bulk(value)));
+    if let Some(hash) = hash {
+        hash.each(|_, value| context.reply.bulk(value));
+    }
     Ok(())
 }
 
@@ -142,7 +156,9 @@ pub fn hlen(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `HEXISTS key field`.
 pub fn hexists(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, field) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let field = context.arg(2);
+
     let mut guard = context.lock(key);
     let is_there = context.hash(&mut guard, key)?.is_some_and(|hash| hash.get(field).is_some());
     context.reply.integer(i64::from(is_there));
@@ -151,7 +167,9 @@ pub fn hexists(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `HSTRLEN key field`.
 pub fn hstrlen(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, field) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let field = context.arg(2);
+
     let mut guard = context.lock(key);
     let length = context.hash(&mut guard, key)?.and_then(|hash| hash.get(field)).map_or(0, <[u8]>::len);
     context.reply.integer(length as i64);
@@ -167,6 +185,7 @@ pub fn hdel(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn hincrby(context: &mut Context<'_>) -> Result<(), WireError> {
     let field = context.arg(2);
     let by = parse_integer(context.arg(3)).ok_or(WireError::NotInteger)?;
+
     let sum = context.edit(
         context.arg(1),
         Kind::Hash,
@@ -184,6 +203,7 @@ pub fn hincrby(context: &mut Context<'_>) -> Result<(), WireError> {
             Ok(sum)
         },
     )?;
+
     context.reply.integer(sum);
     Ok(())
 }
@@ -195,6 +215,7 @@ pub fn hincrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
     if by.is_infinite() {
         return Err(error("value is NaN or Infinity"));
     }
+
     let sum = context.edit(
         context.arg(1),
         Kind::Hash,
@@ -207,15 +228,18 @@ pub fn hincrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
                 }
                 None => (Extended::parse(b"0").ok_or(WireError::NotFloat)?, None),
             };
+
             let sum = value.plus(by);
             if sum.is_infinite() {
                 return Err(WireError::NanOrInfinity);
             }
+
             let text = sum.to_text();
             hash.put_field(field, text.as_bytes(), expires_at_ms);
             Ok(text)
         },
     )?;
+
     context.reply.bulk(sum);
     Ok(())
 }
@@ -226,6 +250,7 @@ pub fn hscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let hash = context.hash(&mut guard, key)?;
+
     let walk = if hash.is_some() { walk.with_options(context.args, true)? } else { walk };
     walk.reply(&mut context.reply, |walk, visit| hash.map_or(0, |hash| hash.walk(walk.cursor, walk.count, visit)));
     Ok(())
@@ -240,6 +265,7 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.len() > 4 || (context.args.len() == 4 && !has_values) {
         return Err(WireError::Syntax);
     }
+
     let mut rng = context.rng();
     let mut guard = context.lock(key);
     let Some(hash) = context.hash(&mut guard, key)? else {
@@ -249,6 +275,7 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         return Ok(());
     };
+
     if !has_count {
         match hash.draw(&mut rng) {
             Some((field, _)) => context.reply.bulk(field),
@@ -256,6 +283,7 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         return Ok(());
     }
+
     let drawn: Vec<(&[u8], &[u8])> = match usize::try_from(count) {
         Ok(count) if count >= hash.len() => all_of(hash),
         Ok(count) => {
@@ -268,6 +296,7 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
             (0..count.unsigned_abs()).map(|_| all[(rng() % all.len() as u64) as usize]).collect()
         }
     };
+
     let is_nested = has_values && context.reply.version() == Version::Resp3;
     context.reply.array(if has_values && !is_nested { drawn.len() * 2 } else { drawn.len() });
     for (field, value) in drawn {
@@ -299,8 +328,10 @@ fn fields_at<'a>(args: Args<'a>, at: usize, width: usize, no_count: &str) -> Res
     if !args.get(at).is_some_and(|arg| is(arg, "fields")) {
         return Err(error("Mandatory argument FIELDS is missing or not at the right position"));
     }
+
     let count = args.get(at + 1).and_then(parse_integer).filter(|count| *count > 0);
     let count = count.ok_or_else(|| error(no_count))?;
+
     let given: Vec<&[u8]> = args.iter().skip(at + 2).collect();
     match usize::try_from(count).ok().and_then(|count| count.checked_mul(width)) == Some(given.len()) {
         true => Ok(given),
@@ -314,6 +345,7 @@ fn field_expiry(number: &[u8], unit_ms: i64, base_ms: i64, command: &'static str
     if number < 0 {
         return Err(error("invalid expire time, must be >= 0"));
     }
+
     let at_ms = number.checked_mul(unit_ms).and_then(|ms| ms.checked_add(base_ms));
     let at_ms = at_ms.filter(|at| *at <= EXPIRY_MAX_MS).ok_or(WireError::InvalidExpire { command })?;
     Ok(u64::try_from(at_ms).unwrap_or(0))
@@ -352,6 +384,7 @@ fn expire_fields(
     let condition = ["nx", "xx", "gt", "lt"].into_iter().find(|arg| is(condition, arg));
     let at_ms = field_expiry(context.arg(2), unit_ms, base_ms, command)?;
     let fields = fields_at(context.args, if condition.is_some() { 4 } else { 3 }, 1, NO_COUNT)?;
+
     let now_ms = context.now_ms;
     let events = |results: &Vec<i64>| match () {
         _ if results.contains(&2) => &["hdel"][..],
@@ -371,6 +404,7 @@ fn expire_fields(
             if !is_met {
                 return 0;
             }
+
             if at_ms <= now_ms {
                 hash.remove_field(field);
                 return 2;
@@ -381,8 +415,11 @@ fn expire_fields(
         };
         Ok(fields.iter().map(set).collect())
     })?;
+
     context.reply.array(results.len());
-    results.into_iter().for_each(|result| context.reply.integer(result));
+    for result in results {
+        context.reply.integer(result);
+    }
     Ok(())
 }
 
@@ -415,6 +452,7 @@ fn expiry_of_fields(context: &mut Context<'_>, show: impl Fn(u64) -> u64) -> Res
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let hash = context.hash(&mut guard, key)?;
+
     context.reply.array(fields.len());
     for field in fields {
         context.reply.integer(match hash.and_then(|hash| hash.find(field)) {
@@ -429,6 +467,7 @@ fn expiry_of_fields(context: &mut Context<'_>, show: impl Fn(u64) -> u64) -> Res
 /// Implements `HPERSIST key FIELDS numfields field [field ...]`.
 pub fn hpersist(context: &mut Context<'_>) -> Result<(), WireError> {
     let fields = fields_at(context.args, 2, 1, NO_COUNT)?;
+
     let events = |results: &Vec<i64>| when(results.contains(&1), &["hpersist"]);
     let results: Vec<i64> = context.shrink(context.arg(1), Kind::Hash, events, |hash| {
         let persist = |field: &&[u8]| match hash_of(hash).find(field) {
@@ -442,8 +481,11 @@ pub fn hpersist(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         Ok(fields.iter().map(persist).collect())
     })?;
+
     context.reply.array(results.len());
-    results.into_iter().for_each(|result| context.reply.integer(result));
+    for result in results {
+        context.reply.integer(result);
+    }
     Ok(())
 }
 
@@ -466,11 +508,14 @@ impl Lasting {
             condition: None,
             fields_at: context.args.len(),
         };
+
         let mut at = 2;
         while let Some(arg) = context.args.get(at) {
             let is_free = lasting.expires_at_ms.is_none() && !lasting.persists && !lasting.keeps;
-            let (now_ms, epoch_ms) = (context.now_ms as i64, context.keyspace.unix.epoch_ms());
+            let now_ms = context.now_ms as i64;
+            let epoch_ms = context.keyspace.unix.epoch_ms();
             let units = [("ex", 1000, now_ms), ("px", 1, now_ms), ("exat", 1000, epoch_ms), ("pxat", 1, epoch_ms)];
+
             if is(arg, "fields") {
                 lasting.fields_at = at;
                 break;
@@ -491,6 +536,7 @@ impl Lasting {
             }
             at += 1;
         }
+
         Ok(lasting)
     }
 }
@@ -499,6 +545,7 @@ impl Lasting {
 pub fn hgetex(context: &mut Context<'_>) -> Result<(), WireError> {
     let lasting = Lasting::parse(context, false)?;
     let fields = fields_at(context.args, lasting.fields_at, 1, NO_POSITIVE_COUNT)?;
+
     let now_ms = context.now_ms;
     let events = |(_, names): &(Vec<Option<Vec<u8>>>, EventNames)| *names;
     let (values, _) = context.edit(context.arg(1), Kind::Hash, fields.len() * 72, events, |hash| {
@@ -525,6 +572,7 @@ pub fn hgetex(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         Ok((fields.iter().map(get).collect(), names))
     })?;
+
     reply_values(context, values);
     Ok(())
 }
@@ -543,6 +591,7 @@ fn reply_values(context: &mut Context<'_>, values: Vec<Option<Vec<u8>>>) {
 pub fn hsetex(context: &mut Context<'_>) -> Result<(), WireError> {
     let lasting = Lasting::parse(context, true)?;
     let pairs = fields_at(context.args, lasting.fields_at, 2, "invalid number of fields")?;
+
     let now_ms = context.now_ms;
     let events = |is_set: &bool| match lasting.expires_at_ms {
         _ if !is_set => &[][..],
@@ -557,6 +606,7 @@ pub fn hsetex(context: &mut Context<'_>) -> Result<(), WireError> {
             Some(_) => pairs.chunks(2).all(is_there),
             None => true,
         };
+
         if is_met {
             for pair in pairs.chunks(2) {
                 let kept = if lasting.keeps { hash_of(hash).find(pair[0]).and_then(|found| found.1) } else { None };
@@ -568,6 +618,7 @@ pub fn hsetex(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         Ok(is_met)
     })?;
+
     context.reply.integer(i64::from(is_set));
     Ok(())
 }
@@ -575,15 +626,19 @@ pub fn hsetex(context: &mut Context<'_>) -> Result<(), WireError> {
 /// Implements `HGETDEL key FIELDS numfields field [field ...]`.
 pub fn hgetdel(context: &mut Context<'_>) -> Result<(), WireError> {
     let fields = fields_at(context.args, 2, 1, NO_POSITIVE_COUNT)?;
+
     let events = |values: &Vec<Option<Vec<u8>>>| when(values.iter().any(Option::is_some), &["hdel"]);
     let values = context.shrink(context.arg(1), Kind::Hash, events, |hash| {
         let take = |field: &&[u8]| {
             let value = hash_of(hash).get(field).map(<[u8]>::to_vec);
-            value.is_some().then(|| hash.remove_field(field));
+            if value.is_some() {
+                hash.remove_field(field);
+            }
             value
         };
         Ok(fields.iter().map(take).collect())
     })?;
+
     reply_values(context, values);
     Ok(())
 }

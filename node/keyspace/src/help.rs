@@ -15,5 +15,7 @@ pub fn of(reply: &mut Reply<'_>, container: &str, subcommands: &[(&str, &str)]) 
 /// Writes preformatted help lines as an array of simple strings.
 pub fn lines(reply: &mut Reply<'_>, lines: &[&str]) {
     reply.array(lines.len());
-    lines.iter().for_each(|line| reply.simple(line));
+    for line in lines {
+        reply.simple(line);
+    }
 }

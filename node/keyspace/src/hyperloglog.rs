@@ -34,18 +34,22 @@ fn read(text: &[u8]) -> Option<Result<Registers, WireError>> {
     if text.len() < HEAD || &text[..4] != b"HYLL" || text[4] > 1 || (text[4] == 0 && text.len() != DENSE_BYTES) {
         return None;
     }
+
     let mut registers: Registers = Box::new([0; REGISTERS]);
     let body = &text[HEAD..];
     if text[4] == 0 {
         for (index, register) in registers.iter_mut().enumerate() {
-            let (byte, shift) = (index * 6 / 8, index * 6 % 8);
+            let byte = index * 6 / 8;
+            let shift = index * 6 % 8;
             let pair = u16::from(body[byte]) | u16::from(body.get(byte + 1).copied().unwrap_or(0)) << 8;
             *register = (pair >> shift) as u8 & 63;
         }
         return Some(Ok(registers));
     }
+
     let corrupt = || Some(Err(WireError::Other("INVALIDOBJ Corrupted HLL object detected".into())));
-    let (mut index, mut at) = (0, 0);
+    let mut index = 0;
+    let mut at = 0;
     while at < body.len() {
         let (value, count) = match body[at] {
             byte @ 0..0x40 => (0, usize::from(byte & 63) + 1),
@@ -56,10 +60,13 @@ fn read(text: &[u8]) -> Option<Result<Registers, WireError>> {
             }
             byte => ((byte >> 2 & 31) + 1, usize::from(byte & 3) + 1),
         };
+
         let Some(run) = registers.get_mut(index..index + count) else { return corrupt() };
         run.fill(value);
-        (index, at) = (index + count, at + 1);
+        index += count;
+        at += 1;
     }
+
     if index == REGISTERS { Some(Ok(registers)) } else { corrupt() }
 }
 
@@ -87,9 +94,11 @@ fn write(registers: &[u8; REGISTERS], may_be_sparse: bool) -> Vec<u8> {
         text.truncate(HEAD);
         text[4] = 0;
     }
+
     text.resize(DENSE_BYTES, 0);
     for (index, value) in registers.iter().enumerate() {
-        let (byte, shift) = (HEAD + index * 6 / 8, index * 6 % 8);
+        let byte = HEAD + index * 6 / 8;
+        let shift = index * 6 % 8;
         let pair = u16::from(*value) << shift;
         text[byte] |= pair as u8;
         if shift > 2 {
@@ -103,6 +112,7 @@ fn write(registers: &[u8; REGISTERS], may_be_sparse: bool) -> Vec<u8> {
 fn hash(bytes: &[u8]) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     let mut hash = 0xadc8_3b19u64 ^ (bytes.len() as u64).wrapping_mul(M);
+
     let chunks = bytes.chunks_exact(8);
     let rest = chunks.remainder();
     for chunk in chunks {
@@ -110,10 +120,12 @@ fn hash(bytes: &[u8]) -> u64 {
         k = (k ^ k >> 47).wrapping_mul(M);
         hash = (hash ^ k).wrapping_mul(M);
     }
+
     if !rest.is_empty() {
         let tail = rest.iter().rev().fold(0u64, |word, byte| word << 8 | u64::from(*byte));
         hash = (hash ^ tail).wrapping_mul(M);
     }
+
     hash = (hash ^ hash >> 47).wrapping_mul(M);
     hash ^ hash >> 47
 }
@@ -127,13 +139,17 @@ fn place_of(element: &[u8]) -> (usize, u8) {
 
 fn estimate(registers: &[u8; REGISTERS]) -> u64 {
     let mut counts = [0u32; 64];
-    registers.iter().for_each(|value| counts[usize::from(*value)] += 1);
+    for value in registers {
+        counts[usize::from(*value)] += 1;
+    }
+
     let m = REGISTERS as f64;
     let mut z = m * tau((m - f64::from(counts[RANKS + 1])) / m);
     for count in counts[1..=RANKS].iter().rev() {
         z = (z + f64::from(*count)) * 0.5;
     }
     z += m * sigma(f64::from(counts[0]) / m);
+
     const ALPHA: f64 = 0.721_347_520_444_481_7;
     (ALPHA * m * m / z).round() as u64
 }
@@ -142,7 +158,9 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut y, mut z) = (1.0, 1.0 - x);
+
+    let mut y = 1.0;
+    let mut z = 1.0 - x;
     loop {
         x = x.sqrt();
         let before = z;
@@ -158,7 +176,9 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut y, mut z) = (1.0, x);
+
+    let mut y = 1.0;
+    let mut z = x;
     loop {
         x *= x;
         let before = z;
@@ -189,6 +209,7 @@ pub fn pfadd(context: &mut Context<'_>) -> Result<(), WireError> {
             Some(entry) => (registers_of(entry.value())?, is_sparse(entry.value()), entry.expires_at_ms(), false),
             None => (Box::new([0; REGISTERS]), true, context.expiry_of_write(namespace, None), true),
         };
+
     for element in context.args.iter().skip(2) {
         let (place, rank) = place_of(element);
         if registers[place] < rank {
@@ -196,11 +217,13 @@ pub fn pfadd(context: &mut Context<'_>) -> Result<(), WireError> {
             is_changed = true;
         }
     }
+
     if is_changed {
         let text = write(&registers, may_be_sparse);
         context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
         context.notify(EventClass::STRING, "pfadd", key);
     }
+
     context.reply.integer(i64::from(is_changed));
     Ok(())
 }
@@ -219,7 +242,9 @@ fn union<'a>(context: &Context<'_>, keys: impl Iterator<Item = &'a [u8]>) -> Res
 }
 
 fn merge(into: &mut [u8; REGISTERS], from: &[u8; REGISTERS]) {
-    into.iter_mut().zip(from).for_each(|(one, other)| *one = (*one).max(*other));
+    for (one, other) in into.iter_mut().zip(from) {
+        *one = (*one).max(*other);
+    }
 }
 
 /// Implements `PFCOUNT key [key ...]`.
@@ -233,6 +258,7 @@ pub fn pfcount(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn pfmerge(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let (mut registers, mut is_dense) = union(context, context.args.iter().skip(2))?;
+
     let namespace = context.namespace_of(key);
     // Read the destination under the same lock as the write, so that a concurrent `PFADD` is not lost.
     let mut guard = context.reserve_and_lock(key, namespace, DENSE_BYTES)?;
@@ -240,6 +266,7 @@ pub fn pfmerge(context: &mut Context<'_>) -> Result<(), WireError> {
         merge(&mut registers, &*registers_of(value)?);
         is_dense |= !is_sparse(value);
     }
+
     let text = write(&registers, !is_dense);
     let expires_at_ms = match guard.peek(context.database, key, context.now_ms) {
         Some(entry) => entry.expires_at_ms(),
@@ -247,6 +274,7 @@ pub fn pfmerge(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
     context.notify(EventClass::STRING, "pfadd", key);
+
     context.reply.ok();
     Ok(())
 }

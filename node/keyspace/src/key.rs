@@ -38,6 +38,7 @@ pub fn del(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         count += i64::from(is_gone);
     }
+
     context.reply.integer(count);
     Ok(())
 }
@@ -101,6 +102,7 @@ fn expire_at(context: &mut Context<'_>, unit_ms: i64, base_ms: i64, command: &'s
     let at_ms = number.checked_mul(unit_ms).and_then(|ms| ms.checked_add(base_ms));
     let at_ms = u64::try_from(at_ms.ok_or(WireError::InvalidExpire { command })?).unwrap_or(0);
     let at_ms = context.expiry_within(context.namespace_of(key), Some(at_ms)).unwrap_or(at_ms);
+
     let mut guard = context.lock(key);
     let now = guard.peek(context.database, key, context.now_ms).map(|entry| entry.expires_at_ms());
     let is_set = now.is_some_and(|now| only.allows(now, at_ms));
@@ -110,6 +112,7 @@ fn expire_at(context: &mut Context<'_>, unit_ms: i64, base_ms: i64, command: &'s
     } else if now.is_none() && at_ms <= context.now_ms {
         context.remove_stale(&mut guard, key)?;
     }
+
     context.reply.integer(i64::from(is_set));
     Ok(())
 }
@@ -137,6 +140,7 @@ impl ExpireOnly {
             };
             *condition = true;
         }
+
         if only.if_none && (only.if_some || only.if_later || only.if_earlier) {
             return Err(other("NX and XX, GT or LT options at the same time are not compatible"));
         }
@@ -147,10 +151,10 @@ impl ExpireOnly {
     }
 
     fn allows(&self, now: Option<u64>, next_ms: u64) -> bool {
-        !(self.if_none && now.is_some()
-            || self.if_some && now.is_none()
-            || self.if_later && now.is_none_or(|now| next_ms <= now)
-            || self.if_earlier && now.is_some_and(|now| next_ms >= now))
+        !((self.if_none && now.is_some())
+            || (self.if_some && now.is_none())
+            || (self.if_later && now.is_none_or(|now| next_ms <= now))
+            || (self.if_earlier && now.is_some_and(|now| next_ms >= now)))
     }
 }
 
@@ -198,6 +202,7 @@ fn expiry_of(context: &mut Context<'_>, show: impl Fn(u64) -> u64) -> Result<(),
 pub fn persist(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let longest = context.expiry_within(context.namespace_of(key), None);
+
     let mut guard = context.lock(key);
     let had_expiry =
         guard.peek(context.database, key, context.now_ms).is_some_and(|entry| entry.expires_at_ms().is_some());
@@ -205,6 +210,7 @@ pub fn persist(context: &mut Context<'_>) -> Result<(), WireError> {
         context.expire(&mut guard, key, longest)?;
         context.notify(EventClass::GENERIC, "persist", key);
     }
+
     context.reply.integer(i64::from(had_expiry));
     Ok(())
 }
@@ -212,8 +218,10 @@ pub fn persist(context: &mut Context<'_>) -> Result<(), WireError> {
 /// Implements `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]` for this node's keys.
 pub fn scan(context: &mut Context<'_>) -> Result<(), WireError> {
     let cursor = parse_cursor(context.arg(1)).ok_or(WireError::InvalidCursor)?;
+
     let mut count = SCAN_COUNT_DEFAULT;
-    let (mut pattern, mut kind) = (None, None);
+    let mut pattern = None;
+    let mut kind = None;
     let mut args = context.args.iter().skip(2);
     while let Some(arg) = args.next() {
         let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
@@ -231,6 +239,7 @@ pub fn scan(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(WireError::Syntax);
         }
     }
+
     let mut found = Vec::new();
     let next = walk(context, cursor, count, &mut |key, value| {
         let is_kind = kind.is_none_or(|kind| value.kind().name().as_bytes().eq_ignore_ascii_case(kind));
@@ -238,10 +247,13 @@ pub fn scan(context: &mut Context<'_>) -> Result<(), WireError> {
             found.push(key.to_vec());
         }
     });
+
     context.reply.array(2);
     context.reply.bulk_display(&next);
     context.reply.array(found.len());
-    found.iter().for_each(|key| context.reply.bulk(key));
+    for key in &found {
+        context.reply.bulk(key);
+    }
     Ok(())
 }
 
@@ -257,7 +269,9 @@ pub fn parse_cursor(text: &[u8]) -> Option<u64> {
 /// see. Returns the next cursor, or 0 at the end.
 fn walk(context: &Context<'_>, mut cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8], ValueRef<'_>)) -> u64 {
     let mut left = count;
-    let (shown, is_served) = (context.shown(), |slot| context.is_mine(slot));
+    let shown = context.shown();
+    let is_served = |slot| context.is_mine(slot);
+
     while left > 0 {
         let step = left.min(VISITS_PER_LOCK);
         cursor = context.keyspace.engine.scan_slots(&is_served, cursor, step, context.now_ms, &mut |entry| {
@@ -284,10 +298,14 @@ pub fn keys(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     });
     debug_assert_eq!(end, 0, "a scan of usize::MAX entries reaches the end");
+
     found.sort_unstable();
     found.dedup();
+
     context.reply.array(found.len());
-    found.iter().for_each(|key| context.reply.bulk(key));
+    for key in &found {
+        context.reply.bulk(key);
+    }
     Ok(())
 }
 
@@ -297,9 +315,11 @@ pub fn randomkey(context: &mut Context<'_>) -> Result<(), WireError> {
     let shown = context.shown();
     let drawn =
         (0..DRAWS_MAX).map_while(draw).find(|key| context.is_mine(context.slot_of(key).number()) && shown.has(key));
+
     // A restricted client may see only a few of many keys, so fall back to a scan.
     let drawn =
         drawn.or_else(|| (!shown.is_everything()).then(|| shown_from(context, context.keyspace.random.draw()))?);
+
     match drawn {
         Some(key) => context.reply.bulk(key),
         None => context.reply.null(),
@@ -367,7 +387,9 @@ pub fn renamenx(context: &mut Context<'_>) -> Result<(), WireError> {
 /// Moves the value, expiry and tags to the target key, and returns whether it did. A large collection is moved rather
 /// than copied, so its memory is not needed twice.
 fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
-    let (source, target) = (context.arg(1), context.arg(2));
+    let source = context.arg(1);
+    let target = context.arg(2);
+
     let is_there = |guard: &mut Guard<'_>, key: &[u8]| guard.peek(context.database, key, context.now_ms).is_some();
     let mut guard = context.lock(source);
     if !is_there(&mut guard, source) {
@@ -375,13 +397,16 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
         return Err(WireError::NoSuchKey);
     }
     drop(guard);
+
     if source == target {
         return Ok(replaces);
     }
+
     let namespace = context.namespace_of(target);
     if context.slot_of(source) != context.slot_of(target) {
         return rename_between_slots(context, replaces, namespace);
     }
+
     // A large collection keeps its allocation, so reserve only the bytes stored beside the key.
     let bytes_of = |value: ValueRef<'_>| value.beside_key().len();
     let visited = context.lock(source).peek(context.database, source, context.now_ms).map(|e| bytes_of(e.value()));
@@ -389,30 +414,38 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     if !replaces && is_there(&mut guard, target) {
         return Ok(false);
     }
+
     let is_large = |value: ValueRef<'_>| matches!(value, ValueRef::Large(_));
     if guard.peek(context.database, source, context.now_ms).is_some_and(|entry| is_large(entry.value())) {
         return rename_large(context, &mut guard, namespace);
     }
+
     let (value, expires_at_ms) = read_value(context, &mut guard, source)?;
     let tags = guard.tags(context.database, source, context.now_ms);
     guard.tag_as(Tags::of_entry(&tags));
+
     // Write the target before deleting the source, so that a rejected write loses nothing.
     let expires_at_ms = context.expiry_within(namespace, expires_at_ms);
     let set = guard.set(context.database, target, (&value).into(), expires_at_ms, namespace, context.now_ms);
     set.map_err(refused)?;
     context.remove(&mut guard, source)?;
+
     renamed(context, source, target);
     Ok(true)
 }
 
 /// Renames a large collection within one slot, without copying it.
 fn rename_large(context: &Context<'_>, guard: &mut Guard<'_>, namespace: NamespaceId) -> Result<bool, WireError> {
-    let (source, target) = (context.arg(1), context.arg(2));
-    let (from, to) = ((context.database, source), (context.database, target));
+    let source = context.arg(1);
+    let target = context.arg(2);
+
+    let from = (context.database, source);
+    let to = (context.database, target);
     let expiry = |before| context.expiry_within(namespace, before);
     if !guard.move_large(from, to, expiry, namespace, context.now_ms).map_err(refused)? {
         return Err(WireError::NoSuchKey);
     }
+
     renamed(context, source, target);
     Ok(true)
 }
@@ -426,15 +459,18 @@ fn renamed(context: &Context<'_>, source: &[u8], target: &[u8]) {
 
 /// Renames a key across slots, holding one lock at a time. Restores the source if the target cannot be written.
 fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: NamespaceId) -> Result<bool, WireError> {
-    let (source, target) = (context.arg(1), context.arg(2));
+    let source = context.arg(1);
+    let target = context.arg(2);
     if !replaces && context.lock(target).peek(context.database, target, context.now_ms).is_some() {
         return Ok(false);
     }
+
     let mut guard = context.lock(source);
     let tags = guard.tags(context.database, source, context.now_ms);
     let taken = guard.take(context.database, source, context.now_ms).map_err(refused)?;
     drop(guard);
     let (value, expires_at_ms) = taken.ok_or(WireError::NoSuchKey)?;
+
     let put = |key: &[u8], value: Value, namespace: NamespaceId, expires_at_ms: Option<u64>| {
         let reserve = ValueRef::from(&value).beside_key().len() + tags.len();
         let mut guard = match context.reserve_and_lock(key, namespace, reserve) {
@@ -445,6 +481,7 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
         let set = guard.set_value(context.database, key, value, expires_at_ms, namespace, context.now_ms);
         set.map_err(|(why, value)| (refused(why), value))
     };
+
     match put(target, value, namespace, context.expiry_within(namespace, expires_at_ms)) {
         Ok(()) => {
             renamed(context, source, target);
@@ -465,7 +502,8 @@ fn read_value(context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> Resul
 
 /// Implements `COPY source destination [DB database] [REPLACE]`.
 pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (source, target) = (context.arg(1), context.arg(2));
+    let source = context.arg(1);
+    let target = context.arg(2);
     let (database, replaces) = copy_options(context.args, context.namespaces, context.database)?;
     if context.is_cluster_port && database != 0 {
         return Err(other("Copying to another database is not allowed in cluster mode"));
@@ -474,6 +512,7 @@ pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(other("source and destination objects are the same"));
     }
     check_other_database(context, database, target)?;
+
     let copied = context.lock(source).peek(context.database, source, context.now_ms).map(|entry| {
         let value = entry.value().to_owned();
         (value, entry.expires_at_ms(), entry.tags().bytes().to_vec())
@@ -482,6 +521,7 @@ pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
         Some(copied) => put_copy(context, target, database, copied, replaces)?,
         None => false,
     };
+
     context.reply.integer(i64::from(is_copied));
     Ok(())
 }
@@ -492,13 +532,15 @@ pub fn copy_options(
     namespaces: &crate::namespaces::Namespaces,
     selected: u16,
 ) -> Result<(u16, bool), WireError> {
-    let (mut database, mut replaces) = (selected, false);
+    let mut database = selected;
+    let mut replaces = false;
     let mut args = args.iter().skip(3);
     while let Some(arg) = args.next() {
         if arg.eq_ignore_ascii_case(b"replace") {
             replaces = true;
             continue;
         }
+
         let number = args.next().filter(|_| arg.eq_ignore_ascii_case(b"db")).ok_or(WireError::Syntax)?;
         let number = parse_integer(number).ok_or(WireError::NotInteger)?;
         let number = u16::try_from(number).ok().filter(|n| *n < DATABASES).ok_or(WireError::InvalidDatabase)?;
@@ -520,10 +562,12 @@ fn put_copy(
     if !replaces && guard.peek(database, target, context.now_ms).is_some() {
         return Ok(false);
     }
+
     let expires_at_ms = context.expiry_within(namespace, expires_at_ms);
     guard.tag_as(Tags::of_entry(&tags));
     let set = guard.set_value(database, target, value, expires_at_ms, namespace, context.now_ms);
     set.map_err(|(why, _)| refused(why))?;
+
     if context.keyspace.events.are_watched() {
         context.note(EventClass::NEW, "new", database, target);
         context.note(EventClass::GENERIC, "copy_to", database, target);
@@ -548,16 +592,19 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.is_cluster_port {
         return Err(other("MOVE is not allowed in cluster mode"));
     }
+
     let number = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let number = u16::try_from(number).ok().filter(|n| *n < DATABASES).ok_or(WireError::InvalidDatabase)?;
     let database = context.namespaces.database(number);
     if database == context.database {
         return Err(other("source and destination objects are the same"));
     }
+
     let namespace = context.namespaces.of(database, key);
     if context.namespaces.pins.slot_in(database, key) != context.slot_of(key) {
         return Err(other("MOVE is not supported to or from a pinned database; COPY the key, then delete it"));
     }
+
     let bytes_of = |value: ValueRef<'_>| value.beside_key().len();
     let visited = context.lock(key).peek(context.database, key, context.now_ms).map(|e| bytes_of(e.value()));
     let bytes = visited.unwrap_or(0);
@@ -565,6 +612,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     if guard.peek(context.database, key, context.now_ms).is_none() {
         context.remove_stale(&mut guard, key)?;
     }
+
     let is_free = guard.peek(database, key, context.now_ms).is_none();
     let found = guard.peek(context.database, key, context.now_ms).filter(|_| is_free);
     // Only small values are cloned. A large collection is moved with its allocation.
@@ -573,6 +621,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.integer(0);
         return Ok(());
     };
+
     let expiry = |before| context.expiry_within(namespace, before);
     if let Some(value) = small {
         let expires_at_ms = expiry(expires_at_ms);
@@ -581,13 +630,15 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
         guard.set(database, key, (&value).into(), expires_at_ms, namespace, context.now_ms).map_err(refused)?;
         context.remove(&mut guard, key)?;
     } else {
-        let (from, to) = ((context.database, key), (database, key));
+        let from = (context.database, key);
+        let to = (database, key);
         if !guard.move_large(from, to, expiry, namespace, context.now_ms).map_err(refused)? {
             // The key was evicted to free memory.
             context.reply.integer(0);
             return Ok(());
         }
     }
+
     if context.keyspace.events.are_watched() {
         context.note(EventClass::NEW, "new", database, key);
     }
@@ -595,6 +646,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.keyspace.events.are_watched() {
         context.note(EventClass::GENERIC, "move_to", database, key);
     }
+
     context.reply.integer(1);
     Ok(())
 }

@@ -10,8 +10,6 @@ const CELLS_MAX: usize = 32 << 20;
 
 /// Implements `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`.
 pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (mut wants_length, mut wants_places, mut has_lengths, mut least) = (false, false, false, 0);
-    let mut args = context.args.iter().skip(3);
     let mut texts: Vec<Vec<u8>> = Vec::new();
     let mut kept = SlotLock::new();
     for key in [context.arg(1), context.arg(2)] {
@@ -24,6 +22,12 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
         });
     }
     drop(kept);
+
+    let mut wants_length = false;
+    let mut wants_places = false;
+    let mut has_lengths = false;
+    let mut least = 0;
+    let mut args = context.args.iter().skip(3);
     while let Some(arg) = args.next() {
         match arg {
             _ if is(arg, "len") => wants_length = true,
@@ -39,11 +43,14 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
     if wants_length && wants_places {
         return Err(error("If you want both the length and indexes, please just use IDX."));
     }
-    let (a, b) = (&texts[0], &texts[1]);
+
+    let a = &texts[0];
+    let b = &texts[1];
     let width = b.len() + 1;
     if (a.len() + 1).checked_mul(width).is_none_or(|cells| cells > CELLS_MAX) {
         return Err(error("Insufficient memory, failed allocating transient memory, string too long for LCS"));
     }
+
     let mut lengths = vec![0u32; (a.len() + 1) * width];
     for i in 1..=a.len() {
         for j in 1..=b.len() {
@@ -54,17 +61,22 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
     let length = lengths[a.len() * width + b.len()];
+
     if wants_length {
         context.reply.integer(i64::from(length));
         return Ok(());
     }
-    let (mut common, mut matches) = (Vec::new(), Vec::new());
-    let (mut i, mut j) = (a.len(), b.len());
+
+    let mut common = Vec::new();
+    let mut matches = Vec::new();
+    let mut i = a.len();
+    let mut j = b.len();
     // The current match: its start in `a`, its start in `b`, and its length.
     let mut run: Option<(usize, usize, usize)> = None;
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {
-            (i, j) = (i - 1, j - 1);
+            i -= 1;
+            j -= 1;
             common.push(a[i]);
             run = Some(run.map_or((i, j, 1), |(.., length)| (i, j, length + 1)));
         } else {
@@ -77,11 +89,13 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
     matches.extend(run);
+
     if !wants_places {
         common.reverse();
         context.reply.bulk(common);
         return Ok(());
     }
+
     matches.retain(|found| found.2 >= least);
     let reply = &mut context.reply;
     reply.map(2);
@@ -98,6 +112,7 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
             reply.integer(length as i64);
         }
     }
+
     reply.bulk("len");
     reply.integer(i64::from(length));
     Ok(())

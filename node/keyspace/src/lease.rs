@@ -27,12 +27,15 @@ pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         _ => return Err(WireError::Syntax),
     };
-    let (key, now_ms) = (context.arg(2), context.now_ms);
+
+    let key = context.arg(2);
+    let now_ms = context.now_ms;
     let namespace = context.namespace_of(key);
     let mut guard = context.lock(key);
     let leased = guard.lease(context.database, key, namespace, now_ms);
     let value = leased.entry.map(|entry| string_of(entry.value())).transpose()?;
     let left_ms = leased.until_ms.map(|until_ms| until_ms.saturating_sub(now_ms));
+
     context.reply.array(4);
     match value {
         Some(value) => context.reply.bulk(value),
@@ -45,9 +48,13 @@ pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
     });
     context.reply.integer(leased.token.map_or(0, |token| token as i64));
     context.reply.integer(left_ms.map_or(-1, |left_ms| i64::try_from(left_ms).unwrap_or(i64::MAX)));
+
     let is_of_use = leased.freshness != Freshness::Fresh && leased.token.is_none();
     drop(guard);
-    if let (true, Some(wait_ms @ 1..), Some(left_ms)) = (is_of_use, wait, left_ms) {
+    if is_of_use
+        && let Some(wait_ms @ 1..) = wait
+        && let Some(left_ms) = left_ms
+    {
         // Wake up when the lease expires at the latest, because this client may then acquire it.
         let until = (context.keyspace.monotonic)() + Duration::from_millis(wait_ms.min(left_ms));
         context.wait_for(Kind::String, &[key], Some(until));

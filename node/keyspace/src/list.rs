@@ -18,7 +18,8 @@ pub(super) fn range_of(first: i64, last: i64, count: usize) -> Range<usize> {
     let length = count as i64;
     let from_end = |index: i64| if index < 0 { index.saturating_add(length).max(0) } else { index };
     let last_is_before = last < 0 && last.saturating_add(length) < 0;
-    let (first, last) = (from_end(first), from_end(last).min(length - 1));
+    let first = from_end(first);
+    let last = from_end(last).min(length - 1);
     if last_is_before || first > last || first >= length { 0..0 } else { first as usize..last as usize + 1 }
 }
 
@@ -78,10 +79,13 @@ fn push(context: &mut Context<'_>, end: ListEnd, if_there: bool) -> Result<(), W
     let events = |length: &usize| when(*length > 0, end.pushed());
     let length = context.edit(context.arg(1), Kind::List, bytes_needed(items.iter()), events, |list| {
         if !if_there || !list_of(list).is_empty() {
-            items.iter().for_each(|item| end.push(list, item));
+            for item in items.iter() {
+                end.push(list, item);
+            }
         }
         Ok(list_of(list).len())
     })?;
+
     context.reply.integer(length as i64);
     Ok(())
 }
@@ -112,12 +116,14 @@ fn pop(context: &mut Context<'_>, end: ListEnd) -> Result<(), WireError> {
     }
     let has_count = context.args.len() == 3;
     let count = if has_count { positive(context.arg(2))? } else { 1 };
+
     let events =
         |popped: &Option<Vec<Vec<u8>>>| when(popped.as_ref().is_some_and(|items| !items.is_empty()), end.popped());
     let popped = context.shrink(context.arg(1), Kind::List, events, |list| {
         let is_there = !list_of(list).is_empty();
         Ok(is_there.then(|| end.pop(list, count)))
     })?;
+
     match popped {
         None if has_count => context.reply.null_array(),
         None => context.reply.null(),
@@ -125,7 +131,9 @@ fn pop(context: &mut Context<'_>, end: ListEnd) -> Result<(), WireError> {
             if has_count {
                 context.reply.array(items.len());
             }
-            items.iter().for_each(|item| context.reply.bulk(item));
+            for item in &items {
+                context.reply.bulk(item);
+            }
         }
     }
     Ok(())
@@ -155,11 +163,13 @@ pub fn lrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let first = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let last = parse_integer(context.arg(3)).ok_or(WireError::NotInteger)?;
+
     let mut guard = context.lock(key);
     let Some(list) = context.list(&mut guard, key)? else {
         context.reply.array(0);
         return Ok(());
     };
+
     let range = range_of(first, last, list.len());
     context.reply.array(range.len());
     list.each(range, |item| {
@@ -177,6 +187,7 @@ pub fn lindex(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.null();
         return Ok(());
     };
+
     let number = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     match index_of(number, list.len()).and_then(|index| list.get(index)) {
         Some(item) => context.reply.bulk(item),
@@ -205,24 +216,29 @@ pub fn lset(context: &mut Context<'_>) -> Result<(), WireError> {
             Ok(())
         },
     )?;
+
     context.reply.ok();
     Ok(())
 }
 
 /// Implements `LINSERT key BEFORE|AFTER pivot element`.
 pub fn linsert(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (place, pivot, item) = (context.arg(2), context.arg(3), context.arg(4));
+    let place = context.arg(2);
+    let pivot = context.arg(3);
+    let item = context.arg(4);
     let behind = match place {
         _ if is(place, "before") => 0,
         _ if is(place, "after") => 1,
         _ => return Err(WireError::Syntax),
     };
+
     let events = |length: &i64| when(*length > 0, &["linsert"]);
     let length = context.edit(context.arg(1), Kind::List, bytes_needed([item].into_iter()), events, |list| {
         let count = list_of(list).len();
         if count == 0 {
             return Ok(0);
         }
+
         let mut index = 0;
         let mut is_found = false;
         list_of(list).each(0..count, |other| {
@@ -233,9 +249,11 @@ pub fn linsert(context: &mut Context<'_>) -> Result<(), WireError> {
         if !is_found {
             return Ok(-1);
         }
+
         list.insert(index + behind, item);
         Ok(count as i64 + 1)
     })?;
+
     context.reply.integer(length);
     Ok(())
 }
@@ -245,6 +263,7 @@ pub fn lrem(context: &mut Context<'_>) -> Result<(), WireError> {
     let item = context.arg(3);
     let count = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let most = if count == 0 { usize::MAX } else { usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX) };
+
     let removed = context.shrink(
         context.arg(1),
         Kind::List,
@@ -272,11 +291,13 @@ pub fn lrem(context: &mut Context<'_>) -> Result<(), WireError> {
                     found.len() < most
                 });
             }
+
             found.sort_unstable();
             list.remove_each(&found);
             Ok(found.len())
         },
     )?;
+
     context.reply.integer(removed as i64);
     Ok(())
 }
@@ -285,6 +306,7 @@ pub fn lrem(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn ltrim(context: &mut Context<'_>) -> Result<(), WireError> {
     let first = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let last = parse_integer(context.arg(3)).ok_or(WireError::NotInteger)?;
+
     context.shrink(
         context.arg(1),
         Kind::List,
@@ -297,14 +319,19 @@ pub fn ltrim(context: &mut Context<'_>) -> Result<(), WireError> {
             Ok(length > 0)
         },
     )?;
+
     context.reply.ok();
     Ok(())
 }
 
 /// Implements `LPOS key element [RANK rank] [COUNT count] [MAXLEN length]`.
 pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, item) = (context.arg(1), context.arg(2));
-    let (mut rank, mut count, mut compared_max) = (1i64, None, 0);
+    let key = context.arg(1);
+    let item = context.arg(2);
+
+    let mut rank = 1i64;
+    let mut count = None;
+    let mut compared_max = 0;
     let mut args = context.args.iter().skip(3);
     while let Some(arg) = args.next() {
         let value = args.next().ok_or(WireError::Syntax)?;
@@ -332,8 +359,10 @@ pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(WireError::Syntax);
         }
     }
+
     let mut guard = context.lock(key);
     let list = context.list(&mut guard, key)?;
+
     let most = match count {
         Some(0) => usize::MAX,
         Some(count) => count,
@@ -347,6 +376,7 @@ pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
             max if rank > 0 => 0..max.min(length),
             max => length - max.min(length)..length,
         };
+
         let mut passed = rank.unsigned_abs() - 1;
         let mut index = if rank > 0 { range.start } else { range.end };
         let mut visit = |other: &[u8]| {
@@ -360,15 +390,19 @@ pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
             index += usize::from(rank > 0);
             found.len() < most
         };
+
         match rank > 0 {
             true => list.each(range, &mut visit),
             false => list.each_back(range, &mut visit),
         }
     }
+
     match (count, found.first()) {
         (Some(_), _) => {
             context.reply.array(found.len());
-            found.iter().for_each(|index| context.reply.integer(*index as i64));
+            for index in &found {
+                context.reply.integer(*index as i64);
+            }
         }
         (None, Some(index)) => context.reply.integer(*index as i64),
         (None, None) => context.reply.null(),
@@ -378,7 +412,8 @@ pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`.
 pub fn lmove(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (from, to) = (ListEnd::parse(context.arg(3))?, ListEnd::parse(context.arg(4))?);
+    let from = ListEnd::parse(context.arg(3))?;
+    let to = ListEnd::parse(context.arg(4))?;
     move_item(context, from, to).map(|_| ())
 }
 
@@ -391,8 +426,10 @@ pub fn rpoplpush(context: &mut Context<'_>) -> Result<(), WireError> {
 ///
 /// The move is atomic only if both keys are in the same slot. If the push fails, the item is returned to the source.
 pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -> Result<bool, WireError> {
-    let (source, target) = (context.arg(1), context.arg(2));
+    let source = context.arg(1);
+    let target = context.arg(2);
     let namespace = context.namespace_of(target);
+
     let longest = {
         let mut guard = context.lock(source);
         let Some(value) = context.value_unread(&mut guard, source) else {
@@ -403,6 +440,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
         let index = if from == ListEnd::Left { 0 } else { list.len() - 1 };
         list.get(index).map_or(0, <[u8]>::len)
     };
+
     let reserve = longest + 64;
     let mut guard = context.lock_for(target, namespace, reserve)?;
     let kind_of = |guard: &mut dcache_engine::Guard<'_>| {
@@ -411,10 +449,13 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
     if kind_of(&mut guard).is_some_and(|kind| kind != Kind::List) {
         return Err(WireError::WrongType);
     }
+
     if source == target {
         let (moved, left) = context.edit_without_events(&mut guard, source, Kind::List, reserve, |list| {
             let item = from.pop(list, 1).pop();
-            item.iter().for_each(|item| to.push(list, item));
+            if let Some(item) = &item {
+                to.push(list, item);
+            }
             Ok(item)
         })?;
         if moved.is_some() {
@@ -423,6 +464,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
         }
         return Ok(write_reply(context, moved));
     }
+
     if context.slot_of(source) == context.slot_of(target) {
         let (moved, left) =
             context.edit_without_events(&mut guard, source, Kind::List, 0, |list| Ok(from.pop(list, 1).pop()))?;
@@ -449,6 +491,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
         }
         return Ok(write_reply(context, moved));
     }
+
     drop(guard);
     let (moved, left) = context
         .edit_without_events(&mut context.lock(source), source, Kind::List, 0, |list| Ok(from.pop(list, 1).pop()))?;
@@ -465,6 +508,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
                 },
             )
         };
+
         let pushed = push(target, to, to.pushed());
         context.notify_change(source, Kind::List, from.popped(), left);
         if let Err(why) = pushed {
@@ -494,20 +538,25 @@ pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Opti
     let (keys, rest) = counted_keys(context.args, at)?;
     let end = ListEnd::parse(rest.get(0).unwrap_or_default())?;
     let count = pop_count(rest.from(1))?;
+
     for key in &keys {
         if context.is_promised(key) {
             continue;
         }
+
         let events = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), end.popped());
         let popped = context.shrink(key, Kind::List, events, |list| Ok(end.pop(list, count)))?;
         if !popped.is_empty() {
             context.reply.array(2);
             context.reply.bulk(key);
             context.reply.array(popped.len());
-            popped.iter().for_each(|item| context.reply.bulk(item));
+            for item in &popped {
+                context.reply.bulk(item);
+            }
             return Ok(None);
         }
     }
+
     context.reply.null_array();
     Ok(Some(keys))
 }

@@ -49,12 +49,14 @@ impl Namespaces {
             has_fills: committed.values().any(|spec| spec.lookback_ms() > 0),
         };
         namespaces.specs[0] = Some(namespaces.default.clone());
+
         let mut prefixes: Vec<(Box<[u8]>, NamespaceId)> = Vec::new();
         for (name, spec) in committed {
             let Some(&id) = ids.get(name).filter(|id| id.0 != 0) else { continue };
             let index = usize::from(id.0);
             namespaces.specs.resize(namespaces.specs.len().max(index + 1), None);
             namespaces.specs[index] = Some(spec.clone());
+
             match &spec.matches {
                 Some(Match::Prefix(prefix)) => prefixes.push((prefix.as_bytes().into(), id)),
                 Some(Match::Database(n)) if *n < DATABASES => {
@@ -64,6 +66,7 @@ impl Namespaces {
                 _ => {}
             }
         }
+
         prefixes.sort();
         for (bytes, id) in prefixes {
             let shorter = namespaces.longest(&bytes);

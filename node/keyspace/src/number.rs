@@ -53,6 +53,7 @@ impl Extended {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
         }
+
         let (negative, unsigned) = match text {
             [b'-', rest @ ..] => (true, rest),
             [b'+', rest @ ..] => (false, rest),
@@ -61,6 +62,7 @@ impl Extended {
         if unsigned.eq_ignore_ascii_case(b"inf") || unsigned.eq_ignore_ascii_case(b"infinity") {
             return Some(Extended::Infinite);
         }
+
         let (base, digits) = match unsigned {
             [b'0', b'x' | b'X', rest @ ..] => (16, rest),
             _ => (10, unsigned),
@@ -69,6 +71,7 @@ impl Extended {
         if mantissa.is_zero() {
             return Some(Extended::ZERO);
         }
+
         let (numerator, denominator) = if base == 16 {
             if exponent.unsigned_abs() > 40_000 {
                 return None;
@@ -82,6 +85,7 @@ impl Extended {
             }
             power(mantissa, 10, exponent)
         };
+
         divide(negative, numerator, denominator).filter(|value| *value != Extended::Infinite)
     }
 
@@ -99,18 +103,19 @@ impl Extended {
 
     /// Returns the sum, rounded to nearest with ties to even.
     pub fn plus(self, other: Extended) -> Extended {
-        let (Extended::Finite { .. }, Extended::Finite { .. }) = (self, other) else { return Extended::Infinite };
+        if self.is_infinite() || other.is_infinite() {
+            return Extended::Infinite;
+        }
+
         let (large, small) = if self.magnitude() >= other.magnitude() { (self, other) } else { (other, self) };
-        let (
-            Extended::Finite { negative, mantissa: large, exponent },
-            Extended::Finite { negative: small_negative, mantissa: small, exponent: small_exponent },
-        ) = (large, small)
-        else {
+        let Extended::Finite { negative, mantissa: large, exponent } = large else { return Extended::Infinite };
+        let Extended::Finite { negative: small_negative, mantissa: small, exponent: small_exponent } = small else {
             return Extended::Infinite;
         };
         if small == 0 {
             return Extended::Finite { negative, mantissa: large, exponent };
         }
+
         // Keep 63 guard bits below the mantissa and one carry bit above it. Bits that are shifted out only set a sticky
         // bit.
         let large = u128::from(large) << 63;
@@ -119,6 +124,7 @@ impl Extended {
         let shifted = small.checked_shr(distance).unwrap_or(0);
         let lost = shifted.checked_shl(distance).unwrap_or(0) != small;
         let small = shifted | u128::from(lost);
+
         let sum = if negative == small_negative { large + small } else { large - small };
         rounded(negative, sum, exponent - 63, false)
     }
@@ -174,6 +180,7 @@ impl Extended {
             let point = if decimals.is_empty() { "" } else { "." };
             format!("{}{point}{decimals}", scaled / unit)
         };
+
         if negative && text != "0" { format!("-{text}") } else { text }
     }
 }
@@ -188,8 +195,10 @@ struct Scanned {
 
 fn scan(text: &[u8], base: u32) -> Option<Scanned> {
     let mut mantissa = Natural::default();
-    let (mut digits, mut exponent) = (0i64, 0i64);
-    let (mut any, mut after_point) = (false, false);
+    let mut digits = 0i64;
+    let mut exponent = 0i64;
+    let mut any = false;
+    let mut after_point = false;
     let mut at = 0;
     while let Some(&byte) = text.get(at) {
         if byte == b'.' && !after_point {
@@ -207,6 +216,7 @@ fn scan(text: &[u8], base: u32) -> Option<Scanned> {
     if !any {
         return None;
     }
+
     let bits_of_digit = if base == 16 { 4 } else { 1 };
     exponent *= bits_of_digit;
     match (&text[at..], base) {
@@ -214,6 +224,7 @@ fn scan(text: &[u8], base: u32) -> Option<Scanned> {
         ([b'e' | b'E', given @ ..], 10) | ([b'p' | b'P', given @ ..], 16) => exponent += scan_exponent(given)?,
         _ => return None,
     }
+
     Some(Scanned { mantissa, digits, exponent })
 }
 
@@ -227,6 +238,7 @@ fn scan_exponent(text: &[u8]) -> Option<i64> {
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
+
     let size = digits.iter().fold(0i64, |size, digit| (size * 10 + i64::from(digit - b'0')).min(1_000_000));
     Some(if negative { -size } else { size })
 }
@@ -239,7 +251,9 @@ fn power(mut mantissa: Natural, base: u32, exponent: i64) -> (Natural, Natural) 
     if base == 2 {
         scaled.shift_left(exponent.unsigned_abs() as u32);
     } else {
-        (0..exponent.unsigned_abs()).for_each(|_| scaled.multiply_add(base, 0));
+        for _ in 0..exponent.unsigned_abs() {
+            scaled.multiply_add(base, 0);
+        }
     }
     (mantissa, denominator)
 }
@@ -248,7 +262,9 @@ fn power(mut mantissa: Natural, base: u32, exponent: i64) -> (Natural, Natural) 
 fn divide(negative: bool, mut numerator: Natural, mut denominator: Natural) -> Option<Extended> {
     // Normalize so that 1/2 < numerator / denominator < 2. Then 67 steps of long division yield at least 66 bits.
     let shift = numerator.bits() as i32 - denominator.bits() as i32;
-    if shift >= 0 { &mut denominator } else { &mut numerator }.shift_left(shift.unsigned_abs());
+    let shorter = if shift >= 0 { &mut denominator } else { &mut numerator };
+    shorter.shift_left(shift.unsigned_abs());
+
     let mut quotient: u128 = 0;
     for _ in 0..67 {
         quotient <<= 1;
@@ -258,6 +274,7 @@ fn divide(negative: bool, mut numerator: Natural, mut denominator: Natural) -> O
         }
         numerator.shift_left(1);
     }
+
     let value = rounded(negative, quotient, shift - 66, !numerator.is_zero());
     match value {
         Extended::Finite { exponent, .. } if exponent + 63 < EXPONENT_MIN => None,
@@ -271,6 +288,7 @@ fn rounded(negative: bool, value: u128, exponent: i32, inexact: bool) -> Extende
     if value == 0 {
         return Extended::ZERO;
     }
+
     let bits = 128 - value.leading_zeros();
     let (mantissa, exponent) = if bits <= 64 {
         let shift = 64 - bits;
@@ -283,6 +301,7 @@ fn rounded(negative: bool, value: u128, exponent: i32, inexact: bool) -> Extende
             Err(_) => (1 << 63, exponent + dropped as i32 + 1),
         }
     };
+
     if exponent + 63 > EXPONENT_MAX { Extended::Infinite } else { Extended::Finite { negative, mantissa, exponent } }
 }
 
@@ -293,6 +312,7 @@ fn shift_right_rounded(value: u128, bits: u32, inexact: bool) -> u128 {
         // Shifts by more than 127 bits only occur for values below 2^121, which round to 0.
         return if bits == 0 { value } else { 0 };
     }
+
     let kept = value >> bits;
     let rest = value & ((1 << bits) - 1);
     let half = 1 << (bits - 1);
@@ -377,6 +397,7 @@ impl Natural {
             chunks.push(rest);
             self.trim();
         }
+
         let mut text = chunks.pop().unwrap_or(0).to_string();
         for chunk in chunks.iter().rev() {
             text.push_str(&format!("{chunk:09}"));

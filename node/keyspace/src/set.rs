@@ -22,6 +22,7 @@ pub fn sadd(context: &mut Context<'_>) -> Result<(), WireError> {
         |added| when(*added > 0, &["sadd"]),
         |set| Ok(members.iter().filter(|member| set.add(member)).count()),
     )?;
+
     context.reply.integer(added as i64);
     Ok(())
 }
@@ -42,7 +43,9 @@ pub fn scard(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `SISMEMBER key member`.
 pub fn sismember(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, member) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let member = context.arg(2);
+
     let mut guard = context.lock(key);
     let is_member = context.set(&mut guard, key)?.is_some_and(|set| set.contains(member));
     context.reply.integer(i64::from(is_member));
@@ -54,6 +57,7 @@ pub fn smismember(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let set = context.set(&mut guard, key)?;
+
     context.reply.array(context.args.len() - 2);
     for member in context.args.iter().skip(2) {
         context.reply.integer(i64::from(set.is_some_and(|set| set.contains(member))));
@@ -66,8 +70,11 @@ pub fn smembers(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let set = context.set(&mut guard, key)?;
+
     context.reply.set(set.map_or(0, |set| set.len()));
-    set.into_iter().for_each(|set| set.each(|member| context.reply.bulk(member)));
+    if let Some(set) = set {
+        set.each(|member| context.reply.bulk(member));
+    }
     Ok(())
 }
 
@@ -77,6 +84,7 @@ pub fn sscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let set = context.set(&mut guard, key)?;
+
     let walk = if set.is_some() { walk.with_options(context.args, false)? } else { walk };
     walk.reply(&mut context.reply, |walk, visit| set.map_or(0, |set| set.walk(walk.cursor, walk.count, visit)));
     Ok(())
@@ -96,9 +104,11 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let has_count = context.args.len() == 3;
     let count = if has_count { super::collection::parse_draws(context.arg(2), false)? } else { 1 };
+
     let mut rng = context.rng();
     let mut guard = context.lock(key);
     let set = context.set(&mut guard, key)?;
+
     if !has_count {
         match set.and_then(|set| set.draw(&mut rng)) {
             Some(member) => context.reply.bulk(member),
@@ -106,6 +116,7 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         return Ok(());
     }
+
     let Some(set) = set.filter(|_| count != 0) else {
         context.reply.array(0);
         return Ok(());
@@ -121,8 +132,11 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         Err(_) => (0..count.unsigned_abs()).filter_map(|_| set.draw(&mut rng)).collect(),
     };
+
     context.reply.array(members.len());
-    members.iter().for_each(|member| context.reply.bulk(member));
+    for member in &members {
+        context.reply.bulk(member);
+    }
     Ok(())
 }
 
@@ -146,6 +160,7 @@ pub fn spop(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let has_count = context.args.len() == 3;
     let count = if has_count { positive(context.arg(2))? } else { 1 };
+
     let mut rng = context.rng();
     let events = |popped: &Vec<Vec<u8>>| when(!popped.is_empty(), &["spop"]);
     let popped = context.shrink(context.arg(1), Kind::Set, events, |set| {
@@ -160,12 +175,18 @@ pub fn spop(context: &mut Context<'_>) -> Result<(), WireError> {
                 places.into_iter().map(|place| std::mem::take(&mut members[place])).collect()
             }
         };
-        members.iter().for_each(|member| _ = set.remove_member(member));
+
+        for member in &members {
+            set.remove_member(member);
+        }
         Ok(members)
     })?;
+
     if has_count {
         context.reply.set(popped.len());
-        popped.iter().for_each(|member| context.reply.bulk(member));
+        for member in &popped {
+            context.reply.bulk(member);
+        }
     } else {
         match popped.first() {
             Some(member) => context.reply.bulk(member),
@@ -180,8 +201,11 @@ pub fn spop(context: &mut Context<'_>) -> Result<(), WireError> {
 /// The move is atomic only if both keys are in the same slot. If the destination cannot be written, the member is
 /// returned to the source.
 pub fn smove(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (source, target, member) = (context.arg(1), context.arg(2), context.arg(3));
+    let source = context.arg(1);
+    let target = context.arg(2);
+    let member = context.arg(3);
     let reserve = member.len() + 64;
+
     let is_there = {
         let mut kept = SlotLock::new();
         let is_there = peeked(context, kept.of(context, source), source)?.map(|set| set.contains(member));
@@ -194,9 +218,12 @@ pub fn smove(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.integer(i64::from(is_there));
         return Ok(());
     }
+
     let take = |set: &mut Edit| Ok(set.remove_member(member));
     let put = |set: &mut Edit| Ok(set.add(member));
-    let (taken, added) = (|is: &bool| when(*is, &["srem"]), |is: &bool| when(*is, &["sadd"]));
+    let taken = |is: &bool| when(*is, &["srem"]);
+    let added = |is: &bool| when(*is, &["sadd"]);
+
     let is_moved = if context.slot_of(source) == context.slot_of(target) {
         let mut guard = context.lock_for(target, context.namespace_of(target), reserve)?;
         let is_moved = context.edit_in(&mut guard, source, Kind::Set, 0, taken, take)?;
@@ -213,6 +240,7 @@ pub fn smove(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         is_moved
     };
+
     context.reply.integer(i64::from(is_moved));
     Ok(())
 }
@@ -232,17 +260,20 @@ fn join<'a>(
 ) -> Result<Vec<Vec<u8>>, WireError> {
     let keys: Vec<&[u8]> = keys.collect();
     let mut kept = SlotLock::new();
+
     // Check every key's type first, and record the sizes to find the smallest set.
     let mut sizes: Vec<usize> = Vec::with_capacity(keys.len());
     for key in &keys {
         sizes.push(context.set(kept.of(context, key), key)?.map_or(0, |set| set.len()));
     }
+
     match operation {
         SetOperation::Intersection => {
             let smallest = (0..keys.len()).min_by_key(|number| sizes[*number]).unwrap_or(0);
             let Some(set) = peeked(context, kept.of(context, keys[smallest]), keys[smallest])? else {
                 return Ok(Vec::new());
             };
+
             let mut members = all_of(set);
             for (_, key) in keys.iter().enumerate().filter(|(number, _)| *number != smallest) {
                 let set = peeked(context, kept.of(context, key), key)?;
@@ -267,7 +298,8 @@ fn join<'a>(
             let value = context.build(Kind::Set, |all| {
                 for key in &keys {
                     match peeked(context, kept.of(context, key), key) {
-                        Ok(set) => set.into_iter().for_each(|set| set.each(|member| _ = all.add(member))),
+                        Ok(Some(set)) => set.each(|member| _ = all.add(member)),
+                        Ok(None) => {}
                         Err(why) => failed = Err(why),
                     }
                 }
@@ -282,21 +314,30 @@ fn join<'a>(
 /// Implements `SUNION`, `SINTER` and `SDIFF`.
 pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let members = join(context, context.args.iter().skip(1), operation, usize::MAX)?;
+
     context.reply.set(members.len());
-    members.iter().for_each(|member| context.reply.bulk(member));
+    for member in &members {
+        context.reply.bulk(member);
+    }
     Ok(())
 }
 
 /// Implements `SUNIONSTORE`, `SINTERSTORE` and `SDIFFSTORE`.
 pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let members = join(context, context.args.iter().skip(2), operation, usize::MAX)?;
-    let value = context.build(Kind::Set, |set| members.iter().for_each(|member| _ = set.add(member)));
+    let value = context.build(Kind::Set, |set| {
+        for member in &members {
+            set.add(member);
+        }
+    });
+
     let event = match operation {
         SetOperation::Union => "sunionstore",
         SetOperation::Intersection => "sinterstore",
         SetOperation::Difference => "sdiffstore",
     };
     context.store_collection(context.arg(1), value, event)?;
+
     context.reply.integer(members.len() as i64);
     Ok(())
 }
@@ -308,6 +349,7 @@ pub fn sintercard(context: &mut Context<'_>) -> Result<(), WireError> {
     let behind = context.args.len() - 2;
     let count = usize::try_from(count).ok().filter(|count| *count <= behind);
     let count = count.ok_or_else(|| error("Number of keys can't be greater than number of args"))?;
+
     let rest = context.args.from(2 + count);
     let mut limit = usize::MAX;
     let mut args = rest.iter();
@@ -319,6 +361,7 @@ pub fn sintercard(context: &mut Context<'_>) -> Result<(), WireError> {
             requested => requested,
         };
     }
+
     let members = join(context, context.args.iter().skip(2).take(count), SetOperation::Intersection, limit)?;
     context.reply.integer(members.len() as i64);
     Ok(())

@@ -39,6 +39,7 @@ fn parse<'a>(context: &Context<'a>, may_store: bool) -> Result<SortOptions<'a>, 
     let mut options = SortOptions::default();
     let args = context.args;
     let mut at = 2;
+
     while let Some(arg) = args.get(at) {
         let left = args.len() - at - 1;
         if is(arg, "asc") {
@@ -49,7 +50,8 @@ fn parse<'a>(context: &Context<'a>, may_store: bool) -> Result<SortOptions<'a>, 
             options.is_alphabetic = true;
         } else if is(arg, "limit") && left >= 2 {
             let number = |at: usize| args.get(at).and_then(parse_integer).ok_or(WireError::NotInteger);
-            (options.offset, options.count) = (number(at + 1)?, Some(number(at + 2)?));
+            options.offset = number(at + 1)?;
+            options.count = Some(number(at + 2)?);
             at += 2;
         } else if is(arg, "store") && left >= 1 && may_store {
             options.target = args.get(at + 1);
@@ -95,7 +97,8 @@ fn stays_with(pattern: &[u8], key: &[u8], slot_of: impl Fn(&[u8]) -> Slot) -> bo
 
 /// Returns the `BY` and `GET` patterns of a request that reference other keys.
 fn patterns(args: Args<'_>) -> Vec<&[u8]> {
-    let (mut found, mut at) = (Vec::new(), 2);
+    let mut found = Vec::new();
+    let mut at = 2;
     while let Some(arg) = args.get(at) {
         let is_pattern = is(arg, "by") || is(arg, "get");
         found.extend(args.get(at + 1).filter(|pattern| is_pattern && pattern.contains(&b'*')));
@@ -134,6 +137,7 @@ fn looked_up(context: &Context<'_>, pattern: &[u8], element: &[u8]) -> Option<Ve
     if pattern == b"#" {
         return Some(element.to_vec());
     }
+
     let (key, field) = named(pattern, element)?;
     let mut guard = context.lock(&key);
     let value = context.value(&mut guard, &key)?;
@@ -146,6 +150,7 @@ fn looked_up(context: &Context<'_>, pattern: &[u8], element: &[u8]) -> Option<Ve
 fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> {
     let options = parse(context, may_store)?;
     let key = context.arg(1);
+
     let (mut elements, kind): (Vec<Vec<u8>>, Kind) = {
         let mut guard = context.lock(key);
         let mut elements = Vec::new();
@@ -170,6 +175,7 @@ fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> 
         };
         (elements, kind)
     };
+
     let is_sorted = options.by.is_none_or(|by| by.contains(&b'*'));
     // A set has no defined order, so always sort it. Stored results and scripts then see the same order on every
     // server.
@@ -179,6 +185,7 @@ fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> 
     } else if options.is_descending {
         elements.reverse();
     }
+
     let offset = usize::try_from(options.offset).unwrap_or(0).min(elements.len());
     let count = options.count.and_then(|count| usize::try_from(count).ok()).unwrap_or(elements.len());
     let shown: Vec<Vec<u8>> = elements.into_iter().skip(offset).take(count).collect();
@@ -191,14 +198,18 @@ fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> 
             shown.iter().flat_map(of).collect()
         }
     };
+
     if let Some(target) = options.target {
         let value = context.build(Kind::List, |list| {
-            values.iter().for_each(|item| list.push_back(item.as_deref().unwrap_or_default()));
+            for item in &values {
+                list.push_back(item.as_deref().unwrap_or_default());
+            }
         });
         context.store_collection(target, value, "sortstore")?;
         context.reply.integer(values.len() as i64);
         return Ok(());
     }
+
     context.reply.array(values.len());
     for value in values {
         match value {
@@ -221,12 +232,14 @@ fn sorted(
         None => Some(element.clone()),
     };
     let direct = |ordering: Ordering| if is_descending { ordering.reverse() } else { ordering };
+
     if is_alphabetic {
         let mut weighed: Vec<(Option<Vec<u8>>, Vec<u8>)> =
             elements.into_iter().map(|element| (weight(&element), element)).collect();
         weighed.sort_by(|one, other| direct(one.0.cmp(&other.0)));
         return Ok(weighed.into_iter().map(|found| found.1).collect());
     }
+
     let number = |element: Vec<u8>| {
         let score = match weight(&element) {
             Some(text) => parse_bound(&text).filter(|score| score.is_finite() || !text.iter().any(u8::is_ascii_digit)),
@@ -236,6 +249,7 @@ fn sorted(
     };
     let weighed: Option<Vec<(f64, Vec<u8>)>> = elements.into_iter().map(number).collect();
     let mut weighed = weighed.ok_or_else(|| error("One or more scores can't be converted into double"))?;
+
     weighed.sort_by(|one, other| {
         direct(one.0.partial_cmp(&other.0).unwrap_or(Ordering::Equal).then_with(|| one.1.cmp(&other.1)))
     });

@@ -62,6 +62,7 @@ impl Adding {
         if self.if_absent {
             return Ok(Added::Refused);
         }
+
         let score = if self.adds_up { present + score } else { score };
         if score.is_nan() {
             return Err(error("resulting score is not a number (NaN)"));
@@ -79,7 +80,8 @@ impl Adding {
 
     /// Adds all `elements`. Returns the numbers of added and updated members.
     pub fn put_all(self, set: &mut Edit, elements: &[(f64, &[u8])]) -> Result<(usize, usize), WireError> {
-        let (mut new, mut changed) = (0, 0);
+        let mut new = 0;
+        let mut changed = 0;
         for (score, member) in elements {
             match self.put(set, member, *score)? {
                 Added::New(_) => new += 1,
@@ -107,6 +109,7 @@ pub fn zadd(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         at += 1;
     }
+
     let rest = context.args.from(at);
     if rest.is_empty() || !rest.len().is_multiple_of(2) {
         return Err(WireError::Syntax);
@@ -120,11 +123,15 @@ pub fn zadd(context: &mut Context<'_>) -> Result<(), WireError> {
     if adding.adds_up && rest.len() > 2 {
         return Err(error("INCR option supports a single increment-element pair"));
     }
-    if let (true, [score, member]) = (rest.len() == 2, [rest.get(0), rest.get(1)].map(Option::unwrap_or_default)) {
+
+    if rest.len() == 2 {
         // Avoid an allocation in the common case of a single element.
+        let score = rest.get(0).unwrap_or_default();
+        let member = rest.get(1).unwrap_or_default();
         let score = parse_double(score).ok_or(WireError::NotFloat)?;
         return add(context, adding, &[(score, member)]);
     }
+
     let pair = |at: usize| Some((parse_double(&rest[at])?, rest.get(at + 1)?));
     let elements: Option<Vec<(f64, &[u8])>> = (0..rest.len()).step_by(2).map(pair).collect();
     add(context, adding, &elements.ok_or(WireError::NotFloat)?)
@@ -133,6 +140,7 @@ pub fn zadd(context: &mut Context<'_>) -> Result<(), WireError> {
 fn add(context: &mut Context<'_>, adding: Adding, elements: &[(f64, &[u8])]) -> Result<(), WireError> {
     let key = context.arg(1);
     let reserve = bytes_needed(elements.iter().map(|element| element.1));
+
     if adding.adds_up {
         let events = |added: &Added| when(matches!(added, Added::New(_) | Added::Changed(_)), &["zincr"]);
         let added = context.edit(key, Kind::SortedSet, reserve, events, |set| {
@@ -145,9 +153,11 @@ fn add(context: &mut Context<'_>, adding: Adding, elements: &[(f64, &[u8])]) -> 
         }
         return Ok(());
     }
+
     let (new, changed) =
         context.edit(key, Kind::SortedSet, reserve, Adding::event_names, |set| adding.put_all(set, elements))?;
-    context.reply.integer((new + if adding.returns_changed { changed } else { 0 }) as i64);
+    let count = if adding.returns_changed { new + changed } else { new };
+    context.reply.integer(count as i64);
     Ok(())
 }
 
@@ -174,7 +184,9 @@ pub fn zcard(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `ZSCORE key member`.
 pub fn zscore(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, member) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let member = context.arg(2);
+
     let mut guard = context.lock(key);
     match context.sorted_set(&mut guard, key)?.and_then(|set| set.score(member)) {
         Some(score) => context.reply.double(score),
@@ -188,6 +200,7 @@ pub fn zmscore(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let set = context.sorted_set(&mut guard, key)?;
+
     context.reply.array(context.args.len() - 2);
     for member in context.args.iter().skip(2) {
         match set.and_then(|set| set.score(member)) {
@@ -209,7 +222,8 @@ pub fn zrevrank(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 fn rank(context: &mut Context<'_>, is_reverse: bool) -> Result<(), WireError> {
-    let (key, member) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let member = context.arg(2);
     if context.args.len() > 4 {
         return Err(context.wrong_arity());
     }
@@ -217,6 +231,7 @@ fn rank(context: &mut Context<'_>, is_reverse: bool) -> Result<(), WireError> {
     if has_score && !is(context.arg(3), "withscore") {
         return Err(WireError::Syntax);
     }
+
     let mut guard = context.lock(key);
     let set = context.sorted_set(&mut guard, key)?;
     let Some((rank, score)) = set.and_then(|set| set.rank(member)) else {
@@ -226,6 +241,7 @@ fn rank(context: &mut Context<'_>, is_reverse: bool) -> Result<(), WireError> {
         }
         return Ok(());
     };
+
     let rank = if is_reverse { set.map_or(0, |set| set.len()) - 1 - rank } else { rank };
     if has_score {
         context.reply.array(2);
@@ -354,16 +370,22 @@ impl<'a> RangeQuery<'a> {
         is_reverse: Option<bool>,
         is_stored: bool,
     ) -> Result<RangeQuery<'a>, WireError> {
-        let [mut first, mut last] = [0, 1].map(|at| args.get(at).unwrap_or_default());
-        let (mut given_by, mut given_reverse) = (by, is_reverse);
-        let (mut has_scores, mut offset, mut count) = (false, 0, -1);
+        let mut first = args.get(0).unwrap_or_default();
+        let mut last = args.get(1).unwrap_or_default();
+
+        let mut given_by = by;
+        let mut given_reverse = is_reverse;
+        let mut has_scores = false;
+        let mut offset = 0;
+        let mut count = -1;
         let mut at = 2;
         while let Some(arg) = args.get(at) {
             if is(arg, "withscores") && !is_stored {
                 has_scores = true;
             } else if is(arg, "limit") && args.len() > at + 2 {
                 let number = |at: usize| parse_integer(&args[at]).ok_or(WireError::NotInteger);
-                (offset, count) = (number(at + 1)?, number(at + 2)?);
+                offset = number(at + 1)?;
+                count = number(at + 2)?;
                 at += 2;
             } else if is(arg, "rev") && given_reverse.is_none() {
                 given_reverse = Some(true);
@@ -376,13 +398,16 @@ impl<'a> RangeQuery<'a> {
             }
             at += 1;
         }
-        let (by, is_reverse) = (given_by.unwrap_or(By::Rank), given_reverse.unwrap_or(false));
+
+        let by = given_by.unwrap_or(By::Rank);
+        let is_reverse = given_reverse.unwrap_or(false);
         if count != -1 && by == By::Rank {
             return Err(error("syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"));
         }
         if has_scores && by == By::Member {
             return Err(error("syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
+
         if is_reverse && by != By::Rank {
             std::mem::swap(&mut first, &mut last);
         }
@@ -399,6 +424,7 @@ impl<'a> RangeQuery<'a> {
         if matches!(self.span, ElementRange::Ranks(..)) {
             return range;
         }
+
         let all = range.len();
         let offset = usize::try_from(self.offset).unwrap_or(all).min(all);
         let count = usize::try_from(self.count).unwrap_or(all).min(all - offset);
@@ -441,11 +467,13 @@ fn element(reply: &mut Reply<'_>, member: &[u8], score: f64, has_scores: bool) {
 fn range(context: &mut Context<'_>, by: Option<By>, is_reverse: Option<bool>) -> Result<(), WireError> {
     let key = context.arg(1);
     let wanted = RangeQuery::parse(context.args.from(2), by, is_reverse, false)?;
+
     let mut guard = context.lock(key);
     let Some(set) = context.sorted_set(&mut guard, key)? else {
         context.reply.array(0);
         return Ok(());
     };
+
     elements_header(&mut context.reply, wanted.ranks(set).len(), wanted.has_scores);
     wanted.each(set, |member, score| element(&mut context.reply, member, score, wanted.has_scores));
     Ok(())
@@ -483,8 +511,10 @@ pub fn zrevrangebylex(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `ZRANGESTORE`, which stores the result of a `ZRANGE` as a sorted set.
 pub fn zrangestore(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (target, source) = (context.arg(1), context.arg(2));
+    let target = context.arg(1);
+    let source = context.arg(2);
     let wanted = RangeQuery::parse(context.args.from(3), None, None, true)?;
+
     let mut found: Vec<(Vec<u8>, f64)> = Vec::new();
     {
         let mut guard = context.lock(source);
@@ -492,6 +522,7 @@ pub fn zrangestore(context: &mut Context<'_>) -> Result<(), WireError> {
             wanted.each(set, |member, score| found.push((member.to_vec(), score)));
         }
     }
+
     let count = found.len();
     store(context, target, found.into_iter(), "zrangestore")?;
     context.reply.integer(count as i64);
@@ -543,6 +574,7 @@ fn remove_span(context: &mut Context<'_>, span: ElementRange<'_>, names: EventNa
             Ok(count)
         },
     )?;
+
     context.reply.integer(removed as i64);
     Ok(())
 }
@@ -578,10 +610,14 @@ fn pop(context: &mut Context<'_>, is_highest: bool) -> Result<(), WireError> {
     }
     let has_count = context.args.len() == 3;
     let count = if has_count { positive(context.arg(2))? } else { 1 };
+
     let popped = take_ends(context, context.arg(1), count, is_highest)?;
+
     if has_count {
         elements_header(&mut context.reply, popped.len(), true);
-        popped.iter().for_each(|(member, score)| element(&mut context.reply, member, *score, true));
+        for (member, score) in &popped {
+            element(&mut context.reply, member, *score, true);
+        }
     } else {
         context.reply.array(popped.len() * 2);
         for (member, score) in popped {
@@ -611,6 +647,7 @@ pub(super) fn take_ends(
         let all = set_of(set).len();
         let count = count.min(all);
         let range = if is_highest { all - count..all } else { 0..count };
+
         let mut popped = Vec::with_capacity(count);
         set.remove_ranks(range, |member, score| popped.push((member.to_vec(), score)));
         if is_highest {
@@ -653,6 +690,7 @@ pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Opti
         _ => return Err(WireError::Syntax),
     };
     let count = pop_count(rest.from(1))?;
+
     for key in &keys {
         if context.is_promised(key) {
             continue;
@@ -661,6 +699,7 @@ pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Opti
         if popped.is_empty() {
             continue;
         }
+
         context.reply.array(2);
         context.reply.bulk(key);
         context.reply.array(popped.len());
@@ -671,6 +710,7 @@ pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Opti
         }
         return Ok(None);
     }
+
     context.reply.null_array();
     Ok(Some(keys))
 }
@@ -684,6 +724,7 @@ pub fn zrandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.len() > 4 || (context.args.len() == 4 && !has_scores) {
         return Err(WireError::Syntax);
     }
+
     let mut rng = context.rng();
     let mut guard = context.lock(key);
     let Some(set) = context.sorted_set(&mut guard, key)? else {
@@ -693,12 +734,14 @@ pub fn zrandmember(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         return Ok(());
     };
+
     let all = set.len();
     let places: Vec<usize> = match usize::try_from(count) {
         Ok(count) if count >= all => (0..all).collect(),
         Ok(count) => distinct(count, all, &mut rng),
         Err(_) => (0..count.unsigned_abs()).map(|_| (rng() % all as u64) as usize).collect(),
     };
+
     if has_count {
         elements_header(&mut context.reply, places.len(), has_scores);
     }
@@ -717,6 +760,7 @@ pub fn zscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let set = context.sorted_set(&mut guard, key)?;
+
     let walk = if set.is_some() { walk.with_options(context.args, false)? } else { walk };
     walk.reply(&mut context.reply, |walk, visit| set.map_or(0, |set| set.walk(walk.cursor, walk.count, visit)));
     Ok(())

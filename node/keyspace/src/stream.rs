@@ -150,14 +150,19 @@ impl AddOptions {
     /// Parses the options for a stream whose nodes hold `node_entries` entries.
     fn of(args: Args<'_>, is_add: bool, node_entries: u64) -> Result<AddOptions, WireError> {
         let mut options = AddOptions::default();
-        let (mut keep, mut is_about, mut limit) = (None, false, None);
+        let mut keep = None;
+        let mut is_about = false;
+        let mut limit = None;
+
         let arg = |at: usize| args.get(at).unwrap_or_default();
         let mut at = 2;
         while at < args.len() {
-            let (argument, more) = (arg(at), args.len() - 1 - at);
+            let argument = arg(at);
+            let more = args.len() - 1 - at;
             if is_add && argument == b"*" {
                 break;
             }
+
             if more > 0 && (is(argument, "maxlen") || is(argument, "minid")) {
                 if keep.is_some() {
                     return Err(error("syntax error, MAXLEN and MINID options at the same time are not compatible"));
@@ -177,7 +182,9 @@ impl AddOptions {
                 limit = Some(u64::try_from(number).map_err(|_| error("The LIMIT argument must be >= 0."))?);
             } else if is_add && is(argument, "nomkstream") {
                 options.only_if_there = true;
-            } else if let (None, Some(references)) = (options.references, References::named(argument)) {
+            } else if options.references.is_none()
+                && let Some(references) = References::named(argument)
+            {
                 options.references = Some(references);
             } else if is_add {
                 options.id = NewId::parse(argument)?;
@@ -187,6 +194,7 @@ impl AddOptions {
             }
             at += 1;
         }
+
         if keep.is_none() && limit.is_some_and(|limit| limit > 0) {
             return Err(error("syntax error, LIMIT cannot be used without specifying a trimming strategy"));
         }
@@ -196,6 +204,7 @@ impl AddOptions {
         if limit.is_some() && !is_about {
             return Err(error("syntax error, LIMIT cannot be used without the special ~ option"));
         }
+
         let precision = match is_about {
             true => Precision::Nodes {
                 limit: Some(limit.unwrap_or(NODES_TRIMMED * node_entries)).filter(|limit| *limit > 0),
@@ -223,6 +232,7 @@ fn append(edit: &mut Edit, requested: NewId, now_ms: u64, fields: &[(&[u8], &[u8
     if stream.last_id() == StreamId::MAX {
         return Err(error("The stream has exhausted the last possible ID, unable to add more items"));
     }
+
     let id = match requested {
         NewId::Any => stream.next_id(now_ms),
         NewId::Explicit(id) => Some(id),
@@ -233,16 +243,19 @@ fn append(edit: &mut Edit, requested: NewId, now_ms: u64, fields: &[(&[u8], &[u8
     if id <= stream.last_id() {
         return Err(too_low());
     }
+
     if fields.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > ENTRY_BYTES_MAX {
         return Err(error("Elements are too large to be stored"));
     }
+
     edit.append_entry(id, fields);
     Ok(id)
 }
 
 /// Implements `XADD`, which appends an entry and optionally trims the stream.
 pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, args) = (context.arg(1), context.args);
+    let key = context.arg(1);
+    let args = context.args;
     let options = AddOptions::parse(context, true)?;
     let texts: Vec<&[u8]> = args.iter().skip(options.end).collect();
     let (pairs, rest) = texts.as_chunks::<2>();
@@ -252,13 +265,16 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
     if matches!(options.id, NewId::Explicit(StreamId::MIN)) {
         return Err(error("The ID specified in XADD must be greater than 0-0"));
     }
+
     let fields: Vec<(&[u8], &[u8])> = pairs.iter().map(|[name, value]| (*name, *value)).collect();
-    let (namespace, reserve) = (context.namespace_of(key), bytes_needed(texts.iter().copied()));
+    let namespace = context.namespace_of(key);
+    let reserve = bytes_needed(texts.iter().copied());
     let mut guard = context.lock_for(key, namespace, reserve)?;
     if options.only_if_there && context.stream_unread(&mut guard, key)?.is_none() {
         context.reply.null();
         return Ok(());
     }
+
     let events = |(_, trimmed): &(StreamId, u64)| if *trimmed > 0 { &["xadd", "xtrim"][..] } else { &["xadd"] };
     // Clients interpret IDs as timestamps, so generate them from Unix time.
     let now_ms = context.keyspace.unix.at(context.now_ms);
@@ -266,6 +282,7 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
         let id = append(edit, options.id, now_ms, &fields)?;
         Ok((id, options.trim(edit)))
     })?;
+
     context.reply.bulk_display(&id);
     Ok(())
 }
@@ -289,26 +306,33 @@ pub fn xlen(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `XDEL key id [id ...]`.
 pub fn xdel(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, args) = (context.arg(1), context.args);
+    let key = context.arg(1);
+    let args = context.args;
+
     let mut guard = context.lock(key);
     if context.stream_unread(&mut guard, key)?.is_none() {
         context.reply.integer(0);
         return Ok(());
     }
+
     let ids = args.iter().skip(2).map(|text| parse_id(text, 0)).collect::<Result<Vec<StreamId>, _>>()?;
     let events = |deleted: &usize| when(*deleted > 0, &["xdel"]);
     let deleted = context.edit_in(&mut guard, key, Kind::Stream, 0, events, |edit| {
         Ok(ids.iter().filter(|id| edit.delete_entry(**id)).count())
     })?;
+
     context.reply.integer(deleted as i64);
     Ok(())
 }
 
 /// Implements `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`.
 pub fn xsetid(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, args) = (context.arg(1), context.args);
+    let key = context.arg(1);
+    let args = context.args;
     let id = parse_id(context.arg(2), 0)?;
-    let (mut added, mut max_deleted) = (None, None);
+
+    let mut added = None;
+    let mut max_deleted = None;
     let mut argv = args.iter().skip(3);
     while let Some(arg) = argv.next() {
         let value = argv.next().ok_or(WireError::Syntax)?;
@@ -326,6 +350,7 @@ pub fn xsetid(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(WireError::Syntax);
         }
     }
+
     let mut guard = context.lock(key);
     context.stream_unread(&mut guard, key)?.ok_or(WireError::NoSuchKey)?;
     context.edit_in(
@@ -346,12 +371,14 @@ pub fn xsetid(context: &mut Context<'_>) -> Result<(), WireError> {
             if last.is_some() && added.is_some_and(|added| stream.len() > added) {
                 return Err(error("The entries_added specified in XSETID is smaller than the target stream length"));
             }
-            let (added, deleted) =
-                (added.unwrap_or(stream.entries_added()), max_deleted.unwrap_or(stream.max_deleted_id()));
+
+            let added = added.unwrap_or(stream.entries_added());
+            let deleted = max_deleted.unwrap_or(stream.max_deleted_id());
             edit.set_stream(id, added, deleted);
             Ok(())
         },
     )?;
+
     context.reply.ok();
     Ok(())
 }
@@ -364,11 +391,13 @@ fn reply_range(context: &mut Context<'_>, ids: RangeInclusive<StreamId>, is_back
         let value = args.next().filter(|_| is(arg, "count")).ok_or(WireError::Syntax)?;
         count = Some(parse_count(value)?);
     }
+
     let mut guard = context.lock(key);
     let Some(stream) = context.stream(&mut guard, key)? else {
         context.reply.array(0);
         return Ok(());
     };
+
     let count = count.unwrap_or(usize::MAX);
     if count == 0 {
         context.reply.null_array();

@@ -59,6 +59,7 @@ pub fn strlen(context: &mut Context<'_>) -> Result<(), WireError> {
         Some(_) => return Err(WireError::WrongType),
         None => 0,
     };
+
     context.reply.integer(length as i64);
     Ok(())
 }
@@ -68,6 +69,7 @@ pub fn getrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let first = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let last = parse_integer(context.arg(3)).ok_or(WireError::NotInteger)?;
+
     let namespace = context.namespace_of(key);
     let mut guard = context.lock(key);
     match context.read(&mut guard, key, namespace) {
@@ -88,8 +90,10 @@ fn part(value: &[u8], first: i64, last: i64) -> &[u8] {
     if (first < 0 && last < 0 && first > last) || length == 0 {
         return b"";
     }
+
     let from_end = |index: i64| if index < 0 { index.saturating_add(length).max(0) } else { index };
-    let (first, last) = (from_end(first), from_end(last).min(length - 1));
+    let first = from_end(first);
+    let last = from_end(last).min(length - 1);
     if first > last { b"" } else { &value[first as usize..=last as usize] }
 }
 
@@ -110,20 +114,24 @@ pub fn mget(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `SET key value [option ...]`, including dcache's `LEASE`, `TAGS`, `TAGSOF` and `TAGDUMP` options.
 pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, value) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let value = context.arg(2);
     if context.args.len() == 3 {
         store(context, key, value, None)?;
         context.reply.ok();
         return Ok(());
     }
+
     let options = SetOptions::parse(context.args.from(SET_OPTIONS), OptionsOf::Set)?;
     if options.needs_redis_8() {
         require_redis_8(context.level)?;
     }
     let requested_ms = options.expiry.at_ms(context, "set")?;
     let tags = options.tags.with_those_of(context, options.parts.map(|at| context.arg(SET_OPTIONS + at)))?;
+
     let namespace = context.namespace_of(key);
     let mut guard = context.reserve_and_lock(key, namespace, value.len() + tags.bytes_needed())?;
+
     // A value computed under a lease gets the invalidation time at which the lease was granted.
     let since = options.lease.map(|token| guard.lease_logical_time(context.database, key, token));
     let is_valid = match since {
@@ -131,6 +139,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         Some(Some(logical_time)) if context.level >= TAGS => tags.dated(logical_time).give(context, &mut guard, key),
         _ => tags.give(context, &mut guard, key),
     };
+
     let before = if options.returns_old {
         context.read(&mut guard, key, namespace)
     } else if matches!(options.condition, Condition::None)
@@ -141,13 +150,15 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     } else {
         guard.peek(context.database, key, context.now_ms)
     };
-    let is_met = match (&options.condition, &before) {
+    let is_condition_met = match (&options.condition, &before) {
         (Condition::None, _) | (Condition::Absent, None) | (Condition::Present, Some(_)) => match options.comparison {
             Some((comparison, operand)) => comparison.holds(before.as_ref().map(|entry| entry.value()), operand)?,
             None => true,
         },
         _ => false,
-    } && is_valid;
+    };
+    let is_met = is_condition_met && is_valid;
+
     let kept_ms = before.as_ref().map(|entry| entry.expires_at_ms());
     if options.returns_old {
         match &before {
@@ -155,6 +166,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
             None => context.reply.null(),
         }
     }
+
     if is_met {
         let expires_at_ms = match (&options.expiry, kept_ms) {
             (Expiry::Keep, Some(kept_ms)) => kept_ms,
@@ -169,6 +181,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
             context.notify(EventClass::GENERIC, "expire", key);
         }
     }
+
     match (options.returns_old, is_met) {
         (true, _) => {}
         (false, true) => context.reply.ok(),
@@ -217,14 +230,17 @@ fn set_for(context: &mut Context<'_>, unit: TimeUnit, command: &'static str) -> 
 
 /// Implements `SETNX key value`.
 pub fn setnx(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, value) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let value = context.arg(2);
     let namespace = context.namespace_of(key);
     let mut guard = context.reserve_and_lock(key, namespace, value.len())?;
+
     let is_absent = guard.peek(context.database, key, context.now_ms).is_none();
     if is_absent {
         let expires_at_ms = context.expiry_of_write(namespace, None);
         put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;
     }
+
     context.reply.integer(i64::from(is_absent));
     Ok(())
 }
@@ -250,6 +266,7 @@ pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let place = |key: &[u8]| (context.slot_of(key), context.namespace_of(key));
     let is_one_place = pairs().all(|(key, _)| place(key) == place(first));
     let is_taken = |guard: &mut Guard<'_>, key: &[u8]| guard.peek(context.database, key, context.now_ms).is_some();
+
     if is_one_place {
         let namespace = context.namespace_of(first);
         // Reserve memory for all pairs at once, because they are written under one lock.
@@ -259,6 +276,7 @@ pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
             context.reply.integer(0);
             return Ok(());
         }
+
         let expires_at_ms = context.expiry_of_write(namespace, None);
         for (key, value) in pairs() {
             guard.untag();
@@ -273,19 +291,23 @@ pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
             store(context, key, value, None)?;
         }
     }
+
     context.reply.integer(1);
     Ok(())
 }
 
 /// Implements `GETSET key value`.
 pub fn getset(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, value) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let value = context.arg(2);
     let namespace = context.namespace_of(key);
+
     let mut guard = context.reserve_and_lock(key, namespace, value.len())?;
     match context.read(&mut guard, key, namespace) {
         Some(entry) => context.reply.bulk(string(entry.value())?),
         None => context.reply.null(),
     }
+
     let expires_at_ms = context.expiry_of_write(namespace, None);
     guard.untag();
     put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;
@@ -305,6 +327,7 @@ pub fn getdel(context: &mut Context<'_>) -> Result<(), WireError> {
             return Ok(());
         }
     }
+
     context.remove(&mut guard, key)?;
     context.notify(EventClass::GENERIC, "del", key);
     Ok(())
@@ -314,6 +337,7 @@ pub fn getdel(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let options = SetOptions::parse(context.args.from(2), OptionsOf::Getex)?;
+
     let namespace = context.namespace_of(key);
     let mut guard = context.lock(key);
     let Some(entry) = context.read(&mut guard, key, namespace) else {
@@ -323,10 +347,12 @@ pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.null();
         return Ok(());
     };
+
     let value = string(entry.value())?;
     // Redis validates the expiry only if the key exists.
     let requested_ms = options.expiry.at_ms(context, "getex")?;
     context.reply.bulk(value);
+
     if !matches!(options.expiry, Expiry::None) {
         let expires_at_ms = context.expiry_within(namespace, requested_ms);
         context.expire(&mut guard, key, expires_at_ms)?;
@@ -338,12 +364,15 @@ pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `DELIFEQ key value`, which deletes the key if it holds `value`.
 pub fn delifeq(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, wanted) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let wanted = context.arg(2);
+
     let mut guard = context.lock(key);
     let is_equal = match guard.peek(context.database, key, context.now_ms) {
         Some(entry) => string(entry.value())? == wanted,
         None => false,
     };
+
     if is_equal {
         context.remove(&mut guard, key)?;
         context.notify(EventClass::GENERIC, "del", key);
@@ -352,6 +381,7 @@ pub fn delifeq(context: &mut Context<'_>) -> Result<(), WireError> {
     {
         context.remove(&mut guard, key)?;
     }
+
     context.reply.integer(i64::from(is_equal));
     Ok(())
 }
@@ -387,6 +417,7 @@ fn add(context: &mut Context<'_>, by: i64) -> Result<(), WireError> {
         Some(entry) => (parse_integer(string(entry.value())?).ok_or(WireError::NotInteger)?, entry.expires_at_ms()),
         None => (0, context.expiry_of_write(namespace, None)),
     };
+
     let sum = value.checked_add(by).ok_or(WireError::Overflow)?;
     put(context, &mut guard, key, sum.to_string().as_bytes(), expires_at_ms, namespace, "incrby")?;
     context.reply.integer(sum);
@@ -404,6 +435,7 @@ pub fn incrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
             Some(entry) => (Some(string(entry.value())?), entry.expires_at_ms()),
             None => (None, context.expiry_of_write(namespace, None)),
         };
+
         let value = Extended::parse(value.unwrap_or(b"0")).ok_or(WireError::NotFloat)?;
         let by = Extended::parse(context.arg(2)).ok_or(WireError::NotFloat)?;
         let sum = value.plus(by);
@@ -411,6 +443,7 @@ pub fn incrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(WireError::NanOrInfinity);
         }
         let text = sum.to_text();
+
         if text.len() <= reserve {
             put(context, &mut guard, key, text.as_bytes(), expires_at_ms, namespace, "incrbyfloat")?;
             context.reply.bulk(text);
@@ -441,17 +474,21 @@ pub(super) fn splice<R>(
             None => context.lock(key),
             Some(bytes) => context.reserve_and_lock(key, namespace, bytes)?,
         };
+
         let Some(entry) = guard.peek(context.database, key, context.now_ms) else { return Ok(None) };
         let value = string(entry.value())?;
         let (at, mut patch, result) = change(value)?;
-        let (before, after) = (value.len(), value.len().max(at + patch.len()));
+        let before = value.len();
+        let after = before.max(at + patch.len());
         if patch.is_empty() {
             return Ok(Some((before, result)));
         }
+
         if at > before {
             // Pad the gap before the offset with zeros.
             patch.splice(0..0, std::iter::repeat_n(0, at - before));
         }
+
         let place = (context.database, key);
         match guard.splice(place, at.min(before), &patch, reserve.is_some(), context.now_ms).map_err(refused)? {
             Spliced::Done => return Ok(Some((after, result))),
@@ -463,8 +500,10 @@ pub(super) fn splice<R>(
 
 /// Implements `APPEND key value`.
 pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, more) = (context.arg(1), context.arg(2));
+    let key = context.arg(1);
+    let more = context.arg(2);
     let namespace = context.namespace_of(key);
+
     let behind = |value: &[u8]| match value.len() + more.len() > STRING_BYTES_MAX {
         true => Err(WireError::ValueTooLarge),
         false => Ok((value.len(), more.to_vec(), ())),
@@ -477,6 +516,7 @@ pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.integer(length as i64);
         return Ok(());
     }
+
     let mut guard = context.reserve_and_lock(key, namespace, more.len())?;
     let (value, expires_at_ms) = match guard.peek(context.database, key, context.now_ms) {
         Some(entry) => {
@@ -488,6 +528,7 @@ pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         None => (more.to_vec(), context.expiry_of_write(namespace, None)),
     };
+
     let length = value.len();
     put(context, &mut guard, key, &value, expires_at_ms, namespace, "append")?;
     context.reply.integer(length as i64);
@@ -496,9 +537,11 @@ pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `SETRANGE key offset value`.
 pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, patch) = (context.arg(1), context.arg(3));
+    let key = context.arg(1);
+    let patch = context.arg(3);
     let offset = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let offset = usize::try_from(offset).map_err(|_| WireError::Other("ERR offset is out of range".into()))?;
+
     let namespace = context.namespace_of(key);
     let length_before = match context.lock(key).peek(context.database, key, context.now_ms) {
         Some(entry) => string(entry.value())?.len(),
@@ -508,15 +551,18 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.integer(length_before as i64);
         return Ok(());
     }
+
     let end = offset.saturating_add(patch.len());
     if end > STRING_BYTES_MAX {
         return Err(WireError::ValueTooLarge);
     }
+
     if let Some((length, ())) = splice(context, key, namespace, |_| Ok((offset, patch.to_vec(), ())))? {
         context.notify(EventClass::STRING, "setrange", key);
         context.reply.integer(length as i64);
         return Ok(());
     }
+
     let mut reserve = end.saturating_sub(length_before);
     loop {
         let mut guard = context.reserve_and_lock(key, namespace, reserve)?;
@@ -531,10 +577,12 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
                 continue;
             }
         };
+
         value.resize(value.len().max(end), 0);
         value[offset..end].copy_from_slice(patch);
         let length = value.len();
         put(context, &mut guard, key, &value, expires_at_ms, namespace, "setrange")?;
+
         context.reply.integer(length as i64);
         return Ok(());
     }
@@ -635,22 +683,26 @@ impl<'a> SetOptions<'a> {
     }
 
     fn parse(args: Args<'a>, form: OptionsOf) -> Result<SetOptions<'a>, WireError> {
-        let (condition, tags) = (Condition::None, NewTags::default());
         let mut options = SetOptions {
-            condition,
+            condition: Condition::None,
             comparison: None,
             returns_old: false,
             expiry: Expiry::None,
-            tags,
+            tags: NewTags::default(),
             parts: 0..0,
             lease: None,
         };
-        let (total, mut args) = (args.len(), args.iter());
+
+        let total = args.len();
+        let mut args = args.iter();
         while let Some(arg) = args.next() {
             let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
+            let is_set = form == OptionsOf::Set;
+            let stores = form != OptionsOf::Getex;
+
             // Redis allows an option to be repeated, but rejects conflicting options.
-            let (condition, expiry) = (&options.condition, &options.expiry);
-            let (is_set, stores) = (form == OptionsOf::Set, form != OptionsOf::Getex);
+            let condition = &options.condition;
+            let expiry = &options.expiry;
             if is("nx") && stores && !matches!(condition, Condition::Present) {
                 options.condition = Condition::Absent;
             } else if is("xx") && stores && !matches!(condition, Condition::Absent) {
@@ -729,6 +781,7 @@ impl<'a> Expiry<'a> {
             Expiry::In(unit, number) => (unit, number, now_ms as i64),
             Expiry::At(unit, number) => (unit, number, keyspace.unix.epoch_ms()),
         };
+
         let invalid = WireError::InvalidExpire { command };
         let number = parse_integer(number).ok_or(WireError::NotInteger)?;
         let factor = if *unit == TimeUnit::Seconds { 1000 } else { 1 };

@@ -93,16 +93,19 @@ fn change(
 ) -> Result<(), WireError> {
     let named = hashes_of(context.args.iter().skip(3))?;
     let key = context.arg(2);
+
     let mut guard = context.lock(key);
     let Some(entry) = guard.peek(context.database, key, context.now_ms) else {
         context.reply.integer(0);
         return Ok(());
     };
+
     let mut tags: BTreeSet<TagHash> = entry.tags().hashes().collect();
     let changed = change(&mut tags, &named);
     if tags.len() > TAGS_MAX {
         return Err(too_many());
     }
+
     if changed > 0 {
         let is_added = tags.len() > entry.tags().hashes().len();
         guard.set_tags(context.database, key, tags, context.now_ms).map_err(refused)?;
@@ -111,6 +114,7 @@ fn change(
         }
         context.notify(EventClass::GENERIC, "tag", key);
     }
+
     context.reply.integer(changed as i64);
     Ok(())
 }
@@ -119,9 +123,11 @@ fn change(
 pub fn has(context: &mut Context<'_>) -> Result<(), WireError> {
     let named = hashes_of(context.args.iter().skip(3))?;
     let key = context.arg(2);
+
     let mut guard = context.lock(key);
     let entry = guard.peek(context.database, key, context.now_ms);
     let tags: BTreeSet<TagHash> = entry.iter().flat_map(|entry| entry.tags().hashes()).collect();
+
     context.reply.integer(named.iter().filter(|tag| tags.contains(tag)).count() as i64);
     Ok(())
 }
@@ -137,6 +143,7 @@ pub fn stale(context: &mut Context<'_>) -> Result<(), WireError> {
             context.notify(EventClass::GENERIC, "expire", key);
         }
     }
+
     context.reply.ok();
     Ok(())
 }

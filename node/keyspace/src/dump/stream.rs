@@ -28,9 +28,11 @@ pub fn write(stream: &Stream, writer: &mut ValueWriter) {
             writer.entry(event_names(entry.id), index == 0, &entry.fields().collect::<Vec<_>>());
         }
     }
+
     let counts =
         StreamCounts { max_deleted_id: event_names(stream.max_deleted_id()), entries_added: stream.entries_added() };
     writer.state(event_names(stream.last_id()), Some(counts));
+
     for (name, group) in stream.groups() {
         writer.group(name, event_names(group.last_delivered()), group.entries_read());
         for (name, consumer) in group.consumers() {
@@ -47,7 +49,10 @@ pub fn write(stream: &Stream, writer: &mut ValueWriter) {
 pub fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, bytes: usize) -> Option<()> {
     let heap_max = HEAP_BYTES.saturating_add(HEAP_RATIO * bytes);
     // Redis 5 payloads lack the stream's entries-added counter and each group's entries-read counter.
-    let (mut has_counts, mut group_name, mut consumer_name) = (true, Vec::new(), Vec::new());
+    let mut has_counts = true;
+    let mut group_name = Vec::new();
+    let mut consumer_name = Vec::new();
+
     while let Some(element) = reader.next_element().ok()? {
         match element {
             Element::Entry { id, begins, fields } => {
@@ -57,8 +62,10 @@ pub fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, bytes: usize) -> Op
                 (is_behind && edit.stream().heap_bytes() <= heap_max).then_some(())?;
             }
             Element::State { last_id, counts } => {
-                let (last_id, entries) = (from_rdb_id(last_id), edit.stream().len());
+                let last_id = from_rdb_id(last_id);
+                let entries = edit.stream().len();
                 (last_id >= edit.stream().last_id()).then_some(())?;
+
                 has_counts = counts.is_some();
                 let counts = counts.unwrap_or(StreamCounts { max_deleted_id: Id::default(), entries_added: entries });
                 edit.set_stream(last_id, counts.entries_added, from_rdb_id(counts.max_deleted_id));
@@ -67,6 +74,7 @@ pub fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, bytes: usize) -> Op
                 let last_delivered = from_rdb_id(last_delivered);
                 let entries_read = if has_counts { entries_read } else { edit.stream().entries_up_to(last_delivered) };
                 edit.stream().group(&name).is_none().then_some(())?;
+
                 edit.put_group(&name, last_delivered, entries_read);
                 group_name = name;
             }

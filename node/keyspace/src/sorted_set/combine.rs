@@ -58,6 +58,7 @@ impl<'a> Joining<'a> {
         }
         let count = usize::try_from(count).ok().filter(|count| *count < args.len() - at).ok_or(WireError::Syntax)?;
         let keys: Vec<&[u8]> = args.iter().skip(at + 1).take(count).collect();
+
         // Check the key types first, so that `WRONGTYPE` takes precedence over option errors.
         let mut kept = SlotLock::new();
         for key in &keys {
@@ -67,6 +68,7 @@ impl<'a> Joining<'a> {
             }
         }
         drop(kept);
+
         let weights = vec![1.0; count];
         let mut joining = Joining { keys, weights, aggregate: Aggregate::Sum, has_scores: false, limit: 0 };
         let rest = args.from(at + 1 + count);
@@ -99,6 +101,7 @@ impl<'a> Joining<'a> {
             }
             at += 1;
         }
+
         Ok(joining)
     }
 
@@ -113,10 +116,12 @@ impl<'a> Joining<'a> {
             let plain = value.and_then(|value| value.as_set()).map(|set| set.len());
             order.push((sorted.or(plain).unwrap_or(0), key, *weight));
         }
+
         // Start with the smallest input, as Redis does. The order of addition matters when scores are infinite.
         if operation != SetOperation::Difference {
             order.sort_by_key(|of| of.0);
         }
+
         for (number, (_, key, weight)) in order.into_iter().enumerate() {
             let weighed = |score: f64| number_or_zero(score * weight);
             // `parse` has already counted the read of this key.
@@ -125,6 +130,7 @@ impl<'a> Joining<'a> {
                 None => Ok(()),
                 Some(value) => each_scored(value, visit),
             };
+
             match operation {
                 SetOperation::Union => scored(&mut |member, score| match joined.get_mut(member) {
                     Some(sum) => *sum = self.aggregate.of(*sum, weighed(score)),
@@ -143,6 +149,7 @@ impl<'a> Joining<'a> {
                 }
             }
         }
+
         let mut elements: Vec<(f64, Vec<u8>)> = joined.into_iter().map(|(member, score)| (score, member)).collect();
         elements.sort_by(|one, other| {
             one.0.partial_cmp(&other.0).unwrap_or(std::cmp::Ordering::Equal).then_with(|| one.1.cmp(&other.1))
@@ -168,8 +175,11 @@ fn each_scored(value: ValueRef<'_>, visit: &mut dyn FnMut(&[u8], f64)) -> Result
 pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let joining = Joining::parse(context, 1, operation, false, false)?;
     let elements = joining.run(context, operation)?;
+
     elements_header(&mut context.reply, elements.len(), joining.has_scores);
-    elements.iter().for_each(|(score, member)| element(&mut context.reply, member, *score, joining.has_scores));
+    for (score, member) in &elements {
+        element(&mut context.reply, member, *score, joining.has_scores);
+    }
     Ok(())
 }
 
@@ -177,6 +187,7 @@ pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), 
 pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let joining = Joining::parse(context, 2, operation, true, false)?;
     let elements = joining.run(context, operation)?;
+
     let count = elements.len();
     let event = match operation {
         SetOperation::Union => "zunionstore",
@@ -184,6 +195,7 @@ pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> 
         SetOperation::Difference => "zdiffstore",
     };
     store(context, context.arg(1), elements.into_iter().map(|(score, member)| (member, score)), event)?;
+
     context.reply.integer(count as i64);
     Ok(())
 }

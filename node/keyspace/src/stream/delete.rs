@@ -53,21 +53,28 @@ impl References {
         if self == References::Keep {
             return edit.trim_entries(keep, precision);
         }
+
         let stream = edit.stream();
-        let (ids, state) = (
-            self.trimmable(stream, keep, precision),
-            (stream.last_id(), stream.entries_added(), stream.max_deleted_id()),
-        );
+        let ids = self.trimmable(stream, keep, precision);
+        let last_id = stream.last_id();
+        let entries_added = stream.entries_added();
+        let max_deleted_id = stream.max_deleted_id();
+
         // Entries at the front are removed, and replicated, in one operation.
         let entries = stream.range(StreamId::MIN..=StreamId::MAX);
         let leading = ids.iter().zip(entries).take_while(|(id, entry)| **id == entry.id).count();
         edit.trim_entries(Keep::Length(stream.len() - leading as u64), Precision::Exact);
         if leading < ids.len() {
-            ids[leading..].iter().for_each(|id| _ = edit.delete_entry(*id));
+            for id in &ids[leading..] {
+                edit.delete_entry(*id);
+            }
             // Trimming does not raise the highest deleted ID.
-            edit.set_stream(state.0, state.1, state.2);
+            edit.set_stream(last_id, entries_added, max_deleted_id);
         }
-        ids.iter().for_each(|id| self.release(edit, *id));
+
+        for id in &ids {
+            self.release(edit, *id);
+        }
         ids.len() as u64
     }
 
@@ -80,6 +87,7 @@ impl References {
             Keep::Length(length) => stream.len() - removed as u64 > length,
             Keep::From(first) => id < first,
         };
+
         let mut ids = Vec::new();
         for node in stream.by_node() {
             let node: Vec<StreamId> = node.map(|entry| entry.id).collect();
@@ -87,6 +95,7 @@ impl References {
             if matches!(precision, Precision::Nodes { limit: Some(limit) } if most as u64 > limit) {
                 break;
             }
+
             let is_last = node.last().is_some_and(|last| !is_excess(*last, most - 1) || is_unread(*last));
             for id in node {
                 if is_excess(id, ids.len()) && !self.protects(stream, id) {
@@ -111,7 +120,9 @@ impl References {
         if self == References::Delete {
             let groups = edit.stream().groups().filter(|(_, group)| group.pending_at(id).is_some());
             let names: Vec<Vec<u8>> = groups.map(|(name, _)| name.to_vec()).collect();
-            names.iter().for_each(|name| _ = edit.remove_pending(name, id));
+            for name in &names {
+                edit.remove_pending(name, id);
+            }
         }
     }
 }
@@ -119,12 +130,14 @@ impl References {
 /// Deletes the request's entries. With a `group`, acknowledges them first and skips those that are not pending in it.
 fn delete(context: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), WireError> {
     require_redis_8(context.level)?;
+
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let exists = match group {
         Some(group) => context.stream(&mut guard, key)?.is_some_and(|stream| stream.group(group).is_some()),
         None => context.stream_unread(&mut guard, key)?.is_some(),
     };
+
     let (references, indexes) = parse(context, 2 + usize::from(group.is_some()))?;
     let mut outcomes = vec![Outcome::Missing; indexes.len()];
     if exists {
@@ -136,6 +149,7 @@ fn delete(context: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), WireErr
                 if group.is_some_and(|group| !edit.remove_pending(group, id)) {
                     continue;
                 }
+
                 references.release(edit, id);
                 if references.protects(edit.stream(), id) {
                     *outcome = Outcome::Referenced;
@@ -146,17 +160,25 @@ fn delete(context: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), WireErr
             Ok(edit.stream().len() < length)
         })?;
     }
+
     context.reply.array(outcomes.len());
-    outcomes.into_iter().for_each(|outcome| context.reply.integer(outcome as i64));
+    for outcome in outcomes {
+        context.reply.integer(outcome as i64);
+    }
     Ok(())
 }
 
 /// Parses the options from index `at`. The range holds the indexes of the IDs.
 fn parse(context: &Context<'_>, mut at: usize) -> Result<(References, Range<usize>), WireError> {
-    let (mut references, mut ids, end) = (None, None, context.args.len());
+    let end = context.args.len();
+    let mut references = None;
+    let mut ids = None;
     while at < end {
-        if let (None, Some(named)) = (references, References::named(context.arg(at))) {
-            (references, at) = (Some(named), at + 1);
+        if references.is_none()
+            && let Some(named) = References::named(context.arg(at))
+        {
+            references = Some(named);
+            at += 1;
         } else if is(context.arg(at), "ids") && at + 1 < end {
             let count = parse_integer(context.arg(at + 1)).and_then(|count| usize::try_from(count).ok());
             let count =
@@ -164,10 +186,12 @@ fn parse(context: &Context<'_>, mut at: usize) -> Result<(References, Range<usiz
             if count > end - (at + 2) {
                 return Err(error("The `numids` parameter must match the number of arguments"));
             }
-            (ids, at) = (Some(at + 2..at + 2 + count), at + 2 + count);
+            ids = Some(at + 2..at + 2 + count);
+            at += 2 + count;
         } else {
             return Err(WireError::Syntax);
         }
     }
+
     Ok((references.unwrap_or_default(), ids.ok_or_else(|| error("IDS option is required"))?))
 }

@@ -24,12 +24,14 @@ const ATTEMPTS_PER_CLAIM: usize = 10;
 
 /// Returns the `NOGROUP` error for a missing key or group, with `where_` appended.
 pub(super) fn no_group(key: &[u8], group: &[u8], where_: &str) -> WireError {
-    let (key, group) = (text(key, SHOWN), text(group, SHOWN));
+    let key = text(key, SHOWN);
+    let group = text(group, SHOWN);
     WireError::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'{where_}"))
 }
 
 pub(super) fn no_group_of(key: &[u8], group: &[u8]) -> WireError {
-    let (key, group) = (text(key, SHOWN), text(group, SHOWN));
+    let key = text(key, SHOWN);
+    let group = text(group, SHOWN);
     WireError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 
@@ -46,7 +48,8 @@ fn parse_read(text: &[u8]) -> Result<Option<u64>, WireError> {
 
 /// Parses the `MKSTREAM` and `ENTRIESREAD` options. `MKSTREAM` is accepted only if `may_make` is set.
 fn group_options(context: &Context<'_>, may_make: bool) -> Result<(bool, Option<u64>), WireError> {
-    let (mut makes, mut read) = (false, None);
+    let mut makes = false;
+    let mut read = None;
     let mut args = context.args.iter().skip(5);
     let misfit = || unknown_subcommand_or_arity("XGROUP", context.arg(1));
     while let Some(arg) = args.next() {
@@ -71,7 +74,9 @@ impl Context<'_> {
         events: impl FnOnce(&R) -> EventNames,
         change: impl FnOnce(&mut Edit, &[u8]) -> Result<R, WireError>,
     ) -> Result<R, WireError> {
-        let (key, group) = (self.arg(2), self.arg(3));
+        let key = self.arg(2);
+        let group = self.arg(3);
+
         let mut guard = if reserve > 0 { self.lock_for(key, self.namespace_of(key), reserve)? } else { self.lock(key) };
         let stream = self.stream_unread(&mut guard, key)?.ok_or_else(|| {
             error(
@@ -82,6 +87,7 @@ impl Context<'_> {
         if needs_group && stream.group(group).is_none() {
             return Err(no_group_of(key, group));
         }
+
         self.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| change(edit, group))
     }
 }
@@ -90,6 +96,7 @@ impl Context<'_> {
 pub fn xgroup_create(context: &mut Context<'_>) -> Result<(), WireError> {
     let (makes, read) = group_options(context, true)?;
     let text = context.arg(4);
+
     let events = |()| &["xgroup-create"][..];
     let change = |edit: &mut Edit, group: &[u8]| {
         let id = if text == b"$" { edit.stream().last_id() } else { parse_id(text, 0)? };
@@ -110,6 +117,7 @@ pub fn xgroup_create(context: &mut Context<'_>) -> Result<(), WireError> {
     } else {
         context.change_group(false, GROUP_OVERHEAD, |()| events(()), change)?;
     }
+
     context.reply.ok();
     Ok(())
 }
@@ -128,6 +136,7 @@ pub fn xgroup_setid(context: &mut Context<'_>) -> Result<(), WireError> {
             Ok(())
         },
     )?;
+
     context.reply.ok();
     Ok(())
 }
@@ -142,7 +151,9 @@ pub fn xgroup_destroy(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `XGROUP CREATECONSUMER key group consumer`.
 pub fn xgroup_createconsumer(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (name, now_ms) = (context.arg(4), context.now_ms);
+    let name = context.arg(4);
+    let now_ms = context.now_ms;
+
     let events = |is_new: &bool| when(*is_new, &["xgroup-createconsumer"]);
     let is_new = context.change_group(true, GROUP_OVERHEAD, events, |edit, group| {
         let is_new = edit.stream().group(group).is_some_and(|group| group.consumer(name).is_none());
@@ -151,6 +162,7 @@ pub fn xgroup_createconsumer(context: &mut Context<'_>) -> Result<(), WireError>
         }
         Ok(is_new)
     })?;
+
     context.reply.integer(i64::from(is_new));
     Ok(())
 }
@@ -191,13 +203,17 @@ pub fn xgroup_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `XACK key group id [id ...]`.
 pub fn xack(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, group, args) = (context.arg(1), context.arg(2), context.args);
+    let key = context.arg(1);
+    let group = context.arg(2);
+    let args = context.args;
+
     let mut guard = context.lock(key);
     let stream = context.stream_unread(&mut guard, key)?;
     if stream.is_none_or(|stream| stream.group(group).is_none()) {
         context.reply.integer(0);
         return Ok(());
     }
+
     let ids = args.iter().skip(3).map(|text| parse_id(text, 0)).collect::<Result<Vec<StreamId>, _>>()?;
     let acknowledged = context.edit_in(
         &mut guard,
@@ -207,6 +223,7 @@ pub fn xack(context: &mut Context<'_>) -> Result<(), WireError> {
         |_| &[],
         |edit| Ok(ids.iter().filter(|id| edit.remove_pending(group, **id)).count()),
     )?;
+
     context.reply.integer(acknowledged as i64);
     Ok(())
 }
@@ -228,7 +245,9 @@ impl<'a> PendingFilter<'a> {
         if !(6..=9).contains(&count) {
             return Err(WireError::Syntax);
         }
-        let (mut at, mut idle_ms) = (3, 0);
+
+        let mut at = 3;
+        let mut idle_ms = 0;
         if is(context.arg(3), "idle") {
             idle_ms = parse_integer(context.arg(4)).ok_or(WireError::NotInteger)?;
             if count < 8 {
@@ -236,6 +255,7 @@ impl<'a> PendingFilter<'a> {
             }
             at += 2;
         }
+
         let shown = parse_count(context.arg(at + 2))?;
         let ids = parse_start(context.arg(at))?..=parse_end(context.arg(at + 1))?;
         let consumer = context.args.get(at + 3);
@@ -246,10 +266,14 @@ impl<'a> PendingFilter<'a> {
 /// Implements `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`.
 pub fn xpending(context: &mut Context<'_>) -> Result<(), WireError> {
     let shown = PendingFilter::parse(context)?;
-    let (key, name, now_ms) = (context.arg(1), context.arg(2), context.now_ms);
+    let key = context.arg(1);
+    let name = context.arg(2);
+    let now_ms = context.now_ms;
+
     let mut guard = context.lock(key);
     let stream = context.stream(&mut guard, key)?;
     let group = stream.and_then(|stream| stream.group(name)).ok_or_else(|| no_group(key, name, ""))?;
+
     match shown {
         None => put_summary(&mut context.reply, group),
         Some(shown) if shown.ids.is_empty() => context.reply.array(0),
@@ -280,6 +304,7 @@ fn put_pending(reply: &mut Reply<'_>, id: StreamId, pending: &PendingEntry, now_
 fn put_summary(reply: &mut Reply<'_>, group: &Group) {
     reply.array(4);
     reply.integer(group.pending_len() as i64);
+
     let ends = group.pending(..).next().zip(group.pending(..).next_back());
     let Some(((first, _), (last, _))) = ends else {
         reply.null();
@@ -287,6 +312,7 @@ fn put_summary(reply: &mut Reply<'_>, group: &Group) {
         reply.null_array();
         return;
     };
+
     reply.bulk_display(&first);
     reply.bulk_display(&last);
     put_all(reply, |reply| {
@@ -356,6 +382,7 @@ impl Claim<'_> {
             edit.remove_pending(self.group, id);
             return if was_pending { Claimed::Gone } else { Claimed::Left };
         };
+
         let count = match pending {
             Some(pending) if self.now_ms.saturating_sub(pending.delivered_ms) < self.min_idle_ms => {
                 return Claimed::Left;
@@ -365,11 +392,13 @@ impl Claim<'_> {
             None => return Claimed::Left,
         };
         let count = self.retry_count.unwrap_or(count.saturating_add(u64::from(!self.only_ids)));
+
         if self.only_ids {
             reply.bulk_display(&id);
         } else {
             put_entry(reply, entry);
         }
+
         edit.put_pending(self.group, id, self.consumer, self.delivered_ms, count);
         Claimed::Taken
     }
@@ -401,8 +430,12 @@ fn lock_of_group<'a>(context: &Context<'a>, key: &[u8], group: &[u8]) -> Result<
 
 /// Implements `XCLAIM key group consumer min-idle-time id [id ...] [option ...]`.
 pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, group, consumer, now_ms) = (context.arg(1), context.arg(2), context.arg(3), context.now_ms);
+    let key = context.arg(1);
+    let group = context.arg(2);
+    let consumer = context.arg(3);
+    let now_ms = context.now_ms;
     let mut guard = lock_of_group(context, key, group)?;
+
     let min_idle_ms = min_idle(context.arg(4), "XCLAIM")?;
     let mut args = context.args.iter().skip(5).peekable();
     let mut ids = Vec::new();
@@ -410,6 +443,7 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
         ids.push(id);
         args.next();
     }
+
     let mut claim = Claim::new(context, min_idle_ms);
     let mut last_id = StreamId::MIN;
     while let Some(arg) = args.next() {
@@ -418,6 +452,7 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         // A delivery time that is negative or in the future is replaced with the current time.
         let moment = |at: Option<i64>| at.and_then(|at| u64::try_from(at).ok()).filter(|at| *at <= now_ms);
+
         if is(arg, "force") {
             claim.forces = true;
         } else if is(arg, "justid") {
@@ -437,6 +472,7 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(error(format!("Unrecognized XCLAIM option '{}'", text(arg, SHOWN))));
         }
     }
+
     let reserve = claim_bytes(if claim.forces { ids.len() } else { 0 }, consumer);
     let mut bytes = Vec::new();
     let events = |(is_new, _): &(bool, usize)| when(*is_new, &["xgroup-createconsumer"]);
@@ -445,12 +481,14 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
         if let Some((_, read)) = read.filter(|(last, _)| last_id > *last) {
             edit.put_group(group, last_id, read);
         }
+
         let is_new = claim.begin(edit);
         let mut reply = Reply::new(&mut bytes, claim.version);
         let taken = ids.iter().filter(|id| matches!(claim.take(edit, **id, &mut reply), Claimed::Taken)).count();
         claim.end(edit, taken);
         Ok((is_new, taken))
     })?;
+
     context.reply.array(taken);
     context.reply.raw(&bytes);
     Ok(())
@@ -458,10 +496,14 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`.
 pub fn xautoclaim(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, group, consumer) = (context.arg(1), context.arg(2), context.arg(3));
+    let key = context.arg(1);
+    let group = context.arg(2);
+    let consumer = context.arg(3);
     let min_idle_ms = min_idle(context.arg(4), "XAUTOCLAIM")?;
     let start = parse_start(context.arg(5))?;
-    let (mut count, mut only_ids) = (100, false);
+
+    let mut count = 100;
+    let mut only_ids = false;
     let mut args = context.args.iter().skip(6);
     while let Some(arg) = args.next() {
         if is(arg, "count") && args.len() > 0 {
@@ -476,9 +518,14 @@ pub fn xautoclaim(context: &mut Context<'_>) -> Result<(), WireError> {
             return Err(WireError::Syntax);
         }
     }
+
     let mut guard = lock_of_group(context, key, group)?;
     let claim = Claim { only_ids, ..Claim::new(context, min_idle_ms) };
-    let (mut bytes, mut taken, mut gone, mut next) = (Vec::new(), 0, Vec::new(), StreamId::MIN);
+
+    let mut bytes = Vec::new();
+    let mut taken = 0;
+    let mut gone = Vec::new();
+    let mut next = StreamId::MIN;
     let reserve = claim_bytes(0, consumer);
     context.edit_in(
         &mut guard,
@@ -489,29 +536,36 @@ pub fn xautoclaim(context: &mut Context<'_>) -> Result<(), WireError> {
         |edit| {
             let is_new = claim.begin(edit);
             let mut reply = Reply::new(&mut bytes, claim.version);
+
             let pending_from = |edit: &Edit, id: Option<StreamId>| {
                 let pending = edit.stream().group(group)?.pending(id?..).next();
                 pending.map(|(id, _)| id)
             };
-            let (mut at, mut attempts) = (pending_from(edit, Some(start)), count.saturating_mul(ATTEMPTS_PER_CLAIM));
+            let mut at = pending_from(edit, Some(start));
+            let mut attempts = count.saturating_mul(ATTEMPTS_PER_CLAIM);
             while let Some(id) = at.filter(|_| attempts > 0 && taken + gone.len() < count) {
                 match claim.take(edit, id, &mut reply) {
                     Claimed::Taken => taken += 1,
                     Claimed::Gone => gone.push(id),
                     Claimed::Left => {}
                 }
-                (at, attempts) = (pending_from(edit, id.next()), attempts - 1);
+                at = pending_from(edit, id.next());
+                attempts -= 1;
             }
+
             next = at.unwrap_or(StreamId::MIN);
             claim.end(edit, taken);
             Ok(is_new)
         },
     )?;
+
     context.reply.array(3);
     context.reply.bulk_display(&next);
     context.reply.array(taken);
     context.reply.raw(&bytes);
     context.reply.array(gone.len());
-    gone.iter().for_each(|id| context.reply.bulk_display(id));
+    for id in &gone {
+        context.reply.bulk_display(id);
+    }
     Ok(())
 }

@@ -26,6 +26,7 @@ fn full(context: &Context<'_>) -> Result<Option<usize>, WireError> {
     if context.args.len() == 4 {
         return Ok(Some(COUNT));
     }
+
     if !is(context.arg(4), "count") {
         return Err(misfit());
     }
@@ -53,10 +54,14 @@ fn put_known(reply: &mut Reply<'_>, name: &str, number: Option<u64>) {
 
 /// Implements `XINFO STREAM key [FULL [COUNT count]]`.
 pub fn xinfo_stream(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, now) = (context.arg(2), full(context));
+    let key = context.arg(2);
+    let parsed = full(context);
+
     let mut guard = context.lock(key);
     let stream = context.stream(&mut guard, key)?.ok_or(WireError::NoSuchKey)?;
-    let full = now?;
+    // A missing key is reported before an invalid option.
+    let full = parsed?;
+
     let unix = &context.keyspace.unix;
     let unix_ms = |entry_ms| unix.at(entry_ms) as i64;
     let reply = &mut context.reply;
@@ -68,6 +73,7 @@ pub fn xinfo_stream(context: &mut Context<'_>) -> Result<(), WireError> {
     put_id(reply, "max-deleted-entry-id", stream.max_deleted_id());
     put_number(reply, "entries-added", stream.entries_added());
     put_id(reply, "recorded-first-entry-id", stream.first_id());
+
     let all = StreamId::MIN..=StreamId::MAX;
     if let Some(count) = full {
         let count = if count == 0 { usize::MAX } else { count };
@@ -79,6 +85,7 @@ pub fn xinfo_stream(context: &mut Context<'_>) -> Result<(), WireError> {
         });
         return Ok(());
     }
+
     put_number(reply, "groups", stream.groups().count() as u64);
     for (name, entry) in
         [("first-entry", stream.range(all.clone()).next()), ("last-entry", stream.range_back(all.clone()).next())]
@@ -107,6 +114,7 @@ fn put_group(
     put_known(reply, "entries-read", group.entries_read());
     put_known(reply, "lag", stream.lag(group.last_delivered(), group.entries_read()));
     put_number(reply, "pel-count", group.pending_len() as u64);
+
     reply.bulk("pending");
     put_all(reply, |reply| {
         group
@@ -121,6 +129,7 @@ fn put_group(
             })
             .count()
     });
+
     reply.bulk("consumers");
     reply.array(group.consumers().len());
     for (name, consumer) in group.consumers() {
@@ -131,6 +140,7 @@ fn put_group(
         reply.bulk("active-time");
         reply.integer(consumer.active_ms.map_or(-1, unix_ms));
         put_number(reply, "pel-count", consumer.pending_len() as u64);
+
         reply.bulk("pending");
         put_all(reply, |reply| {
             let mine = group.pending_of(name, ..).take(count);
@@ -150,6 +160,7 @@ pub fn xinfo_groups(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(2);
     let mut guard = context.lock(key);
     let stream = context.stream(&mut guard, key)?.ok_or(WireError::NoSuchKey)?;
+
     put_all(&mut context.reply, |reply| {
         let mut count = 0;
         for (name, group) in stream.groups() {
@@ -170,10 +181,14 @@ pub fn xinfo_groups(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `XINFO CONSUMERS key group`.
 pub fn xinfo_consumers(context: &mut Context<'_>) -> Result<(), WireError> {
-    let (key, name, now_ms) = (context.arg(2), context.arg(3), context.now_ms);
+    let key = context.arg(2);
+    let name = context.arg(3);
+    let now_ms = context.now_ms;
+
     let mut guard = context.lock(key);
     let stream = context.stream(&mut guard, key)?.ok_or(WireError::NoSuchKey)?;
     let group = stream.group(name).ok_or_else(|| no_group_of(key, name))?;
+
     context.reply.array(group.consumers().len());
     for (name, consumer) in group.consumers() {
         context.reply.map(4);

@@ -51,15 +51,24 @@ impl<'a> ReadOptions<'a> {
     fn parse(context: &Context<'a>, of_group: bool) -> Result<ReadOptions<'a>, WireError> {
         let args: Args<'a> = context.args;
         let arg = |at: usize| args.get(at).unwrap_or_default();
-        let (keys, ids) = (Vec::new(), Vec::new());
-        let mut options =
-            ReadOptions { until: None, count: 0, no_ack: false, min_idle_ms: None, group: None, keys, ids, ids_at: 0 };
+        let mut options = ReadOptions {
+            until: None,
+            count: 0,
+            no_ack: false,
+            min_idle_ms: None,
+            group: None,
+            keys: Vec::new(),
+            ids: Vec::new(),
+            ids_at: 0,
+        };
         let only = |option: &str| {
             error(format!("The {option} option is only supported by XREADGROUP. You called XREAD instead."))
         };
+
         let mut at = 1;
         while at < args.len() {
-            let (argument, more) = (arg(at), args.len() - 1 - at);
+            let argument = arg(at);
+            let more = args.len() - 1 - at;
             if is(argument, "block") && more > 0 {
                 at += 1;
                 options.until = Some(until(context, arg(at))?);
@@ -104,12 +113,14 @@ impl<'a> ReadOptions<'a> {
             }
             at += 1;
         }
+
         if options.keys.is_empty() {
             return Err(WireError::Syntax);
         }
         if of_group && options.group.is_none() {
             return Err(error("Missing GROUP option for XREADGROUP"));
         }
+
         if options.count == 0 {
             options.count = usize::MAX;
         }
@@ -127,6 +138,7 @@ impl<'a> ReadOptions<'a> {
             {
                 return Err(no_group(key, group, " in XREADGROUP with GROUP option"));
             }
+
             froms.push(match *id {
                 b"$" if self.group.is_some() => return Err(error(ONLY_NEW)),
                 b"$" => From::Behind(stream.map_or(StreamId::MIN, |stream| stream.last_id())),
@@ -156,12 +168,14 @@ impl<'a> ReadOptions<'a> {
         if !self.ids.iter().any(|id| matches!(*id, b"$" | b"+")) {
             return None;
         }
+
         let text = |from: &From| match from {
             From::Behind(id) => id.to_string().into_bytes(),
             From::New => b">".to_vec(),
         };
         let ids: Vec<Vec<u8>> = froms.iter().map(text).collect();
         let argv: Vec<&[u8]> = args.iter().take(self.ids_at).chain(ids.iter().map(Vec::as_slice)).collect();
+
         let mut request = Vec::new();
         encode_request(&argv, &mut request);
         Some(request)
@@ -204,6 +218,7 @@ fn until(context: &Context<'_>, text: &[u8]) -> Result<Option<Duration>, WireErr
     if ms == 0 {
         return Ok(None);
     }
+
     // Redis rejects a deadline that overflows `i64` Unix milliseconds.
     let ends = context.now_ms.checked_add(ms).and_then(|end| i64::try_from(end).ok());
     ends.ok_or_else(|| error("timeout is out of range"))?;
@@ -214,6 +229,7 @@ fn until(context: &Context<'_>, text: &[u8]) -> Result<Option<Duration>, WireErr
 pub fn xread(context: &mut Context<'_>) -> Result<(), WireError> {
     let options = ReadOptions::parse(context, false)?;
     let froms = options.froms(context)?;
+
     let mut found = Vec::new();
     for (key, from) in options.keys.iter().zip(&froms) {
         let From::Behind(id) = from else { continue };
@@ -223,11 +239,13 @@ pub fn xread(context: &mut Context<'_>) -> Result<(), WireError> {
         if stream.range(start..=StreamId::MAX).next().is_none() {
             continue;
         }
+
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, context.reply.version());
         put_entries(&mut reply, stream.range(start..=StreamId::MAX).take(options.count));
         found.push((*key, bytes));
     }
+
     write_reply(context, &options, &froms, &found);
     Ok(())
 }
@@ -243,12 +261,14 @@ fn write_reply(context: &mut Context<'_>, options: &ReadOptions<'_>, froms: &[Fr
         }
         return;
     }
+
     let is_flat = context.reply.version() == Version::Resp2;
     if is_flat {
         context.reply.array(found.len());
     } else {
         context.reply.map(found.len());
     }
+
     for (key, entries) in found {
         if is_flat {
             context.reply.array(2);
@@ -263,12 +283,15 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
     let options = ReadOptions::parse(context, true)?;
     let froms = options.froms(context)?;
     let Some((group, consumer)) = options.group else { return Err(WireError::Syntax) };
+
     let mut found = Vec::new();
     for (key, from) in options.keys.iter().zip(&froms) {
         let mut guard = context.lock(key);
         let Some(stream) = context.stream(&mut guard, key)? else { continue };
         let Some(of) = stream.group(group) else { continue };
-        let (last, is_new) = (of.last_delivered(), of.consumer(consumer).is_none());
+        let last = of.last_delivered();
+        let is_new = of.consumer(consumer).is_none();
+
         // Only new pending entries and a new consumer need memory. Redelivery does not.
         let added = match (from, last.next()) {
             (From::New, Some(next)) if !options.no_ack => {
@@ -278,6 +301,7 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
             _ => 0,
         };
         let reserve = (added + usize::from(is_new)) * (PENDING_OVERHEAD + consumer.len());
+
         let version = context.reply.version();
         let now_ms = context.now_ms;
         let ReadOptions { count, no_ack, min_idle_ms, .. } = options;
@@ -295,6 +319,7 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
         })?;
         found.extend(entries.map(|entries| (*key, entries)));
     }
+
     write_reply(context, &options, &froms, &found);
     Ok(())
 }
@@ -315,6 +340,7 @@ impl Reading<'_> {
         if self.min_idle_ms.is_none() {
             return put_entry(reply, entry);
         }
+
         reply.array(4);
         put_id_and_fields(reply, entry);
         reply.integer(idle_ms as i64);
@@ -323,10 +349,13 @@ impl Reading<'_> {
 
     /// Claims and writes idle pending entries, longest idle first. Returns their number.
     fn claim_idle(&self, edit: &mut Edit, reply: &mut Reply<'_>) -> usize {
-        let (Some(min_idle_ms), Some(group)) = (self.min_idle_ms, edit.stream().group(self.group)) else { return 0 };
+        let Some(min_idle_ms) = self.min_idle_ms else { return 0 };
+        let Some(group) = edit.stream().group(self.group) else { return 0 };
+
         let pending =
             group.pending(..).map(|(id, of)| (self.now_ms.saturating_sub(of.delivered_ms), Reverse(id), of.count));
         let mut idle: BinaryHeap<_> = pending.filter(|(idle_ms, ..)| *idle_ms >= min_idle_ms).collect();
+
         let mut claimed = 0;
         while claimed < self.count
             && let Some((idle_ms, Reverse(id), deliveries)) = idle.pop()
@@ -342,12 +371,15 @@ impl Reading<'_> {
     /// Delivers claimed entries, then those that the group has not yet received. Returns the encoded reply, or `None`
     /// if there are none.
     fn give_new(&self, edit: &mut Edit) -> Option<Vec<u8>> {
-        let (mut ids, mut bytes) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, self.version);
         let claimed = self.claim_idle(edit, &mut reply);
+
         let stream = edit.stream();
         let group = stream.group(self.group)?;
-        let (mut last, mut read) = (group.last_delivered(), group.entries_read());
+        let mut last = group.last_delivered();
+        let mut read = group.entries_read();
         let (first, count) = last.next().map_or((last, 0), |next| (next, self.count - claimed));
         for entry in stream.range(first..=StreamId::MAX).take(count) {
             read = match read {
@@ -359,6 +391,7 @@ impl Reading<'_> {
             ids.push(entry.id);
             self.put(&mut reply, entry, 0, 0);
         }
+
         if !ids.is_empty() {
             edit.put_group(self.group, last, read);
         } else if claimed == 0 {
@@ -372,6 +405,7 @@ impl Reading<'_> {
         if !self.no_ack || claimed > 0 {
             edit.put_consumer(self.group, self.consumer, self.now_ms, Some(self.now_ms));
         }
+
         let mut whole = Vec::with_capacity(bytes.len() + 16);
         let mut reply = Reply::new(&mut whole, self.version);
         reply.array(claimed + ids.len());
@@ -382,8 +416,11 @@ impl Reading<'_> {
     /// Redelivers the consumer's pending entries with IDs greater than `behind`. Returns the encoded reply.
     fn give_pending(&self, edit: &mut Edit, behind: StreamId) -> Vec<u8> {
         let stream = edit.stream();
-        let (mut given, mut bytes, mut count) = (Vec::new(), Vec::new(), 0);
+        let mut given = Vec::new();
+        let mut bytes = Vec::new();
+        let mut count = 0;
         let mut reply = Reply::new(&mut bytes, self.version);
+
         let group = stream.group(self.group).zip(behind.next());
         let pending =
             group.into_iter().flat_map(|(group, start)| group.pending_of(self.consumer, start..).take(self.count));
@@ -401,9 +438,11 @@ impl Reading<'_> {
                 }
             }
         }
+
         for (id, times) in given {
             edit.put_pending(self.group, id, self.consumer, self.now_ms, times);
         }
+
         let mut whole = Vec::with_capacity(bytes.len() + 16);
         let mut reply = Reply::new(&mut whole, self.version);
         reply.array(count);

@@ -13,6 +13,7 @@ const DIGEST_DIGITS: usize = 16;
 /// Implements `DIGEST key`.
 pub fn digest(context: &mut Context<'_>) -> Result<(), WireError> {
     require_redis_8(context.level)?;
+
     let key = context.arg(1);
     let mut guard = context.lock(key);
     match context.read(&mut guard, key, context.namespace_of(key)) {
@@ -30,13 +31,17 @@ pub fn delex(context: &mut Context<'_>) -> Result<(), WireError> {
         4 => {}
         _ => return Err(context.wrong_arity()),
     }
-    let (key, comparison, operand) = (context.arg(1), Comparison::named(context.arg(2)), context.arg(3));
+
+    let key = context.arg(1);
+    let comparison = Comparison::named(context.arg(2));
+    let operand = context.arg(3);
     // Redis validates the condition only if the key exists.
     let test = |value: ValueRef<'_>| match (value.as_string(), comparison) {
         (None, _) => Err(error("Key should be of string type if conditions are specified")),
         (_, None) => Err(error("Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE")),
         (_, Some(comparison)) => comparison.holds(Some(value), operand),
     };
+
     let mut guard = context.lock(key);
     let is_met = guard.peek(context.database, key, context.now_ms).map(|entry| test(entry.value())).transpose()?;
     if is_met == Some(true) {
@@ -49,6 +54,7 @@ pub fn delex(context: &mut Context<'_>) -> Result<(), WireError> {
             context.remove(&mut guard, key)?;
         }
     }
+
     context.reply.integer(i64::from(is_met == Some(true)));
     Ok(())
 }

@@ -13,9 +13,13 @@ use dcache_protocol::resp::reply::Version;
 /// value and the increment that was applied.
 pub fn increx(context: &mut Context<'_>) -> Result<(), WireError> {
     require_redis_8(context.level)?;
-    let (key, options) = (context.arg(1), Options::parse(context.args)?);
+
+    let key = context.arg(1);
+    let options = Options::parse(context.args)?;
     let requested_ms = options.expiry.at_ms(context, "increx")?;
-    let (namespace, is_float) = (context.namespace_of(key), matches!(options.step, Step::Float(..)));
+    let namespace = context.namespace_of(key);
+    let is_float = matches!(options.step, Step::Float(..));
+
     let mut reserve = FLOAT_BYTES;
     let sum = loop {
         let mut guard = context.reserve_and_lock(key, namespace, reserve)?;
@@ -23,6 +27,7 @@ pub fn increx(context: &mut Context<'_>) -> Result<(), WireError> {
             Some(entry) => (string_of(entry.value())?, Some(entry.expires_at_ms())),
             None => (&b"0"[..], None),
         };
+
         let sum = options.step.add_to(value, options.saturates)?;
         if sum.applied.is_none() {
             break sum;
@@ -31,6 +36,7 @@ pub fn increx(context: &mut Context<'_>) -> Result<(), WireError> {
             reserve = PRINTED_BYTES_MAX;
             continue;
         }
+
         let had_ttl = before.flatten().is_some();
         let requested_ms = requested_ms.filter(|_| !(options.only_first_ttl && had_ttl));
         let expires_at_ms = match (&options.expiry, requested_ms, before) {
@@ -42,12 +48,14 @@ pub fn increx(context: &mut Context<'_>) -> Result<(), WireError> {
             Some(_) => context.expiry_within_deadline(&guard, key, expires_at_ms),
             None => expires_at_ms,
         };
+
         if expires_at_ms.is_some_and(|at_ms| at_ms <= context.now_ms) {
             if context.remove(&mut guard, key)? && before.is_some() {
                 context.notify(EventClass::GENERIC, "del", key);
             }
             break sum;
         }
+
         let event = if is_float { "incrbyfloat" } else { "incrby" };
         put(context, &mut guard, key, sum.value.as_bytes(), expires_at_ms, namespace, event)?;
         if requested_ms.is_some() {
@@ -57,14 +65,18 @@ pub fn increx(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         break sum;
     };
+
     context.reply.array(2);
     for number in [&sum.value, sum.applied.as_deref().unwrap_or("0")] {
         match (is_float, context.reply.version()) {
             (true, Version::Resp2) => context.reply.bulk(number),
             // `Reply::double` would round the number to an `f64`.
-            _ => [if is_float { "," } else { ":" }, number, "\r\n"]
-                .iter()
-                .for_each(|part| context.reply.raw(part.as_bytes())),
+            _ => {
+                let marker = if is_float { "," } else { ":" };
+                context.reply.raw(marker.as_bytes());
+                context.reply.raw(number.as_bytes());
+                context.reply.raw(b"\r\n");
+            }
         }
     }
     Ok(())
@@ -101,8 +113,14 @@ struct Sum {
 
 impl<'a> Options<'a> {
     fn parse(args: Args<'a>) -> Result<Options<'a>, WireError> {
-        let (mut by_integer, mut by_float, mut lower, mut upper) = (None, None, None, None);
-        let (mut saturates, mut only_first_ttl, mut expiry) = (false, false, Expiry::None);
+        let mut by_integer = None;
+        let mut by_float = None;
+        let mut lower = None;
+        let mut upper = None;
+        let mut saturates = false;
+        let mut only_first_ttl = false;
+        let mut expiry = Expiry::None;
+
         let mut args = args.from(2).iter();
         while let Some(arg) = args.next() {
             let mut operand = || args.next().ok_or(WireError::Syntax);
@@ -127,6 +145,7 @@ impl<'a> Options<'a> {
                 expiry = expiry.successor(arg, operand()?).ok_or(WireError::Syntax)?;
             }
         }
+
         let (step, is_ordered) = if let Some(by) = by_float {
             let lower = lower.map_or(Ok(Ranked::new(Extended::MAX.negated(), true)), |text| float("LBOUND", text))?;
             let upper = upper.map_or(Ok(Ranked::new(Extended::MAX, false)), |text| float("UBOUND", text))?;
@@ -136,6 +155,7 @@ impl<'a> Options<'a> {
             let upper = upper.map_or(Ok(i64::MAX), |text| integer("UBOUND", text))?;
             (Step::Integer(by_integer.unwrap_or(1), [lower, upper]), lower <= upper)
         };
+
         if !is_ordered {
             return Err(error("LBOUND can't be greater than UBOUND"));
         }
@@ -156,6 +176,7 @@ impl Step {
                 if !saturates && value.checked_add(by) != Some(clamped) {
                     return Ok(Sum { value: value.to_string(), applied: None });
                 }
+
                 let applied = clamped.checked_sub(value).ok_or_else(|| error("applied increment would overflow"))?;
                 Ok(Sum { value: clamped.to_string(), applied: Some(applied.to_string()) })
             }
@@ -166,6 +187,7 @@ impl Step {
                 if !saturates && (exceeded.is_some() || sum.value.is_infinite()) {
                     return Ok(Sum { value: value.to_text(), applied: None });
                 }
+
                 let clamped = exceeded.unwrap_or(sum).value;
                 let applied = finite(clamped.plus(value.negated()), "applied increment would be Infinity")?;
                 Ok(Sum { value: clamped.to_text(), applied: Some(applied.to_text()) })

@@ -27,6 +27,7 @@ impl Msetex {
         if count > (args.len() - 2) / 2 {
             return Err(error("wrong number of key-value pairs"));
         }
+
         let options_at = 2 + 2 * count;
         let SetOptions { condition, expiry, .. } = SetOptions::parse(args.from(options_at), OptionsOf::Msetex)?;
         let must_exist = match condition {
@@ -43,14 +44,18 @@ impl Msetex {
 /// caller must isolate them.
 pub fn msetex(context: &mut Context<'_>) -> Result<(), WireError> {
     require_redis_8(context.level)?;
-    let (database, now_ms) = (context.database, context.now_ms);
+
+    let database = context.database;
+    let now_ms = context.now_ms;
     let request = Msetex::parse(context.args, context.keyspace, now_ms)?;
     let pairs = || (2..request.options_at).step_by(2).map(|at| (context.arg(at), context.arg(at + 1)));
+
     let existing = || pairs().filter(|(key, _)| context.lock(key).peek(database, key, now_ms).is_some()).count();
     if request.must_exist.is_some_and(|count| count != existing()) {
         context.reply.integer(0);
         return Ok(());
     }
+
     // Check each namespace for room first, so that a request that does not fit writes nothing.
     let mut needs = Vec::new();
     for (key, value) in pairs() {
@@ -63,22 +68,26 @@ pub fn msetex(context: &mut Context<'_>) -> Result<(), WireError> {
     for (key, namespace, bytes) in needs {
         drop(context.reserve_and_lock(key, namespace, bytes)?);
     }
+
     for (key, value) in pairs() {
         let namespace = context.namespace_of(key);
         let mut guard = context.reserve_and_lock(key, namespace, value.len())?;
         guard.untag();
+
         let expires_at_ms = match request.keeps_ttl.then(|| Some(guard.peek(database, key, now_ms)?.expires_at_ms())) {
             Some(Some(kept_ms)) => kept_ms,
             _ => context.expiry_of_write(namespace, request.expires_at_ms),
         };
         let expires_at_ms = context.expiry_of_fill(&mut guard, key, expires_at_ms);
         context.put(&mut guard, key, ValueRef::String(value), expires_at_ms, namespace)?;
+
         // Redis emits these two events in the opposite order for `SET`.
         if request.expires_at_ms.is_some() {
             context.notify(EventClass::GENERIC, "expire", key);
         }
         context.notify(EventClass::STRING, "set", key);
     }
+
     context.reply.integer(1);
     Ok(())
 }

@@ -37,6 +37,7 @@ impl NewTags {
         if part.is_none() && !dump.is_empty() {
             return Err(error("TAGDUMP argument must be a reply from TAG DUMP"));
         }
+
         self.add_part(part);
         Ok(())
     }
@@ -57,10 +58,14 @@ impl NewTags {
         context: &Context<'_>,
         parts: impl IntoIterator<Item = &'k [u8]>,
     ) -> Result<NewTags, WireError> {
-        parts.into_iter().for_each(|part| self.add_part(tags_of(context, part)));
+        for part in parts {
+            self.add_part(tags_of(context, part));
+        }
+
         if !self.hashes.is_empty() || self.logical_time.is_some() || self.lacks_part {
             context.may_have_tags()?;
         }
+
         if self.hashes.len() > TAGS_MAX {
             self.hashes.sort_unstable();
             self.hashes.dedup();
