@@ -91,7 +91,8 @@ impl<'a> UnreadBytes<'a> {
             LengthPrefix::Form(1) => number(i64::from(i16::from_le_bytes(self.array()?))),
             LengthPrefix::Form(2) => number(i64::from(i32::from_le_bytes(self.array()?))),
             LengthPrefix::Form(3) => {
-                let (packed, length) = (bounded(self.length()?)?, bounded(self.length()?)?);
+                let packed = bounded(self.length()?)?;
+                let length = bounded(self.length()?)?;
                 let text = inflated(self.bytes(packed)?, length as usize);
                 text.ok_or(Interruption::Bad("corrupt compressed string"))
             }
@@ -113,6 +114,7 @@ fn inflated(packed: &[u8], length: usize) -> Option<Vec<u8>> {
     if length / 90 > packed.len() {
         return None;
     }
+
     let mut out: Vec<u8> = Vec::with_capacity(length);
     let mut rest = UnreadBytes(packed);
     while !rest.0.is_empty() {
@@ -121,6 +123,7 @@ fn inflated(packed: &[u8], length: usize) -> Option<Vec<u8>> {
             out.extend_from_slice(rest.bytes(control + 1).ok()?);
             continue;
         }
+
         let mut count = control as usize >> 5;
         if count == 7 {
             count += usize::from(rest.byte().ok()?);
@@ -130,11 +133,14 @@ fn inflated(packed: &[u8], length: usize) -> Option<Vec<u8>> {
         if out.len() + count + 2 > length {
             return None;
         }
+
         if count + 2 <= back + 1 {
             out.extend_from_within(from..from + count + 2);
         } else {
             // The source overlaps the destination, so copy one byte at a time.
-            (from..from + count + 2).for_each(|from| out.push(out[from]));
+            for at in from..from + count + 2 {
+                out.push(out[at]);
+            }
         }
     }
     (out.len() == length).then_some(out)

@@ -8,7 +8,8 @@ static TABLES: [[u64; 256]; 8] = {
     let mut tables = [[0; 256]; 8];
     let mut index = 0;
     while index < 256 {
-        let (mut crc, mut bit) = (index as u64, 0);
+        let mut crc = index as u64;
+        let mut bit = 0;
         while bit < 8 {
             crc = if crc & 1 != 0 { crc >> 1 ^ POLYNOMIAL } else { crc >> 1 };
             bit += 1;
@@ -16,6 +17,7 @@ static TABLES: [[u64; 256]; 8] = {
         tables[0][index] = crc;
         index += 1;
     }
+
     let mut table = 1;
     while table < 8 {
         let mut index = 0;

@@ -136,17 +136,20 @@ impl Export {
         if self.at == ExportPhase::Libraries {
             return Some(RequestBatch { database: 0, requests: vec![owned_args(&[b"FUNCTION", b"DUMP"])] });
         }
+
         loop {
             let Some(&database) = self.wanted.databases.get(self.index) else {
                 self.at = ExportPhase::End;
                 return None;
             };
+
             if self.large.is_none()
                 && self.sized.front().is_some_and(|(_, size)| *size > BATCH_BYTES)
                 && let Some((key, size)) = self.sized.pop_front()
             {
                 self.large = Some(LargeExport::new(key, size, self.target()));
             }
+
             let requests = if let Some(large) = &self.large {
                 self.at = ExportPhase::Large;
                 large.requests()
@@ -189,6 +192,7 @@ impl Export {
             bytes += size;
             self.requested.push(key);
         }
+
         self.requested
             .iter()
             .flat_map(|key| [owned_args(&[b"DUMP", key]), owned_args(&[b"PEXPIRETIME", key])])
@@ -200,6 +204,7 @@ impl Export {
         if let Some(Value::Error(text)) = replies.iter().find(|reply| matches!(reply, Value::Error(_))) {
             return Err(text.clone());
         }
+
         let strange = || "unexpected reply from a node".to_string();
         match self.at {
             ExportPhase::Libraries => {
@@ -213,6 +218,7 @@ impl Export {
                 let Some([cursor, keys]) = replies.first().and_then(Value::as_slice) else { return Err(strange()) };
                 let cursor = cursor.as_bytes().ok_or_else(strange)?;
                 self.cursor = Some(cursor.to_vec()).filter(|cursor| cursor != b"0");
+
                 for key in keys.as_slice().ok_or_else(strange)? {
                     let key = key.as_bytes().ok_or_else(strange)?;
                     if self.is_new(key) {
@@ -281,6 +287,7 @@ impl Export {
         if !self.seen.insert(key.to_vec()) {
             return false;
         }
+
         self.seen_in_order.push_back(key.to_vec());
         if self.seen_in_order.len() > REMEMBERED
             && let Some(first) = self.seen_in_order.pop_front()
@@ -293,6 +300,7 @@ impl Export {
     fn put(&mut self, key: &[u8], payload: &[u8], expires_at_ms: Option<u64>) -> Result<(), String> {
         let (body, version) = body_of(payload)?;
         let (&number, value) = body.split_first().ok_or("empty DUMP payload")?;
+
         let has_expiring_fields = number == types::HASH_WITH_EXPIRIES;
         let lowest = match number {
             types::STREAM_WITH_COUNTS => RdbVersion::REDIS_7,
@@ -302,6 +310,7 @@ impl Export {
         let target = self.target();
         let is_plain = number <= types::SORTED_SET || has_expiring_fields || number == types::STREAM_WITH_COUNTS;
         let database = u64::from(self.wanted.databases[self.index]);
+
         if is_plain && lowest <= target && !(has_expiring_fields && target.is_valkey()) {
             self.writer.raise_to(lowest);
             self.writer.key_of(database, key, expires_at_ms, number, value);

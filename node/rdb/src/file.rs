@@ -216,6 +216,7 @@ impl FileReader {
                 self.read += taken;
             }
             std::mem::swap(&mut self.received, &mut received);
+
             match stepped {
                 Ok(Some(record)) => return Ok(Some(record)),
                 Ok(None) => {}
@@ -323,21 +324,29 @@ impl FileReader {
 
     fn key(&mut self, number: u8, rest: &mut UnreadBytes<'_>) -> Parsed<Record> {
         let value = ValueReader::new(number, self.version, PART_BYTES).map_err(Interruption::Bad)?;
-        let (name, kind) = (rest.text()?, value.kind.ok_or(value.foreign_name()));
-        (self.key_at, self.state) = (self.at, ReaderState::Value(Box::new(value)));
-        let (expires_at_ms, used) = (self.expires_at_ms.take(), self.used.take());
+        let name = rest.text()?;
+        let kind = value.kind.ok_or(value.foreign_name());
+
+        self.key_at = self.at;
+        self.state = ReaderState::Value(Box::new(value));
+
+        let expires_at_ms = self.expires_at_ms.take();
+        let used = self.used.take();
         Ok(Record::Key(KeyRecord { database: self.database, name, expires_at_ms, used, kind }))
     }
 
     fn template(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<()> {
-        let (number, mut names) = (rest.length()?, Vec::new());
+        let number = rest.length()?;
+        let mut names = Vec::new();
         for _ in 0..rest.length()? {
             names.push(rest.text()?);
         }
+
         let bytes = names.iter().map(|name: &Vec<u8>| name.len() + 48).sum::<usize>() + 48;
         if self.template_bytes + bytes > TEMPLATE_BYTES_MAX {
             return Err(Interruption::Bad("hash templates exceed 64 MiB"));
         }
+
         self.template_bytes += bytes;
         self.templates.insert(number, names);
         Ok(())
@@ -366,12 +375,14 @@ fn magic(rest: &mut UnreadBytes<'_>) -> Parsed<RdbVersion> {
     if start[0] == b'*' {
         return Err(Interruption::Bad("the file is an append-only file (AOF), not an RDB file"));
     }
+
     let digits = start.strip_prefix(b"REDIS").or(start.strip_prefix(b"VALKEY"));
     let number = digits.and_then(|digits| std::str::from_utf8(digits).ok()).and_then(|digits| digits.parse().ok());
     let version = number.map(RdbVersion).ok_or(Interruption::Bad("the file is not an RDB file"))?;
     if version.is_valkey() != start.starts_with(b"VALKEY") || version.0 == 0 {
         return Err(Interruption::Bad("the file is not an RDB file"));
     }
+
     match version.is_known() {
         true => Ok(version),
         false => Err(Interruption::Bad("the file's RDB version is newer than this release supports; upgrade dcache")),

@@ -53,6 +53,7 @@ impl Pack {
         let Some(bytes) = self.bytes.get(self.at..) else {
             return Err(Interruption::Bad("packed block has a truncated header"));
         };
+
         let mut rest = UnreadBytes(bytes);
         let element = match self.form {
             PackedFormat::Listpack => listpack(&mut rest),
@@ -64,6 +65,7 @@ impl Pack {
         if element.is_none() && !rest.0.is_empty() {
             return Err(Interruption::Bad("packed block has trailing data"));
         }
+
         self.at = self.bytes.len() - rest.0.len();
         self.count += 1;
         Ok(element)
@@ -214,6 +216,7 @@ impl PackWriter {
     fn element(&mut self, form: &[u8], rest: &[u8]) {
         self.bytes.extend_from_slice(form);
         self.bytes.extend_from_slice(rest);
+
         let length = form.len() + rest.len();
         // The backward length has seven bits per byte. The high bit is set on all but the first, to show that another
         // byte precedes it.

@@ -27,10 +27,11 @@ pub fn of_value(written: EncodedValue) -> Vec<u8> {
 /// Verifies a payload's checksum and version, and returns its body and version.
 pub fn body_of(payload: &[u8]) -> Result<(&[u8], RdbVersion), String> {
     let wrong = || "DUMP payload version or checksum are wrong".to_string();
-    let (body, foot) =
-        payload.split_at_checked(payload.len().checked_sub(FOOT).ok_or_else(wrong)?).ok_or_else(wrong)?;
+    let body_bytes = payload.len().checked_sub(FOOT).ok_or_else(wrong)?;
+    let (body, foot) = payload.split_at_checked(body_bytes).ok_or_else(wrong)?;
     let (version, crc) = foot.split_first_chunk::<2>().ok_or_else(wrong)?;
     let version = RdbVersion(u16::from_le_bytes(*version));
+
     let is_right = *crc == checksum(0, &payload[..body.len() + 2]).to_le_bytes();
     match (is_right, version.is_known()) {
         (false, _) => Err(wrong()),
@@ -100,11 +101,15 @@ pub fn of_libraries<'a>(codes_of: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 /// reply.
 pub fn libraries_of(payload: &[u8], libraries_max: usize, bytes_max: usize) -> Result<Vec<Vec<u8>>, String> {
     let (body, _) = body_of(payload)?;
-    let (mut rest, mut found, mut bytes) = (UnreadBytes(body), Vec::new(), 0);
+
+    let mut rest = UnreadBytes(body);
+    let mut found = Vec::new();
+    let mut bytes = 0;
     while let Ok(number) = rest.byte() {
         if number != codes::LIBRARY {
             return Err("given type is not a function".into());
         }
+
         let code = rest.text().map_err(|_| "failed loading the given functions payload")?;
         bytes += code.len();
         found.push(code);

@@ -104,6 +104,7 @@ impl StreamReader {
                 step => return Ok(step),
             }
         }
+
         let (next, parsed) = self.next(rest)?;
         self.at = next;
         Ok(match (parsed, &self.at) {
@@ -127,11 +128,13 @@ impl StreamReader {
                 StreamPhase::Blocks { left: left - 1 }
             }
             StreamPhase::State => {
-                let (_length, last_id) = (rest.length()?, id(rest)?);
+                let _length = rest.length()?;
+                let last_id = id(rest)?;
                 let counts = match number {
                     types::STREAM => None,
                     _ => {
-                        let (_first_id, max_deleted_id) = (id(rest)?, id(rest)?);
+                        let _first_id = id(rest)?;
+                        let max_deleted_id = id(rest)?;
                         Some(StreamCounts { max_deleted_id, entries_added: rest.length()? })
                     }
                 };
@@ -141,9 +144,11 @@ impl StreamReader {
             StreamPhase::Group { left: 0 } if number < types::STREAM_WITH_PRODUCERS => StreamPhase::End,
             StreamPhase::Group { left: 0 } => StreamPhase::Producers,
             StreamPhase::Group { left } => {
-                let (name, last_delivered) = (rest.text()?, id(rest)?);
+                let name = rest.text()?;
+                let last_delivered = id(rest)?;
                 let entries_read = if number == types::STREAM { None } else { known(rest.length()?) };
                 let pending = rest.length()?;
+
                 self.has_consumer = false;
                 let group = Element::Group { name, last_delivered, entries_read };
                 return Ok((StreamPhase::Pending { left: pending, groups: left - 1 }, Some(group)));
@@ -168,9 +173,11 @@ impl StreamReader {
                 StreamPhase::Group { left: groups }
             }
             StreamPhase::Consumer { left, groups } => {
-                let (name, seen_ms) = (rest.text()?, rest.word()?);
+                let name = rest.text()?;
+                let seen_ms = rest.word()?;
                 let active_ms = if number >= types::STREAM_WITH_ACTIVITY { known(rest.word()?) } else { Some(seen_ms) };
                 let next = StreamPhase::Owned { left: rest.length()?, consumers: left - 1, groups };
+
                 self.has_consumer = true;
                 return Ok((next, Some(Element::Consumer { name, seen_ms, active_ms })));
             }
@@ -237,7 +244,10 @@ fn count(pack: &mut Pack) -> Parsed<u64> {
 
 fn block(first: Id, bytes: Vec<u8>) -> Parsed<StreamBlock> {
     let mut pack = Pack::new(PackedFormat::Listpack, bytes);
-    let (_live, _deleted, count) = (pack.number()?, pack.number()?, count(&mut pack)?);
+    let _live = pack.number()?;
+    let _deleted = pack.number()?;
+    let count = count(&mut pack)?;
+
     let names = (0..count).map(|_| pack.text()).collect::<Parsed<_>>()?;
     if pack.number()? != 0 {
         return Err(Interruption::Bad("stream block has an unterminated field list"));
@@ -249,6 +259,7 @@ fn entry(block: &mut StreamBlock) -> Parsed<ReadStep> {
     let Some(flags) = block.pack.next()? else { return Ok(ReadStep::End) };
     let flags = dcache_protocol::resp::parse::parse_integer(&flags)
         .ok_or(Interruption::Bad("stream entry has invalid flags"))?;
+
     let pack = &mut block.pack;
     let ms = block.first.ms.wrapping_add_signed(pack.number()?);
     let id = Id::new(ms, block.first.sequence.wrapping_add_signed(pack.number()?));
@@ -257,12 +268,14 @@ fn entry(block: &mut StreamBlock) -> Parsed<ReadStep> {
         false => (0..count(pack)?).map(|_| Ok((pack.text()?, pack.text()?))).collect::<Parsed<_>>()?,
     };
     let _elements = pack.number()?;
+
     if flags & DELETED != 0 {
         return Ok(ReadStep::Silent);
     }
     if fields.is_empty() {
         return Err(Interruption::Bad("stream entry has no fields"));
     }
+
     let begins = std::mem::replace(&mut block.begins, false);
     Ok(ReadStep::Element(Element::Entry { id, begins, fields }))
 }
@@ -287,6 +300,7 @@ impl BlockWriter {
         self.entries.number(if has_names { SAME_NAMES } else { 0 });
         self.entries.number(id.ms.wrapping_sub(self.first.ms) as i64);
         self.entries.number(id.sequence.wrapping_sub(self.first.sequence) as i64);
+
         if !has_names {
             self.entries.number(fields.len() as i64);
         }
@@ -296,16 +310,23 @@ impl BlockWriter {
             }
             self.entries.text(value);
         }
+
         self.entries.number((self.entries.count - before) as i64);
         self.count += 1;
     }
 
     fn put(&self, out: &mut Vec<u8>) {
         let mut pack = PackWriter::new();
-        [self.count, 0, self.names.len() as i64].iter().for_each(|number| pack.number(*number));
-        self.names.iter().for_each(|name| pack.text(name));
+        pack.number(self.count);
+        // No entry is flagged as deleted.
+        pack.number(0);
+        pack.number(self.names.len() as i64);
+        for name in &self.names {
+            pack.text(name);
+        }
         pack.number(0);
         pack.append(&self.entries);
+
         put_text(&self.first.raw(), out);
         put_text(&pack.finish(), out);
     }
@@ -346,6 +367,7 @@ impl StreamWriter {
         if self.length == 0 {
             self.first_id = id;
         }
+
         self.length += 1;
         let block = self.block.get_or_insert_with(|| BlockWriter {
             first: id,
@@ -369,6 +391,7 @@ impl StreamWriter {
         self.end_block();
         put_length(self.length, &mut self.out);
         put_id(last_id, &mut self.out);
+
         self.has_counts = counts.is_some();
         if let Some(StreamCounts { max_deleted_id, entries_added }) = counts {
             put_id(self.first_id, &mut self.out);
@@ -408,6 +431,7 @@ impl StreamWriter {
         let mut out = Vec::with_capacity(self.out.len() + 16);
         put_length(self.blocks, &mut out);
         out.extend_from_slice(&self.out);
+
         put_length(self.groups.len() as u64, &mut out);
         for group in &self.groups {
             out.extend_from_slice(&group.head);
@@ -417,12 +441,15 @@ impl StreamWriter {
                 out.extend_from_slice(&delivered_ms.to_le_bytes());
                 put_length(*count, &mut out);
             }
+
             put_length(group.consumers.len() as u64, &mut out);
             for (name, seen_ms, pending) in &group.consumers {
                 put_text(name, &mut out);
                 out.extend_from_slice(&seen_ms.to_le_bytes());
                 put_length(pending.len() as u64, &mut out);
-                pending.iter().for_each(|id| out.extend_from_slice(&id.raw()));
+                for id in pending {
+                    out.extend_from_slice(&id.raw());
+                }
             }
         }
         (number, out)

@@ -189,6 +189,7 @@ impl ValueReader {
         let plain = |kind| ValueLayout::Plain { of: kind, left: None, soonest_ms: 0 };
         let packed = |kind, form| ValueLayout::Packed { of: kind, form, pack: None };
         let blocks = |form| ValueLayout::Blocks { form, left: None, pack: None };
+
         let (kind, shape) = match number {
             types::VALKEY_HASH_WITH_EXPIRIES if version.is_valkey() => {
                 (RdbKind::Hash, plain(ElementKind::FieldExpiringOfValkey))
@@ -234,6 +235,7 @@ impl ValueReader {
             types::MODULE_OLD => return Err("unsupported module value format from a Redis 4 prerelease"),
             _ => return Err("unknown value type"),
         };
+
         Ok(ValueReader { kind: Some(kind), shape, part_bytes, lost: None })
     }
 
@@ -286,7 +288,8 @@ impl ValueReader {
                 } else {
                     0
                 };
-                (*left, *soonest_ms) = (Some(rest.length()?), soonest);
+                *left = Some(rest.length()?);
+                *soonest_ms = soonest;
                 Ok(ReadStep::Silent)
             }
             ValueLayout::Packed { of: kind, pack: Some(pack), .. } => packed(*kind, pack, &mut self.lost),
@@ -332,6 +335,7 @@ fn text(left: &mut Option<u64>, part_bytes: u64, rest: &mut UnreadBytes<'_>) -> 
             }
         },
     };
+
     let part = rest.bytes(length.min(part_bytes))?.to_vec();
     *left = Some(length - part.len() as u64);
     Ok(ReadStep::Element(Element::Text(part)))
@@ -357,11 +361,13 @@ fn plain(
         0 => Ok(None),
         after => soonest_ms.checked_add(after - 1).map(Some).ok_or(Interruption::Bad("expiry time is out of range")),
     };
+
     Ok(match kind {
         ElementKind::Item => Element::Item(rest.text()?),
         ElementKind::Member => Element::Member(rest.text()?),
         ElementKind::MemberExpiring => {
-            let (expires_at_ms, member) = (expiry(rest)?, rest.text()?);
+            let expires_at_ms = expiry(rest)?;
+            let member = rest.text()?;
             *lost = lost.or(expires_at_ms.map(|_| lost::MEMBER_EXPIRY));
             Element::Member(member)
         }
@@ -385,7 +391,8 @@ fn plain(
             Element::Field { field: rest.text()?, value: rest.text()?, expires_at_ms }
         }
         ElementKind::FieldExpiringOfValkey => {
-            let (field, value) = (rest.text()?, rest.text()?);
+            let field = rest.text()?;
+            let value = rest.text()?;
             let expires_at_ms = Some(rest.word()?).filter(|at| *at != u64::MAX);
             Element::Field { field, value, expires_at_ms }
         }
@@ -398,6 +405,7 @@ fn packed(kind: ElementKind, pack: &mut Pack, lost: &mut Option<&'static str>) -
         0 => Ok(None),
         at => u64::try_from(at).map(Some).map_err(|_| Interruption::Bad("expiry time is negative")),
     };
+
     Ok(ReadStep::Element(match kind {
         ElementKind::Item => Element::Item(first),
         ElementKind::Member => Element::Member(first),
@@ -426,6 +434,7 @@ fn blocks(
         }
         *pack = None;
     }
+
     let Some(count) = left else {
         *left = Some(rest.length()?);
         return Ok(ReadStep::Silent);
@@ -433,6 +442,7 @@ fn blocks(
     if *count == 0 {
         return Ok(ReadStep::End);
     }
+
     // Each node of a listpack quicklist starts with its container type: 1 for a single large item, 2 for a listpack.
     let is_item = match form {
         PackedFormat::Listpack => match rest.length()? {
@@ -444,6 +454,7 @@ fn blocks(
     };
     let bytes = rest.text()?;
     *count -= 1;
+
     if is_item {
         return Ok(ReadStep::Element(Element::Item(bytes)));
     }
@@ -465,6 +476,7 @@ fn template(
                 None => Ok(ReadStep::End),
             };
         };
+
         let value = match pack {
             Some(pack) => pack.text()?,
             None => rest.text()?,
@@ -473,6 +485,7 @@ fn template(
         names.next();
         return Ok(ReadStep::Element(element));
     }
+
     let known =
         |number: u64| templates.get(&number).cloned().ok_or(Interruption::Bad("hash refers to an undefined template"));
     let own = match kind {
@@ -490,6 +503,7 @@ fn template(
             None => known(rest.length()?)?,
         }
     };
+
     *names = Some(found.into_iter());
     Ok(ReadStep::Silent)
 }
@@ -557,6 +571,7 @@ fn paths(left: &mut Option<u64>, fields: &mut u64, rest: &mut UnreadBytes<'_>) -
         *fields -= 1;
         return Ok(ReadStep::Silent);
     }
+
     match left {
         None => *left = Some(rest.length()?),
         Some(0) => return Ok(ReadStep::End),

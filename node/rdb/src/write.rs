@@ -42,8 +42,7 @@ impl ValueWriter {
     /// Creates an encoder for a value of type `kind`. The target `version` determines how hash field TTLs and stream
     /// counters are encoded.
     pub fn new(kind: RdbKind, version: RdbVersion) -> ValueWriter {
-        let (body, expiries, stream) = (Vec::new(), Vec::new(), StreamWriter::default());
-        ValueWriter { kind, version, count: 0, body, expiries, stream }
+        ValueWriter { kind, version, count: 0, body: Vec::new(), expiries: Vec::new(), stream: StreamWriter::default() }
     }
 
     /// Returns the approximate size in bytes so far.
@@ -132,6 +131,7 @@ impl ValueWriter {
                 return EncodedValue { number, value, version };
             }
         };
+
         // The prefix is the byte length of a string, or the element count of a collection.
         let length = if self.kind == RdbKind::String { self.body.len() as u64 } else { self.count };
         EncodedValue { number, value: behind(length, self.body), version: RdbVersion::REDIS_5 }
@@ -140,18 +140,22 @@ impl ValueWriter {
     fn finish_expiring(self) -> EncodedValue {
         let is_valkey = self.version.is_valkey();
         let soonest = self.expiries.iter().map(|(_, at)| *at).min().unwrap_or_default();
+
         let mut value = Vec::with_capacity(self.body.len() + 9 * self.count as usize + 16);
         if !is_valkey {
             value.extend_from_slice(&soonest.to_le_bytes());
         }
         put_length(self.count, &mut value);
-        let (mut rest, mut expiries) = (UnreadBytes(&self.body), self.expiries.iter().copied().peekable());
+
+        let mut rest = UnreadBytes(&self.body);
+        let mut expiries = self.expiries.iter().copied().peekable();
         while !rest.0.is_empty() {
             let before = rest.0;
             let expires_at_ms = expiries.next_if(|(from, _)| *from == self.body.len() - before.len()).map(|(_, at)| at);
             // Skip one field and its value. This writer encoded them, so skipping cannot fail.
             let is_whole = rest.skip_text().and_then(|()| rest.skip_text());
             debug_assert!(is_whole.is_ok());
+
             if !is_valkey {
                 put_length(expires_at_ms.map_or(0, |at| at - soonest + 1), &mut value);
             }
@@ -160,6 +164,7 @@ impl ValueWriter {
                 value.extend_from_slice(&expires_at_ms.unwrap_or(u64::MAX).to_le_bytes());
             }
         }
+
         match is_valkey {
             true => EncodedValue { number: types::VALKEY_HASH_WITH_EXPIRIES, value, version: RdbVersion::VALKEY_9 },
             false => EncodedValue { number: types::HASH_WITH_EXPIRIES, value, version: RdbVersion::REDIS_7_4 },
@@ -253,10 +258,12 @@ impl FileWriter {
             put_length(database, &mut self.out);
             self.database = Some(database);
         }
+
         if let Some(at) = expires_at_ms {
             self.out.push(codes::EXPIRES_MS);
             self.out.extend_from_slice(&at.to_le_bytes());
         }
+
         self.out.push(number);
         put_text(key, &mut self.out);
         self.out.extend_from_slice(value);
@@ -275,6 +282,7 @@ impl FileWriter {
                 }
             });
         }
+
         self.checksum = checksum(self.checksum, &taken);
         taken
     }

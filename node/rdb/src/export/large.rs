@@ -92,7 +92,9 @@ impl LargeExport {
     }
 
     pub fn requests(&self) -> Vec<Vec<Vec<u8>>> {
-        let (key, count) = (&self.key[..], self.part_elements.to_string().into_bytes());
+        let key = &self.key[..];
+        let count = self.part_elements.to_string().into_bytes();
+
         match &self.at {
             LargePhase::Kind => vec![owned_args(&[b"TYPE", key]), owned_args(&[b"PEXPIRETIME", key])],
             LargePhase::Length => {
@@ -105,7 +107,8 @@ impl LargeExport {
                 vec![owned_args(&[command, key])]
             }
             LargePhase::Part => {
-                let (first, last) = (self.items.to_string(), (self.items + self.part_elements - 1).to_string());
+                let first = self.items.to_string();
+                let last = (self.items + self.part_elements - 1).to_string();
                 vec![match self.kind {
                     RdbKind::List => owned_args(&[b"LRANGE", key, first.as_bytes(), last.as_bytes()]),
                     RdbKind::Set => owned_args(&[b"SSCAN", key, &self.cursor, b"COUNT", &count]),
@@ -133,6 +136,7 @@ impl LargeExport {
                     b"hash" => RdbKind::Hash,
                     _ => return Ok(ExportedPart::ByDump),
                 };
+
                 let expires_at_ms = replies.get(1).and_then(Value::as_integer).ok_or_else(strange)?;
                 self.expires_at_ms = u64::try_from(expires_at_ms).ok();
                 self.writer = ValueWriter::new(self.kind, self.version);
@@ -148,6 +152,7 @@ impl LargeExport {
                 if items.is_empty() {
                     return Ok(self.finish());
                 }
+
                 for item in items {
                     self.writer.text(text(item)?);
                 }
@@ -157,6 +162,7 @@ impl LargeExport {
                 let Some([cursor, found]) = reply.as_slice() else { return Err(strange()) };
                 self.cursor = text(cursor)?.to_vec();
                 let found = found.as_slice().ok_or_else(strange)?;
+
                 match self.kind {
                     RdbKind::Set => {
                         for member in found {
@@ -184,6 +190,7 @@ impl LargeExport {
                         }
                     }
                 }
+
                 if self.cursor == b"0" {
                     return Ok(self.finish());
                 }
@@ -201,6 +208,7 @@ impl LargeExport {
                         }
                     }
                 }
+
                 if self.cursor == b"0" {
                     return Ok(self.finish());
                 }
