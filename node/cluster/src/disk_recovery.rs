@@ -163,8 +163,10 @@ impl LostSince {
                 found.entry(file.partition).or_default().push((*member, file));
             }
         }
+
         let lost: Vec<(PartitionId, &Configuration)> = lost(metadata).collect();
         self.since.retain(|number, _| lost.iter().any(|(lost, _)| lost == number));
+
         let has_flush_records = metadata.level >= RECORDED_FLUSHES && metadata.persists();
         let mut recoveries = Vec::new();
         for (partition, config) in lost {
@@ -176,6 +178,7 @@ impl LostSince {
                 recoveries.push(RecoveryDecision { partition, version: config.version, from, shortfall });
             }
         }
+
         recoveries.truncate(MAX_PER_COMMAND);
         (!recoveries.is_empty()).then_some(Command::RecoverFromDisk { recoveries })
     }
@@ -208,6 +211,7 @@ impl Evidence<'_> {
                 return None;
             }
         }
+
         // Pick the newest complete file: in an eventual namespace, even an in-sync replica may lack the last writes.
         let complete_of = |members: &[Member]| {
             let complete = usable.iter().filter(|found| is_final_of(members, **found));
@@ -217,23 +221,27 @@ impl Evidence<'_> {
         if let Some(choice) = complete_of(&self.config.in_sync) {
             return Some(choice);
         }
+
         let returned = self.config.in_sync.iter().filter(|member| self.has_responded(member.node)).count();
         let is_slow = |node: &NodeId| self.registry.alive(*node).is_some() && !self.has_responded(*node);
         let is_absent = |member: &Member| !self.has_responded(member.node);
         let is_early = self.config.up_to_date().any(is_absent) || self.config.replicas.iter().any(is_slow);
         let is_up_to_date = |node| self.config.up_to_date().any(|member| member.node == node);
         let is_blocked = self.holders_of(FileState::Unreadable).any(is_up_to_date);
-        if is_early && !self.is_over || is_blocked && !is_broken(Rule::UnreadableFilesAreAwaited) {
+        if (is_early && !self.is_over) || (is_blocked && !is_broken(Rule::UnreadableFilesAreAwaited)) {
             return None;
         }
+
         if let Some(choice) = complete_of(&self.config.departed) {
             return Some(choice);
         }
+
         // Until one of them has restarted, the in-sync nodes may only be unreachable and still have all the data in
         // memory.
-        if !self.config.replicas.iter().any(|node| self.has_responded(*node)) || returned == 0 && usable.is_empty() {
+        if !self.config.replicas.iter().any(|node| self.has_responded(*node)) || (returned == 0 && usable.is_empty()) {
             return None;
         }
+
         let has_own_file = usable.iter().any(|(member, _)| self.was_in_sync(member.node));
         let is_record = |(_, entry): &Found<'_>| {
             matches!(entry.state, FileState::Empty | FileState::Refilled) && self.config.is_in_file_of(entry.generation)
@@ -260,13 +268,15 @@ impl Evidence<'_> {
             let shortfall = (has_flush_records && returned > 0 && !has_own_file).then_some(lacking);
             return Some((Some((DiskRecovery { member, is_complete: false }, file.age_ms)), shortfall));
         }
+
         if self.holders_of(FileState::Unreadable).next().is_some() && !is_broken(Rule::UnreadableFilesAreAwaited) {
             return None;
         }
+
         let is_empty =
             newest.is_some_and(|(from, entry)| entry.state == FileState::Empty && self.was_in_sync(from.node));
         let has_all_disks = self.config.replicas.iter().all(|node| self.has_responded(*node));
-        let may_give_up = has_all_disks || is_empty && self.is_over || is_broken(Rule::AllDisksAreAwaited);
+        let may_give_up = has_all_disks || (is_empty && self.is_over) || is_broken(Rule::AllDisksAreAwaited);
         match has_flush_records {
             true => may_give_up.then_some((None, Some(if is_empty { Shortfall::Flushed } else { lacking }))),
             false => Some((None, None)),

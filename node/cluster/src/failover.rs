@@ -201,6 +201,7 @@ impl Configuration {
         if version != self.version || proposer != Some(from) {
             return Err(StaleProposal);
         }
+
         match change {
             Change::RecoverFromDisk => {
                 let files_from = self.files_from.unwrap_or(self.generation);
@@ -233,6 +234,7 @@ impl Configuration {
             Change::ClearDeparted => {}
             Change::Shrink(_) | Change::Transfer(_) => return Err(StaleProposal),
         }
+
         self.departed.clear();
         self.version += 1;
         Ok(())
@@ -255,10 +257,12 @@ impl Configuration {
         if to.is_empty() || is_twice {
             return Err(StaleProposal);
         }
+
         let mut from = vec![primary.node];
         from.extend(self.replicas.iter().filter(|node| **node != primary.node));
         let new = to.iter().filter(|node| !self.replicas.contains(node)).copied();
         self.replicas.extend(new.collect::<Vec<_>>());
+
         self.moving = Some(Moving { from, to: to.to_vec() });
         self.version += 1;
         Ok(())
@@ -269,6 +273,7 @@ impl Configuration {
     pub fn end_move(&mut self, version: u64, registry: &Registry) -> Result<(), StaleProposal> {
         let Some(primary) = self.primary.filter(|_| version == self.version) else { return Err(StaleProposal) };
         let Some(Moving { from, to }) = self.moving.take() else { return Err(StaleProposal) };
+
         let mut replicas = if from.contains(&primary.node) { from } else { to };
         let is_there = |node: &NodeId| registry.alive(*node).is_some();
         let spare = self.in_sync.iter().map(|member| member.node).filter(|node| !replicas.contains(node));
@@ -278,6 +283,7 @@ impl Configuration {
                 None => break,
             }
         }
+
         self.hold(replicas);
         self.version += 1;
         Ok(())
@@ -290,6 +296,7 @@ impl Configuration {
         if version != self.version || self.moving.is_some() || is_twice || !self.in_sync.iter().all(is_listed) {
             return Err(StaleProposal);
         }
+
         self.replicas = replicas.to_vec();
         self.order();
         self.version += 1;
@@ -298,8 +305,14 @@ impl Configuration {
 
     /// Replaces the permanently lost node `gone` with `by`, which starts without data.
     pub fn replace(&mut self, gone: NodeId, by: NodeId) {
-        let lists = self.moving.iter_mut().flat_map(|moving| [&mut moving.from, &mut moving.to]);
-        lists.flatten().filter(|node| **node == gone).for_each(|node| *node = by);
+        if let Some(moving) = &mut self.moving {
+            for node in moving.from.iter_mut().chain(&mut moving.to) {
+                if *node == gone {
+                    *node = by;
+                }
+            }
+        }
+
         if let Some(place) = self.replicas.iter_mut().find(|node| **node == gone) {
             *place = by;
             self.in_sync.retain(|member| member.node != gone);
@@ -351,6 +364,7 @@ impl Configuration {
         if self.in_sync.iter().all(is_left) {
             return;
         }
+
         if !is_left(&primary) {
             self.primary = self.in_sync.iter().copied().find(|other| is_left(other) && registry.is_alive(*other));
             self.term += 1;
@@ -363,8 +377,11 @@ impl Configuration {
 
     /// Runs `change`, and lists the members that it removes from the in-sync set as departed if `is_tracked` is set.
     pub fn track_departures(&mut self, is_tracked: bool, change: impl FnOnce(&mut Configuration)) {
-        let (generation, mut before) = (self.generation, if is_tracked { self.in_sync.clone() } else { Vec::new() });
+        let generation = self.generation;
+        let mut before = if is_tracked { self.in_sync.clone() } else { Vec::new() };
+
         change(self);
+
         if self.generation == generation {
             before.retain(|member| !self.in_sync.contains(member));
             self.departed.append(&mut before);
@@ -401,6 +418,7 @@ impl Configuration {
         if version != self.version || !may || !self.replicas.contains(&disk_recovery.member.node) {
             return Err(StaleProposal);
         }
+
         self.disk_recovery = Some(disk_recovery);
         self.version += 1;
         Ok(())
@@ -411,8 +429,12 @@ impl Configuration {
         self.generation += 1;
         self.term += 1;
         self.version += 1;
+
         self.departed.clear();
-        (self.primary, self.in_sync, self.disk_recovery, self.files_from) = (Some(member), vec![member], None, None);
+        self.primary = Some(member);
+        self.in_sync = vec![member];
+        self.disk_recovery = None;
+        self.files_from = None;
     }
 
     /// Returns whether a file written in `generation` holds the current or an earlier state of this partition.
@@ -434,9 +456,11 @@ impl Configuration {
         if self.primary.is_some() {
             return false;
         }
+
         if let Some(member) = self.in_sync.iter().copied().find(|member| registry.is_alive(*member)) {
             // This node has all the data, so disk recovery is unnecessary.
-            (self.primary, self.disk_recovery) = (Some(member), None);
+            self.primary = Some(member);
+            self.disk_recovery = None;
             // Nodes that are still down will miss the writes acknowledged from now on.
             self.in_sync.retain(|member| registry.is_alive(*member));
         } else if self.in_sync.iter().all(|member| registry.is_gone(*member))
@@ -447,6 +471,7 @@ impl Configuration {
         } else {
             return false;
         }
+
         self.term += 1;
         self.version += 1;
         true
@@ -488,15 +513,18 @@ impl Configuration {
         if nodes.len() != self.in_sync.len() {
             return Err(format!("a duplicate node in the in-sync set {:?}", self.in_sync));
         }
+
         if let Some(primary) = self.primary
             && !self.in_sync.contains(&primary)
         {
             return Err(format!("primary {primary:?} missing from the in-sync set {:?}", self.in_sync));
         }
+
         let of_move = self.moving.iter().flat_map(|moving| moving.from.iter().chain(&moving.to));
         if let Some(node) = of_move.into_iter().find(|node| !self.replicas.contains(node)) {
             return Err(format!("move participant {node:?} missing from the replica set"));
         }
+
         match nodes.iter().find(|node| !self.replicas.contains(node)) {
             Some(node) => Err(format!("in-sync node {node:?} missing from the replica set")),
             None => Ok(()),

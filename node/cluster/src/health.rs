@@ -54,12 +54,14 @@ impl ReplicaHealth {
         // The configured replica set size, limited by the number of nodes that may hold partitions.
         let holders = metadata.nodes.values().filter(|node| node.share == Share::Full).count();
         let kept = (usize::from(metadata.replica_count()) + 1).min(holders);
+
         for partition in &metadata.table {
             let wanted = if partition.moving.is_some() { kept } else { kept.max(partition.replicas.len()) };
             let is_served = partition.primary.is_some();
             if wanted < 2 && is_served {
                 continue;
             }
+
             replicas.partitions += 1;
             replicas.in_sync += u16::from(is_served && partition.in_sync.len() >= wanted);
             replicas.waiting += u16::from(!is_served);
@@ -82,6 +84,7 @@ impl ReplicaHealth {
             );
             finding("COPY-01", message, "restart the nodes that are down, using their existing data directories")
         });
+
         let behind = self.behind();
         let behind = (behind > self.waiting).then(|| {
             let message = format!("{behind} of {} partitions have too few in-sync replicas", self.partitions);
@@ -94,6 +97,7 @@ impl ReplicaHealth {
             };
             finding("COPY-02", message, hint)
         });
+
         waiting.into_iter().chain(behind)
     }
 }
@@ -117,16 +121,19 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     }
     findings.extend(snapshot.replicas.findings(snapshot.nodes.iter().all(NodeStatus::serves)));
     findings.extend(metadata(snapshot));
+
     // A running snapshot is not reported, because it changes nothing and may be scheduled every few hours.
     let is_quiet = |of: &&OperationBrief| {
         of.kind == OperationKind::Snapshot && of.held.is_none() && of.state != OperationState::Paused
     };
     findings.extend(snapshot.operation.filter(|operation| !is_quiet(operation)).map(unfinished));
+
     let versions: BTreeSet<&str> = snapshot.nodes.iter().map(|node| node.version.as_str()).collect();
     if versions.len() > 1 {
         let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
         findings.push(finding("VERS-01", None, format!("nodes run different versions: {versions}"), None));
     }
+
     findings.extend(snapshot.nodes.iter().filter_map(stopped));
     findings.extend(snapshot.nodes.iter().filter_map(unreadable_files));
     findings.extend(configuration::findings(snapshot.nodes));
@@ -135,6 +142,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     findings.extend(snapshot.nodes.iter().filter_map(replicas_out_of_memory));
     findings.extend(snapshot.nodes.iter().filter_map(mostly_protected));
     findings.extend_from_slice(snapshot.metadata_findings);
+
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
     let health = match findings.first().map(|finding| finding.level) {
         Some(Severity::Critical) => Health::Critical,
@@ -157,6 +165,7 @@ fn unfinished(operation: &OperationBrief) -> Finding {
         OperationState::Paused => format!("resume it: dcache op resume {id}"),
         _ => format!("watch it: dcache op watch {id}"),
     };
+
     finding(check, None, format!("{kind} {id}{of} {what}; {} are {made}", operation.how_far()), Some(hint))
 }
 
@@ -167,7 +176,8 @@ fn stopped(node: &NodeStatus) -> Option<Finding> {
 }
 
 fn unreadable_files(node: &NodeStatus) -> Option<Finding> {
-    let (name, why) = (&node.name, node.report.as_ref()?.disk.as_ref()?.locked.as_ref()?);
+    let name = &node.name;
+    let why = node.report.as_ref()?.disk.as_ref()?.locked.as_ref()?;
     let hint = format!(
         "fix the cause, and restart the node if it stays unready; to give the files up: dcache node discard-files {name}"
     );
@@ -187,8 +197,10 @@ fn lost(node: &NodeStatus) -> Finding {
             ),
         ),
     };
+
     let hint = (!node.restarted).then(|| {
-        let (name, address) = (&node.name, &node.addresses.cluster);
+        let name = &node.name;
+        let address = &node.addresses.cluster;
         format!("restart it with its existing data directory (it was at {address}), or: dcache cluster forget {name}")
     });
     finding(check, Some(&node.name), format!("{} {what}{slots}", node.name), hint)
@@ -199,18 +211,21 @@ fn metadata(snapshot: ClusterSnapshot<'_>) -> Option<Finding> {
     let has_log = |node: &NodeStatus| node.report.as_ref().is_none_or(|report| report.log_stopped.is_none());
     let up = voters.iter().filter(|node| node.reachable && has_log(node)).count();
     let all = voters.len() + snapshot.voters_gone;
+
     if !snapshot.quorum {
         let message = format!("no quorum ({up} of {all} voters are reachable): metadata cannot change");
         let hint =
             "restart enough voters to form a quorum; if a majority is permanently lost: dcache cluster recover".into();
         return Some(finding("META-01", None, message, Some(hint)));
     }
+
     if snapshot.voters_gone > 0 {
         let gone = snapshot.voters_gone;
         let message = format!("{gone} of {all} voters have left the cluster and have not been replaced yet");
         let hint = "wait a few seconds for their replacement before stopping another node".into();
         return Some(finding("META-04", None, message, Some(hint)));
     }
+
     let majority = voters.len() / 2 + 1;
     (voters.len() > 1 && up < voters.len() && up <= majority).then(|| {
         let message = format!("{up} of {} voters are up; one more failure would lose the quorum", voters.len());
@@ -250,6 +265,7 @@ fn refusing(node: &NodeStatus) -> Option<Finding> {
         })
         .map(|n| n.name.as_str())
         .collect();
+
     (!full.is_empty()).then(|| {
         let message = format!("{} is full and is rejecting writes in namespace {}", node.name, full.join(", "));
         let hint =

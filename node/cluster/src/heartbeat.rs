@@ -283,17 +283,21 @@ impl Heartbeats {
         if !self.metadata.is_formed() {
             return;
         }
+
         if self.requested_at.is_some_and(|at| now.saturating_sub(at) > self.timeout().leader_confirmation()) {
             self.confirmed(now, self.round, None, out);
         }
+
         if is_fit && self.beat_at.is_none_or(|at| now.saturating_sub(at) + early >= HEARTBEAT_INTERVAL) {
             self.beat_at = Some(now);
             self.beat(now, out);
         }
+
         self.confirm(now, out);
         if self.is_confirmed_lately(now) {
             out.extend(self.membership.expired(now, &self.metadata).map(HeartbeatOutput::Propose));
         }
+
         self.has_silent_node = self.membership.has_silent_node(now, &self.metadata);
     }
 
@@ -329,6 +333,7 @@ impl Heartbeats {
             let me = self.me.clone();
             return self.on_heartbeat(now, &me, BeatSource::Local { sent: now }, out);
         }
+
         let leader_responds = now.saturating_sub(self.responded_at) <= SEARCH_AFTER;
         match self.leader.filter(|leader| *leader != self.me.id && leader_responds) {
             Some(to) => out.push(HeartbeatOutput::Send { to }),
@@ -353,15 +358,18 @@ impl Heartbeats {
             return self.respond(&refused, None, out);
         }
         if is_broken(Rule::GrantsAreConfirmed) {
-            let (waiting, upon) = (std::mem::take(&mut self.waiting), self.metadata.clone());
+            let waiting = std::mem::take(&mut self.waiting);
+            let upon = self.metadata.clone();
             return self.respond(&waiting, Some(&upon), out);
         }
+
         let gathers =
             now.saturating_sub(self.round_at) + EARLY < GATHER && now.saturating_sub(self.led_since) > UNBATCHED_PERIOD;
         if self.requested_at.is_none() && !self.waiting.is_empty() && !gathers {
             self.confirming = std::mem::take(&mut self.waiting);
             self.round += 1;
-            (self.requested_at, self.round_at) = (Some(now), now);
+            self.requested_at = Some(now);
+            self.round_at = now;
             out.push(HeartbeatOutput::Confirm { round: self.round });
         }
     }
@@ -408,11 +416,13 @@ impl Heartbeats {
             self.membership.follow();
             self.confirmed(now, self.round, None, out);
             if let Some(lead) = lead {
-                (self.led_since, self.confirmed_at) = (now, now);
+                self.led_since = now;
+                self.confirmed_at = now;
                 self.membership.lead(now, now.saturating_sub(lead.quiet));
             }
             self.term = lead.map(|lead| lead.term);
         }
+
         if leader != self.leader {
             self.leader = leader;
             self.responded_at = now;

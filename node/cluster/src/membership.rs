@@ -66,6 +66,7 @@ impl Membership {
     pub fn heartbeat(&mut self, now: Duration, node: &NodeRecord, metadata: &Metadata) -> Option<Command> {
         self.leases.as_ref()?;
         let known = metadata.nodes.get(&node.id)?;
+
         if known.state != NodeState::Up {
             // The expiry has been committed. The node starts afresh once it registers again.
             self.expiry_proposed.remove(&node.id);
@@ -76,6 +77,7 @@ impl Membership {
             // Also record a process that is about to register, so that it is not expired right after registering.
             leases.renew((node.id, node.incarnation), now);
         }
+
         let has_changed = known.state != NodeState::Up
             || known.incarnation != node.incarnation
             || known.addresses != node.addresses
@@ -96,21 +98,26 @@ impl Membership {
     /// which they were detected is meaningless.
     pub fn expired(&mut self, now: Duration, metadata: &Metadata) -> Option<Command> {
         let leases = self.leases.as_mut()?;
+
         let registered = metadata.nodes.values().map(|node| (node.id, node.incarnation)).cold_collect();
         if let Some(seen) = self.seen.replace(registered) {
             // A newly registered process gets a full lease period for its first heartbeat.
             let is_new = |node: &&NodeRecord| seen.get(&node.id) != Some(&node.incarnation);
-            let new = metadata.nodes.values().filter(is_new);
-            new.for_each(|node| leases.renew((node.id, node.incarnation), now));
+            for node in metadata.nodes.values().filter(is_new) {
+                leases.renew((node.id, node.incarnation), now);
+            }
         }
+
         let timeout = metadata.failure_timeout();
         let leases = Some(leases).filter(|_| now >= self.listening_since + timeout.new_leader_grace())?;
         leases.forget_silent(now, timeout);
+
         let is_up = |node: NodeId, incarnation: Incarnation| {
             let known = metadata.nodes.get(&node);
             known.is_some_and(|known| known.state == NodeState::Up && known.incarnation == incarnation)
         };
         self.expiry_proposed.retain(|node, incarnation| is_up(*node, *incarnation));
+
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
         let is_overdue = |node: &&NodeRecord| {
             self.expiry_proposed.contains_key(&node.id) || leases.is_over((node.id, node.incarnation), now, timeout)
@@ -118,6 +125,7 @@ impl Membership {
         let overdue: Vec<(NodeId, Incarnation)> =
             up.filter(is_overdue).map(|node| (node.id, node.incarnation)).collect();
         self.expiry_proposed.extend(overdue.iter().copied());
+
         let member = |(node, incarnation)| Member { node, incarnation };
         let members: Vec<Member> =
             overdue.into_iter().filter(|(node, _)| self.may_propose(now, *node)).map(member).collect();

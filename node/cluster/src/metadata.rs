@@ -449,6 +449,7 @@ impl Metadata {
         let partitions = dcache_protocol::control::partitions_default();
         let mut placed = Configuration::new(vec![node.id]);
         placed.recover(&Registry::of([&node].into_iter()));
+
         Metadata {
             format: FORMAT,
             cluster_id: None,
@@ -596,9 +597,11 @@ impl Metadata {
     /// nothing, not even the epoch.
     pub fn apply(&mut self, command: &Command, at_unix_ms: u64) -> Result<Epoch, ChangeRefused> {
         self.check_level(command)?;
+
         let before = Before::of(self, command);
         let processes = command.may_change_nodes().then(|| self.processes_up());
         let generations = self.generations_before(command);
+
         match command {
             Command::Form { cluster_id, spec, nodes, table, namespaces, users } => {
                 self.form(*cluster_id, spec, nodes, table, namespaces)?;
@@ -640,16 +643,19 @@ impl Metadata {
             Command::ReleaseZone { node, zone } => self.release_zone(*node, zone)?,
             Command::Apply { set } => self.apply_set(set, at_unix_ms)?,
         }
+
         self.drop_owners_of_deleted();
         self.epoch = Epoch(self.epoch.0 + 1);
         let lowest = self.nodes.values().map(|node| node.level).min().unwrap_or(self.level);
         self.level = self.level.max(lowest);
+
         if let Some(processes) = processes {
             self.follow_processes(command, &processes);
         }
         if before.is_of_topology(self, command) {
             self.topology = self.epoch;
         }
+
         for event in before.events(self, command) {
             self.events.record(at_unix_ms, event);
         }
@@ -668,6 +674,7 @@ impl Metadata {
         if self.is_formed() {
             return Err(ChangeRefused::AlreadyFormed);
         }
+
         let mut formed = Metadata {
             cluster_id: Some(cluster_id),
             name: spec.name.clone(),
@@ -676,25 +683,30 @@ impl Metadata {
             spec: Some(spec.clone()),
             ..Metadata::empty()
         };
+
         // Without partitions, a registration has nothing to fail over.
         formed.table = Configurations::default();
         for node in nodes {
             changed_or_so(formed.register(node))?;
         }
+
         let placed = table.iter().all(|a| a.primary.is_some_and(|p| formed.nodes.contains_key(&p)));
         if !is_partition_count(spec.partitions) || table.len() != usize::from(spec.partitions) || !placed {
             return Err(ChangeRefused::Invalid(
                 "the partition table does not assign every partition to a listed node".into(),
             ));
         }
+
         let registry = formed.registry();
         formed.table = table.iter().map(|assignment| first_of(assignment, &registry)).collect();
         if let Some(wrong) = formed.table.iter().find_map(|partition| partition.check().err()) {
             return Err(ChangeRefused::Invalid(format!("the partition table has an entry with {wrong}")));
         }
+
         for namespace in namespaces {
             changed_or_so(formed.set_namespace(namespace))?;
         }
+
         *self = formed;
         Ok(())
     }
@@ -708,12 +720,14 @@ impl Metadata {
             );
             return Err(ChangeRefused::Invalid(why));
         }
+
         let namesake = self.nodes.values().find(|other| other.name == node.name && other.id != node.id);
         let replaced = match namesake {
             Some(other) if other.state == NodeState::Up => return Err(ChangeRefused::NameInUse(node.name.clone())),
             // A node of the same name that is down is assumed to have lost its data directory, and is replaced.
             other => other.map(|other| other.id),
         };
+
         let mut share = None;
         if let Some(replaced) = replaced {
             share = self.nodes.remove(&replaced).map(|replaced| replaced.share);
@@ -726,6 +740,7 @@ impl Metadata {
             }
             self.replace_in_operation(replaced, node.id);
         }
+
         let mut record = NodeRecord { state: NodeState::Up, share: share.unwrap_or(node.share), ..node.clone() };
         if let Some(known) = self.nodes.get(&node.id) {
             // Registration keeps these fields. Weight and zone determine placement, so they change only through
@@ -740,6 +755,7 @@ impl Metadata {
         if self.nodes.get(&node.id) == Some(&record) {
             return Err(ChangeRefused::NoChange);
         }
+
         self.note_joined(node.id);
         let before = self.nodes.insert(node.id, record);
         let is_new = before
@@ -769,10 +785,13 @@ impl Metadata {
     /// Handles the failure of the processes in `gone` in every partition, and chooses a primary for each partition that
     /// has none, if possible.
     fn fail_over(&mut self, gone: &[Member]) {
-        let (registry, persists, is_tracked) = (self.registry(), self.persists(), self.tracks_departures());
+        let registry = self.registry();
+        let persists = self.persists();
+        let is_tracked = self.tracks_departures();
         let is_affected = |partition: &Configuration| {
             partition.primary.is_none() || partition.in_sync.iter().any(|member| gone.contains(member))
         };
+
         for partition in self.table.filter_mut(is_affected) {
             partition.track_departures(is_tracked, |partition| {
                 partition.expire(gone, &registry);
@@ -785,17 +804,21 @@ impl Metadata {
         // Every node may propose a change at once, so look up only the nodes that this one names.
         let named = changes.iter().filter_map(|(.., change)| self.nodes.get(&change.replica()?.node));
         let registry = Registry::of(named);
+
         let mut changed = 0;
         for (partition, version, change) in changes {
             let Some(partition) = self.table.get_mut(partition.index()) else { continue };
             // Stale changes are skipped. The proposer retries against the new configuration if it still needs them.
             changed += usize::from(partition.change(*version, from, *change, &registry).is_ok());
         }
+
         let is_settled = |(number, ..): &&(PartitionId, u64, Change)| {
             self.table.get(number.index()).is_some_and(|p| p.moving.is_none())
         };
         let settled = changes.iter().filter(|(.., change)| *change == Change::Settle).filter(is_settled);
-        self.note_settled(settled.map(|(number, ..)| *number).collect::<Vec<_>>().into_iter());
+        let settled: Vec<_> = settled.map(|(number, ..)| *number).collect();
+        self.note_settled(settled.into_iter());
+
         if changed == 0 { Err(ChangeRefused::NoChange) } else { Ok(()) }
     }
 
@@ -825,6 +848,7 @@ impl Metadata {
                 namespace::NAMESPACES_MAX
             )));
         }
+
         self.namespaces.insert(spec.name.clone(), spec.clone());
         Ok(())
     }

@@ -150,6 +150,7 @@ impl Operations {
         if self.calm_p99_us.is_none() {
             self.calm_p99_us = pressure.p99_us;
         }
+
         if guard == 0 || pressure.p99_us.is_none() {
             self.allowed = None;
             return;
@@ -157,6 +158,7 @@ impl Operations {
         if now.saturating_sub(self.adapted_at) < ADAPT_INTERVAL {
             return;
         }
+
         self.adapted_at = now;
         let allowed = self.allowed.unwrap_or(most);
         let next = if self.p99_rise_us(pressure) > guard as i64 { allowed / 2 } else { allowed + 1 };
@@ -284,9 +286,13 @@ impl Operations {
         let mut begin = Vec::new();
         for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
             let cost = operation.pace.cost(each.bytes);
-            parts_of(each, partition).into_iter().for_each(|node| *busy.entry(node).or_default() += cost);
+            for node in parts_of(each, partition) {
+                *busy.entry(node).or_default() += cost;
+            }
         }
-        let (mut is_any, mut held) = (!busy.is_empty(), None);
+
+        let mut is_any = !busy.is_empty();
+        let mut held = None;
         for (each, partition) in of_state(operation, metadata, MoveState::Waiting) {
             if let Some(node) = each.to.iter().find(|node| self.away_since.contains_key(node)) {
                 let name = metadata.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
@@ -306,17 +312,22 @@ impl Operations {
                 held.get_or_insert(format!("client p99 latency rose by {rise:.1} ms; the limit is {allowed:.1} ms"));
                 continue;
             }
-            let (parts, cost) = (parts_of(each, partition), operation.pace.cost(each.bytes));
+
+            let parts = parts_of(each, partition);
+            let cost = operation.pace.cost(each.bytes);
             let is_full =
                 |node: &NodeId| busy.get(node).is_some_and(|busy| busy + cost > concurrency * Pace::BATCH_BYTES);
             if !is_turn {
                 is_any = true;
             } else if begin.len() < BEGIN_MAX && partition.moving.is_none() && !parts.iter().any(is_full) {
-                parts.into_iter().for_each(|node| *busy.entry(node).or_default() += cost);
+                for node in parts {
+                    *busy.entry(node).or_default() += cost;
+                }
                 begin.push((each.partition, partition.version));
                 is_any = true;
             }
         }
+
         (begin, held.filter(|_| !is_any))
     }
 
@@ -334,6 +345,7 @@ impl Operations {
                 push_cancel_move(&mut steps, (each.partition, partition.version), false, "cancelled".into());
             }
         }
+
         if !is_any {
             let done = operation.count(MoveState::Done);
             let what = if operation.snapshot.is_some() { "partitions had been written" } else { "moves had completed" };
@@ -419,7 +431,9 @@ fn end(operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
             Some(format!("{} on the drained nodes", counted_as(left, "partition remains", "partitions remain")))
         }
     };
+
     let state = if why.is_some() { OperationState::Failed } else { OperationState::Done };
+
     let mut steps = Vec::new();
     if operation.kind == OperationKind::Remove && state == OperationState::Done {
         let is_member = |node: &&NodeId| metadata.nodes.get(node).is_some_and(|node| node.share == Share::Drained);

@@ -121,11 +121,13 @@ pub fn quotas(partitions: u16, nodes: &[Candidate], held: &BTreeMap<NodeId, u16>
     let mut quotas: BTreeMap<NodeId, u16> =
         nodes.values().map(|node| (node.id, (exact(node) / total) as u16)).cold_collect();
     let mut left = u64::from(partitions) - quotas.values().map(|quota| u64::from(*quota)).sum::<u64>();
+
     // Each zone's deficit against its exact share, in units of `1 / total` partitions.
     let mut short: BTreeMap<&str, i64> = BTreeMap::new();
     for node in nodes.values() {
         *short.entry(&node.zone).or_default() += (exact(node) % total) as i64;
     }
+
     let mut waiting: Vec<&Candidate> = nodes.values().copied().filter(|node| exact(node) % total > 0).collect();
     while left > 0 && !waiting.is_empty() {
         let best = (0..waiting.len()).max_by_key(|index| {
@@ -162,7 +164,9 @@ pub fn place(partitions: u16, nodes: &[Candidate], today: &[Assignment]) -> Vec<
 /// Counts the partitions of each node, omitting nodes that have none.
 pub(crate) fn held(primary: &[Option<NodeId>]) -> BTreeMap<NodeId, u16> {
     let mut held = BTreeMap::new();
-    primary.iter().flatten().for_each(|node| *held.entry(*node).or_default() += 1);
+    for node in primary.iter().flatten() {
+        *held.entry(*node).or_default() += 1;
+    }
     held
 }
 
@@ -174,6 +178,7 @@ pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas
     let now = held(primary);
     let mut held: BTreeMap<NodeId, u16> =
         quotas.keys().map(|node| (*node, now.get(node).copied().unwrap_or_default())).cold_collect();
+
     // Visit nodes in partition order, so that each can release partitions next to those that its neighbour released.
     let mut met = BTreeSet::new();
     let is_first = |node: &NodeId| quotas.contains_key(node) && met.insert(*node);
@@ -184,6 +189,7 @@ pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas
         release(primary, node, usize::from(surplus), takers);
         held.insert(node, held[&node] - surplus);
     }
+
     let mut capacity: BTreeMap<NodeId, usize> =
         quotas.iter().map(|(node, quota)| (*node, usize::from(quota - held[node]))).cold_collect();
     let has_capacity = |node: &&&Candidate| capacity.get(&node.id).is_some_and(|capacity| *capacity > 0);
@@ -231,6 +237,7 @@ fn release(primary: &mut [Option<NodeId>], node: NodeId, mut surplus: usize, is_
         let joined = [start.checked_sub(1), Some(*end)].into_iter().filter(|beside| joins(primary, *beside)).count();
         (end - start, std::cmp::Reverse(joined), *start)
     });
+
     while let Some((start, end)) = runs.first().copied().filter(|(start, end)| end - start <= surplus) {
         primary[start..end].fill(None);
         surplus -= end - start;
@@ -265,6 +272,7 @@ fn fill(primary: &mut [Option<NodeId>], ring: &Ring, capacity: &mut BTreeMap<Nod
         let run = take(start.checked_sub(1), true, (start, end));
         take(Some(end), false, run);
     }
+
     let count = primary.len() as u16;
     for (mut start, end) in runs_where(primary, None) {
         while start < end {

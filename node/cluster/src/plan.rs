@@ -174,6 +174,7 @@ pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<P
     let situation = Situation::of(metadata, request)?;
     warnings.extend(situation.warnings(metadata));
     warnings.extend(shares::unreported_nodes(metadata, load, &situation));
+
     let name = |node: &NodeId| metadata.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
     let after = match request.by {
         Balance::Count => count::place(&situation),
@@ -189,10 +190,12 @@ pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<P
             }
         },
     };
+
     let changed: Vec<usize> =
         (0..after.len()).filter(|partition| !is_same(&situation.today[*partition], &after[*partition])).collect();
     let ordered = order::of(&changed, &situation.today, &after, load);
     warnings.extend(ordered.hot.iter().map(|hot| hot.warning(request.kind, name)));
+
     let planned = |partition: &usize| PlannedMove {
         partition: PartitionId(*partition as u16),
         from: situation.today[*partition].iter().map(&name).collect(),
@@ -200,10 +203,12 @@ pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<P
         bytes: copied(&situation.today[*partition], &after[*partition], load.of(*partition)),
     };
     let moves: Vec<PlannedMove> = ordered.partitions.iter().map(planned).collect();
+
     let shares = shares::of(metadata, load, &situation.today, &after);
     warnings.extend(shares.iter().filter_map(shares::memory_warning));
     warnings.extend(shares::small_nodes(metadata, &shares));
     warnings.extend(shares::joined_nodes(metadata, &situation));
+
     let imbalance = |table| shares::imbalance(&situation, request.by, load, table, &after);
     let mut plan = Plan {
         id: String::new(),
@@ -252,6 +257,7 @@ fn id_of(plan: &Plan) -> String {
             Ok(())
         }
     }
+
     let mut hash = Fnv(0xcbf2_9ce4_8422_2325);
     let Plan { cluster, epoch, kind, nodes, by, moves, to, .. } = plan;
     let mut moves: Vec<_> = moves.iter().map(|each| (each.partition, &each.from, &each.to)).collect();

@@ -85,15 +85,18 @@ impl Repair {
         for node in metadata.nodes.keys().filter(|node| is_down(node)) {
             self.down_since.entry(*node).or_insert(now);
         }
+
         self.silent_since.retain(|node, _| members.silent.contains(node));
         for node in &members.silent {
             self.silent_since.entry(*node).or_insert(now);
         }
+
         let is_strange = |node: &NodeId| !metadata.nodes.contains_key(node);
         self.strange_since.retain(|node, _| is_strange(node) && members.all.contains(node));
         for node in members.all.iter().filter(|node| is_strange(node)) {
             self.strange_since.entry(*node).or_insert(now);
         }
+
         let since = |since: &BTreeMap<NodeId, Duration>, grace: Duration| -> BTreeSet<NodeId> {
             let is_long = |(_, since): &(&NodeId, &Duration)| now.saturating_sub(**since) >= grace;
             since.iter().filter(is_long).map(|(node, _)| *node).collect()
@@ -106,12 +109,14 @@ impl Repair {
             has_turn(node) || metadata.nodes.get(node).is_some_and(|node| node.maintenance_until_unix_ms > 0)
         };
         let away = |grace: Duration| since(&self.down_since, grace);
+
         let mut tasks: Vec<Task> = Vec::new();
         let unknown: BTreeSet<NodeId> =
             metadata.nodes.keys().copied().filter(|node| !members.all.contains(node)).collect();
         if !unknown.is_empty() {
             tasks.push(Task::Enrol(unknown));
         }
+
         let timeout = metadata.failure_timeout();
         let lost = &away(VOTER_GRACE) | &since(&self.silent_since, timeout.silent_voter());
         let voters = voters(metadata, members, &lost);
@@ -124,6 +129,7 @@ impl Repair {
                 notified.chain(since(&self.strange_since, timeout.removal_notice_max())).collect();
             tasks.extend(notified.into_iter().map(Task::Dismiss));
         }
+
         let grace = metadata.rebuild_after();
         // A node that is under maintenance or being upgraded is expected to return, so its replicas are not rebuilt.
         let lost: BTreeSet<NodeId> = away(grace).into_iter().filter(|node| !is_worked_on(node)).collect();
@@ -174,18 +180,21 @@ fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u6
     if !metadata.is_formed() {
         return Vec::new();
     }
+
     let is_candidate = |node: &&NodeRecord| !away.contains(&node.id) && node.share == Share::Full;
     let there = metadata.nodes.values().filter(is_candidate);
     let candidates: Vec<Candidate> =
         there.map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
     let is_up = |node: &NodeId| metadata.nodes.get(node).is_some_and(|node| node.state == NodeState::Up);
     let wanted = (usize::from(metadata.replica_count()) + 1).min(candidates.len());
+
     let stays = |number: usize| -> Vec<NodeId> {
         let partition = &metadata.table[number];
         let in_sync = |node: &NodeId| partition.in_sync.iter().any(|member| member.node == *node);
         let is_there = |node: &NodeId| metadata.nodes.contains_key(node) && !away.contains(node);
         partition.replicas.iter().copied().filter(|node| in_sync(node) || is_there(node)).collect()
     };
+
     // A moving partition gets its replicas from the move.
     let is_still = |number: usize| metadata.table[number].primary.is_some() && metadata.table[number].moving.is_none();
     let is_short = |number: &usize| is_still(*number) && stays(*number).len() < wanted;
@@ -193,6 +202,7 @@ fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u6
     if short.is_empty() {
         return Vec::new();
     }
+
     let registry = metadata.registry();
     let building: usize = metadata.table.iter().map(|partition| partition.learners(&registry).len()).sum();
     let primaries: Vec<Assignment> = metadata
@@ -208,6 +218,7 @@ fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u6
         })
         .collect();
     let planned = place_replicas(&primaries, &candidates, wanted, &today);
+
     let replicas = |number: usize| -> Option<(PartitionId, u64, Vec<NodeId>)> {
         let mut replicas = stays(number);
         let missing = wanted - replicas.len();
@@ -216,6 +227,7 @@ fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u6
         replicas.extend(&new);
         (!new.is_empty()).then_some((PartitionId(number as u16), metadata.table[number].version, replicas))
     };
+
     short.into_iter().filter_map(replicas).take(MAX_CONCURRENT_REBUILDS.saturating_sub(building)).collect()
 }
 

@@ -371,6 +371,7 @@ impl Replica {
     pub fn new(me: Member, replicas: Configuration, min_in_sync: usize) -> Replica {
         let blank =
             Configuration { version: 0, term: 0, generation: 0, primary: None, in_sync: Vec::new(), ..replicas };
+
         Replica {
             me,
             configuration: blank,
@@ -416,11 +417,16 @@ impl Replica {
     pub fn alone(me: Member, replicas: &Configuration) -> Replica {
         let mut replica = Replica::new(me, replicas.clone(), 1);
         let start = Position { term: replicas.term, seq: 1 };
+
         replica.configuration = replicas.clone();
         replica.data = ReplicaData::All;
         replica.log.begin(start);
-        (replica.applied, replica.commit, replica.term_start) = (start.seq, start.seq, start.seq);
-        (replica.sent_through, replica.cut_term) = (start.seq, replicas.term);
+
+        replica.applied = start.seq;
+        replica.commit = start.seq;
+        replica.term_start = start.seq;
+        replica.sent_through = start.seq;
+        replica.cut_term = replicas.term;
         replica
     }
 
@@ -432,6 +438,7 @@ impl Replica {
         let mut replica = Replica::new(me, replicas.clone(), 1);
         replica.configuration.generation = generation;
         let Some(as_of) = as_of else { return replica };
+
         replica.data = ReplicaData::All;
         replica.log.begin(as_of);
         // `commit` stays at 0, because this entry may never have been committed.
@@ -511,7 +518,8 @@ impl Replica {
     /// Returns the address and size of each piece of heap memory that most steps read, for prefetching.
     #[inline]
     pub fn hot_memory(&self) -> [(usize, usize); 3] {
-        let (peers, in_sync) = (&self.peers[..], &self.configuration.in_sync[..]);
+        let peers = &self.peers[..];
+        let in_sync = &self.configuration.in_sync[..];
         [
             (peers.as_ptr().addr(), size_of_val(peers)),
             (in_sync.as_ptr().addr(), size_of_val(in_sync)),
@@ -581,9 +589,11 @@ impl Replica {
         if self.configuration.in_sync.len() < self.min_in_sync {
             return Err(Refusal::TooFewInSync);
         }
+
         let seq = self.log.last().seq + 1;
         self.log.push(Entry { position: Position { term: self.configuration.term, seq }, effect });
         self.applied = seq;
+
         if let Some(key) = key {
             self.dirty.note(key, seq, self.commit);
         }
@@ -611,10 +621,12 @@ impl Replica {
         if let Some(refusal) = self.refusal(now) {
             return Err(refusal);
         }
+
         let last = self.log.last().seq;
         if self.counted().next().is_none() || last > self.sent_through {
             return Ok(last);
         }
+
         self.log.push(Entry {
             position: Position { term: self.configuration.term, seq: last + 1 },
             effect: EffectBytes::new(),
@@ -683,11 +695,13 @@ impl Replica {
         if new.version < self.configuration.version {
             return;
         }
+
         self.learners = learners;
         let is_newer = new.version > self.configuration.version;
         if is_newer {
             self.adopt(new, out);
         }
+
         if self.is_primary() {
             self.begin_alone();
             self.keep_peers(now);
@@ -702,8 +716,12 @@ impl Replica {
 
     fn adopt(&mut self, new: &Configuration, out: &mut Vec<ReplicaOutput>) {
         let old = std::mem::replace(&mut self.configuration, new.clone());
-        (self.pending, self.parked, self.draining, self.proposed_at) = (None, None, None, None);
+        self.pending = None;
+        self.parked = None;
+        self.draining = None;
+        self.proposed_at = None;
         self.keep_carry(new.version > old.version + 1);
+
         if new.generation != old.generation {
             self.clear(out);
             self.commit = 0;
@@ -712,13 +730,16 @@ impl Replica {
             self.data =
                 if self.configuration.in_sync.contains(&self.me) { ReplicaData::All } else { ReplicaData::None };
         }
+
         let is_departed = new.departed.contains(&self.me);
         if self.is_diverged && !is_departed {
             self.clear(out);
         }
+
         if new.term == old.term {
             return;
         }
+
         self.peers.clear();
         self.dirty.clear();
         if matches!(self.data, ReplicaData::Some { .. }) {
@@ -729,8 +750,11 @@ impl Replica {
                 self.clear(out);
             }
         }
+
         // A sync requested from the previous primary is obsolete.
-        (self.attempt, self.awaits_sync) = (self.attempt + 1, false);
+        self.attempt += 1;
+        self.awaits_sync = false;
+
         if self.is_primary() {
             // Entries not known to be committed may still have been acknowledged, so apply all of them.
             self.apply(u64::MAX, out);
@@ -760,20 +784,32 @@ impl Replica {
             self.is_lossy = false;
             return;
         }
+
         let seq = self.log.last().seq + 1;
         self.log.begin(Position { term: self.configuration.term, seq });
-        (self.applied, self.commit, self.term_start, self.is_lossy) = (seq, seq, seq, false);
+        self.applied = seq;
+        self.commit = seq;
+        self.term_start = seq;
+        self.is_lossy = false;
         self.sent_through = seq;
-        self.peers.iter_mut().for_each(ReplicaProgress::lose);
+
+        for peer in &mut self.peers {
+            peer.lose();
+        }
     }
 
     /// Discards the store and the log. A full sync is needed to restore the data.
     fn clear(&mut self, out: &mut Vec<ReplicaOutput>) {
         self.log.begin(Position::default());
-        (self.data, self.applied, self.is_lossy) = (ReplicaData::None, 0, false);
+        self.data = ReplicaData::None;
+        self.applied = 0;
+        self.is_lossy = false;
         self.is_incomplete = false;
         self.is_diverged = false;
-        (self.attempt, self.awaits_sync) = (self.attempt + 1, false);
+
+        self.attempt += 1;
+        self.awaits_sync = false;
+
         out.push(ReplicaOutput::Clear);
     }
 
@@ -792,6 +828,7 @@ impl Replica {
     /// Handles a message from another holder of the partition.
     pub fn receive(&mut self, now: Duration, message: Message, out: &mut Vec<ReplicaOutput>) {
         let Message { from, generation, term, body } = message;
+
         let mine = (self.configuration.generation, self.configuration.term);
         if (generation, term) > mine {
             out.push(ReplicaOutput::FetchConfiguration);
@@ -806,6 +843,7 @@ impl Replica {
         if self.is_diverged {
             return;
         }
+
         let is_primarys = self.configuration.primary == Some(from);
         match body {
             Body::Append { .. } if is_primarys && self.is_incomplete => self.request_replacement(out),
@@ -847,11 +885,13 @@ impl Replica {
         if forgets_all {
             self.log.forget(done, 0);
         }
+
         self.log.forget(done.min(needed), backlog_bytes);
         self.log.forget(done, log_bytes_max);
         if self.commit >= self.log.last().seq {
             self.dirty.shrink();
         }
+
         self.is_held_up = self.log.bytes() > log_bytes_max;
         if !forgets_all {
             self.end_syncs_without_log();

@@ -96,6 +96,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
             format!("{} serves {} but should serve {share}", node.name, counted(node.partitions, "partition"));
         finding("LOAD-01", Some(&node.name), message, "rebalance the cluster: dcache rebalance")
     }));
+
     findings.extend(
         nodes
             .iter()
@@ -118,10 +119,13 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
             })
             .flatten(),
     );
+
     findings.extend(nodes.iter().filter(|node| node.share == Share::Joined && node.serves()).map(|node| {
-        let (name, hint) = (&node.name, format!("assign partitions to it: dcache cluster add {}", node.name));
+        let name = &node.name;
+        let hint = format!("assign partitions to it: dcache cluster add {}", node.name);
         finding("NODE-03", Some(name), format!("{name} has joined but holds no partitions"), &hint)
     }));
+
     findings.extend(too_few_voters(nodes));
     findings.extend(lost_partitions(evidence.metadata, evidence.status.at_unix_ms));
     findings.extend(remote_scripts(nodes, evidence.metadata));
@@ -134,6 +138,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
             .open_nodes()
             .map(|nodes| finding("SEC-01", None, nodes, "require clients to authenticate: dcache help users")),
     );
+
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
     findings
 }
@@ -207,9 +212,11 @@ fn slow(nodes: &[NodeStatus], node: &NodeStatus, report: &NodeReport) -> Option<
     let others = nodes.iter().filter(|other| other.id != node.id).filter_map(|other| p99(other.report.as_ref()?));
     let mut others: Vec<f64> = others.collect();
     others.cold_sort_by(f64::total_cmp);
+
     // With only two nodes, neither can be identified as the outlier.
     let median = *others.get(others.len() / 2).filter(|_| others.len() >= 2)?;
     let own = p99(report)?;
+
     (own >= QUICK_US && own >= median * SLOWER).then(|| {
         let message = format!(
             "the p99 latency of {} is {:.1} ms, compared with {:.1} ms on other nodes",
@@ -231,7 +238,8 @@ fn failing(report: &NodeReport) -> Option<Finding> {
     let is_failing =
         window.errors_per_second >= ERRORS_FROM && window.errors_per_second > window.ops_per_second * FAILING;
     is_failing.then(|| {
-        let (errors, all) = (format_count(window.errors_per_second), format_count(window.ops_per_second));
+        let errors = format_count(window.errors_per_second);
+        let all = format_count(window.ops_per_second);
         let message = format!("{} returns errors for {errors} of {all} requests per second", report.name);
         finding("ERR-01", Some(&report.name), message, "list the failing commands and clients: dcache stats errors")
     })
@@ -294,12 +302,15 @@ fn remote_scripts(nodes: &[NodeStatus], metadata: &Metadata) -> Vec<Finding> {
     let mut totals: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for scripts in nodes.iter().flat_map(|node| &node.report).flat_map(|report| &report.remote_scripts) {
         let (runs, calls) = totals.entry(&scripts.prefix).or_default();
-        (*runs, *calls) = (*runs + scripts.runs, *calls + scripts.calls);
+        *runs += scripts.runs;
+        *calls += scripts.calls;
     }
+
     let is_pinned = |prefix: &str| metadata.namespaces.values().any(|spec| spec.pinned_prefix() == Some(prefix));
     totals.retain(|prefix, (runs, calls)| {
         *runs >= SCRIPT_RUNS_MIN && *calls > REMOTE_CALLS * *runs && !is_pinned(prefix)
     });
+
     let report = |(prefix, (runs, calls)): (&str, (u64, u64))| {
         let (subject, name, prefix) = match prefix.strip_suffix(':') {
             Some(name) => (format!("scripts on {prefix}*"), name, prefix),
@@ -311,6 +322,7 @@ fn remote_scripts(nodes: &[NodeStatus], metadata: &Metadata) -> Vec<Finding> {
         );
         finding("LUA-01", None, message, &hint)
     };
+
     totals.into_iter().map(report).collect()
 }
 
@@ -340,6 +352,7 @@ fn hot_keys(hot: &Usage, largest: &LargestKeys) -> Vec<Finding> {
             "find it: dcache keys hot; then cache it in clients (CLIENT TRACKING) or split it",
         )
     }));
+
     let is_selected = |key: &&dcache_protocol::usage::StoredKey| {
         hot.items.iter().any(|row| row.name == key.name && row.requests_a_second >= 1.0)
     };

@@ -29,6 +29,7 @@ pub fn findings(metadata: &Metadata) -> Vec<Finding> {
             let hint = format!("change it: dcache namespace set {}", spec.name);
             finding(check, None, format!("namespace {}: {}", spec.name, misfit.message), Some(hint))
         }));
+
         let inherits_persistence = spec.persist.is_none() && metadata.persist_of(spec) != Persist::Off;
         if inherits_persistence && spec.replicas == Some(0) && shape.replicas.is_some_and(|kept| kept > 0) {
             let name = &spec.name;
@@ -38,10 +39,12 @@ pub fn findings(metadata: &Metadata) -> Vec<Finding> {
             findings.push(finding("NS-01", None, message, Some(hint)));
         }
     }
+
     let minimums = || metadata.namespaces.values().filter_map(|spec| spec.memory_min_bytes);
     let reserved = minimums().fold(0, u64::saturating_add);
     if let Some(limit) = shape.memory_bytes.filter(|limit| reserved > *limit && minimums().count() > 1) {
-        let (reserved, limit) = (format_size(reserved), format_size(limit));
+        let reserved = format_size(reserved);
+        let limit = format_size(limit);
         let message = format!("the namespaces reserve {reserved} per node, but the smallest node has only {limit}");
         findings.push(finding("NS-01", None, message, Some("lower their --memory-min".into())));
     }

@@ -39,12 +39,16 @@ impl AddressHints {
         load: impl FnOnce() -> BTreeMap<NodeId, Addresses>,
     ) -> BTreeMap<NodeId, Addresses> {
         if now >= self.expires_at || leader != self.leader {
-            (self.cached, self.leader, self.expires_at) = (load().into_iter().collect(), leader, now + CACHE_TTL);
+            self.cached = load().into_iter().collect();
+            self.leader = leader;
+            self.expires_at = now + CACHE_TTL;
         }
+
         let find = |node: &NodeId| self.cached.get(self.cached.binary_search_by_key(node, |(id, _)| *id).ok()?);
         if let Some(leader) = leader {
             return find(&leader).cloned().into_iter().cold_collect();
         }
+
         // Senders take turns, so a plain rotation could give one of them the same sample every time.
         self.responses += 1;
         let (front, back) = self.cached.split_at(hash(self.responses, 0) as usize % self.cached.len().max(1));

@@ -154,6 +154,7 @@ impl Metadata {
         {
             return Err(ChangeRefused::Invalid(format!("{} has no certificate yet", node.name)));
         }
+
         match change {
             AuthorityChange::Make { root, sealed_key } => {
                 if root.len().max(sealed_key.len()) > TEXT_BYTES_MAX {
@@ -161,7 +162,9 @@ impl Metadata {
                         "a root certificate or key can be at most {TEXT_BYTES_MAX} bytes"
                     )));
                 }
-                let (root, sealed_key) = (root.clone(), sealed_key.clone());
+
+                let root = root.clone();
+                let sealed_key = sealed_key.clone();
                 match &mut self.authority {
                     Some(Authority { renewal: renewal @ Some(Renewal::Wanted | Renewal::Next { .. }), .. }) => {
                         *renewal = Some(Renewal::Next { root, sealed_key });
@@ -178,6 +181,7 @@ impl Metadata {
                 let Some(Renewal::Next { root, sealed_key }) = &mut authority.renewal else {
                     return Err(ChangeRefused::NoChange);
                 };
+
                 let before = std::mem::replace(&mut authority.root, std::mem::take(root));
                 authority.sealed_key = std::mem::take(sealed_key);
                 authority.renewal = Some(Renewal::Before { root: before });

@@ -65,8 +65,10 @@ pub(super) fn recovery_events(
             continue;
         };
         let (count, oldest_ms) = loaded.entry((source.member.node, source.is_complete, *shortfall)).or_default();
-        (*count, *oldest_ms) = (*count + 1, (*oldest_ms).max(*age_ms));
+        *count += 1;
+        *oldest_ms = (*oldest_ms).max(*age_ms);
     }
+
     let has_strong = metadata.namespaces.values().any(|spec| spec.consistency == Consistency::Strong);
     let mut events = Vec::new();
     for ((node, is_complete, shortfall), (count, oldest_ms)) in loaded {
@@ -85,6 +87,7 @@ pub(super) fn recovery_events(
         };
         events.push(NewEvent { level, count, detail, ..NewEvent::of_node(EventKind::RecoveredFromDisk, &name(&node)) });
     }
+
     for (shortfall, count) in empty {
         let (level, detail) = match shortfall {
             Some(Shortfall::Flushed) => (Severity::Warning, "they were flushed or empty when last recorded on disk"),

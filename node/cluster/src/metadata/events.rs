@@ -32,20 +32,28 @@ fn topology_of(metadata: &Metadata, command: &Command) -> u64 {
             (node.id, node.state == NodeState::Up, node.share as u8, node.weight, &node.zone).hash(&mut hasher);
         }
     }
+
     let mut add = |partition: &Configuration| {
         (partition.holder(), &partition.replicas).hash(&mut hasher);
         partition.moving.as_ref().map(|moving| &moving.to).hash(&mut hasher);
     };
     let mut add_some = |numbers: &mut dyn Iterator<Item = PartitionId>| {
-        numbers.filter_map(|number| metadata.table.get(number.index())).for_each(&mut add);
+        for partition in numbers.filter_map(|number| metadata.table.get(number.index())) {
+            add(partition);
+        }
     };
+
     match command {
         // These commands are frequent during moves, so hash only the partitions that they name.
         Command::Change { changes, .. } => add_some(&mut changes.iter().map(|(number, ..)| *number)),
         Command::StepOperation { step: OperationStep::Begin(moves), .. } => {
             add_some(&mut moves.iter().map(|(number, _)| *number))
         }
-        _ => metadata.table.iter().for_each(add),
+        _ => {
+            for partition in &metadata.table {
+                add(partition);
+            }
+        }
     }
     hasher.finish()
 }
@@ -90,6 +98,7 @@ impl Before {
 
     pub fn events(self, metadata: &Metadata, command: &Command) -> Vec<NewEvent> {
         let name = |node: &NodeId| metadata.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
+
         match command {
             Command::Form { spec, nodes, .. } => {
                 let detail = format!(
@@ -104,7 +113,8 @@ impl Before {
             Command::Expire { .. } | Command::ExpireAll { .. } => {
                 let is_served = |p: &&PartitionId| metadata.table[p.index()].primary.is_some();
                 let down = |(node, served): &(NodeId, Vec<PartitionId>)| {
-                    let (count, of) = (served.iter().filter(is_served).count() as u64, served.len() as u64);
+                    let count = served.iter().filter(is_served).count() as u64;
+                    let of = served.len() as u64;
                     let level = if count < of { Severity::Critical } else { Severity::Warning };
                     NewEvent { level, count, of, ..NewEvent::of_node(EventKind::NodeDown, &name(node)) }
                 };
@@ -215,6 +225,7 @@ impl Before {
             if metadata.table.get(partition.index()).is_none_or(|held| held.version == version) {
                 continue;
             }
+
             let (kind, level, member, detail) = match change {
                 Change::Expand(member) => (EventKind::ReplicasInSync, Severity::Info, member, ""),
                 Change::Shrink(member) => (EventKind::ReplicasLate, Severity::Warning, member, ""),
@@ -222,6 +233,7 @@ impl Before {
                 // The operation reports completed moves, and a recovery is reported when it starts.
                 Change::Settle | Change::RecoverFromDisk | Change::ClearDeparted => continue,
             };
+
             let node = Some(name(&member.node));
             match events.iter_mut().find(|events| events.kind == kind && events.node == node) {
                 Some(events) => events.count += 1,
@@ -263,7 +275,8 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
         OperationStep::End { state, why } => {
             let level = if *state == OperationState::Failed { Severity::Warning } else { Severity::Info };
             let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-            let (Totals { done, moves, .. }, nodes) = (operation.totals, operation.nodes.len());
+            let Totals { done, moves, .. } = operation.totals;
+            let nodes = operation.nodes.len();
             let how_far = match &operation.upgrade {
                 Some(upgrade) if upgrade.to.is_empty() => {
                     format!("{} of {} restarted", upgrade.done.len(), counted(nodes, "node"))
@@ -286,6 +299,7 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
             return None;
         }
     };
+
     let detail = format!("{} {id} {what}", operation.kind);
     Some(NewEvent { level, node: None, detail, ..NewEvent::of_node(EventKind::OperationChanged, "") })
 }

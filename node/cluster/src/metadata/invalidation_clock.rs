@@ -60,11 +60,14 @@ impl Metadata {
             self.invalidation_clock = (self.level >= INVALIDATION_CLOCK).then_some(first);
             return;
         }
+
         let up = self.processes_up();
         let Some(clock) = self.invalidation_clock.as_mut().filter(|_| up != before) else { return };
         if before.iter().any(|process| up.binary_search(process).is_err()) && !is_broken(Rule::ClockPassesFailedNodes) {
-            (clock.start, clock.end) = (clock.end, clock.end + RANGE);
+            clock.start = clock.end;
+            clock.end += RANGE;
         }
+
         let has_returned = |process: &&Member| before.binary_search_by_key(&process.node, |other| other.node).is_err();
         clock.returned.extend(up.iter().filter(has_returned).map(|process| (process.node, self.epoch)));
         clock.returned.retain(|node, _| self.nodes.contains_key(node));

@@ -81,13 +81,20 @@ impl Metadata {
                         "a join token must allow between 1 and {USES_MAX} nodes"
                     )));
                 }
+
                 if self.tokens.len() >= TOKENS_MAX {
                     let over = self.tokens.iter().position(|token| token.is_over(now_unix_ms));
                     let Some(over) = over else { return invalid("too many join tokens are still valid") };
                     self.tokens.remove(over);
                 }
-                let (hash, expires_unix_ms) = (hash.clone(), *expires_unix_ms);
-                self.tokens.push(JoinTokenRecord { hash, expires_unix_ms, uses: *uses, used: 0, awaited: Vec::new() });
+
+                self.tokens.push(JoinTokenRecord {
+                    hash: hash.clone(),
+                    expires_unix_ms: *expires_unix_ms,
+                    uses: *uses,
+                    used: 0,
+                    awaited: Vec::new(),
+                });
                 Ok(())
             }
             JoinTokenChange::Use { hash, node } => {
@@ -104,6 +111,7 @@ impl Metadata {
                 if token.expires_unix_ms <= now_unix_ms {
                     return invalid("the join token has expired");
                 }
+
                 token.used += 1;
                 token.awaited.push(*node);
                 Ok(())
@@ -113,6 +121,8 @@ impl Metadata {
 
     /// Removes `node` from the tokens' pending lists. From now on it is admitted only while it is a member.
     pub(super) fn note_joined(&mut self, node: NodeId) {
-        self.tokens.iter_mut().for_each(|token| token.awaited.retain(|awaited| *awaited != node));
+        for token in &mut self.tokens {
+            token.awaited.retain(|awaited| *awaited != node);
+        }
     }
 }

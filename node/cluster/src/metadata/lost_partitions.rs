@@ -40,16 +40,24 @@ impl Metadata {
     pub(super) fn count_lost_partitions(&mut self, command: &Command, mut before: Vec<u64>, at_unix_ms: u64) {
         if let Command::RecoverFromDisk { recoveries } = command {
             // A flushed partition had no keys to lose. Set its entry in `before` to 0, which is not counted below.
-            let flushed = recoveries.iter().filter(|recovery| recovery.shortfall == Some(Shortfall::Flushed));
-            flushed.for_each(|recovery| before.get_mut(recovery.partition.index()).into_iter().for_each(|it| *it = 0));
+            for recovery in recoveries {
+                if recovery.shortfall == Some(Shortfall::Flushed)
+                    && let Some(generation) = before.get_mut(recovery.partition.index())
+                {
+                    *generation = 0;
+                }
+            }
         }
+
         let is_lost = |(before, now): &(u64, &Configuration)| *before > 0 && now.generation > *before;
         let count = before.into_iter().zip(self.table.iter()).filter(is_lost).count() as u64;
         if count == 0 {
             return;
         }
+
         let total = self.lost_partitions.map_or(0, |lost| lost.count) + count;
         self.lost_partitions = Some(LostPartitions { count: total, last_unix_ms: at_unix_ms });
+
         // A recovery has its own events, which give the reason.
         if !matches!(command, Command::RecoverFromDisk { .. }) {
             let detail = "all nodes that held them have restarted or were removed".into();

@@ -117,6 +117,7 @@ impl Metadata {
         if let Some(node) = nodes.into_iter().find(|node| !self.nodes.contains_key(node)) {
             return Err(ChangeRefused::Invalid(format!("node {node} does not exist")));
         }
+
         if start.kind == OperationKind::Secure {
             self.want_root(start.to.as_deref())?;
         }
@@ -133,10 +134,13 @@ impl Metadata {
         };
         for node in &start.nodes {
             self.nodes.entry(*node).and_modify(|record| record.share = share.unwrap_or(record.share));
-            if let (OperationKind::Zone, Some(zone)) = (start.kind, &start.to) {
+            if start.kind == OperationKind::Zone
+                && let Some(zone) = &start.to
+            {
                 self.assign_zone(*node, zone);
             }
         }
+
         self.last_operation += 1;
         let id = OperationId(self.last_operation);
         let operation = Operation {
@@ -165,6 +169,7 @@ impl Metadata {
             notes: Vec::new(),
         };
         self.operations.insert(id, Arc::new(operation));
+
         // Keep the last successful snapshot, so that a run of failures cannot hide when it was taken.
         let kept = last_success(self).filter(|_| self.level >= LAST_SNAPSHOT).map(|operation| operation.id);
         while self.operations.len() > OPERATIONS_MAX
@@ -193,12 +198,14 @@ impl Metadata {
         if matches!(step, OperationStep::Cancel) && self.operation().is_some_and(is_secure) {
             self.leave_links()?;
         }
+
         let Some(operation) = self.operations.get_mut(&id).map(Arc::make_mut) else {
             return Err(ChangeRefused::NoSuchOperation(id));
         };
         if operation.state.is_over() {
             return Err(ChangeRefused::OperationOver { id, state: operation.state });
         }
+
         let mut changed = 0;
         match step {
             OperationStep::Begin(moves) => {
@@ -244,6 +251,7 @@ impl Metadata {
                 let Some(upgrade) = &mut operation.upgrade else {
                     return Err(ChangeRefused::Invalid("the operation is not an upgrade".into()));
                 };
+
                 let name = self.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
                 // A node that reverted to another build is upgraded again.
                 upgrade.done.retain(|done| done != node);
@@ -261,6 +269,7 @@ impl Metadata {
                         }
                     }
                 };
+
                 if !operation.nodes.contains(node) {
                     // The node joined with an old build after the upgrade started.
                     operation.nodes.push(*node);
@@ -272,11 +281,12 @@ impl Metadata {
             }
             OperationStep::Wrote(files) => changed += wrote(operation, files),
             OperationStep::ManifestWritten(node) => {
-                let snapshot = operation.snapshot.as_mut().filter(|snapshot| !snapshot.manifest_writers.contains(node));
-                snapshot.into_iter().for_each(|snapshot| {
+                if let Some(snapshot) = &mut operation.snapshot
+                    && !snapshot.manifest_writers.contains(node)
+                {
                     snapshot.manifest_writers.push(*node);
                     changed += 1;
-                });
+                }
             }
             OperationStep::Held(held) => {
                 changed += usize::from(operation.held != *held);
@@ -309,7 +319,9 @@ impl Metadata {
                     (OperationStep::Cancel, OperationState::Cancelling) => return Err(ChangeRefused::NoChange),
                     (_, state) => return Err(ChangeRefused::OperationOver { id, state }),
                 };
-                (operation.state, operation.held) = (state, None);
+
+                operation.state = state;
+                operation.held = None;
                 note(operation, at_unix_ms, text.into());
                 changed += 1;
             }
@@ -328,12 +340,14 @@ impl Metadata {
                 if !state.is_over() || operation.count(MoveState::Moving) > 0 {
                     return Err(ChangeRefused::Invalid("the operation still has moves in progress".into()));
                 }
+
                 operation.totals = Totals::of(&operation.moves);
                 operation.moves = Vec::new();
                 if let Some(snapshot) = &mut operation.snapshot {
                     *snapshot = snapshot_in(std::mem::take(&mut snapshot.dir));
                 }
-                (operation.state, operation.held) = (*state, None);
+                operation.state = *state;
+                operation.held = None;
                 operation.why.clone_from(why);
                 operation.ended_unix_ms = Some(at_unix_ms);
                 if *state == OperationState::Cancelled {
@@ -343,7 +357,9 @@ impl Metadata {
                 if *state == OperationState::Done {
                     self.replicas = new_replica_count(operation).or(self.replicas);
                 }
-                let (kind, nodes) = (operation.kind, operation.nodes.clone());
+
+                let kind = operation.kind;
+                let nodes = operation.nodes.clone();
                 // After a cancelled drain, the node keeps its remaining partitions and may receive more.
                 if matches!(kind, OperationKind::Drain | OperationKind::Remove) && *state == OperationState::Cancelled {
                     for node in nodes {
@@ -359,6 +375,7 @@ impl Metadata {
                 changed += 1;
             }
         }
+
         if changed == 0 { Err(ChangeRefused::NoChange) } else { Ok(()) }
     }
 
@@ -377,11 +394,15 @@ impl Metadata {
     pub(super) fn replace_in_operation(&mut self, gone: NodeId, by: NodeId) {
         let last = self.operations.values_mut().next_back();
         let Some(operation) = last.filter(|last| !last.state.is_over()).map(Arc::make_mut) else { return };
+
         let lists = operation.moves.iter_mut().flat_map(|each| [&mut each.from, &mut each.to]);
         let turns =
             operation.upgrade.iter_mut().flat_map(|upgrade| upgrade.done.iter_mut().chain(&mut upgrade.current));
-        let all = lists.flatten().chain(&mut operation.nodes).chain(turns);
-        all.filter(|node| **node == gone).for_each(|node| *node = by);
+        for node in lists.flatten().chain(&mut operation.nodes).chain(turns) {
+            if *node == gone {
+                *node = by;
+            }
+        }
     }
 
     /// Sets whether `node` is eligible for partitions, is drained, or is waiting to be added.
@@ -416,13 +437,15 @@ impl Metadata {
     /// last in-sync holder of any of them.
     pub(super) fn remove_node(&mut self, node: NodeId, loses: bool) -> Result<(), ChangeRefused> {
         let Some(record) = self.nodes.get(&node) else { return Err(ChangeRefused::NoSuchNode(node)) };
-        let (is_up, name) = (record.state == NodeState::Up, record.name.clone());
+        let is_up = record.state == NodeState::Up;
+        let name = record.name.clone();
         if let Some(running) = self.operation()
             && running.moves.iter().any(|each| each.from.contains(&node) || each.to.contains(&node))
             && !running.nodes.contains(&node)
         {
             return Err(ChangeRefused::OperationRuns { id: running.id, kind: running.kind });
         }
+
         let held: Vec<usize> = (0..self.table.len()).filter(|p| self.table[*p].replicas.contains(&node)).collect();
         if is_up && !held.is_empty() {
             return Err(ChangeRefused::Invalid(format!("{name} still holds {}", counted(held.len(), "partition"))));
@@ -432,8 +455,10 @@ impl Metadata {
         if last > 0 && !loses {
             return Err(ChangeRefused::LastReplicas { name, partitions: last as u64 });
         }
+
         self.nodes.remove(&node);
-        let (registry, keeps_files) = (self.registry(), self.keeps_files_of_removed());
+        let registry = self.registry();
+        let keeps_files = self.keeps_files_of_removed();
         for partition in held {
             let heir = self.nodes.values().find(|node| node.state == NodeState::Up && node.share == Share::Full);
             let partition = &mut self.table[partition];

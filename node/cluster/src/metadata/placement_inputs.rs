@@ -22,6 +22,7 @@ impl Metadata {
         if known.is_zone_assigned && known.zone == me.zone {
             return Some(Command::ReleaseZone { node: me.id, zone: me.zone.clone() });
         }
+
         let keeps_zone = me.zone.is_empty() || known.is_zone_assigned || self.file_sets_zone(known);
         let zone = if keeps_zone { &known.zone } else { &me.zone };
         let weight = weight.filter(|_| !self.file_sets_weight(known)).unwrap_or(known.weight);
@@ -37,6 +38,7 @@ impl Metadata {
         let Some(known) = self.nodes.get(&me.id) else { return Vec::new() };
         let reason = |is_in_file: bool| is_in_file.then_some("the cluster file overrides it").or(self.obstacle());
         let assigned = known.is_zone_assigned.then_some("`dcache cluster zone` overrides it");
+
         let mut warnings = Vec::new();
         if !me.zone.is_empty()
             && me.zone != known.zone
@@ -69,15 +71,20 @@ impl Metadata {
         let record = self.nodes.get_mut(&node).ok_or(ChangeRefused::NoSuchNode(node))?;
         // The node may have proposed this before it learned of an assigned zone.
         let is_stale = record.is_zone_assigned && record.zone != zone;
-        if is_stale || record.zone == zone && record.weight == weight {
+        if is_stale || (record.zone == zone && record.weight == weight) {
             return Err(ChangeRefused::NoChange);
         }
-        (record.zone, record.weight) = (zone.into(), weight);
+
+        record.zone = zone.into();
+        record.weight = weight;
         Ok(())
     }
 
     pub(crate) fn assign_zone(&mut self, node: NodeId, zone: &str) {
-        self.nodes.entry(node).and_modify(|record| (record.zone, record.is_zone_assigned) = (zone.into(), true));
+        if let Some(record) = self.nodes.get_mut(&node) {
+            record.zone = zone.into();
+            record.is_zone_assigned = true;
+        }
     }
 
     pub(super) fn release_zone(&mut self, node: NodeId, zone: &str) -> Result<(), ChangeRefused> {

@@ -74,6 +74,7 @@ impl Metadata {
         if let Some(planned) = of.filter(|of| *of != now) {
             return Err(ChangeRefused::StaleSettings { planned, now });
         }
+
         let changes = values.iter().filter(|(name, after)| settings.get(name) != after.as_deref());
         let changes = changes.map(|(name, after)| {
             let before = settings.get(name).map(str::to_owned);
@@ -83,18 +84,21 @@ impl Metadata {
         if changes.is_empty() {
             return Err(ChangeRefused::NoChange);
         }
+
         let bytes_of = |change: &SettingChange| change.name.len() + change.after.as_ref().map_or(0, String::len);
         let added = changes.iter().filter(|change| change.before.is_none()).count();
         if settings.values.len() + added > SETTINGS_MAX || changes.iter().any(|change| bytes_of(change) > BYTES_MAX) {
             let why = format!("a cluster can have at most {SETTINGS_MAX} settings, each of at most {BYTES_MAX} bytes");
             return Err(ChangeRefused::Invalid(why));
         }
+
         for SettingChange { name, after, .. } in &changes {
             match after {
                 Some(value) => _ = settings.values.insert(name.clone(), value.clone()),
                 None => _ = settings.values.remove(name),
             }
         }
+
         if settings.revisions.len() >= REVISIONS_MAX {
             settings.revisions.pop_front();
         }

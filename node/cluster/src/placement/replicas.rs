@@ -77,8 +77,11 @@ pub(crate) fn replica_shares(
     let mut floors: Vec<u64> =
         ground.nodes.iter().map(|node| primaries.get(node).copied().unwrap_or_default().into()).collect();
     for partition in &around.fixed {
-        ground.backups_today(today, *partition).into_iter().for_each(|node| floors[node] += 1);
+        for node in ground.backups_today(today, *partition) {
+            floors[node] += 1;
+        }
     }
+
     let shares = ground.shares(&floors);
     ground.nodes.into_iter().zip(shares).cold_collect()
 }
@@ -95,15 +98,19 @@ pub(crate) fn place_holders(
     let unassigned = vec![Assignment::default(); today.len()];
     let mut flow = Flow::new(&unassigned, nodes, replicas, today, around);
     flow.capacity = flow.nodes.iter().map(|node| shares.get(node).copied().unwrap_or_default() as usize).collect();
+
     for partition in 0..today.len() {
         if around.fixed.contains(&partition) {
             flow.backups[partition] = flow.today[partition].clone();
-            flow.today[partition].iter().for_each(|node| flow.capacity[*node] = flow.capacity[*node].saturating_sub(1));
+            for node in &flow.today[partition] {
+                flow.capacity[*node] = flow.capacity[*node].saturating_sub(1);
+            }
             flow.wanted[partition] = flow.backups[partition].len();
         } else {
             flow.wanted[partition] += 1;
         }
     }
+
     flow.keep();
     flow.fill();
     flow.table(&unassigned).into_iter().map(|holders| holders.backups).collect()
@@ -121,6 +128,7 @@ pub(crate) fn targets(nodes: &[Candidate], total: u64, most_in_zone: u64, floors
     for (number, node) in nodes.iter().enumerate() {
         zones.entry(&node.zone).or_default().push(number);
     }
+
     let sum = |of: &dyn Fn(usize) -> u64, members: &[usize]| members.iter().map(|number| of(*number)).sum();
     let weight = |number: usize| u64::from(nodes[number].weight);
     let of_zones: Vec<Quota> = zones
@@ -132,11 +140,14 @@ pub(crate) fn targets(nodes: &[Candidate], total: u64, most_in_zone: u64, floors
             held: 0,
         })
         .collect();
+
     let mut targets = vec![0; nodes.len()];
     for (members, total) in zones.values().zip(shares(total, &of_zones)) {
         let wanted = |number: &usize| Quota { weight: weight(*number), floor: floors[*number], cap: u64::MAX, held: 0 };
         let of_nodes: Vec<Quota> = members.iter().map(wanted).collect();
-        members.iter().zip(shares(total, &of_nodes)).for_each(|(number, share)| targets[*number] = share);
+        for (number, share) in members.iter().zip(shares(total, &of_nodes)) {
+            targets[*number] = share;
+        }
     }
     targets
 }
@@ -146,12 +157,14 @@ pub(crate) fn targets(nodes: &[Candidate], total: u64, most_in_zone: u64, floors
 fn shares(total: u64, wanted: &[Quota]) -> Vec<u64> {
     let product = |a: u64, b: u64| u128::from(a) * u128::from(b);
     let mut parts = vec![None; wanted.len()];
+
     // Clamp the entries that would fall below their floor or exceed their cap, and divide the rest among the others.
     loop {
         let taken: u64 = parts.iter().flatten().sum();
         let open = || wanted.iter().zip(&parts).enumerate().filter(|(_, (_, part))| part.is_none());
         let weight: u64 = open().map(|(_, (wanted, _))| wanted.weight).sum();
         let left = total.saturating_sub(taken);
+
         let low: Vec<(usize, u64)> = open()
             .filter(|(_, (wanted, _))| product(left, wanted.weight) < product(wanted.floor, weight))
             .map(|(index, (wanted, _))| (index, wanted.floor))
@@ -161,6 +174,7 @@ fn shares(total: u64, wanted: &[Quota]) -> Vec<u64> {
             .map(|(index, (wanted, _))| (index, wanted.cap))
             .collect();
         let bound = if low.is_empty() { full } else { low };
+
         if bound.is_empty() {
             let mut order: Vec<(bool, u64, usize)> = Vec::new();
             let mut sum = 0;
@@ -173,15 +187,21 @@ fn shares(total: u64, wanted: &[Quota]) -> Vec<u64> {
                 parts[index] = Some(floor);
                 order.push((wanted[index].held > floor, remainder, index));
             }
+
             order.cold_sort_by_key(|(holds_more, remainder, index)| {
                 (!holds_more, std::cmp::Reverse(*remainder), *index)
             });
             let rounded_up =
                 order.into_iter().filter(|(_, remainder, _)| *remainder > 0).take((left - sum.min(left)) as usize);
-            rounded_up.for_each(|(_, _, index)| parts[index] = parts[index].map(|part: u64| part + 1));
+            for (_, _, index) in rounded_up {
+                parts[index] = parts[index].map(|part: u64| part + 1);
+            }
             return parts.into_iter().flatten().collect();
         }
-        bound.into_iter().for_each(|(index, part)| parts[index] = Some(part));
+
+        for (index, part) in bound {
+            parts[index] = Some(part);
+        }
     }
 }
 
@@ -227,7 +247,9 @@ impl PathSearch {
 
     fn begin(&mut self) {
         for place in self.reached.drain(..) {
-            (self.costs[place], self.before[place], self.is_queued[place]) = (i32::MAX, None, false);
+            self.costs[place] = i32::MAX;
+            self.before[place] = None;
+            self.is_queued[place] = false;
         }
     }
 
@@ -235,12 +257,15 @@ impl PathSearch {
         if self.costs[place] == i32::MAX {
             self.reached.push(place);
         }
-        (self.costs[place], self.before[place]) = (cost, before);
+        self.costs[place] = cost;
+        self.before[place] = before;
     }
 
     /// Marks all visited vertices as dead after a search that found no node with spare capacity.
     fn give_up(&mut self) {
-        self.reached.iter().for_each(|place| self.is_dead[*place] = true);
+        for place in &self.reached {
+            self.is_dead[*place] = true;
+        }
     }
 }
 
@@ -268,10 +293,12 @@ impl Ground {
         names.cold_sort();
         names.dedup();
         let zone_of: Vec<usize> = by_id.values().map(|node| names.partition_point(|name| *name < node.zone)).collect();
+
         let bounded = replicas.clamp(1, ids.len().max(1));
         let sizes: Vec<usize> = (0..names.len()).map(|zone| zone_of.iter().filter(|of| **of == zone).count()).collect();
         let fits = |cap: &usize| sizes.iter().map(|size| (*size).min(*cap)).sum::<usize>() >= bounded;
         let zone_cap = (bounded.div_ceil(names.len().max(1))..=bounded).find(fits).unwrap_or(bounded);
+
         let mut ground = Ground {
             number_of: ids.iter().enumerate().map(|(number, id)| (*id, number)).cold_collect(),
             weights: by_id.values().map(|node| u64::from(node.weight)).collect(),
@@ -283,13 +310,16 @@ impl Ground {
             partitions,
             total: 0,
         };
+
         for partition in 0..partitions {
             let numbers = today.get(partition).map(|today| ground.numbers(today)).unwrap_or_default();
             ground.total += match around.fixed.contains(&partition) {
                 true => numbers.len(),
                 false => around.wanted(partition, replicas, ground.nodes.len()),
             } as u64;
-            numbers.into_iter().for_each(|node| ground.held[node] += 1);
+            for node in numbers {
+                ground.held[node] += 1;
+            }
         }
         ground
     }
@@ -316,6 +346,7 @@ impl Ground {
                 held: in_zone(zone).map(|node| self.held[node]).sum(),
             })
             .collect();
+
         let mut parts = vec![0; self.nodes.len()];
         for (zone, total) in shares(self.total, &of_zones).into_iter().enumerate() {
             let wanted = |node: usize| Quota {
@@ -325,7 +356,9 @@ impl Ground {
                 held: self.held[node],
             };
             let of_nodes: Vec<Quota> = in_zone(zone).map(wanted).collect();
-            in_zone(zone).zip(shares(total, &of_nodes)).for_each(|(node, share)| parts[node] = share);
+            for (node, share) in in_zone(zone).zip(shares(total, &of_nodes)) {
+                parts[node] = share;
+            }
         }
         parts
     }
@@ -359,13 +392,19 @@ impl Flow {
         let ground = Ground::new(nodes, replicas, partitions, today, around);
         let number_of = |id: &NodeId| ground.number_of.get(id).copied();
         let primary: Vec<Option<usize>> = table.iter().map(|assignment| number_of(&assignment.primary?)).collect();
+
         let mut floors = vec![0u64; ground.nodes.len()];
-        primary.iter().flatten().for_each(|node| floors[*node] += 1);
+        for node in primary.iter().flatten() {
+            floors[*node] += 1;
+        }
         let mut backups = vec![Vec::new(); partitions];
         for partition in &around.fixed {
             backups[*partition] = ground.backups_today(today, *partition);
-            backups[*partition].iter().for_each(|node| floors[*node] += 1);
+            for node in &backups[*partition] {
+                floors[*node] += 1;
+            }
         }
+
         let capacity =
             ground.shares(&floors).into_iter().zip(&floors).map(|(share, floor)| share.saturating_sub(*floor) as usize);
         let wanted = |partition: usize| match around.fixed.contains(&partition) {
@@ -375,6 +414,7 @@ impl Flow {
         let zone = |name: &String| ground.zone_names.binary_search(name).ok();
         let zones =
             |partition: usize| around.elsewhere.get(&partition).into_iter().flatten().filter_map(zone).collect();
+
         Flow {
             capacity: capacity.collect(),
             wanted: (0..partitions).map(wanted).collect(),
@@ -432,6 +472,7 @@ impl Flow {
                 }
             }
         }
+
         // Swapping which existing holders are kept may allow more replicas to stay.
         self.complete(false);
     }
@@ -450,6 +491,7 @@ impl Flow {
         let fits = |node: &usize| self.in_zone(partition, self.zone_of[*node]) < self.zone_cap;
         let free =
             (0..self.nodes.len()).filter(has_capacity).filter(|node| self.is_free(partition, *node)).filter(fits);
+
         // Break ties by a node order that rotates with the primary and the partition, so that different primaries
         // choose different nodes.
         let from = self.primary[partition].unwrap_or(partition);
@@ -495,6 +537,7 @@ impl Flow {
         let start = PathPlace::Partition(partition);
         search.reach(self.index(start), 0, None);
         let mut queue = VecDeque::from([start]);
+
         let has_capacity = |node: usize| self.held[node].len() < self.capacity[node];
         let mut end: Option<usize> = None;
         while let Some(place) = queue.pop_front().filter(|_| end.is_none()) {
@@ -518,12 +561,14 @@ impl Flow {
                 }
             });
         }
+
         let cost_of = |node: &usize| search.costs[self.index(PathPlace::Node(*node))];
         let reached = |node: &usize| has_capacity(*node) && cost_of(node) < i32::MAX;
         let Some(end) = end.or_else(|| (0..self.nodes.len()).filter(reached).min_by_key(cost_of)) else {
             search.give_up();
             return None;
         };
+
         let mut path = vec![PathPlace::Node(end)];
         while let Some(previous) = search.before[self.index(path[path.len() - 1])] {
             path.push(previous);
@@ -536,19 +581,19 @@ impl Flow {
         match place {
             PathPlace::Partition(partition) => {
                 let open = |zone: &usize| self.in_zone(partition, *zone) < self.zone_cap;
-                (0..self.zones).filter(open).for_each(|zone| step(PathPlace::Zone(partition, zone), 0));
+                for zone in (0..self.zones).filter(open) {
+                    step(PathPlace::Zone(partition, zone), 0);
+                }
             }
             PathPlace::Zone(partition, zone) => {
-                let mut to = |node: usize| {
+                // Only the current holders have zero cost.
+                let candidates = if may_move { &self.nodes_in[zone] } else { &self.today[partition] };
+                for &node in candidates {
                     if self.zone_of[node] == zone && self.is_free(partition, node) {
                         step(PathPlace::Node(node), self.cost(partition, node));
                     }
-                };
-                match may_move {
-                    true => self.nodes_in[zone].iter().copied().for_each(&mut to),
-                    // Only the current holders have zero cost.
-                    false => self.today[partition].iter().copied().for_each(&mut to),
                 }
+
                 if self.backups[partition].iter().any(|node| self.zone_of[*node] == zone) {
                     step(PathPlace::Partition(partition), 0);
                 }

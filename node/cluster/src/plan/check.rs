@@ -24,10 +24,12 @@ pub fn check(plan: &Plan, metadata: &Metadata) -> Result<Vec<Move>, PlanError> {
     if plan.epoch != now {
         return Err(PlanError::Stale { planned: plan.epoch, now, partition: None });
     }
+
     for name in &plan.nodes {
         node_named(metadata, name)?;
     }
     let metadata = &*super::layout::changed(metadata, plan.kind, &plan.nodes, plan.to.as_deref())?;
+
     let mut met = BTreeSet::new();
     let mut moves = Vec::with_capacity(plan.moves.len());
     for planned in &plan.moves {
@@ -44,15 +46,19 @@ fn checked(planned: &PlannedMove, metadata: &Metadata) -> Result<Move, PlanError
     let Some(held) = metadata.table.get(partition.index()) else {
         return Err(PlanError::NoSuchPartition(partition, metadata.partitions - 1));
     };
+
     let ids = |names: &[String]| -> Result<Vec<NodeId>, PlanError> {
         names.iter().map(|name| node_named(metadata, name).map(|node| node.id)).collect()
     };
-    let (from, to) = (ids(&planned.from)?, ids(&planned.to)?);
+    let from = ids(&planned.from)?;
+    let to = ids(&planned.to)?;
+
     let today: Vec<NodeId> = held.holder().into_iter().chain(held.backups()).collect();
     if from.first() != today.first() || as_set(&from) != as_set(&today) || from.len() != today.len() {
         let now = topology_of(metadata);
         return Err(PlanError::Stale { planned: now, now, partition: Some(partition) });
     }
+
     let invalid = |what: String| Err(PlanError::Invalid(format!("partition {} {what}", partition.0)));
     if held.primary.is_none() {
         return invalid("has no primary to read from".into());
@@ -63,16 +69,19 @@ fn checked(planned: &PlannedMove, metadata: &Metadata) -> Result<Move, PlanError
     if as_set(&to).len() != to.len() {
         return invalid(format!("would have a duplicate holder: {}", planned.to.join(", ")));
     }
+
     // A move may leave a replica set above the configured size, but must not grow it beyond that size.
     let most = (usize::from(metadata.replica_count()) + 1).max(from.len());
     if to.len() > most {
         return invalid(format!("would have {} holders, but at most {most} are allowed", to.len()));
     }
+
     let is_down = |node: &NodeId| metadata.nodes[node].state == NodeState::Down;
     let new = to.iter().position(|node| is_down(node) && !from.contains(node));
     if let Some(down) = new.or_else(|| is_down(&to[0]).then_some(0)) {
         return invalid(format!("would move to {}, which is down", planned.to[down]));
     }
+
     Ok(Move { partition, from, to, bytes: planned.bytes, state: MoveState::Waiting })
 }
 

@@ -48,10 +48,12 @@ fn place_once(situation: &Situation) -> Placed {
     let Primaries { mut placed, shares } = primaries(situation, &today);
     let table = table(situation, &today, &placed);
     let replicas = place_replicas_around(&table, &situation.nodes, situation.replicas, &today, &situation.around);
+
     let backups = |number: usize| replicas[number].backups.clone();
     let mut after: Vec<Vec<NodeId>> =
         (0..today.len()).map(|number| holders(situation, number, placed[number], backups(number))).collect();
     let is_short = complete(situation, &mut after);
+
     if made(situation, &after) > least(situation, &shares)
         && let Some(better) = holders_first(situation, &today, &shares, &mut placed)
         && made(situation, &better.after) < made(situation, &after)
@@ -92,7 +94,10 @@ fn made(situation: &Situation, after: &[Vec<NodeId>]) -> u64 {
 /// Returns a lower bound on the number of transfers: the sum of the nodes' deficits against their shares.
 fn least(situation: &Situation, shares: &BTreeMap<NodeId, u64>) -> u64 {
     let mut held: BTreeMap<NodeId, u64> = BTreeMap::new();
-    situation.today.iter().flatten().for_each(|node| *held.entry(*node).or_default() += 1);
+    for node in situation.today.iter().flatten() {
+        *held.entry(*node).or_default() += 1;
+    }
+
     shares.iter().map(|(node, share)| share.saturating_sub(held.get(node).copied().unwrap_or_default())).sum()
 }
 
@@ -165,6 +170,7 @@ fn quotas_around(
         if open.is_empty() {
             return bound;
         }
+
         let mut shared = quotas(partitions - bound.values().sum::<u16>(), &open, held);
         let low: Vec<(NodeId, u16)> = floors
             .iter()
@@ -187,6 +193,7 @@ fn complete(situation: &Situation, after: &mut [Vec<NodeId>]) -> bool {
     for node in after.iter().flatten() {
         count.entry(*node).and_modify(|count| *count += 1);
     }
+
     for number in (0..after.len()).filter(|number| !situation.is_fixed(*number)) {
         while after[number].len() < situation.replicas {
             let free = count.keys().filter(|node| !after[number].contains(node));

@@ -20,7 +20,9 @@ pub(super) fn changed<'a>(
         return Ok(Cow::Borrowed(metadata));
     }
     metadata.require_level(LAYOUT_CHANGES).map_err(|why| PlanError::Unsafe(why.to_string()))?;
-    let (mut after, to) = (metadata.clone(), to.unwrap_or_default());
+
+    let mut after = metadata.clone();
+    let to = to.unwrap_or_default();
     if kind == OperationKind::Replicas {
         let count = to.parse().ok().filter(|count| *count <= REPLICAS_MAX);
         let invalid = || PlanError::Target(format!("invalid replica count {to:?}: must be from 0 to {REPLICAS_MAX}"));
@@ -45,9 +47,11 @@ pub(super) fn warnings(before: &Metadata, after: &Metadata) -> Vec<String> {
     if before.replica_count() == after.replica_count() {
         return Vec::new();
     }
+
     let known = crate::health::namespaces::findings(before);
     let found = crate::health::namespaces::findings(after).into_iter().filter(|found| !known.contains(found));
     let mut warnings: Vec<String> = found.map(|found| found.message).collect();
+
     let count = after.replica_count();
     for spec in after.namespaces.values().filter(|spec| count < before.replica_count() && spec.replicas != Some(0)) {
         if count == 0 && spec.consistency == Consistency::Strong {
@@ -66,10 +70,12 @@ fn check_replicas(metadata: &Metadata, count: u8) -> Result<(), PlanError> {
     {
         return refuse(format!("{0} is down; start it, or run dcache cluster forget {0}", node.name));
     }
+
     let now = shape(metadata);
     if count > metadata.replica_count() && usize::from(count) >= now.nodes {
         return refuse(format!("that needs {} nodes, but only {} can hold partitions", count + 1, now.nodes));
     }
+
     for spec in metadata.namespaces.values() {
         let impossible = |shape| spec.misfits(shape).into_iter().filter(|misfit| misfit.kind == MisfitKind::Impossible);
         let is_new = |misfit: &_| impossible(now).all(|known| known != *misfit);

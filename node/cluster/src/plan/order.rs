@@ -56,10 +56,14 @@ fn hot(changed: &[usize], before: &[Vec<NodeId>], load: &Load) -> Vec<Hot> {
     for (partition, holders) in before.iter().enumerate() {
         let ops = load.of(partition).ops;
         total = total.saturating_add(ops);
-        holders.first().into_iter().for_each(|node| *of_node.entry(*node).or_default() += ops);
+        if let Some(node) = holders.first() {
+            *of_node.entry(*node).or_default() += ops;
+        }
     }
+
     let is_hot = |partition: &usize| -> Option<Hot> {
-        let (ops, node) = (load.of(*partition).ops, *before[*partition].first()?);
+        let ops = load.of(*partition).ops;
+        let node = *before[*partition].first()?;
         let of_node = of_node[&node];
         let is_hot = ops * 100 > of_node * HOT_PERCENT && ops * before.len() as u64 >= total * HOT_MEANS;
         let percent = (ops * 200 + of_node) / (of_node * 2).max(1);
@@ -79,11 +83,13 @@ fn interleaved(changed: &[usize], before: &[Vec<NodeId>], after: &[Vec<NodeId>])
     for partition in changed {
         pairs.entry(pair(&before[*partition], &after[*partition])).or_default().push(*partition);
     }
+
     struct Due {
         stride: u64,
         strides: u64,
         partition: usize,
     }
+
     let mut due: Vec<Due> = Vec::with_capacity(changed.len());
     for partitions in pairs.values() {
         let strides = partitions.len() as u64;
@@ -91,6 +97,7 @@ fn interleaved(changed: &[usize], before: &[Vec<NodeId>], after: &[Vec<NodeId>])
             partitions.iter().zip(0..).map(|(partition, stride)| Due { stride, strides, partition: *partition });
         due.extend(of_pair);
     }
+
     // Compare the stride midpoints as fractions. The sort is stable, so ties keep the order of their pairs.
     let middle =
         |a: &Due, b: &Due| -> Ordering { ((2 * a.stride + 1) * b.strides).cmp(&((2 * b.stride + 1) * a.strides)) };

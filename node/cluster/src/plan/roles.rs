@@ -103,6 +103,7 @@ impl Graph {
             false => number_of(node.as_ref()?),
         };
         let zones = zones(situation);
+
         let mut graph = Graph {
             owner: primary.iter().enumerate().map(owner).collect(),
             owned: vec![Vec::new(); nodes.len()],
@@ -115,13 +116,17 @@ impl Graph {
             full,
             nodes,
         };
+
         for number in 0..graph.owner.len() {
             let Some(node) = graph.owner[number] else { continue };
             graph.owned[node].push(number);
             graph.new[node] += i64::from(graph.is_new(number, node));
         }
+
         if graph.is_wasteful() {
-            (0..graph.nodes.len()).for_each(|node| graph.update_edges(node));
+            for node in 0..graph.nodes.len() {
+                graph.update_edges(node);
+            }
         }
         graph
     }
@@ -131,11 +136,13 @@ impl Graph {
         if !self.is_wasteful() {
             return;
         }
+
         // Each cycle lowers the cost, so the loop terminates. The bound is only a safeguard.
         for _ in 0..4 * primary.len() {
             let Some(cycle) = self.negative_cycle() else { break };
             self.cancel(&cycle);
         }
+
         for (number, node) in self.owner.iter().enumerate() {
             if let Some(node) = node {
                 primary[number] = Some(self.nodes[*node]);
@@ -179,20 +186,24 @@ impl Graph {
         for from in [2 * node, 2 * node + 1] {
             self.arcs[from].fill(None);
         }
+
         for index in 0..self.owned[node].len() {
             let partition = self.owned[node][index];
             let from = self.place(partition, node);
             for other in (0..self.nodes.len()).filter(|other| *other != node) {
-                let (to, cost) =
-                    (self.place(partition, other), self.cost(partition, other) - self.cost(partition, node));
+                let to = self.place(partition, other);
+                let cost = self.cost(partition, other) - self.cost(partition, node);
                 let frays = self.frays(partition, node, other);
                 if self.arcs[from][to].is_none_or(|arc| (cost, frays) < (arc.cost, arc.frays)) {
                     self.arcs[from][to] = Some(Arc { cost, frays, partition });
                 }
             }
         }
-        let (new, lacks) = (self.new[node], self.lacks[node]);
-        let (has, has_not) = (2 * node, 2 * node + 1);
+
+        let new = self.new[node];
+        let lacks = self.lacks[node];
+        let has = 2 * node;
+        let has_not = 2 * node + 1;
         let nothing = usize::MAX;
         if new > 0 {
             let cost = if new > lacks { -REPLICA_COST } else { 0 };
@@ -205,9 +216,11 @@ impl Graph {
     /// Returns the vertices of a cycle with a negative total cost, in order.
     fn negative_cycle(&self) -> Option<Vec<usize>> {
         let size = self.arcs.len();
-        let (mut costs, mut before) = (vec![0i64; size], vec![None; size]);
+        let mut costs = vec![0i64; size];
+        let mut before = vec![None; size];
         // The cost of each vertex when its edges were last relaxed. Relaxing them again at that cost changes nothing.
         let mut relaxed_at = vec![None; size];
+
         for _ in 0..size {
             let mut is_changed = false;
             for from in 0..size {
@@ -217,10 +230,13 @@ impl Graph {
                 for (to, arc) in self.arcs[from].iter().enumerate() {
                     let Some(arc) = arc else { continue };
                     if costs[from] + arc.cost < costs[to] {
-                        (costs[to], before[to], is_changed) = (costs[from] + arc.cost, Some(from), true);
+                        costs[to] = costs[from] + arc.cost;
+                        before[to] = Some(from);
+                        is_changed = true;
                     }
                 }
             }
+
             if !is_changed {
                 return None;
             }
@@ -235,18 +251,23 @@ impl Graph {
         let steps = cycle.iter().zip(cycle.iter().cycle().skip(1));
         let arcs: Vec<(usize, usize, Arc)> =
             steps.filter_map(|(from, to)| Some((*from, *to, self.arcs[*from][*to]?))).collect();
+
         for (from, to, arc) in arcs.iter().filter(|(.., arc)| arc.partition != usize::MAX) {
-            let (giver, taker) = (from / 2, to / 2);
+            let giver = from / 2;
+            let taker = to / 2;
             self.new[giver] -= i64::from(self.is_new(arc.partition, giver));
             self.new[taker] += i64::from(self.is_new(arc.partition, taker));
             self.owner[arc.partition] = Some(taker);
             self.owned[giver].retain(|other| *other != arc.partition);
             self.owned[taker].push(arc.partition);
         }
+
         let mut touched: Vec<usize> = cycle.iter().map(|place| place / 2).collect();
         touched.cold_sort();
         touched.dedup();
-        touched.into_iter().for_each(|node| self.update_edges(node));
+        for node in touched {
+            self.update_edges(node);
+        }
     }
 }
 
@@ -261,7 +282,10 @@ fn full_zones(situation: &Situation, zones: &BTreeMap<NodeId, &str>, partition: 
     let holders = situation.today[partition].iter();
     let elsewhere = situation.around.elsewhere.get(&partition).into_iter().flatten().map(String::as_str);
     let stay = holders.filter_map(|node| zones.get(node).copied());
-    stay.chain(elsewhere).for_each(|zone| *counts.entry(zone).or_default() += 1);
+    for zone in stay.chain(elsewhere) {
+        *counts.entry(zone).or_default() += 1;
+    }
+
     if counts.values().map(|count| (*count).min(cap)).sum::<usize>() >= situation.replicas {
         return Vec::new();
     }
@@ -280,6 +304,7 @@ fn cycle_in(before: &[Option<usize>]) -> Option<Vec<usize>> {
                 None => break,
             }
         }
+
         if met_from[at] == start && before[at].is_some() {
             let mut cycle = vec![at];
             let mut previous = before[at]?;

@@ -16,6 +16,7 @@ pub(super) fn of(metadata: &Metadata, load: &Load, before: &[Vec<NodeId>], after
     let mut nodes: Vec<&NodeRecord> = metadata.nodes.values().collect();
     nodes.cold_sort_by_key(|node| &node.name);
     let tables = [before, after].map(|table| holdings(table, load));
+
     let share = |node: &&NodeRecord| {
         let [before, after] = tables.each_ref().map(|table| table.get(&node.id).copied().unwrap_or_default());
         let known = load.nodes.get(&node.id).copied().unwrap_or_default();
@@ -31,6 +32,7 @@ pub(super) fn of(metadata: &Metadata, load: &Load, before: &[Vec<NodeId>], after
             used_bytes_after: (known.used_bytes + after.bytes).saturating_sub(before.bytes),
         }
     };
+
     let holds = |share: &PlannedShare| share.replicas_before > 0 || share.replicas_after > 0;
     nodes.iter().map(share).filter(holds).collect()
 }
@@ -65,10 +67,12 @@ fn holdings(table: &[Vec<NodeId>], load: &Load) -> BTreeMap<NodeId, Holding> {
 
 pub(super) fn memory_warning(share: &PlannedShare) -> Option<String> {
     let limit = share.memory_bytes / 100 * MEMORY_PERCENT;
-    let (after, memory) = (share.used_bytes_after, share.memory_bytes);
+    let after = share.used_bytes_after;
+    let memory = share.memory_bytes;
     if memory == 0 || after <= limit || after <= share.used_bytes_before {
         return None;
     }
+
     let percent = u128::from(after) * 100 / u128::from(memory);
     let evicted = (after - limit) as f64 / f64::from(1 << 30);
     let node = &share.node;
@@ -87,6 +91,7 @@ pub(super) fn small_nodes(metadata: &Metadata, shares: &[PlannedShare]) -> Vec<S
     };
     let holders = shares.iter().filter(|share| share.replicas_after > 0);
     let Some(largest) = holders.max_by_key(|share| per_weight(share)) else { return Vec::new() };
+
     let is_small = |share: &&PlannedShare| {
         share.replicas_after > share.replicas_before && (1..=per_weight(largest) / 2).contains(&per_weight(share))
     };
@@ -126,6 +131,7 @@ pub(super) fn unreported_nodes(metadata: &Metadata, load: &Load, situation: &Sit
         })
         .collect();
     silent.cold_sort_by_key(|node| &node.name);
+
     let warning = |node: &NodeRecord| {
         format!(
             "{} did not respond: the plan assumes that its partitions are empty and idle, and its memory is \
@@ -147,7 +153,8 @@ pub(super) fn imbalance(
     table: &[Vec<NodeId>],
     after: &[Vec<NodeId>],
 ) -> f64 {
-    let (table, after) = (&holdings(table, load), &holdings(after, load));
+    let table = &holdings(table, load);
+    let after = &holdings(after, load);
     let held = |table: &BTreeMap<NodeId, Holding>, node: NodeId| -> u64 {
         let holding = table.get(&node).copied().unwrap_or_default();
         match by {
@@ -156,6 +163,7 @@ pub(super) fn imbalance(
             Balance::Load => holding.ops,
         }
     };
+
     let total: u64 = situation.nodes.iter().map(|node| held(after, node.id)).sum();
     let weights: u64 = situation.nodes.iter().map(|node| u64::from(node.weight)).sum();
     let excess = |id: NodeId, weight: u32| {

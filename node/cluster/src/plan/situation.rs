@@ -34,6 +34,7 @@ impl Situation {
             _ => node.share == Share::Full,
         };
         let full: BTreeSet<NodeId> = metadata.nodes.values().filter(|node| is_full(node)).map(|node| node.id).collect();
+
         let is_up = |node: &NodeId| metadata.nodes.get(node).is_some_and(|node| node.state == NodeState::Up);
         let holding = |node: &&NodeRecord| full.contains(&node.id) && is_up(&node.id) && node.weight > 0;
         let nodes: Vec<Candidate> = metadata
@@ -42,11 +43,13 @@ impl Situation {
             .filter(holding)
             .map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() })
             .collect();
+
         let is_held = metadata.table.iter().any(|partition| !partition.replicas.is_empty());
         if nodes.is_empty() && is_held {
             let names: Vec<&str> = named.iter().map(|node| metadata.nodes[node].name.as_str()).collect();
             return Err(PlanError::NoNodeLeft(if names.is_empty() { "the cluster".into() } else { names.join(", ") }));
         }
+
         let replicas = usize::from(metadata.replica_count()) + 1;
         let mut situation = Situation {
             named,
@@ -57,6 +60,7 @@ impl Situation {
             down: BTreeMap::new(),
             waiting: BTreeSet::new(),
         };
+
         for (number, partition) in metadata.table.iter().enumerate() {
             let mut holders: Vec<NodeId> = partition.holder().into_iter().collect();
             holders.extend(partition.backups());
@@ -64,6 +68,7 @@ impl Situation {
                 situation.waiting.insert(number);
                 situation.around.fixed.insert(number);
             }
+
             // Keep at most `replicas - 1` holders that are down, so that there is room for a primary on a live node.
             let stays = |node: &&NodeId| full.contains(node) && !is_up(node);
             let down: Vec<NodeId> = holders.iter().filter(stays).take(replicas - 1).copied().collect();
@@ -74,6 +79,7 @@ impl Situation {
             }
             situation.today.push(holders);
         }
+
         situation.pin(metadata, request)?;
         Ok(situation)
     }
@@ -108,6 +114,7 @@ impl Situation {
                     .push(format!("{name} is down: it receives nothing, and keeps its replicas of {}", count(keeps)));
             }
         }
+
         if !self.waiting.is_empty() {
             let first = self.waiting.iter().take(3).map(|number| number.to_string()).collect::<Vec<_>>().join(", ");
             let more = if self.waiting.len() > 3 { ", …" } else { "" };
@@ -116,8 +123,10 @@ impl Situation {
                 count(self.waiting.len())
             ));
         }
+
         if self.nodes.len() < self.replicas {
-            let (have, want) = (self.nodes.len(), self.replicas);
+            let have = self.nodes.len();
+            let want = self.replicas;
             let nodes = if have == 1 { "1 node".to_string() } else { format!("{have} nodes") };
             warnings.push(format!(
                 "only {nodes} can hold partitions, so replica sets will have size {have} instead of {want}"
@@ -138,6 +147,7 @@ fn named(metadata: &Metadata, request: &PlanRequest) -> Result<Vec<NodeId>, Plan
             named.push(node.id);
         }
     }
+
     match request.kind {
         OperationKind::Upgrade | OperationKind::Secure | OperationKind::Restart | OperationKind::Snapshot => {
             Err(PlanError::NotPlanned(request.kind))

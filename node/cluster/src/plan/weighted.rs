@@ -48,7 +48,8 @@ pub(super) struct Giant {
 impl Giant {
     pub fn warning(&self, name: impl Fn(&NodeId) -> String) -> String {
         let what = if self.by == Balance::Memory { "bytes" } else { "requests" };
-        let (node, Giant { partition, percent, .. }) = (name(&self.node), self);
+        let node = name(&self.node);
+        let Giant { partition, percent, .. } = self;
         format!(
             "partition {partition} alone has {percent} % of all {what}, more than the fair share of \
                  {node}; moving it would not help"
@@ -64,10 +65,13 @@ pub(super) fn place(situation: &Situation, load: &Load, by: Balance) -> Option<W
     if total == 0 {
         return None;
     }
+
     let giants = table.aim(total);
     table.even_out();
+
     let after = (0..table.after.len()).map(|number| {
-        let (primary, others) = (table.after[number].first().copied(), table.after[number].iter().skip(1));
+        let primary = table.after[number].first().copied();
+        let others = table.after[number].iter().skip(1);
         // `holders` adds back the replicas on nodes that are down.
         let others = others.filter(|node| table.numbers.contains_key(node)).copied().collect();
         holders(situation, number, primary, others)
@@ -123,7 +127,8 @@ impl<'a> LoadTable<'a> {
 
     /// Returns the load that `partition` puts on `node`.
     fn value(&self, partition: usize, node: NodeId) -> i128 {
-        let (load, holders) = (self.load.of(partition), &self.after[partition]);
+        let load = self.load.of(partition);
+        let holders = &self.after[partition];
         match self.by {
             Balance::Load if holders.first() == Some(&node) => load.ops.into(),
             Balance::Load => 0,
@@ -185,15 +190,20 @@ impl<'a> LoadTable<'a> {
             }
             self.enter(partition);
         }
+
         let all = |partition: &usize| (self.load.of(*partition).ops, self.load.of(*partition).bytes);
         missing.cold_sort_by_key(|partition| {
             let (ops, bytes) = all(partition);
             (std::cmp::Reverse(if self.by == Balance::Load { ops } else { bytes }), *partition)
         });
+
         let mut replicas = vec![0i128; self.nodes.len()];
         for node in self.after.iter().flatten() {
-            self.numbers.get(node).into_iter().for_each(|number| replicas[*number] += 1);
+            if let Some(number) = self.numbers.get(node) {
+                replicas[*number] += 1;
+            }
         }
+
         for partition in missing {
             let down = self.situation.down.get(&partition).map_or(0, Vec::len);
             let wanted = (self.situation.replicas - down).clamp(1, self.nodes.len());
@@ -238,6 +248,7 @@ impl<'a> LoadTable<'a> {
     fn aim(&mut self, total: i128) -> Vec<Giant> {
         let weight = |number: usize| i128::from(self.situation.nodes[number].weight);
         let weights: i128 = (0..self.nodes.len()).map(weight).sum();
+
         let mut giants = Vec::new();
         let mut floor = vec![0u64; self.nodes.len()];
         let mut replicas = 0i128;
@@ -256,8 +267,11 @@ impl<'a> LoadTable<'a> {
                 }
             }
         }
-        let giant_at = |at: &mut BTreeSet<usize>| at.retain(|partition| !self.giants.contains(partition));
-        self.at.iter_mut().for_each(giant_at);
+
+        for at in &mut self.at {
+            at.retain(|partition| !self.giants.contains(partition));
+        }
+
         self.target = targets(&self.situation.nodes, total as u64, self.most_in_zone(total), &floor)
             .into_iter()
             .map(i128::from)
@@ -288,6 +302,7 @@ impl<'a> LoadTable<'a> {
         // Nodes for which no step was found. They are retried at the end if other nodes have changed since.
         let mut stuck: BTreeSet<usize> = BTreeSet::new();
         let mut is_changed = false;
+
         // Each step brings nodes closer to their targets, so the loop terminates. The bound is only a safeguard.
         for _ in 0..8 * self.after.len() {
             let outside = |number: &usize| self.excess(*number).abs() - self.tolerance[*number];
@@ -299,6 +314,7 @@ impl<'a> LoadTable<'a> {
                 stuck.clear();
                 continue;
             };
+
             let is_giver = self.excess(worst) > 0;
             let mut others: Vec<usize> =
                 (0..self.nodes.len()).filter(|number| (self.excess(*number) > 0) != is_giver).collect();
@@ -311,6 +327,7 @@ impl<'a> LoadTable<'a> {
                 stuck.insert(worst);
                 continue;
             };
+
             is_changed = true;
             stuck.remove(&giver);
             stuck.remove(&taker);
@@ -326,7 +343,8 @@ impl<'a> LoadTable<'a> {
 
     /// Returns whether `partition` may move from `giver` to `taker`.
     fn can_go(&self, partition: usize, giver: usize, taker: usize) -> bool {
-        let (from, to) = (self.nodes[giver], self.nodes[taker]);
+        let from = self.nodes[giver];
+        let to = self.nodes[taker];
         match self.after[partition].contains(&to) {
             true => self.by == Balance::Load,
             false => self.zone_has_capacity(partition, to, Some(from)),
@@ -335,10 +353,12 @@ impl<'a> LoadTable<'a> {
 
     /// Finds the single move that best balances two nodes.
     fn one(&self, (giver, taker): (usize, usize)) -> Option<BalancingStep> {
-        let (excess, lack) = (self.excess(giver), -self.excess(taker));
+        let excess = self.excess(giver);
+        let lack = -self.excess(taker);
         let fits = excess.min(lack);
         let closer = excess + lack;
         let node = self.nodes[giver];
+
         // Prefer the largest partition that overshoots neither node's target, or else the smallest one.
         let rank = |value: i128| if value <= fits { (true, value) } else { (false, -value) };
         let mut best: [Option<((bool, i128), usize)>; 2] = [None, None];
@@ -358,6 +378,7 @@ impl<'a> LoadTable<'a> {
                 *best = Some((rank(value), partition));
             }
         }
+
         let [copied, free] = best;
         match (copied, free) {
             (Some(((_, copied), one)), Some(((fits, value), other))) => {
@@ -369,7 +390,8 @@ impl<'a> LoadTable<'a> {
 
     /// Finds the exchange of two partitions that best balances two nodes.
     fn exchange(&self, (giver, taker): (usize, usize)) -> Option<BalancingStep> {
-        let (excess, lack) = (self.excess(giver), -self.excess(taker));
+        let excess = self.excess(giver);
+        let lack = -self.excess(taker);
         let fits = excess.min(lack);
         let values = |number: usize| {
             let node = self.nodes[number];
@@ -378,7 +400,9 @@ impl<'a> LoadTable<'a> {
             values.cold_sort();
             values
         };
-        let (gives, takes) = (values(giver), values(taker));
+        let gives = values(giver);
+        let takes = values(taker);
+
         let mut best: Option<(i128, usize, usize)> = None;
         for (value, goes) in gives.into_iter().filter(|(_, goes)| self.can_go(*goes, giver, taker)) {
             // Start at the smallest partition to receive that keeps the net transfer from overshooting.
@@ -394,13 +418,20 @@ impl<'a> LoadTable<'a> {
     }
 
     fn shift(&mut self, partition: usize, giver: usize, taker: usize) {
-        let (from, to) = (self.nodes[giver], self.nodes[taker]);
+        let from = self.nodes[giver];
+        let to = self.nodes[taker];
         self.leave(partition);
         let holders = &mut self.after[partition];
         match holders.iter().position(|node| *node == to) {
             // The target is already a replica, so switch over and keep the old primary as a replica.
             Some(place) => holders.swap(0, place),
-            None => holders.iter_mut().filter(|node| **node == from).for_each(|node| *node = to),
+            None => {
+                for node in holders {
+                    if *node == from {
+                        *node = to;
+                    }
+                }
+            }
         }
         self.enter(partition);
     }

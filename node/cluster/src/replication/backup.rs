@@ -16,6 +16,7 @@ impl Replica {
         if self.data == ReplicaData::None {
             return self.behind_of(None);
         }
+
         let term = self.configuration.term;
         if self.cut_term != term {
             self.cut_term = term;
@@ -29,11 +30,13 @@ impl Replica {
                 return self.behind_of(None);
             }
         }
+
         if self.log.position(previous.seq) != Some(previous)
             && !(broken!(self, KeepsConflictingTail) && previous.seq <= self.log.last().seq)
         {
             return self.behind_of(self.known());
         }
+
         let through = previous.seq + entries.len() as u64;
         for entry in entries {
             match self.log.position(entry.position.seq) {
@@ -48,11 +51,13 @@ impl Replica {
         if broken!(self, CutsBeyondResend) {
             self.log.cut(through);
         }
+
         if std::mem::take(&mut self.awaits_sync) {
             // Invalidate the full sync requested earlier: it may still arrive, and would be older than the current
             // data.
             self.attempt += 1;
         }
+
         self.commit_through(commit.min(through), out);
         self.finish_sync();
         self.ack(through)
@@ -125,6 +130,7 @@ impl Replica {
         if is_old && !(broken!(self, AcceptsOldAttempt) && index == 0) {
             return None;
         }
+
         let due = match self.data {
             ReplicaData::Some { next, .. } if !is_old => next,
             _ if self.awaits_sync || is_old => 0,
@@ -137,15 +143,20 @@ impl Replica {
             // A chunk was lost, reordered or only partly stored. Chunks are never resent, so restart the sync.
             return self.request_new_sync(out);
         }
+
         if index == 0 {
             self.clear(out);
-            (self.attempt, self.applied, self.cut_term) = (attempt, start.seq, self.configuration.term);
+            self.attempt = attempt;
+            self.applied = start.seq;
+            self.cut_term = self.configuration.term;
             self.log.begin(start);
         }
+
         if as_of < self.applied && !broken!(self, LoadsOldChunk) {
             // The store has applied writes newer than this chunk. Loading it would restore old values, so restart.
             return self.request_new_sync(out);
         }
+
         out.push(ReplicaOutput::Load(state));
         self.data = ReplicaData::Some { next: index + 1, end };
         self.finish_sync();

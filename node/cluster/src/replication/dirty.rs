@@ -24,7 +24,9 @@ impl Dirty {
     }
 
     pub fn clear(&mut self) {
-        (self.slots, self.used, self.spare) = (Vec::new(), 0, Vec::new());
+        self.slots = Vec::new();
+        self.used = 0;
+        self.spare = Vec::new();
     }
 
     /// Frees the table if a burst has enlarged it. All writes must be committed.
@@ -60,14 +62,17 @@ impl Dirty {
         let is_held_up = |slot: &&(u64, u64)| slot.1 > commit;
         self.used = self.slots.iter().filter(is_held_up).count();
         let size = (self.used * 4 + 2).next_power_of_two().max(SLOTS);
+
         let mut slots = std::mem::take(&mut self.spare);
         slots.clear();
         slots.resize(size, (0, 0));
+
         let old = std::mem::replace(&mut self.slots, slots);
         for slot in old.iter().filter(is_held_up) {
             let place = self.place(slot.0);
             self.slots[place] = *slot;
         }
+
         // Do not keep a large allocation left over from a burst of writes.
         self.spare = if old.len() > size * 2 { Vec::new() } else { old };
     }

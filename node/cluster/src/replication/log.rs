@@ -114,9 +114,11 @@ impl Log {
         self.peak_bytes = self.peak_bytes.max(self.bytes());
         while self.bytes() > bytes && self.entries.front().is_some_and(|first| first.entry.position.seq <= up_to) {
             if let Some(first) = self.entries.pop_front() {
-                (self.base, self.base_through) = (first.entry.position, first.through);
+                self.base = first.entry.position;
+                self.base_through = first.through;
             }
         }
+
         if self.peak_bytes > 2 * self.bytes() + SLACK_BYTES && self.bytes() <= bytes {
             self.compact();
         }

@@ -52,6 +52,7 @@ impl Replica {
         if moving.to.first() == Some(&self.me.node) {
             return is_all_there.then_some(Change::Settle);
         }
+
         let successor = self.successor()?;
         if self.parked.is_none() {
             self.carry_on(successor, out);
@@ -79,6 +80,7 @@ impl Replica {
             out.push(ReplicaOutput::ReadUnreplicated { to, cursor: None });
             return;
         }
+
         let acked = self.acked_by(to);
         let ahead = self.log.bytes_between(acked, self.log.last().seq);
         if let Some(carry) = &mut self.carry
@@ -101,6 +103,7 @@ impl Replica {
         if !self.wants_unreplicated(to) {
             return;
         }
+
         let end = self.log.last().seq;
         if let Some(carry) = &mut self.carry {
             carry.next = next.map_or(NextChunk::Nothing, NextChunk::From);

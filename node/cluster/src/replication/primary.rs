@@ -73,7 +73,10 @@ pub(super) enum NextChunk {
 impl ReplicaProgress {
     /// Forgets the peer's progress and aborts its sync.
     pub(super) fn lose(&mut self) {
-        (self.acked, self.applied, self.has_data, self.sync) = (None, 0, false, None);
+        self.acked = None;
+        self.applied = 0;
+        self.has_data = false;
+        self.sync = None;
     }
 
     /// Returns the sequence number after which entries must be kept for this peer, if any.
@@ -116,6 +119,7 @@ impl Replica {
     pub(super) fn keep_peers(&mut self, now: Duration) {
         let wanted: Vec<Member> = self.others().chain(self.learners.iter().copied()).collect();
         let end = self.log.last().seq;
+
         self.peers.retain(|peer| {
             wanted.contains(&peer.member) || !wanted.iter().any(|member| member.node == peer.member.node)
         });
@@ -123,11 +127,13 @@ impl Replica {
             peer.is_wanted = false;
             peer.lose();
         }
+
         for member in wanted {
             let known = self.peers.iter().position(|peer| peer.member == member);
             if known.is_some_and(|index| self.peers[index].is_wanted) {
                 continue;
             }
+
             let floor = known.map_or(0, |index| self.peers.swap_remove(index).floor);
             self.peers.push(ReplicaProgress {
                 member,
@@ -249,13 +255,16 @@ impl Replica {
     }
 
     fn flush_to(&mut self, index: usize, now: Duration, out: &mut Vec<ReplicaOutput>) {
-        let (end, commit, term_start) = (self.log.last().seq, self.commit, self.term_start);
+        let end = self.log.last().seq;
+        let commit = self.commit;
+        let term_start = self.term_start;
         let is_late = self.is_awaited(self.peers[index].member) && self.is_late(&self.peers[index]);
         let peer = &mut self.peers[index];
         let is_read_for = |sync: &Sync| sync.reads_as_of.is_some();
         if !peer.is_wanted || peer.sync.as_ref().is_some_and(is_read_for) {
             return;
         }
+
         let resends = now.saturating_sub(peer.sent_at) >= RESEND_AFTER;
         if peer.acked == Some(peer.sent) {
             peer.silent_since = now;
@@ -268,6 +277,7 @@ impl Replica {
             None if resends => peer.sent = end,
             _ => return,
         }
+
         // Trimmed entries cannot be sent. Probe at the end of the log instead; the peer's response gives its position.
         let Some(mut previous) = self.log.position(peer.sent).or_else(|| {
             peer.sent = end;
@@ -275,10 +285,12 @@ impl Replica {
         }) else {
             return;
         };
+
         loop {
             let ahead = self.log.bytes_between(peer.acked.unwrap_or(end), peer.sent);
             let available = self.in_flight_bytes.saturating_sub(ahead);
-            let (mut bytes, mut count) = (0, 0);
+            let mut bytes = 0;
+            let mut count = 0;
             for entry in self.log.after(peer.sent).take(BATCH) {
                 bytes += log::cost(entry);
                 if bytes > available && (count > 0 || ahead > 0) {
@@ -286,15 +298,20 @@ impl Replica {
                 }
                 count += 1;
             }
+
             if count == 0 && peer.sent < end {
                 return;
             }
+
             let mut entries = Vec::with_capacity(count);
             entries.extend(self.log.after(peer.sent).take(count).cloned());
             let body = Body::Append { previous, entries, commit, term_start };
-            let (generation, term) = (self.configuration.generation, self.configuration.term);
+            let generation = self.configuration.generation;
+            let term = self.configuration.term;
             let message = super::Message { from: self.me, generation, term, body };
-            (peer.sent, peer.sent_at) = (peer.sent + count as u64, now);
+
+            peer.sent += count as u64;
+            peer.sent_at = now;
             self.sent_through = self.sent_through.max(peer.sent);
             out.push(ReplicaOutput::Send(peer.member, message));
             previous = match self.log.position(peer.sent) {
@@ -322,6 +339,7 @@ impl Replica {
         if self.proposed_at.is_some_and(|at| now.saturating_sub(at) < REPROPOSE_AFTER) {
             return;
         }
+
         let end = self.log.last().seq;
         let change = match (self.leaving(now), self.parked, self.pending) {
             (Some(member), ..) => Change::Shrink(member),
@@ -387,20 +405,26 @@ impl Replica {
     ) {
         let known = known.filter(|known| self.log.position(known.seq) == Some(*known));
         let Some(index) = self.index_of(from) else { return };
-        let (counts, must_be_alone) = (self.counts(from), self.must_be_alone());
-        let (base, end) = (self.log.base().seq, self.log.last());
+
+        let counts = self.counts(from);
+        let must_be_alone = self.must_be_alone();
+        let base = self.log.base().seq;
+        let end = self.log.last();
         let peer = &mut self.peers[index];
         let is_running = peer.sync.as_ref().is_some_and(|sync| sync.attempt == attempt);
+
         if !counts && !is_running && attempt < peer.floor {
             // The peer sent this before it learned that the sync was aborted, so notify it of the abort.
             out.push(ReplicaOutput::Send(from, self.message(Body::GivenUp { attempt })));
             return;
         }
+
         match known {
             Some(known) if !is_running || peer.acked.is_some() => {
                 peer.silent_since = now;
                 peer.sync.take_if(|_| !is_running);
-                (peer.acked, peer.sent) = (Some(peer.acked.unwrap_or(0).max(known.seq)), known.seq);
+                peer.acked = Some(peer.acked.unwrap_or(0).max(known.seq));
+                peer.sent = known.seq;
                 self.flush(now, out);
             }
             // An in-sync peer has every committed entry, including the log's base, so resend from there.
@@ -417,10 +441,19 @@ impl Replica {
             None if !counts && !is_running && !must_be_alone => {
                 peer.silent_since = now;
                 peer.lose();
-                (peer.floor, peer.begins, peer.sent) = (attempt + 1, end.seq, end.seq);
-                let (start, next) = (end, NextChunk::Reading);
-                let (reads_as_of, progress_at) = (None, now);
-                peer.sync = Some(Sync { attempt, start, sent: 0, loaded: 0, next, reads_as_of, progress_at });
+                peer.floor = attempt + 1;
+                peer.begins = end.seq;
+                peer.sent = end.seq;
+
+                peer.sync = Some(Sync {
+                    attempt,
+                    start: end,
+                    sent: 0,
+                    loaded: 0,
+                    next: NextChunk::Reading,
+                    reads_as_of: None,
+                    progress_at: now,
+                });
                 out.push(ReplicaOutput::ReadChunk { to: from, attempt, cursor: None });
             }
             _ => {}
@@ -464,20 +497,24 @@ impl Replica {
         if !self.wants_chunk(to, attempt) {
             return;
         }
+
         let last = self.log.last().seq;
         let Some(index) = self.index_of(to) else { return };
         let Some(sync) = self.peers[index].sync.as_mut() else { return };
+
         let reads_as_of = sync.reads_as_of.take();
         // The chunk contains every write up to `as_of`, and none after `last`.
         let as_of = reads_as_of.unwrap_or(last);
         if sync.sent == sync.loaded {
             sync.progress_at = now;
         }
+
         let end = next.is_none().then_some(last);
         let body = Body::Chunk { attempt, index: sync.sent, start: sync.start, as_of, state, end };
         sync.sent += 1;
         sync.next = next.map_or(NextChunk::Nothing, NextChunk::From);
         out.push(ReplicaOutput::Send(to, self.message(body)));
+
         self.read_on(index, out);
         if reads_as_of.is_some_and(|as_of| as_of < last) {
             self.flush_to(index, now, out);
@@ -510,13 +547,17 @@ impl Replica {
                 if chunk >= sync.sent || chunk < sync.loaded {
                     return;
                 }
-                (sync.loaded, sync.progress_at, peer.silent_since) = (chunk + 1, now, now);
+
+                sync.loaded = chunk + 1;
+                sync.progress_at = now;
+                peer.silent_since = now;
                 if sync.next == NextChunk::Nothing && sync.loaded == sync.sent {
                     peer.silent_syncs = 0;
                 }
                 if peer.acked.is_none() {
                     // The first chunk restarts the learner's log at `start`.
-                    (peer.acked, peer.sent) = (Some(sync.start.seq), sync.start.seq);
+                    peer.acked = Some(sync.start.seq);
+                    peer.sent = sync.start.seq;
                 }
                 self.read_on(index, out);
             }
@@ -553,7 +594,9 @@ impl Replica {
     pub(super) fn end_syncs_without_log(&mut self) {
         let base = self.log.base().seq;
         let lacks = |peer: &&mut ReplicaProgress| peer.sync.is_some() && peer.needs().is_some_and(|needs| needs < base);
-        self.peers.iter_mut().filter(lacks).for_each(ReplicaProgress::lose);
+        for peer in self.peers.iter_mut().filter(lacks) {
+            peer.lose();
+        }
     }
 
     /// Handles an acknowledgement. `attempt` is the peer's current or next sync, and `seq` is the last entry that it
@@ -571,10 +614,14 @@ impl Replica {
         let Some(index) = self.index_of(from).filter(|_| seq <= end) else { return };
         let peer = &mut self.peers[index];
         let is_running = peer.sync.as_ref().is_some_and(|sync| sync.attempt == attempt);
+
         match has_data {
             // Ignore an acknowledgement sent before the peer's latest full sync, which may have cleared its store.
             true if attempt < peer.floor => return,
-            true => (peer.sync, peer.has_data) = (None, true),
+            true => {
+                peer.sync = None;
+                peer.has_data = true;
+            }
             false if is_running => peer.has_data = false,
             false => {
                 peer.has_data = false;
@@ -582,10 +629,13 @@ impl Replica {
                 return;
             }
         }
-        (peer.silent_since, peer.rewound_at) = (now, None);
+
+        peer.silent_since = now;
+        peer.rewound_at = None;
         peer.acked = Some(peer.acked.unwrap_or(0).max(seq));
         peer.applied = peer.applied.max(applied);
         peer.sent = peer.sent.max(seq);
+
         self.take_in(now, out);
         self.advance();
         if self.parked.is_some() || self.configuration.moving.is_some() {
@@ -598,6 +648,7 @@ impl Replica {
         if self.pending.is_some() || self.parked.is_some() || self.must_be_alone() {
             return;
         }
+
         // Entries from before this term may have been acknowledged to clients.
         let needed = self.commit.max(self.term_start);
         let has_all = |peer: &ReplicaProgress| {
@@ -610,6 +661,7 @@ impl Replica {
             let is_late = self.is_late(peer) && !broken!(self, TakesInWhoIsLate);
             peer.is_wanted && !is_late && !self.configuration.in_sync.contains(&peer.member)
         };
+
         let caught_up = self.peers.iter().find(|peer| is_learner(peer) && has_all(peer));
         if let Some(member) = caught_up.map(|peer| peer.member) {
             self.pending = Some(member);
@@ -621,8 +673,10 @@ impl Replica {
     /// are older than those last reported. Such an acknowledgement may describe data that the peer has since dropped.
     pub(super) fn is_current(&mut self, from: Member, config_version: Option<u64>, attempt: u64) -> bool {
         let Some(index) = self.index_of(from) else { return false };
-        let (reported, known) =
-            (config_version.map(|config_version| (config_version, attempt)), &mut self.peers[index].config_version);
+
+        let reported = config_version.map(|config_version| (config_version, attempt));
+        let known = &mut self.peers[index].config_version;
+
         if reported.is_some() && reported < *known {
             return false;
         }
