@@ -107,12 +107,19 @@ struct Inbox {
 pub fn block_on(main: impl Future<Output = ()> + 'static) -> io::Result<()> {
     let mut poller = mio::Poll::new()?;
     let inbox = Arc::new(Inbox { woken: Mutex::default(), waker: mio::Waker::new(poller.registry(), REMOTE_WAKE)? });
-    let (tasks, timers, running, pass_size) = Default::default();
-    let event_loop =
-        Rc::new(EventLoop { registry: poller.registry().try_clone()?, inbox, tasks, timers, running, pass_size });
+    let event_loop = Rc::new(EventLoop {
+        registry: poller.registry().try_clone()?,
+        inbox,
+        tasks: RefCell::default(),
+        timers: RefCell::default(),
+        running: Cell::new(0),
+        pass_size: Cell::new(0),
+    });
+
     CURRENT.set(Some(event_loop.clone()));
     spawn(main);
     let result = event_loop.run(&mut poller);
+
     // Destructors may wake tasks and cancel timers, so they run while the loop is current and not borrowed.
     let unfinished: Vec<_> = event_loop.tasks.borrow_mut().slab.iter_mut().map(|slot| slot.task.take()).collect();
     drop(unfinished);
@@ -183,7 +190,8 @@ fn with_current<T>(act: impl FnOnce(&EventLoop) -> T) -> T {
 
 impl EventLoop {
     fn run(&self, poller: &mut mio::Poll) -> io::Result<()> {
-        let (mut events, mut pass) = (Events::with_capacity(EVENTS_MAX), Vec::new());
+        let mut events = Events::with_capacity(EVENTS_MAX);
+        let mut pass = Vec::new();
         while self.tasks.borrow().slab[0].task.is_some() {
             let until_timer = self.timers.borrow_mut().expire();
             let is_busy = self.tasks.borrow().has_work();
@@ -191,11 +199,14 @@ impl EventLoop {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result?,
             }
+
             self.dispatch(&events);
             for _ in 0..PASSES_MAX {
                 std::mem::swap(&mut pass, &mut self.tasks.borrow_mut().ready);
                 self.pass_size.set(pass.len());
-                pass.drain(..).for_each(|index| self.poll_task(index));
+                for index in pass.drain(..) {
+                    self.poll_task(index);
+                }
             }
         }
         Ok(())
@@ -206,16 +217,23 @@ impl EventLoop {
         let mut tasks = self.tasks.borrow_mut();
         for event in events {
             match event.token() {
-                REMOTE_WAKE => self.inbox.woken.lock().drain(..).for_each(|index| tasks.schedule(index)),
+                REMOTE_WAKE => {
+                    for index in self.inbox.woken.lock().drain(..) {
+                        tasks.schedule(index);
+                    }
+                }
                 Token(index) => {
                     tasks.slab[index].handle.readiness.record(event);
                     tasks.schedule(index);
                 }
             }
         }
+
         let yielded = std::mem::take(&mut tasks.yielded);
         drop(tasks);
-        yielded.into_iter().for_each(Waker::wake);
+        for waker in yielded {
+            waker.wake();
+        }
     }
 
     #[inline]

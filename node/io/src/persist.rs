@@ -131,11 +131,13 @@ impl Store {
         let owners = [owner, core.config().id];
         let dir = StoreDir::open(disk.clone(), data_dir, |head| owners.contains(&head.cluster) && head.level <= LEVEL)?;
         retention::keep_standalone_files(&dir, owner)?;
+
         let empty = EmptyRecords::new(disk.clone(), data_dir);
         let unlocked = unreadable::unlock(&disk, data_dir, &dir, &empty, keys);
         let locked = unlocked.as_ref().err().cloned();
         let Unlocked { key, invalidations: records } = unlocked.unwrap_or_default();
         let invalidations = InvalidationLog::new(disk.clone(), data_dir, key.clone());
+
         if let Some(why) = &locked {
             tracing::error!(
                 "cannot open the persisted data: {why}; the files are kept, and no keys are loaded or saved"
@@ -146,11 +148,15 @@ impl Store {
                 core.set_invalidations_persisted(true);
                 invalidations.begin(|| core.encode_all_invalidations())?;
             }
+
             let logged = dir.files().into_values().filter(|known| known.position.seq > 0);
             core.await_files(logged.map(|known| (known.head.partition, known.head.generation)));
             // Advance the clock so that new invalidations are newer than every entry in the files.
-            dir.files().values().for_each(|known| core.advance_invalidation_clock(known.head.logical_time));
+            for known in dir.files().values() {
+                core.advance_invalidation_clock(known.head.logical_time);
+            }
         }
+
         let store = Arc::new(Store {
             core,
             disk,
@@ -171,14 +177,17 @@ impl Store {
             writing: Mutex::default(),
             damaged: Mutex::default(),
         });
+
         store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
         Ok(store)
     }
 
     /// Returns what this disk holds of each partition, in the form that is reported to the leader.
     pub fn stored(&self) -> Vec<StoredPartition> {
-        let (mut stored, unreadable) = (self.intact(), self.unreadable_partitions());
+        let mut stored = self.intact();
+        let unreadable = self.unreadable_partitions();
         stored.retain(|file| !unreadable.contains(&file.partition));
+
         for (partitions, state) in [(unreadable, FileState::Unreadable), (self.dir.damaged(), FileState::Damaged)] {
             let entry = |partition| StoredPartition { partition, is_empty: true, state, ..StoredPartition::default() };
             stored.extend(partitions.into_iter().map(entry));
@@ -189,7 +198,8 @@ impl Store {
 
     /// Returns the files that have a valid header and footer, and the partitions that were empty at shutdown.
     fn intact(&self) -> Vec<StoredPartition> {
-        let (now_ms, last) = (self.unix_ms(), self.dir.last());
+        let now_ms = self.unix_ms();
+        let last = self.dir.last();
         let mut stored: BTreeMap<PartitionId, StoredPartition> = self
             .dir
             .files()
@@ -211,23 +221,22 @@ impl Store {
                 (file.partition, file)
             })
             .cold_collect();
+
         for (last, entry) in last.iter().flat_map(Last::entries) {
             let LastPartition { partition, generation, term, seq, is_empty } = *entry;
             let is_as_then = |file: &StoredPartition| (file.generation, file.term, file.seq) == (generation, term, seq);
             if stored.get(&partition).map_or(is_empty, |file| !is_empty && !file.is_partly_flushed && is_as_then(file))
             {
-                let (written_by, age_ms) = (last.written_by, now_ms.saturating_sub(last.written_unix_ms));
-                let (is_final, state) = (true, FileState::Intact);
                 let file = StoredPartition {
                     partition,
                     generation,
                     term,
                     seq,
-                    written_by,
-                    is_final,
+                    written_by: last.written_by,
+                    is_final: true,
                     is_empty,
-                    age_ms,
-                    state,
+                    age_ms: now_ms.saturating_sub(last.written_unix_ms),
+                    state: FileState::Intact,
                     is_partly_flushed: false,
                 };
                 stored.insert(partition, file);
@@ -240,6 +249,7 @@ impl Store {
     /// Returns a command to propose if partitions have been loaded and are ready to be served.
     pub fn step(&self, metadata: &Metadata) -> Option<Command> {
         self.retry_unreadable();
+
         let mut command = None;
         if self.is_registered(metadata) {
             self.drop_if_turned_off(metadata);
@@ -278,6 +288,7 @@ impl Store {
         if changes.is_empty() {
             return None;
         }
+
         let serving: Vec<PartitionId> = changes.iter().map(|(partition, ..)| *partition).collect();
         if !metadata.is_formed() && !self.record_serving(metadata, &serving) {
             return None;
@@ -287,7 +298,8 @@ impl Store {
 
     /// Returns statistics on the partition files and on disk I/O.
     pub fn stats(&self) -> DiskStats {
-        let (files, now_ms) = (self.dir.files(), self.unix_ms());
+        let files = self.dir.files();
+        let now_ms = self.unix_ms();
         let oldest = files.values().map(|known| known.head.written_unix_ms).min();
         DiskStats {
             partitions: files.len() as u64,
@@ -334,6 +346,7 @@ impl Store {
             }
             return;
         }
+
         if !self.invalidations.is_open() || self.invalidations.is_due() {
             // Enable logging before listing the existing invalidations, so that none is missed in between.
             self.core.set_invalidations_persisted(true);

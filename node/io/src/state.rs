@@ -164,9 +164,11 @@ impl AddressBook {
         if self.entries.read().get(&node).is_some_and(knows_better) {
             return;
         }
+
         let mut entries = self.entries.write();
         let entry = entries.entry(node).or_default();
-        (entry.reported, entry.prefers_committed) = (Some(addresses.clone()), false);
+        entry.reported = Some(addresses.clone());
+        entry.prefers_committed = false;
     }
 
     /// Records an address that `node` reported itself.
@@ -175,9 +177,12 @@ impl AddressBook {
         if self.entries.read().get(&node).is_some_and(is_known) {
             return;
         }
+
         let mut entries = self.entries.write();
         let entry = entries.entry(node).or_default();
-        (entry.reported, entry.is_first_hand, entry.prefers_committed) = (Some(addresses.clone()), true, false);
+        entry.reported = Some(addresses.clone());
+        entry.is_first_hand = true;
+        entry.prefers_committed = false;
     }
 
     /// Returns the addresses that nodes have reported themselves to this process and that have not failed since.
@@ -195,7 +200,8 @@ impl AddressBook {
         for (node, addresses) in others {
             let entry = entries.entry(node).or_default();
             if entry.committed.as_ref() != Some(addresses) {
-                (entry.committed, entry.prefers_committed) = (Some(addresses.clone()), true);
+                entry.committed = Some(addresses.clone());
+                entry.prefers_committed = true;
             }
         }
     }
@@ -210,6 +216,7 @@ impl AddressBook {
         {
             entry.is_first_hand = false;
         }
+
         let is_there =
             |addresses: &Option<Addresses>| addresses.as_ref().is_none_or(|known| known.peers == peer_address);
         let may_turn = |entry: &AddressEntry| {

@@ -56,6 +56,7 @@ async fn accept(
         Ok(socket) => socket,
         Err(error) => return tracing::error!("cannot accept clients: {error}"),
     };
+
     let pass_on = |client: Socket| -> io::Result<()> {
         if let Registered::Tcp(_) = socket {
             sockets::tune_client(&client, keepalive)?;
@@ -70,6 +71,7 @@ async fn accept(
         }
         Ok(())
     };
+
     let mut stop = shared.stop.clone();
     let mut refusals = Refusals::of(match kind {
         ListenerKind::Gateway => "the gateway port",
@@ -77,6 +79,7 @@ async fn accept(
         ListenerKind::Memcached => "the memcached port",
         ListenerKind::Peer => "the peer port",
     });
+
     loop {
         let accepted = tokio::select! {
             accepted = socket.accept() => accepted,

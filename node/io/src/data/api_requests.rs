@@ -44,7 +44,9 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
         Arc::new(move || wakeup.notify_one())
     };
     let mut session = Session::of_node(core, worker.index, wake.clone());
-    let (mut consumed, mut out) = (0, Vec::new());
+
+    let mut consumed = 0;
+    let mut out = Vec::new();
     loop {
         let advance = session.advance(core, &request[consumed..], &mut out);
         consumed += advance.consumed;
@@ -70,10 +72,13 @@ type ReplyWait = (Vec<CommitWait>, Vec<HeldRequest>);
 async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>, wakeup: &Notify, wake: &Wake) -> ReplyWait {
     loop {
         sleep(fanout.delay).await;
-        fanout.job().into_iter().for_each(|job| worker.run_script(job, wake));
+        if let Some(job) = fanout.job() {
+            worker.run_script(job, wake);
+        }
         while !fanout.is_ready() {
             wakeup.notified().await;
         }
+
         let line = fanout.client();
         let request = async |sub_request: &SubRequest| match sub_request.to == worker.shared.id {
             // `NotOwner` causes the request to be routed again, because this node may now be the primary.
@@ -81,6 +86,7 @@ async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>, wakeu
             false => worker.links.request(sub_request, line, worker).await,
         };
         let replies = join_all(fanout.sub_requests.iter().map(request)).await;
+
         let outcome = fanout.finish(&worker.shared.core, replies, out);
         worker.flush_replication();
         match outcome {

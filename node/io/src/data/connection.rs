@@ -91,6 +91,7 @@ pub async fn serve(stream: Stream, listener_kind: Option<ListenerKind>, worker: 
         let notify = notify.clone();
         Arc::new(move || notify.notify())
     };
+
     let shared = worker.shared.clone();
     let mut session = match listener_kind {
         Some(kind) => Session::new(&shared.core, kind, worker.index, remote, local, wake.clone()),
@@ -99,6 +100,7 @@ pub async fn serve(stream: Stream, listener_kind: Option<ListenerKind>, worker: 
     if stream.is_encrypted() {
         session.came_by_tls(stream.common_name());
     }
+
     let _registered = worker.register(notify.clone());
     let mut connection = Connection {
         listener_kind: listener_kind.unwrap_or(ListenerKind::Gateway),
@@ -128,11 +130,13 @@ pub async fn serve(stream: Stream, listener_kind: Option<ListenerKind>, worker: 
         worker,
         notify,
     };
+
     poll_fn(|context| {
         connection.notify.attach(context);
         Poll::Ready(())
     })
     .await;
+
     // An I/O error means that the client has disconnected. Otherwise the node has closed the connection.
     let has_left = connection.run().await.is_err();
     if connection.session.client().usage.is_evicted() {
@@ -235,11 +239,13 @@ impl Connection {
                 if self.awaits_buffer_space.get() {
                     self.update_account();
                 }
+
                 if next_wait == NextWait::Unblock && !self.is_blocked(&self.input[self.input_start..]) {
                     next_wait = self.process_buffered();
                     self.write_pushes(false)?;
                     self.write_replies()?;
                 }
+
                 if self.is_at_end && (next_wait == NextWait::Read || self.outbox.is_waiting()) {
                     next_wait = NextWait::Close;
                 }
@@ -248,6 +254,7 @@ impl Connection {
                 if overflows_at.is_some_and(|at| at <= Instant::now()) {
                     return Box::pin(self.reject_rest()).await;
                 }
+
                 let is_ending = next_wait == NextWait::Close || self.session.is_ending();
                 let is_over = is_ending && (self.outbox.is_empty() || self.outbox.is_waiting());
                 if self.session.is_killed() || self.outbox.is_cut || is_over {
@@ -256,16 +263,20 @@ impl Connection {
                 if self.worker.is_stopping() {
                     return Box::pin(self.finish()).await;
                 }
+
                 self.update_account();
-                let (unread, unconfirmed) = (self.write_deadline(), self.outbox.unconfirmed_until(&self.shared.core));
+                let unread = self.write_deadline();
+                let unconfirmed = self.outbox.unconfirmed_until(&self.shared.core);
                 let waiting = self.outbox.waits_until(&self.shared.core);
                 // Evaluate this once. Other threads free buffer space concurrently, so a second check could succeed and
                 // skip the retry timer after the read was already refused.
                 let needs_space = (next_wait == NextWait::Read || self.is_waiting) && !self.outbox.is_waiting();
                 let may_read = !needs_space || self.may_read();
-                let awaits_buffer_space = !may_read || next_wait == NextWait::Unblock && self.awaits_buffer_space.get();
+                let awaits_buffer_space =
+                    !may_read || (next_wait == NextWait::Unblock && self.awaits_buffer_space.get());
                 let retry = awaits_buffer_space.then(|| Instant::now() + BUFFER_POLL_INTERVAL);
                 self.check_stall(next_wait, may_read)?;
+
                 let deadline = unread
                     .into_iter()
                     .chain(unconfirmed)
@@ -290,6 +301,7 @@ impl Connection {
                     },
                 }
             };
+
             if matches!(event, ConnectionEvent::Notified)
                 && std::mem::take(&mut self.waits)
                 && self.is_blocked(&self.input[self.input_start..])
@@ -297,6 +309,7 @@ impl Connection {
                 // Release the ticket for the next request, so that a client that does not read its replies cannot block others.
                 self.session.let_go();
             }
+
             match event {
                 // The client has closed its sending side, but may still read the pending replies.
                 ConnectionEvent::Read(0) if next_wait == NextWait::Read => next_wait = NextWait::Close,
@@ -349,17 +362,19 @@ impl Connection {
         if self.notify.take() {
             return Poll::Ready(Ok(ConnectionEvent::Notified));
         }
+
         // Keep reading during a blocking command, because the client may disconnect or send more requests.
         let waits = || self.outbox.is_waiting();
         // A client that is not reading may be unable to until it has written its whole pipeline.
         let writes_first = || self.is_waiting && !self.is_far_ahead();
         if (next_wait == NextWait::Read
-            || next_wait == NextWait::Unblock && !self.is_at_end && (waits() || writes_first()))
+            || (next_wait == NextWait::Unblock && !self.is_at_end && (waits() || writes_first())))
             && may_read
             && let Poll::Ready(length) = self.poll_read(context)
         {
             return Poll::Ready(length.map(ConnectionEvent::Read));
         }
+
         if self.is_waiting {
             return self.stream.stream().poll_write_ready(context).map_ok(|()| ConnectionEvent::Writable);
         }
@@ -403,9 +418,10 @@ impl Connection {
         if !self.is_waiting {
             return None;
         }
+
         let unread = self.outbox.ready_bytes();
         let is_over_bound =
-            unread > self.shared.buffers.unread_bytes_max || unread > LARGE_BYTES && self.shared.buffers.is_full();
+            unread > self.shared.buffers.unread_bytes_max || (unread > LARGE_BYTES && self.shared.buffers.is_full());
         Some(self.progress_at + if is_over_bound { WRITE_STALL_OVER_BOUND } else { WRITE_STALL })
     }
 
@@ -429,6 +445,7 @@ impl Connection {
                 return Ok(());
             }
             iterations += 1;
+
             if before_last || self.outbox.is_barred() {
                 let mut pushes = Vec::new();
                 self.session.write_pushes(&self.shared.core, &mut pushes);
@@ -436,6 +453,7 @@ impl Connection {
             } else {
                 self.session.write_pushes(&self.shared.core, self.outbox.tail(&self.worker.spares));
             }
+
             if !before_last {
                 self.write()?;
             }
@@ -460,6 +478,7 @@ impl Connection {
         if !self.input.is_empty() {
             return self.process_buffered();
         }
+
         let worker = self.worker.clone();
         let member = {
             let input = &worker.scratch.borrow().input[..length];
@@ -470,9 +489,11 @@ impl Connection {
                 None => return self.process_and_keep(input),
             }
         };
+
         member.wait(|keys| self.shared.core.engine().prefetch(keys)).await;
         let next_wait = self.process_and_keep(&member.request());
         drop(member);
+
         if self.outbox.only().is_some_and(|reply| reply.len() <= prefetch_batch::REPLY_BYTES_MAX) {
             event_loop::next_pass().await;
         }
@@ -519,16 +540,20 @@ impl Connection {
 
     /// Runs the complete requests in `input`. Returns the number of bytes consumed and the next condition to wait for.
     fn process(&mut self, input: &[u8]) -> (usize, NextWait) {
-        let (mut consumed, gathers_until) = (0, self.gathers_until.take());
+        let mut consumed = 0;
+        let gathers_until = self.gathers_until.take();
         loop {
             if self.is_blocked(&input[consumed..]) {
                 return (consumed, NextWait::Unblock);
             }
+
             let before = self.outbox.unwritten_bytes();
-            let (core, out) = (&self.shared.core, self.outbox.tail(&self.worker.spares));
+            let core = &self.shared.core;
+            let out = self.outbox.tail(&self.worker.spares);
             let advance =
                 self.session.advance_with(core, Some(&mut self.worker.machine.borrow_mut()), &input[consumed..], out);
             consumed += advance.consumed;
+
             if advance.consumed > 0 {
                 self.input_needed = 0;
                 self.replies_are_large = self.outbox.unwritten_bytes() > before + LARGE_BYTES;
@@ -537,10 +562,12 @@ impl Connection {
                 // Update the total now, so that other connections on this worker see it before their next request.
                 self.account.set(input.len() + self.outbox.held_bytes());
             }
+
             if !advance.commit_waits.is_empty() {
                 self.outbox.hold(advance.commit_waits, advance.held, &self.worker, &self.wake);
             }
             self.worker.flush_replication();
+
             match advance.step {
                 Step::NeedInput { wanted } => {
                     self.input_needed = input.len() - consumed + wanted;
@@ -592,6 +619,7 @@ impl Connection {
             self.outbox.written(self.outbox.ready_bytes(), &self.worker.spares);
             return Ok(());
         }
+
         self.gathers_until.take_if(|until| {
             self.is_waiting
                 || self.outbox.is_cut
@@ -601,6 +629,7 @@ impl Connection {
         if self.outbox.is_empty() || self.gathers_until.is_some() {
             return Ok(());
         }
+
         let mut progressed = !self.is_waiting;
         loop {
             let written = match self.outbox.only() {
@@ -629,6 +658,7 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
+
         self.is_waiting = self.outbox.ready_bytes() > 0;
         if self.is_waiting && progressed {
             self.progress_at = Instant::now();
@@ -643,7 +673,8 @@ impl Connection {
     }
 
     async fn send_file(&mut self) -> io::Result<()> {
-        let (session, worker) = (&self.session, &self.worker);
+        let session = &self.session;
+        let worker = &self.worker;
         rdb_sync::send(&mut self.stream, worker, || session.is_killed() || worker.is_stopping()).await
     }
 }

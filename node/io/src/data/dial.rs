@@ -43,6 +43,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
     }
+
     let name = address.to_string();
     let task = tokio::spawn(async move {
         let found = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host(&name)).await??;
@@ -54,6 +55,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         }
         io::Result::Ok(found)
     });
+
     let known = NAMES.lock().as_ref().and_then(|names| names.get(address).cloned());
     let found = match known {
         // After a timeout, the lookup continues in the background and updates the cache for the next connection.
@@ -63,6 +65,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         },
         None => task.await.map_err(io::Error::other)??,
     };
+
     if found.is_empty() {
         return Err(io::Error::new(io::ErrorKind::NotFound, format!("{address} did not resolve to any address")));
     }
@@ -92,10 +95,12 @@ pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Re
     let timeout = shared.failure_timeout();
     let stream = connect(address, timeout).await?;
     let Some(config) = &link.config else { return Ok((Stream::Plain(Socket::Tokio(stream)), link)) };
+
     // No server name is sent or verified, because the certificate identifies the peer by node ID.
     let nameless = stream.peer_addr()?.ip().into();
     let shaken = TlsConnector::from(Arc::clone(config)).connect(nameless, stream);
     let (stream, session) = tokio::time::timeout(timeout.handshake(), shaken).await??.into_inner();
+
     let there = peer_of(&session).filter(|there| shared.is_of_cluster(*there));
     if there.is_none_or(|there| to.is_some_and(|to| to != there)) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer's certificate belongs to a different node"));
@@ -120,8 +125,11 @@ impl Dialer {
 
     /// Opens a link for the running task. Dropping the future cancels the attempt.
     pub async fn open(&self, to: NodeId, address: &str, kind: LinkKind) -> io::Result<(Stream, OpenLink)> {
-        let (shared, address, mut attempt) = (self.shared.clone(), address.to_owned(), JoinSet::new());
+        let shared = self.shared.clone();
+        let address = address.to_owned();
+        let mut attempt = JoinSet::new();
         attempt.spawn_on(async move { open_link(&shared, to, &address, kind).await }, &self.runtime);
+
         let (mut stream, link) = attempt.join_next().await.expect("one task")??;
         stream.move_to_worker()?;
         Ok((stream, link))
@@ -135,6 +143,7 @@ async fn open_link(shared: &Shared, to: NodeId, address: &str, kind: LinkKind) -
         // Nodes below protocol level `ADDRESSED` do not understand the addressee field.
         view.cluster_id().filter(|_| view.level() >= ADDRESSED)
     };
+
     let opening = async {
         let (mut stream, link) = reach(shared, Some(to), address).await?;
         stream.write_all(&Hello { kind, is_addressed: cluster.is_some() }.encode()).await?;

@@ -122,16 +122,21 @@ impl OpenFanout {
     }
 
     fn served_in(&mut self, times: ServedTimes) {
-        self.fanout.iter_mut().for_each(|fanout| fanout.served_in(times));
+        if let Some(fanout) = &mut self.fanout {
+            fanout.served_in(times);
+        }
     }
 
     fn set_reply(&mut self, index: usize, reply: SubReply) {
         if let Some(place) = self.replies.get_mut(index)
             && place.is_none()
         {
-            if reply.is_err() {
-                self.fanout.iter().for_each(Fanout::hold_back_later_requests);
+            if reply.is_err()
+                && let Some(fanout) = &self.fanout
+            {
+                fanout.hold_back_later_requests();
             }
+
             *place = Some(reply);
             self.missing -= 1;
             if self.missing == 0 {
@@ -165,20 +170,26 @@ impl Links {
             missing: count,
             notify,
         }));
+
         if let Some(timeout) = fanout.early_timeout() {
             let open = Rc::downgrade(&open);
             event_loop::spawn(async move {
                 event_loop::sleep(timeout).await;
                 if let Some(open) = open.upgrade() {
-                    (0..count).for_each(|index| open.borrow_mut().set_reply(index, Err(ForwardError::TimedOut)));
+                    for index in 0..count {
+                        open.borrow_mut().set_reply(index, Err(ForwardError::TimedOut));
+                    }
                 }
             });
         }
+
         if fanout.delay.is_zero() {
             self.send_sub_requests(&fanout, &open, wake, worker);
             open.borrow_mut().sent(fanout);
         } else {
-            let (open, wake, worker) = (open.clone(), wake.clone(), worker.clone());
+            let open = open.clone();
+            let wake = wake.clone();
+            let worker = worker.clone();
             event_loop::spawn(async move {
                 event_loop::sleep(fanout.delay).await;
                 worker.links.send_sub_requests(&fanout, &open, &wake, &worker);
@@ -200,6 +211,7 @@ impl Links {
             notify: notify.clone(),
         }));
         self.link(sub_request.to, worker).send(sub_request, Sender::Fanout(open.clone(), 0), line, false);
+
         poll_fn(|context| {
             notify.attach(context);
             match open.borrow_mut().replies[0].take() {
@@ -305,6 +317,7 @@ impl Link {
             sender.set_reply(Err(ForwardError::Unreachable));
             return;
         }
+
         let mut unsent = self.unsent.borrow_mut();
         let mut open =
             if sub_request.extra_timeout.is_zero() { self.open.borrow_mut() } else { self.patient.borrow_mut() };
@@ -313,11 +326,13 @@ impl Link {
             sender.set_reply(Err(ForwardError::Overloaded));
             return;
         }
+
         let id = request_id(line, follows, self.next_id.get());
         self.next_id.set(self.next_id.get() + 1);
         let before = unsent.len();
         sub_request.header(id).encode_frame(&sub_request.request, &mut unsent);
         self.end.set(self.end.get() + (unsent.len() - before) as u64);
+
         // Allow about one extra second per 64 MiB for transferring a large request.
         let deadline = Instant::now()
             + self.forward_timeout
@@ -333,7 +348,9 @@ impl Link {
             let place = open.iter().position(|sub_request| sub_request.id == id);
             // If no request matches, the reply arrived after its deadline and is dropped.
             if let Some(sub_request) = place.and_then(|place| open.remove(place)) {
-                if let (Some(times), Sender::Fanout(fanout, _)) = (times, &sub_request.sender) {
+                if let Some(times) = times
+                    && let Sender::Fanout(fanout, _) = &sub_request.sender
+                {
                     fanout.borrow_mut().served_in(times);
                 }
                 sub_request.sender.set_reply(reply);
@@ -359,7 +376,9 @@ impl Link {
     /// Extends the deadline of every outstanding request by `time`.
     fn put_off(&self, time: Duration) {
         for queue in [&self.open, &self.patient] {
-            queue.borrow_mut().iter_mut().for_each(|sub_request| sub_request.deadline += time);
+            for sub_request in queue.borrow_mut().iter_mut() {
+                sub_request.deadline += time;
+            }
         }
     }
 
@@ -412,6 +431,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
     let mut input = Frames::default();
     let mut timer = event_loop::Interval::new(DEADLINE_STEP);
     let mut account = BufferCharge::new(worker.shared.core.clients().memory(), 0);
+
     let mut opening = std::pin::pin!(worker.dialer.open(to, address, LinkKind::Data));
     let (mut stream, opened) = loop {
         tokio::select! {
@@ -423,13 +443,16 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
             },
         }
     };
+
     let has_shut_down = || worker.shared.core.view().has_shut_down(to);
     let shut_down = || io::Error::new(io::ErrorKind::ConnectionAborted, "the node has shut down");
     // A stopping node waits only for links that were open before it was marked down.
     if has_shut_down() {
         return Err(shut_down());
     }
-    let (mut has_read, mut sent) = (false, 0);
+
+    let mut has_read = false;
+    let mut sent = 0;
     let traffic = worker.shared.zone_traffic.of(to);
     let mut retirement = StreamRetirement::default();
     loop {
@@ -441,6 +464,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
         } else if link.is_idle() {
             return Ok(());
         }
+
         input.yield_now().await;
         account.set(link.unsent.borrow().capacity() + input.capacity());
         let interest = match link.unsent.borrow().is_empty() || retirement.is_in_progress() {
@@ -453,6 +477,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                     if !input.read(&mut stream, &mut worker.scratch.borrow_mut().input)? {
                         return Err(io::Error::from(io::ErrorKind::ConnectionReset));
                     }
+
                     has_read = true;
                     let mut received = 0;
                     input.each(|frame| {
@@ -480,8 +505,9 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                     // The node will not reply, or not as the primary, so the requests are routed again.
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the node was marked down"));
                 }
+
                 let has_sent = std::mem::replace(&mut sent, link.written.get()) != sent && !link.unsent.borrow().is_empty();
-                if has_sent || std::mem::take(&mut has_read) && input.is_within_frame() {
+                if has_sent || (std::mem::take(&mut has_read) && input.is_within_frame()) {
                     link.put_off(DEADLINE_STEP);
                 }
                 if is_overdue(link, to, worker) {
@@ -543,6 +569,7 @@ fn write_unsent(link: &Link, stream: &mut Stream, traffic: &PeerBytes) -> io::Re
             Err(error) => break Err(error),
         }
     };
+
     consume(&mut unsent, done);
     link.written.set(link.end.get() - unsent.len() as u64 + stream.begun() as u64);
     result

@@ -38,13 +38,15 @@ pub struct RoundMember<'a> {
 impl Round {
     /// Adds a request to the batch. Returns `None` if the batch is full or has already started to run.
     pub fn join(&self, request: &[u8], key: (u16, u64)) -> Option<RoundMember<'_>> {
-        let (mut bytes, mut keys) = (self.bytes.borrow_mut(), self.keys.borrow_mut());
+        let mut bytes = self.bytes.borrow_mut();
+        let mut keys = self.keys.borrow_mut();
         if self.members.get() == 0 {
             bytes.clear();
             keys.clear();
         } else if keys.is_empty() || keys.len() == REQUESTS_MAX {
             return None;
         }
+
         self.members.set(self.members.get() + 1);
         keys.push(key);
         bytes.extend_from_slice(request);

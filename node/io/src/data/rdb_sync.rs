@@ -48,14 +48,17 @@ pub async fn send(stream: &mut Stream, worker: &Rc<Worker>, is_over: impl Fn() -
         )
         .await;
     };
+
     let eof_marker = format!("{:016x}{:016x}{:08x}", random_u64()?, random_u64()?, random_u64()? as u32);
     write(stream, format!("$EOF:{eof_marker}\r\n").as_bytes()).await?;
+
     let before = owners(&worker.shared.core.view());
     let mut export = Export::streamed((0..DATABASES).collect());
     while let Some(batch) = export.next_batch() {
         if is_over() {
             return Ok(());
         }
+
         let replies = request_all(worker, &batch).await;
         if let Err(why) = export.take_replies(replies) {
             return give_up(&why);
@@ -65,6 +68,7 @@ pub async fn send(stream: &mut Stream, worker: &Rc<Worker>, is_over: impl Fn() -
         }
         write(stream, &export.take_bytes()).await?;
     }
+
     let (end, _) = export.finish();
     write(stream, &end).await?;
     write(stream, eof_marker.as_bytes()).await?;

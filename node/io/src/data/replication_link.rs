@@ -35,15 +35,18 @@ pub async fn tend(worker: Rc<Worker>, workers: usize) {
             false => Vec::new(),
         };
         drop(view);
+
         carried.retain(|_, task: &mut Weak<NodeId>| task.strong_count() > 0);
         for node in others.into_iter().filter(|node| worker_of(*node, workers) == worker.index) {
             carried.entry(node).or_insert_with(|| {
-                let (node, worker) = (Rc::new(node), worker.clone());
+                let node = Rc::new(node);
+                let worker = worker.clone();
                 let task = Rc::downgrade(&node);
                 event_loop::spawn(async move { carry(*node, worker).await });
                 task
             });
         }
+
         worker.pulse.next().await;
     }
 }
@@ -87,9 +90,11 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
     let me = shared.core.config().member();
     let process = || shared.core.view().process_of(node);
     let known = process();
+
     let (mut stream, opened) = worker.dialer.open(node, &address, LinkKind::Replication).await?;
     stream.write_all(&ReplicationHello { node: me.node, incarnation: me.incarnation }.encode()).await?;
     let number = link.connect(stream, shared.zone_traffic.of(node));
+
     let mut nothing = [0; 16];
     let mut is_full = false;
     loop {
@@ -123,6 +128,7 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
             }
             () = link.is_full.notified() => is_full = true,
         }
+
         // A writer on another thread may already have found that the stream is broken.
         link.with(number, |_| Ok(()))?;
     }
@@ -140,10 +146,12 @@ async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
     let timeout = worker.shared.failure_timeout();
     sockets::tune_link(stream.stream(), timeout)?;
     let peer = stream.node();
+
     let mut hello = [0; ReplicationHello::BYTES];
     event_loop::timeout(timeout.replication_hello(), stream.read_exact(&mut hello)).await??;
     let ReplicationHello { node, incarnation } = ReplicationHello::decode(hello);
     let from = Member { node: NodeId(node.0), incarnation: Incarnation(incarnation.0) };
+
     let shared = &worker.shared;
     let mut input = Frames::default();
     loop {
@@ -151,11 +159,13 @@ async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
         if worker.is_stopping() || !input.read(stream, &mut worker.scratch.borrow_mut().input)? {
             return Ok(());
         }
+
         shared.still_admits(peer)?;
         input.all(|frames| match shared.core.receive_replication_frames(from, frames) {
             true => Ok(()),
             false => Err(io::Error::from(io::ErrorKind::InvalidData)),
         })?;
+
         shared.replication_links.write_queued(&shared.core);
         worker.flush_replication();
         // Yield to clients. Awaiting a socket that is already ready does not yield, and a full sync keeps it ready for

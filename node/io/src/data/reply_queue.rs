@@ -81,9 +81,16 @@ pub struct Outbox {
 
 impl Default for Outbox {
     fn default() -> Outbox {
-        let (queue, front_written, sealed_bytes, open, forwarded, reply) = Default::default();
-        let forwarded_max = OPEN_FANOUTS_FIRST;
-        Outbox { queue, front_written, sealed_bytes, open, forwarded, forwarded_max, reply, is_cut: false }
+        Outbox {
+            queue: VecDeque::new(),
+            front_written: 0,
+            sealed_bytes: 0,
+            open: 0,
+            forwarded: 0,
+            forwarded_max: OPEN_FANOUTS_FIRST,
+            reply: Vec::new(),
+            is_cut: false,
+        }
     }
 }
 
@@ -151,6 +158,7 @@ impl Outbox {
                 has_changed = true;
             }
         }
+
         // Giving up rewrites the replies.
         if has_changed {
             self.sealed_bytes = self.queue.iter().rev().skip(1).map(OutboxEntry::len).sum();
@@ -269,10 +277,12 @@ impl Outbox {
                     if !is_last {
                         self.sealed_bytes = (self.sealed_bytes + bytes.len()).saturating_sub(before);
                     }
+
                     if !is_settled {
                         held.bytes = bytes;
                         return;
                     }
+
                     worker.shared.core.on_requests_completed(held.take_requests());
                     self.open -= 1;
                     self.queue[index] = OutboxEntry::Bytes(bytes);
@@ -281,6 +291,7 @@ impl Outbox {
                     if !open.borrow().is_complete() {
                         return;
                     }
+
                     let came = open.borrow().held_bytes();
                     let (fanout, replies, notify) = open.borrow_mut().take();
                     let mut bytes = std::mem::take(&mut self.reply);

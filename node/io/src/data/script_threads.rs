@@ -53,8 +53,10 @@ pub fn start(shared: &Arc<Shared>) -> io::Result<()> {
     let parked = Arc::new(ParkedThreads::default());
     let waker = parked.clone();
     shared.core.scripts().on_work(Arc::new(move || waker.wake_one()));
+
     for index in 0..THREADS_MAX {
-        let (shared, parked) = (shared.clone(), parked.clone());
+        let shared = shared.clone();
+        let parked = parked.clone();
         let thread = std::thread::Builder::new().name(format!("script-{index}")).stack_size(STACK_BYTES);
         thread.spawn(move || run(&shared, index, &parked))?;
     }

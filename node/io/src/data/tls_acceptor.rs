@@ -80,6 +80,7 @@ impl ClientAcceptor {
             }
             (Ok(Some(false)), TlsMode::Required) => {
                 counts.refused.fetch_add(1, Relaxed);
+
                 let words = match listener_kind {
                     ListenerKind::Memcached => {
                         let mut header = [0; 24];
@@ -90,6 +91,7 @@ impl ClientAcceptor {
                     }
                     _ => format!("-ERR {TLS_ONLY}: use rediss:// or --tls\r\n").into_bytes(),
                 };
+
                 // Close the connection even if the client does not read the error.
                 let _ = tokio::time::timeout(LEAVE_TIMEOUT, dismiss(stream, &words)).await;
             }
@@ -112,6 +114,7 @@ impl ClientAcceptor {
             self.tls.accept(TcpStream::from_std(stream)?).await
         };
         let shaken = tokio::time::timeout(HANDSHAKE_TIMEOUT, shaken).await.unwrap_or_else(|late| Err(late.into()));
+
         let incoming = shaken.and_then(|encrypted| {
             let (stream, session) = encrypted.into_inner();
             Ok(Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })

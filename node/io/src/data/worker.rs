@@ -151,7 +151,9 @@ impl Worker {
 
     fn stop(&self) {
         self.stopping.set(true);
-        self.connections.borrow().values().for_each(|notify| notify.notify());
+        for notify in self.connections.borrow().values() {
+            notify.notify();
+        }
     }
 }
 
@@ -280,22 +282,29 @@ pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Resu
     let mut pool = Vec::new();
     let mut running = Vec::new();
     let dialer = Dialer::start(shared.clone())?;
+
     let activity: Vec<Arc<Notify>> = (0..count).map(|_| Arc::default()).collect();
     let all = activity.clone();
-    shared.core.on_activity(Arc::new(move || all.iter().for_each(|worker| worker.notify_one())));
+    shared.core.on_activity(Arc::new(move || {
+        for worker in &all {
+            worker.notify_one();
+        }
+    }));
+
     for (index, activity) in activity.into_iter().enumerate() {
         let (arrivals, incoming) = mpsc::unbounded_channel();
         let connections = Arc::new(AtomicUsize::new(0));
         pool.push(WorkerHandle { arrivals, connections: connections.clone() });
-        let (shared, dialer) = (shared.clone(), dialer.clone());
+
+        let shared = shared.clone();
+        let dialer = dialer.clone();
         let builder = std::thread::Builder::new().stack_size(STACK_BYTES);
         let body = move || run(index, count, shared, dialer, incoming, (connections, activity));
         running.push(threads::spawn_by(builder, &format!("worker-{index}"), body)?);
     }
-    Ok((
-        WorkerPool { workers: Arc::new(pool), clients_max, arriving: Arc::default(), reserved: Arc::default() },
-        running,
-    ))
+
+    let pool = WorkerPool { workers: Arc::new(pool), clients_max, arriving: Arc::default(), reserved: Arc::default() };
+    Ok((pool, running))
 }
 
 fn run(
@@ -325,9 +334,11 @@ fn run(
         connections: RefCell::default(),
         next_connection: Cell::new(0),
     });
+
     allocator::enable_cache();
     let shared = worker.shared.clone();
     event_loop::on_receive(Box::new(move || shared.memory.check_burst(&shared.core, &shared.buffers)));
+
     let served = event_loop::block_on(async move {
         event_loop::spawn(replication_link::tend(worker.clone(), count));
         if index == 0 {
@@ -336,8 +347,11 @@ fn run(
         }
         event_loop::spawn(flush_when_due(worker.clone()));
         event_loop::spawn(drive_rounds(worker.clone()));
+
         let mut stop = worker.shared.stop.clone();
-        let (mut iterated_at, mut iterations, mut has_backlog) = (Instant::now(), 0, false);
+        let mut iterated_at = Instant::now();
+        let mut iterations = 0;
+        let mut has_backlog = false;
         loop {
             let next = match worker.shared.core.is_idle() {
                 true => iterated_at + IDLE_PROGRESS_INTERVAL,
@@ -356,6 +370,7 @@ fn run(
                     if worker.shared.core.is_idle() && iterations < IDLE_ITERATIONS_PER_UPKEEP {
                         continue;
                     }
+
                     iterations = 0;
                     has_backlog = worker.shared.core.maintain(index, count);
                     for _ in 1..BACKLOG_STEPS {
@@ -364,6 +379,7 @@ fn run(
                             has_backlog = worker.shared.core.maintain(index, count);
                         }
                     }
+
                     worker.write_replication();
                     worker.pulse.beat_when_due();
                     if !has_backlog {
@@ -376,6 +392,7 @@ fn run(
                 _ = stop.wait_for(|stop| *stop >= StopPhase::Orderly) => break,
             }
         }
+
         worker.stop();
         let ended = async {
             while !worker.connections.borrow().is_empty() || worker.shared.core.has_rounds(index) {
@@ -407,11 +424,15 @@ async fn flush_when_due(worker: Rc<Worker>) {
 
 /// Polls the worker's rounds, and sends their messages and those of script threads.
 async fn drive_rounds(worker: Rc<Worker>) {
-    let (core, due) = (&worker.shared.core, Arc::new(Notify::new()));
+    let core = &worker.shared.core;
+    let due = Arc::new(Notify::new());
     let notify = due.clone();
     core.on_rounds(worker.index, Arc::new(move || notify.notify_one()));
+
     loop {
-        core.poll_rounds(worker.index).into_iter().for_each(|call| worker.links.call(call, &worker));
+        for call in core.poll_rounds(worker.index) {
+            worker.links.call(call, &worker);
+        }
         worker.flush_replication();
         event_loop::consume_budget().await;
         due.notified().await;
@@ -426,6 +447,7 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
             self.0.fetch_sub(1, Ordering::Relaxed);
         }
     }
+
     let counted = Counted(connections.clone());
     let worker = worker.clone();
     // One async block: a nested one would add a call to every poll, and a second copy of its state to the task.
@@ -434,6 +456,7 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
         let register = |incoming| {
             Stream::on_worker(incoming).inspect_err(|error| tracing::warn!("cannot serve a new connection: {error}"))
         };
+
         let listener_kind = if let Arrival::Client(_, kind) = arrival { Some(kind) } else { None };
         match arrival {
             Arrival::Client(incoming, _) | Arrival::Own(incoming) => {
@@ -461,6 +484,7 @@ pub fn admit(incoming: Incoming, listener_kind: ListenerKind, pool: &WorkerPool,
         shared.core.clients().refuse();
         return incoming.refuse(refusal.as_bytes());
     }
+
     // During shutdown, close without an error. Clients retry on another node after a closed connection, but not after
     // an error reply.
     if let Err(SocketRefused::Full(Arrival::Client(incoming, _))) = pool.give(Arrival::Client(incoming, listener_kind))

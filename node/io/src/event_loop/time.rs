@@ -59,7 +59,8 @@ pub fn timeout<T>(time: Duration, future: impl Future<Output = T>) -> impl Futur
 
 /// Runs `future`, and fails with `TimedOut` at `deadline`.
 pub async fn timeout_at<T>(deadline: Instant, future: impl Future<Output = T>) -> io::Result<T> {
-    let (mut future, mut timer) = (pin!(future), sleep_until(deadline));
+    let mut future = pin!(future);
+    let mut timer = sleep_until(deadline);
     poll_fn(|context| match future.as_mut().poll(context) {
         Poll::Ready(value) => Poll::Ready(Ok(value)),
         Poll::Pending => Pin::new(&mut timer).poll(context).map(|()| Err(io::ErrorKind::TimedOut.into())),

@@ -128,7 +128,8 @@ impl ListenerTls {
 
     /// Returns a warning if the current certificate is outside its validity period.
     pub fn validity_warning(&self) -> Option<String> {
-        let (path, why) = (self.settings.cert.display(), invalidity(&self.certificate())?);
+        let path = self.settings.cert.display();
+        let why = invalidity(&self.certificate())?;
         Some(format!("the certificate {path} {why}: clients that verify it will reject this node"))
     }
 
@@ -160,6 +161,7 @@ impl ListenerTls {
             Some(why) => Err(ConfigError::usage(format!("the new certificate {why}"))),
             None => Ok(serving),
         });
+
         let refused = serving.as_ref().err().cloned();
         let before = std::mem::replace(&mut *self.seen.lock(), LastFiles { digest, refused: refused.clone() });
         match serving {
@@ -205,26 +207,31 @@ pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
     let mut timer = tokio::time::interval_at((std::time::Instant::now() + POLL_INTERVAL).into(), POLL_INTERVAL);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut warned = tls.expiry_warning().or_else(|| tls.validity_warning());
+
     loop {
         let is_requested = tokio::select! {
             () = tls.hangup.notified() => true,
             _ = timer.tick() => false,
         };
+
         match tls.reload_if_changed(is_requested) {
             FileCheck::Renewed => {
                 core.set_certificate(tls.certificate());
                 tracing::info!(certificate = %tls.settings.cert.display(), "reloaded the TLS certificate");
             }
             FileCheck::Refused(error) => {
-                let (cert, key) = (tls.settings.cert.display(), tls.settings.key.display());
+                let cert = tls.settings.cert.display();
+                let key = tls.settings.key.display();
                 let why = error.why.map(|why| format!(": {why}")).unwrap_or_default();
                 tracing::warn!(%cert, %key, "{}{why}; keeping the previous certificate", error.message);
             }
             FileCheck::Unchanged if is_requested => tracing::info!("the certificate files are unchanged"),
             FileCheck::Unchanged => {}
         }
+
         let refused = tls.seen.lock().refused.clone();
         core.jobs().record(Job::TlsReload, process::unix_ms(), refused.map_or(Ok(()), |error| Err(error.message)));
+
         let warning = tls.expiry_warning().or_else(|| tls.validity_warning());
         if let Some(text) = warning.as_ref().filter(|_| warning != warned) {
             tracing::warn!("{text}");

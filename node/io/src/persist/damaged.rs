@@ -17,7 +17,8 @@ pub(super) struct DamagedFile {
 impl Store {
     /// Counts the keys of the corrupt files whose partitions are now served without them, and at least one per file.
     pub(super) fn count_damaged_files(&self, metadata: &Metadata) {
-        let (mut pending, owner) = (self.damaged.lock(), metadata.cluster_id.unwrap_or(self.core.config().id));
+        let mut pending = self.damaged.lock();
+        let owner = metadata.cluster_id.unwrap_or(self.core.config().id);
         for (partition, head) in self.dir.take_casualties() {
             let Some(config) = metadata.table.get(partition.index()) else { continue };
             match head {
@@ -29,26 +30,29 @@ impl Store {
         if pending.is_empty() {
             return;
         }
-        let (registry, held) = (metadata.registry(), self.core.savable());
+
+        let registry = metadata.registry();
+        let held = self.core.savable();
         pending.retain(|DamagedFile { partition, generation, keys }| {
             let Some(config) = metadata.table.get(partition.index()) else { return false };
             if !metadata.is_formed() {
                 // A standalone node keeps the part of a file that it could read.
                 let loaded = held.iter().find(|held| held.partition == *partition).map_or(0, |held| held.items);
                 let is_served = config.primary.is_some();
-                self.core
-                    .lost_keys()
-                    .add(LossCause::Unreadable, u64::from(is_served) * keys.saturating_sub(loaded).max(1));
+                let lost = u64::from(is_served) * keys.saturating_sub(loaded).max(1);
+                self.core.lost_keys().add(LossCause::Unreadable, lost);
                 return !is_served;
             }
+
             if !config.is_in_file_of(*generation) {
                 self.core.lost_keys().add(LossCause::Unreadable, (*keys).max(1));
                 return false;
             }
+
             // After a full outage, the metadata may still name a primary that is gone.
             let is_served = config.primary.is_some_and(|primary| registry.is_alive(primary));
             let is_in_sync = config.in_sync.contains(&self.core.config().member());
-            !is_served || !is_in_sync && config.replicas.contains(&self.core.config().id)
+            !is_served || (!is_in_sync && config.replicas.contains(&self.core.config().id))
         });
     }
 }

@@ -244,10 +244,12 @@ impl StoreDir {
 
     /// Lists the partition's file as missing, damaged or unreadable, depending on `error`.
     fn note_failure(&self, partition: PartitionId, error: &io::Error) {
-        let (path, mut state) = (self.path(partition), self.state.lock());
+        let path = self.path(partition);
+        let mut state = self.state.lock();
         let is_known = state.unreadable.contains_key(&partition);
         state.files.remove(&partition);
         state.unreadable.remove(&partition);
+
         if is_corrupt(error) {
             state.damaged.insert(partition);
             drop(state);
@@ -457,7 +459,8 @@ impl StoreDir {
                 state.unlist(partition);
             }
             None => {
-                let (discards, discards_of_all) = (std::mem::take(&mut state.discards), state.discards_of_all + 1);
+                let discards = std::mem::take(&mut state.discards);
+                let discards_of_all = state.discards_of_all + 1;
                 *state = StoreDirState { discards, discards_of_all, ..StoreDirState::default() };
             }
         }
@@ -494,6 +497,7 @@ impl StoreDir {
                     })
                 }
             };
+
             self.is_unsynced.fetch_or(removed.is_ok(), Relaxed);
             if let Err(error) = unless_missing(removed) {
                 self.state.lock().forgotten.insert(partition);

@@ -75,7 +75,9 @@ impl EmptyRecords {
         match bytes.map(|bytes| serde_json::from_slice::<Vec<EmptyRecord>>(&bytes)) {
             Some(Ok(records)) => {
                 let mut state = self.state.lock();
-                records.into_iter().for_each(|record| _ = state.records.entry(record.partition).or_insert(record));
+                for record in records {
+                    state.records.entry(record.partition).or_insert(record);
+                }
             }
             Some(Err(error)) => tracing::error!("ignoring {}, which is corrupt: {error}", self.path.display()),
             None => {}

@@ -168,6 +168,7 @@ impl PartitionWriter {
         if let Some(mut seals) = self.seals.take() {
             self.write(&seals.seal(&encode_position(position), true)?)?;
         }
+
         let mut foot = vec![0; 4];
         for number in [position.term, position.seq, self.bytes] {
             foot.extend_from_slice(&number.to_le_bytes());
@@ -175,6 +176,7 @@ impl PartitionWriter {
         let sum = crc32fast::hash(&foot);
         foot.extend_from_slice(&sum.to_le_bytes());
         foot.extend_from_slice(LAST);
+
         self.file.write_all(&foot)?;
         self.file.flush()?;
         let Summed { file, sum, bytes } = self.file.get_ref();
@@ -202,12 +204,14 @@ fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::
     if length > bytes_max {
         return Err(damaged("invalid frame length"));
     }
+
     file.read_exact(&mut word)?;
     body.clear();
     // Grow the buffer as data is read, so that a corrupt length cannot cause a large allocation.
     if file.take(u64::from(length)).read_to_end(body)? < length as usize {
         return Err(damaged("unexpected end of file"));
     }
+
     match crc32fast::hash(body) == u32::from_le_bytes(word) {
         true => Ok(true),
         false => Err(damaged("frame checksum mismatch")),
@@ -281,13 +285,17 @@ pub fn read_from(
     let mut file = BufReader::with_capacity(1 << 18, disk.open(path)?);
     let (head, head_bytes) = read_head(&mut file)?;
     let mut seals = frames(key, &head, &head_bytes)?;
-    let (mut bytes, mut frame, mut is_ended) = (0, Vec::new(), seals.is_none());
+
+    let mut bytes = 0;
+    let mut frame = Vec::new();
+    let mut is_ended = seals.is_none();
     while read_framed(&mut file, FRAME_BYTES_MAX, &mut frame)? {
         bytes += frame.len() as u64;
         let Some(seals) = &mut seals else {
             show(&head, &frame);
             continue;
         };
+
         let is_last = bytes == known.bytes;
         let text = seals.open(&mut frame, is_last)?;
         match is_last {
@@ -295,6 +303,7 @@ pub fn read_from(
             false => show(&head, text),
         }
     }
+
     match bytes == known.bytes && is_ended {
         true => Ok(()),
         false => Err(damaged("part of the file is missing")),

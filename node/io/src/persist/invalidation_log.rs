@@ -51,8 +51,15 @@ struct InvalidationFile {
 
 impl InvalidationLog {
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path, key: Option<SecretKey>) -> InvalidationLog {
-        let (open, tail, failure, is_unsynced) = Default::default();
-        InvalidationLog { disk, path: data_dir.join("marks.log"), key, open, tail, failure, is_unsynced }
+        InvalidationLog {
+            disk,
+            path: data_dir.join("marks.log"),
+            key,
+            open: Mutex::default(),
+            tail: Mutex::default(),
+            failure: Mutex::default(),
+            is_unsynced: AtomicBool::new(false),
+        }
     }
 
     /// Returns all records, or `None` if the file is missing, empty or corrupt. Fails if it cannot be read.
@@ -114,6 +121,7 @@ impl InvalidationLog {
         file.write_all(FIRST)?;
         let mut bytes = self.write(&mut file, all)?;
         file.sync()?;
+
         let mut open = self.open.lock();
         // The log was ended during the rewrite, so the new file may lack records.
         let Some(tail) = self.tail.lock().take() else { return self.disk.remove_file(&fresh) };
@@ -121,6 +129,7 @@ impl InvalidationLog {
             bytes += self.write(&mut file, &record)?;
             self.is_unsynced.store(true, Relaxed);
         }
+
         self.disk.rename(&fresh, &self.path)?;
         *open = Some(InvalidationFile { file, bytes, bytes_max: bytes * 2 + BYTES_MAX });
         *self.failure.lock() = None;
@@ -135,7 +144,10 @@ impl InvalidationLog {
 
     pub fn add(&self, record: &[u8]) {
         let mut open = self.open.lock();
-        self.tail.lock().iter_mut().for_each(|tail| tail.push(record.to_vec()));
+        if let Some(tail) = &mut *self.tail.lock() {
+            tail.push(record.to_vec());
+        }
+
         let Some(InvalidationFile { file, bytes, .. }) = &mut *open else { return };
         match self.write(file, record) {
             Ok(length) => {
@@ -153,6 +165,7 @@ impl InvalidationLog {
         let sealed = self.key.as_ref().map(|key| key.seal(record)).transpose()?;
         let record = sealed.as_deref().unwrap_or(record);
         let length = u32::try_from(record.len()).map_err(io::Error::other)?;
+
         let mut bytes = Vec::with_capacity(record.len() + 8);
         bytes.extend_from_slice(&length.to_le_bytes());
         bytes.extend_from_slice(&crc32fast::hash(record).to_le_bytes());
@@ -182,7 +195,9 @@ impl InvalidationLog {
 
     fn remove(&self, failure: Option<String>) -> io::Result<()> {
         let mut open = self.open.lock();
-        (*open, *self.tail.lock()) = (None, None);
+        *open = None;
+        *self.tail.lock() = None;
+
         let removed = unless_missing(self.disk.remove_file(&self.path).and_then(|()| self.sync_dir()));
         *self.failure.lock() = failure.or(removed.as_ref().err().map(io::Error::to_string));
         removed.map(drop)

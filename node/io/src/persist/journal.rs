@@ -104,6 +104,7 @@ impl Store {
         add(&mut queue);
         let was_empty = std::mem::replace(&mut queue.newest, self.core.replication().disk_writes.queue()) == 0;
         drop(queue);
+
         if let Some(wake) = self.journal.wake.get().filter(|_| was_empty) {
             wake();
         }
@@ -127,8 +128,13 @@ impl Store {
             // `check` reports a failure.
             (true, Some(_)) => _ = self.invalidations.end(),
             (true, None) => self.invalidations.abandon("the disk is too slow"),
-            (false, _) => records.iter().for_each(|record| self.invalidations.add(record)),
+            (false, _) => {
+                for record in &records {
+                    self.invalidations.add(record);
+                }
+            }
         }
+
         let result = renamed.and(recorded).and(removed).and(self.invalidations.check());
         self.core.replication().disk_writes.finish(newest, result.is_ok());
         match (std::mem::replace(&mut *is_failing, result.is_err()), result) {

@@ -51,7 +51,10 @@ impl Last {
     pub fn into_earlier(mut self, is_held: impl Fn(PartitionId) -> bool) -> Vec<Last> {
         let mut all = std::mem::take(&mut self.earlier);
         all.push(self);
-        all.iter_mut().for_each(|last| last.partitions.retain(|entry| !is_held(entry.partition)));
+
+        for last in &mut all {
+            last.partitions.retain(|entry| !is_held(entry.partition));
+        }
         all.retain(|last| !last.partitions.is_empty());
         all
     }

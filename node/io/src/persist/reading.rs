@@ -25,11 +25,16 @@ impl Store {
         if due.is_empty() {
             return;
         }
+
         if !metadata.is_formed() {
             let complete = self.complete_standalone(metadata);
-            due.iter_mut().for_each(|(partition, recovery)| recovery.is_complete = complete.contains(partition));
+            for (partition, recovery) in &mut due {
+                recovery.is_complete = complete.contains(partition);
+            }
         }
-        let (begun, next) = (Instant::now(), AtomicUsize::new(0));
+
+        let begun = Instant::now();
+        let next = AtomicUsize::new(0);
         let all_omissions = Mutex::new(BTreeSet::new());
         self.in_parallel(due.len(), || {
             while let Some((partition, recovery)) = due.get(next.fetch_add(1, Relaxed)) {
@@ -100,13 +105,18 @@ impl Store {
         if due.is_empty() {
             return;
         }
-        let (files, rules) = (self.dir.files(), self.rules(metadata));
+
+        let files = self.dir.files();
+        let rules = self.rules(metadata);
         let rules = rules.filter(|rules| !rules.has_off && !rules.has_unlogged);
         let has_all = |known: &&FileSummary| {
             let is_by = |rules: &DiskRules| known.head.rules == rules.sum && (known.head.is_final || !rules.has_stop);
             rules.as_ref().is_some_and(is_by) && self.dir.flushed(known.head.partition).is_empty()
         };
-        let (begun, next, returned) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));
+
+        let begun = Instant::now();
+        let next = AtomicUsize::new(0);
+        let returned = AtomicUsize::new(0);
         self.in_parallel(due.len(), || {
             while let Some(partition) = due.get(next.fetch_add(1, Relaxed)).filter(|_| self.core.may_return_more()) {
                 let known = files.get(partition).filter(|_| {
@@ -118,6 +128,7 @@ impl Store {
                     self.counts.errors.fetch_add(u64::from(read.is_err()), Relaxed);
                     is_of_use && read.is_ok()
                 });
+
                 let as_of = known.filter(has_all).map(|known| known.position).filter(|position| position.seq > 0);
                 if as_of.is_some() {
                     // The partition now equals its file, so loading it does not count as a change.
@@ -127,6 +138,7 @@ impl Store {
                 returned.fetch_add(usize::from(known.is_some()), Relaxed);
             }
         });
+
         let returned = returned.into_inner();
         self.counts.partitions_read.fetch_add(returned as u64, Relaxed);
         if returned > 0 {

@@ -71,7 +71,8 @@ impl SecretKey {
 
     /// Encrypts a standalone message. Returns a random nonce followed by the ciphertext.
     pub fn seal(&self, text: &[u8]) -> io::Result<Vec<u8>> {
-        let (mut sealed, key) = (text.to_vec(), RandomizedNonceKey::new(&AES_256_GCM, &self.0).map_err(failed)?);
+        let mut sealed = text.to_vec();
+        let key = RandomizedNonceKey::new(&AES_256_GCM, &self.0).map_err(failed)?;
         let nonce = key.seal_in_place_append_tag(Aad::empty(), &mut sealed).map_err(failed)?;
         Ok([&nonce.as_ref()[..], &sealed].concat())
     }
@@ -131,7 +132,8 @@ impl SealedFrames {
     }
 
     pub fn seal(&mut self, frame: &[u8], is_last: bool) -> io::Result<Vec<u8>> {
-        let (nonce, mut sealed) = (self.nonce(is_last)?, frame.to_vec());
+        let nonce = self.nonce(is_last)?;
+        let mut sealed = frame.to_vec();
         self.key.seal_in_place_append_tag(nonce, Aad::from(&self.head), &mut sealed).map_err(failed)?;
         Ok(sealed)
     }
@@ -162,11 +164,13 @@ pub fn data_key(
         None if is_encrypted => return Err(format!("the files are encrypted, but {} is missing", path.display())),
         None => None,
     };
+
     let Some(current) = masters.first() else {
         let sealed =
             |file: KeysFile| format!("the files are encrypted with key {}; pass it with --persist-key", file.name);
         return before.map_or(Ok(None), |file| Err(sealed(file)));
     };
+
     let key = match &before {
         Some(file) => {
             let opened = masters.iter().find_map(|master| SecretKey::of(&master.open(&from_hex(&file.data_key)?)?));
@@ -177,6 +181,7 @@ pub fn data_key(
         }
         None => SecretKey(random()),
     };
+
     if before.is_none_or(|file| file.name != current.name()) {
         let data_key = to_hex(&current.seal(&key.0).map_err(failed)?);
         let file = KeysFile { format: FORMAT, name: current.name(), data_key };
@@ -196,6 +201,7 @@ pub fn kept_key(dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, 
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed(error)),
     };
+
     let open = |master: &SecretKey| SecretKey::of(&master.open(&from_hex(&file.data_key)?)?);
     let given = masters.iter().map(SecretKey::name).collect::<Vec<_>>().join(", ");
     let key = masters.iter().find_map(open).ok_or_else(|| match given.is_empty() {

@@ -85,14 +85,18 @@ impl Store {
             let Some(operation) = metadata.operations.get(&id) else { return };
             let Some(snapshot) = &operation.snapshot else { return };
             let dir = Path::new(&snapshot.dir);
+
             match operation.state {
                 OperationState::Running => {
-                    self.take_snapshot(&metadata, &mut memory, &is_wanted).into_iter().flatten().for_each(report);
+                    for step in self.take_snapshot(&metadata, &mut memory, &is_wanted).unwrap_or_default() {
+                        report(step);
+                    }
                 }
                 OperationState::Paused => {}
                 OperationState::Done => self.remove_older(&metadata, dir),
                 OperationState::Cancelling | OperationState::Cancelled | OperationState::Failed => remove(dir),
             }
+
             if operation.state.is_over() {
                 return;
             }
@@ -109,14 +113,19 @@ impl Store {
         is_wanted: &dyn Fn() -> bool,
     ) -> Option<Vec<OperationStep>> {
         let (operation, snapshot) = in_progress(metadata)?;
-        let (me, now) = (self.core.config().member(), process::monotonic());
+        let me = self.core.config().member();
+        let now = process::monotonic();
         if now < memory.not_before || self.locked.is_some() {
             return None;
         }
+
         let should_continue = || !self.is_ending.load(Relaxed) && is_wanted();
-        let (dir, name) = (Path::new(&snapshot.dir), &*metadata.nodes.get(&me.node)?.name);
+        let dir = Path::new(&snapshot.dir);
+        let name = &*metadata.nodes.get(&me.node)?.name;
         let target = RunningSnapshot { metadata, operation, snapshot, dir, name, should_continue: &should_continue };
-        let (mut steps, mut files) = (Vec::new(), Vec::new());
+
+        let mut steps = Vec::new();
+        let mut files = Vec::new();
         let mut done = self.write_missing(&target, memory, &mut files);
         if !files.is_empty() {
             done = done.and(File::open(dir.join(name)).and_then(|own| own.sync_all()));
@@ -125,7 +134,9 @@ impl Store {
             done = target.write_manifest(me.node);
             steps.extend(done.is_ok().then_some(OperationStep::ManifestWritten(me.node)));
         }
-        let (own, held) = (format!("{name}: "), operation.held.as_deref());
+
+        let own = format!("{name}: ");
+        let held = operation.held.as_deref();
         match done {
             Err(error) => {
                 memory.not_before = now + AGAIN_AFTER;
@@ -148,12 +159,15 @@ impl Store {
         memory: &mut SnapshotState,
         files: &mut Vec<SnapshotFile>,
     ) -> io::Result<()> {
-        let (begun, me, table) = (Instant::now(), self.core.config().member(), &target.metadata.table);
+        let begun = Instant::now();
+        let me = self.core.config().member();
+        let table = &target.metadata.table;
         let is_own = |number: &PartitionId| table[number.index()].primary == Some(me);
         let due: Vec<PartitionId> = missing(target.metadata, target.snapshot).filter(is_own).collect();
         if due.is_empty() {
             return Ok(());
         }
+
         let savable: BTreeMap<PartitionId, Savable> =
             self.core.savable().into_iter().map(|of| (of.partition, of)).cold_collect();
         // Skip partitions that are not savable yet, because this node is only about to start serving them.
@@ -175,13 +189,17 @@ impl Store {
 
     /// Writes one partition to the snapshot. Returns `None` if the write was abandoned and must be retried.
     fn write_part(&self, target: &RunningSnapshot<'_>, part: &Savable) -> io::Result<Option<SnapshotFile>> {
-        let (own, number, me) = (target.dir.join(target.name), part.partition, self.core.config().member());
+        let own = target.dir.join(target.name);
+        let number = part.partition;
+        let me = self.core.config().member();
+
         create_dirs(target.dir, &own)?;
         require_free_space_in(&own, part.bytes)?;
         let key = self.dir.key();
         if let Some((_, keys_file)) = &key {
             copy_key(keys_file, &own)?;
         }
+
         let Some(mut saving) = self.core.begin_saving_all(number) else { return Ok(None) };
         let mut head = self.head_of(target.metadata, number, 0, false);
         head.salt = key.as_ref().map(|_| SecretKey::salt());
@@ -197,6 +215,7 @@ impl Store {
                 position.map(|position| Ok((position, process::unix_ms(), writer.finish(position)?))).transpose()
             });
         self.core.end_saving(&saving);
+
         if !matches!(written, Ok(Some(_))) {
             // The temporary file may already have been removed with the directory.
             let _ = fs::remove_file(&fresh);
@@ -204,9 +223,12 @@ impl Store {
         let Some((Position { term, seq }, at_unix_ms, WrittenTotals { bytes, crc32 })) = written? else {
             return Ok(None);
         };
+
         let file_name = format!("{:05}.part", number.0);
         fs::rename(&fresh, own.join(&file_name))?;
-        let (path, entries) = (format!("{}/{file_name}", target.name), part.items);
+
+        let path = format!("{}/{file_name}", target.name);
+        let entries = part.items;
         let Member { node, incarnation } = me;
         Ok(Some(SnapshotFile {
             partition: number,
@@ -229,6 +251,7 @@ impl Store {
         if new.parent() != Some(dir) {
             return;
         }
+
         let cluster = metadata.cluster_id.unwrap_or(self.core.config().id);
         let whole = list(dir).unwrap_or_default().into_iter().filter(|of| of.manifest.cluster == cluster);
         // `list` returns the newest snapshot first.
@@ -244,14 +267,18 @@ impl Store {
         if let Some(why) = &self.locked {
             return Err(failed(ErrorCode::Conflict, format!("the node cannot decrypt its persisted data: {why}")));
         }
-        let (path, probe) = (Path::new(dir), Path::new(dir).join(format!(".dcache-{node}")));
+
+        let path = Path::new(dir);
         if !path.is_dir() {
             return Err(failed(ErrorCode::NotFound, missing_dir(path).to_string()));
         }
+
         // A killed process may have left its probe directory behind.
+        let probe = path.join(format!(".dcache-{node}"));
         let _ = fs::remove_dir(&probe);
         let tried = DirBuilder::new().mode(0o700).create(&probe).and_then(|()| fs::remove_dir(&probe));
         tried.map_err(|error| failed(ErrorCode::Conflict, format!("cannot write to directory {dir}: {error}")))?;
+
         let bytes = self.core.partition_stats().memory_bytes.iter().sum();
         require_free_space_in(path, bytes).map_err(|error| failed(ErrorCode::Limit, format!("{dir}: {error}")))
     }

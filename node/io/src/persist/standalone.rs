@@ -54,6 +54,7 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
     let file = file.filter(|file| Some(file.written_by) == before);
     let served_by: BTreeMap<PartitionId, Incarnation> =
         file.into_iter().flat_map(|file| file.partitions).cold_collect();
+
     let member = store.core.config().member();
     let stored = store.stored().into_iter();
     for file in stored.filter(|file| matches!(file.state, FileState::Intact | FileState::Unreadable)) {
@@ -61,7 +62,8 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
             let incarnation = served_by.get(&file.partition).copied().or(before).unwrap_or_default();
             config.in_sync = vec![Member { node: member.node, incarnation }];
             // Completeness is decided when the file is read, because it may be unreadable now.
-            (config.primary, config.disk_recovery) = (None, Some(DiskRecovery { member, is_complete: false }));
+            config.primary = None;
+            config.disk_recovery = Some(DiskRecovery { member, is_complete: false });
         }
     }
     store.record_all_unserved(metadata);
@@ -100,6 +102,7 @@ impl Store {
         let waiting = configs.filter(|(number, config)| config.disk_recovery.is_some() && !serving.contains(number));
         let partitions: Vec<_> =
             waiting.filter_map(|(number, config)| Some((number, config.in_sync.first()?.incarnation))).collect();
+
         let path = self.data_dir.join(UNSERVED_FILE);
         if !partitions.is_empty() {
             let file = UnservedFile { written_by: self.core.config().incarnation, partitions };

@@ -57,7 +57,8 @@ pub(super) fn unlock(
 impl Store {
     /// Returns the reason why some or all files cannot be read, if so.
     pub fn unreadable(&self) -> Option<String> {
-        let (files, is_unlockable) = (self.dir.unreadable(), self.is_unlockable.load(Relaxed));
+        let files = self.dir.unreadable();
+        let is_unlockable = self.is_unlockable.load(Relaxed);
         match (&self.locked, files.values().next()) {
             (Some(why), _) if is_unlockable => Some(format!("{why}; this has been fixed, so restart the node")),
             (Some(why), _) => Some(why.clone()),
@@ -71,9 +72,9 @@ impl Store {
         let mut partitions: BTreeSet<PartitionId> = self.dir.unreadable().into_keys().collect();
         if self.locked.is_some() {
             partitions.extend(self.dir.files().into_keys());
-            self.dir.last().iter().flat_map(|last| last.entries()).for_each(|(_, entry)| {
-                partitions.insert(entry.partition);
-            });
+            if let Some(last) = self.dir.last() {
+                partitions.extend(last.entries().map(|(_, entry)| entry.partition));
+            }
         }
         partitions
     }
@@ -81,12 +82,14 @@ impl Store {
     /// Tries the key and the unreadable files again, at most once per [`RETRY_INTERVAL`].
     pub(super) fn retry_unreadable(&self) {
         {
-            let (now, mut due) = (self.monotonic(), self.retry_at.lock());
+            let now = self.monotonic();
+            let mut due = self.retry_at.lock();
             if now < *due {
                 return;
             }
             *due = now + RETRY_INTERVAL;
         }
+
         if self.locked.is_some() {
             if !self.is_unlockable.load(Relaxed) {
                 let unlocked = unlock(&self.disk, &self.data_dir, &self.dir, &self.empty, &self.keys);
@@ -94,6 +97,7 @@ impl Store {
             }
             return;
         }
+
         for partition in self.dir.unreadable().into_keys() {
             if let Some(known) = self.dir.retry(partition) {
                 tracing::info!("the file of partition {} is readable again", partition.0);
@@ -108,12 +112,13 @@ impl Store {
         if !self.is_unlockable.load(Relaxed) {
             return false;
         }
+
         let held: Vec<Savable> = self.core.savable().into_iter().filter(|held| held.items > 0).collect();
         let is_shared =
             |held: &Savable| metadata.table.get(held.partition.index()).is_some_and(|c| c.in_sync.len() > 1);
         // The other holders could be restarting too, so a node with keys takes that risk only if it is waited for.
         let is_awaited = || lost(metadata).any(|(_, config)| config.replicas.contains(&self.core.config().id));
-        held.is_empty() || held.iter().all(is_shared) && is_awaited()
+        held.is_empty() || (held.iter().all(is_shared) && is_awaited())
     }
 
     /// Deletes the files that cannot be read, which are all files if the store is locked. Returns the number of
@@ -129,9 +134,12 @@ impl Store {
                 unless_missing(self.disk.remove_file(&self.data_dir.join(name)))?;
             }
         } else {
-            partitions.iter().for_each(|partition| self.dir.forget(Some(*partition)));
+            for partition in &partitions {
+                self.dir.forget(Some(*partition));
+            }
             self.dir.remove_forgotten()?;
         }
+
         tracing::warn!(partitions = partitions.len(), "discarded the unreadable files at an operator's request");
         Ok(partitions.len())
     }

@@ -68,8 +68,8 @@ impl Store {
     /// Returns whether a file must be replaced because of its invalidation time, although its partition is unchanged.
     fn needs_new_date(&self, written: &WrittenFiles, head: &FileHead) -> bool {
         self.core.is_file_expiring(head.partition, head.logical_time)
-            || written.backdated.contains(&head.partition)
-                && head.logical_time < self.core.file_invalidation_time(head.partition)
+            || (written.backdated.contains(&head.partition)
+                && head.logical_time < self.core.file_invalidation_time(head.partition))
     }
 
     /// Builds the header for a new partition file. `rules` is the checksum of the persistence rules that select its
@@ -98,13 +98,15 @@ impl Store {
         if !metadata.is_formed() || is_broken(Rule::FlushesAreRecorded) {
             return;
         }
+
         let record = |partition: PartitionId| {
             let generation = metadata.table.get(partition.index())?.generation;
             let mut record = EmptyRecord::new(partition, generation, self.core.last_position(partition)?);
             record.is_partly_flushed = is_partial;
             Some(record)
         };
-        self.empty.update(&(0..metadata.partitions).map(PartitionId).filter_map(record).collect::<Vec<_>>(), &[]);
+        let records: Vec<_> = (0..metadata.partitions).map(PartitionId).filter_map(record).collect();
+        self.empty.update(&records, &[]);
     }
 
     /// Records the partitions that have neither keys nor a file, and marks earlier records as refilled.
@@ -115,8 +117,11 @@ impl Store {
         if !metadata.is_formed() || is_broken(Rule::FlushesAreRecorded) {
             return;
         }
-        let (files, before) = (self.dir.files(), std::mem::take(&mut written.empty));
-        let (mut records, mut refilled) = (Vec::new(), Vec::new());
+
+        let files = self.dir.files();
+        let before = std::mem::take(&mut written.empty);
+        let mut records = Vec::new();
+        let mut refilled = Vec::new();
         for Savable { partition, position, items, .. } in all {
             let Some(config) = metadata.table.get(partition.index()) else { continue };
             if *items > 0 || files.contains_key(partition) {
@@ -128,6 +133,7 @@ impl Store {
                 written.empty.insert(*partition, record);
             }
         }
+
         self.empty.update(&records, &refilled);
         self.write_journal();
     }
@@ -138,6 +144,7 @@ impl Store {
         let result = load()?;
         written.not_before = Duration::ZERO;
         drop(written);
+
         self.write_due(metadata);
         let files = self.dir.files();
         let is_saved = self.core.savable().iter().all(|held| held.items == 0 || files.contains_key(&held.partition));
@@ -300,7 +307,8 @@ impl Store {
         rate: u64,
         should_continue: &dyn Fn() -> bool,
     ) -> io::Result<Option<Position>> {
-        let (begun, mut frame) = (Instant::now(), Vec::new());
+        let begun = Instant::now();
+        let mut frame = Vec::new();
         loop {
             frame.clear();
             let saved = self.core.save_on(saving, &mut frame);
@@ -342,6 +350,7 @@ impl Store {
             self.drop_if_turned_off(metadata);
         }
         self.write_journal();
+
         let mut written = self.writing.lock();
         // The caller's metadata can lag behind the view, which decided whether requests were served.
         let view = self.core.view();
@@ -351,7 +360,10 @@ impl Store {
         }
 
         let Some(rules) = self.rules(metadata).filter(|_| !timeout.is_zero()) else { return self.dir.sweep() };
-        let (begun, mut all, next) = (Instant::now(), self.core.savable(), AtomicUsize::new(0));
+
+        let begun = Instant::now();
+        let mut all = self.core.savable();
+        let next = AtomicUsize::new(0);
         if !metadata.is_formed() {
             // A partition that is listed as unserved must keep its file, even if its recovery has just committed.
             all.retain(|held| metadata.table.get(held.partition.index()).is_some_and(|it| it.disk_recovery.is_none()));
@@ -376,7 +388,8 @@ impl Store {
             while let Some(held @ Savable { partition, position: done, items, .. }) =
                 all.get(next.fetch_add(1, Relaxed))
             {
-                let (known, position) = (files.get(partition), self.core.last_position(*partition));
+                let known = files.get(partition);
+                let position = self.core.last_position(*partition);
                 let config = &metadata.table[partition.index()];
                 let generation = config.generation;
                 let is_same = |known: &FileSummary| {
@@ -389,12 +402,14 @@ impl Store {
                         && !written.changed.contains(partition)
                         && !self.needs_new_date(&written, &known.head)
                 };
+
                 // A replica is not empty if its log has entries that are not applied yet. Those are written too.
                 // An existing file is replaced and not deleted: if the process is killed before it writes `last.json`,
                 // only that file rules out the older files of other nodes.
                 let is_empty = *items == 0
                     && position.is_some_and(|position| position.seq == done.seq)
                     && (known.is_none() || !config.is_replicated() || is_broken(Rule::EmptiedFilesAreReplaced));
+
                 if let Some(Position { term, seq }) = position.filter(|_| is_empty || known.is_some_and(is_same)) {
                     let partition = *partition;
                     if is_empty {
@@ -403,6 +418,7 @@ impl Store {
                     as_before.lock().push(LastPartition { partition, generation, term, seq, is_empty });
                     continue;
                 }
+
                 match self.write(metadata, *held, &rules, Some(begun + timeout)) {
                     Ok(true) => {}
                     Ok(false) if begun.elapsed() >= timeout => {
@@ -423,6 +439,7 @@ impl Store {
         let before = self.dir.last().filter(|_| !is_broken(Rule::ShutdownRecordsAreKept));
         let earlier = before.map(|last| last.into_earlier(|partition| held.contains(&partition))).unwrap_or_default();
         let last = Last { written_by, written_unix_ms: self.unix_ms(), partitions, earlier };
+
         self.write_journal();
         self.invalidations.sync();
         let recorded = self.dir.write_last(&last);

@@ -51,7 +51,8 @@ impl Host {
     }
 
     fn stolen_share(&self) -> Option<f64> {
-        let (mut stolen, now) = (self.stolen.lock(), process::monotonic());
+        let mut stolen = self.stolen.lock();
+        let now = process::monotonic();
         if now.saturating_sub(stolen.since) >= STOLEN_OVER {
             let ticks = os::machine_ticks();
             let share = stolen.ticks.zip(ticks).and_then(|(before, after)| share_between(before, after));

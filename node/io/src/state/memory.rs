@@ -105,18 +105,24 @@ struct Deduction {
 impl Monitor {
     /// Samples the process's memory and adjusts the engine's limit. Runs until the process exits.
     pub fn watch(&self, core: &Node, buffers: &Buffers) {
-        let (mut heap, mut is_settled, mut engine_before) = (Heap::new(core.memory().1), false, u64::MAX);
+        let mut heap = Heap::new(core.memory().1);
+        let mut is_settled = false;
+        let mut engine_before = u64::MAX;
+
         loop {
             std::thread::sleep(if core.is_idle() && is_settled && !buffers.is_full() {
                 IDLE_POLL_INTERVAL
             } else {
                 POLL_INTERVAL
             });
-            let (resident @ (taken, _), (engine, limit)) = (os::anonymous_and_file_bytes(), core.memory());
+
+            let resident @ (taken, _) = os::anonymous_and_file_bytes();
+            let (engine, limit) = core.memory();
             let mut deduction = self.0.lock();
             deduction.excess.observe(taken, engine, limit);
             deduction.burst = deduction.burst.saturating_sub(RESTORED_BYTES_MAX.min(limit / RESTORED_PART));
             deduction.update(core, buffers, resident);
+
             let unexplained = deduction.excess.reported.saturating_sub(buffers.held());
             // A node that loads its files counts as idle.
             is_settled = std::mem::replace(&mut engine_before, engine) == engine && deduction.bytes == 0;
@@ -227,17 +233,19 @@ impl Deduction {
         let burst = burst_of((taken, code), engine, buffers.held(), limit).max(self.burst);
         // Below half the limit, a deduction could only reject the large value that is arriving.
         self.burst = if engine + self.bytes > limit / 2 { burst } else { 0 };
+
         let bytes = self.excess.reported.min(outside_max(buffers.held(), limit)).max(self.burst);
         // Set the value even if it is unchanged, because the call also returns the pages that entries have freed to the
         // system.
         if std::mem::replace(&mut self.bytes, bytes) > 0 || bytes > 0 {
             core.set_outside_bytes(bytes);
         }
+
         // Much of the mapped code has run only once, for example during startup.
         let spare = spare_bytes((taken, code), limit);
-        let is_in_the_way =
-            code > CODE_BYTES + HEADROOM_BYTES && spare < CODE_BYTES || code > CODE_BYTES && spare < HEADROOM_BYTES / 2;
-        let is_in_the_way = is_in_the_way || (are_clients_greedy(core, buffers) && spare < 2 * HEADROOM_BYTES);
+        let is_in_the_way = (code > CODE_BYTES + HEADROOM_BYTES && spare < CODE_BYTES)
+            || (code > CODE_BYTES && spare < HEADROOM_BYTES / 2)
+            || (are_clients_greedy(core, buffers) && spare < 2 * HEADROOM_BYTES);
 
         if is_in_the_way && self.unmapped_at.is_none_or(|at| at.elapsed() > UNMAP_INTERVAL) {
             os::unmap_code();

@@ -18,7 +18,8 @@ pub const NOT_KNOWN: &str = "dcache is still loading its users. Try again in a m
 /// Returns `true` if the client is on another machine. A local client that connects to one of this machine's addresses
 /// uses that same address as its source.
 pub fn is_remote(remote: SocketAddr, local: SocketAddr) -> bool {
-    let (remote, local) = (remote.ip().to_canonical(), local.ip().to_canonical());
+    let remote = remote.ip().to_canonical();
+    let local = local.ip().to_canonical();
     !remote.is_loopback() && remote != local
 }
 

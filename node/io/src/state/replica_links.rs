@@ -71,6 +71,7 @@ impl ReplicationLink {
             self.queue.clear();
             return 0;
         };
+
         loop {
             if *sent == unsent.len() {
                 empty(unsent);
@@ -80,6 +81,7 @@ impl ReplicationLink {
                     return 0;
                 }
             }
+
             match connected.try_write(&unsent[*sent..]) {
                 Ok(length) => {
                     *sent += length;

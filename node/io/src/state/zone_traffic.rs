@@ -41,8 +41,10 @@ pub(crate) struct PeerBytes {
 impl ZoneTraffic {
     /// Returns the bytes of each flow since the node started.
     pub fn totals(&self, core: &Node) -> BTreeMap<Flow, u64> {
-        let (view, mut totals) = (core.view(), self.totals.lock());
+        let view = core.view();
+        let mut totals = self.totals.lock();
         let here = view.zone_of(view.me).unwrap_or_default();
+
         self.peers.lock().retain(|peer, bytes| {
             let Some(there) = view.zone_of(*peer) else { return Arc::strong_count(bytes) > 1 };
             for (from, to, kind, count) in [

@@ -51,6 +51,7 @@ pub fn listen(address: SocketAddr, is_one_family: bool) -> io::Result<TcpListene
     if os::would_shadow_listener(address) {
         return Err(io::ErrorKind::AddrInUse.into());
     }
+
     let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::STREAM, None)?;
     // Allow a restart while old connections are in `TIME_WAIT`. Two listeners still cannot share a port.
     socket.set_reuse_address(true)?;
@@ -58,6 +59,7 @@ pub fn listen(address: SocketAddr, is_one_family: bool) -> io::Result<TcpListene
         socket.set_only_v6(true)?;
     }
     socket.set_nonblocking(true)?;
+
     socket.bind(&address.into())?;
     socket.listen(4096)?;
     Ok(socket.into())
@@ -94,7 +96,8 @@ impl Refusals {
         self.unsaid += 1;
         if self.logged_at.is_none_or(|at| at.elapsed() >= Refusals::REPORT_INTERVAL) {
             tracing::warn!(times = self.unsaid, "{} cannot accept a connection: {error}", self.listener);
-            (self.logged_at, self.unsaid) = (Some(Instant::now()), 0);
+            self.logged_at = Some(Instant::now());
+            self.unsaid = 0;
         }
     }
 }

@@ -116,6 +116,7 @@ impl Audit {
             AuditTo::Stderr => Sink::Stderr,
             AuditTo::File => Sink::File(AuditFiles::new(dir.join("audit.log"), FILE_BYTES_MAX)),
         };
+
         let (queue, receiver) = sync_channel(QUEUED_MAX);
         let writer = AuditWriter {
             node: node.into(),
@@ -338,10 +339,12 @@ impl AuditFiles {
             Some(open) => open,
             None => self.open()?,
         };
+
         if length > 0 && length + line.len() as u64 > self.bytes_max {
             self.shift()?;
             (file, length) = self.open()?;
         }
+
         if let Err(error) = file.write_all(line) {
             // Remove the partial line, which would corrupt the next one.
             let _ = file.set_len(length);

@@ -58,7 +58,9 @@ fn startup_filter(variable: Result<String, VarError>) -> (String, Vec<String>) {
         Err(VarError::NotPresent) => return (DEFAULT.into(), Vec::new()),
         Err(error) => return (DEFAULT.into(), vec![format!("ignoring DCACHE_LOG: {error}")]),
     };
-    let (mut usable, mut warnings) = (Vec::new(), Vec::new());
+
+    let mut usable = Vec::new();
+    let mut warnings = Vec::new();
     for part in text.split(',') {
         match directive::parse(part) {
             Ok(_) => usable.push(part),
@@ -66,7 +68,9 @@ fn startup_filter(variable: Result<String, VarError>) -> (String, Vec<String>) {
             Err(error) => return (DEFAULT.into(), vec![format!("ignoring DCACHE_LOG: {error}")]),
         }
     }
-    (if usable.is_empty() { DEFAULT.into() } else { usable.join(",") }, warnings)
+
+    let filter = if usable.is_empty() { DEFAULT.into() } else { usable.join(",") };
+    (filter, warnings)
 }
 
 /// Converts an operator's input, either a level or a list of directives, to filter directives.
@@ -75,6 +79,7 @@ fn directives(words: &str) -> Result<String, String> {
     if words.len() > FILTER_BYTES_MAX {
         return Err(format!("the filter must be at most {FILTER_BYTES_MAX} bytes"));
     }
+
     if let Ok(level) = words.parse::<LogLevel>() {
         // Raise the level only for dcache, because debug output from libraries is verbose and rarely useful.
         return Ok(match level {
@@ -84,6 +89,7 @@ fn directives(words: &str) -> Result<String, String> {
             _ => format!("{},openraft=off", level.as_str()),
         });
     }
+
     // Reject bare words that are not levels, because a misspelt level would be parsed as a module name.
     let is_known = |part: &str| part.contains('=') || part.parse::<LogLevel>().is_ok();
     match words.split(',').map(str::trim).all(is_known) {
@@ -106,6 +112,7 @@ pub fn change(words: Option<&str>, lasts: Duration) -> Result<(), String> {
         Some(words) => Some(TemporaryFilter { filter: directives(words)?, until: Instant::now() + lasts }),
         None => None,
     };
+
     let mut log = LOG.lock();
     let log = log.as_mut().ok_or("logging is not initialized on this node")?;
     let filter = changed.as_ref().map_or(&log.at_start, |changed| &changed.filter);
@@ -113,6 +120,7 @@ pub fn change(words: Option<&str>, lasts: Duration) -> Result<(), String> {
     if !(log.reload)(filter) {
         return Err("logging has shut down on this node".into());
     }
+
     log.changed = changed;
     Ok(())
 }

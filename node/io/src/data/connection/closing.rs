@@ -60,10 +60,12 @@ impl Connection {
             }
             self.settle();
             self.abandon_blocking_command();
+
             self.waits = false;
             let next_wait = self.process_buffered();
             self.gathers_until = None;
             self.write()?;
+
             if next_wait != NextWait::Unblock && self.outbox.is_empty() {
                 break;
             }
@@ -93,6 +95,7 @@ impl Connection {
         self.session.close();
         self.is_overflowing = true;
         let mut overflow = Overflow::new(self.listener_kind, &self.session, &self.input[self.input_start..]);
+
         loop {
             self.settle();
             self.waits = false;
@@ -103,6 +106,7 @@ impl Connection {
             } else {
                 self.process_buffered();
             }
+
             self.write()?;
             while is_discarding && self.outbox.is_empty() {
                 if overflow.is_answered() {
@@ -117,14 +121,17 @@ impl Connection {
                 overflow.write_errors(self.outbox.tail(&self.worker.spares));
                 self.write()?;
             }
-            if self.progress_at.elapsed() > WRITE_STALL_OVER_BOUND && self.is_waiting
+
+            if (self.progress_at.elapsed() > WRITE_STALL_OVER_BOUND && self.is_waiting)
                 || self.outbox.is_cut
                 || self.session.is_killed()
             {
                 self.cut(&self.shared.cut.stalled, "it did not read its replies in time");
                 return Ok(());
             }
-            let (was_empty, reads) = (self.input.is_empty(), is_discarding && !self.is_at_end);
+
+            let was_empty = self.input.is_empty();
+            let reads = is_discarding && !self.is_at_end;
             let event = self.pause(if reads { NextWait::Read } else { NextWait::Close }).await?;
             if matches!(event, ConnectionEvent::Read(_)) {
                 self.read_at = Instant::now();

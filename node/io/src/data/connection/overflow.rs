@@ -41,10 +41,16 @@ impl Overflow {
         let mut at = 0;
         while let Some(parser) = &mut self.parser {
             match parser.parse(&input[at..]) {
-                Ok(Progress::Request { consumed }) => (at, self.unanswered) = (at + consumed, self.unanswered + 1),
+                Ok(Progress::Request { consumed }) => {
+                    at += consumed;
+                    self.unanswered += 1;
+                }
                 Ok(Progress::Empty { consumed }) => at += consumed,
                 Ok(Progress::Incomplete { .. }) => return at,
-                Err(_) => (self.parser, self.unanswered) = (None, self.unanswered + 1),
+                Err(_) => {
+                    self.parser = None;
+                    self.unanswered += 1;
+                }
             }
         }
         input.len()

@@ -74,7 +74,8 @@ impl Frames {
 
     /// Calls `take` once with all complete frames, then removes as many as it returns. Returns `true` if some remain.
     pub fn leading(&mut self, take: impl FnOnce(&[&[u8]]) -> io::Result<usize>) -> io::Result<bool> {
-        let (mut frames, mut at) = (Vec::new(), 0);
+        let mut frames = Vec::new();
+        let mut at = 0;
         while let Some((length, rest)) = self.buffer[at..].split_first_chunk::<4>() {
             let length = u32::from_le_bytes(*length) as usize;
             if length > FRAME_BYTES_MAX {

@@ -50,19 +50,32 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
         let settled = settled.clone();
         Arc::new(move || settled.notify_one())
     };
-    let (replies, held, jobs, lines, refused) = Default::default();
+
     let replies_bytes_max = (worker.shared.core.clients().memory().buffer_limit() / 4).min(REPLIES_BYTES_MAX);
     let stats = worker.shared.core.stats().worker(worker.index);
-    let mut responder = Responder { worker, stats, wake, replies, replies_bytes_max, held, jobs, lines, refused };
+    let mut responder = Responder {
+        worker,
+        stats,
+        wake,
+        replies: Vec::new(),
+        replies_bytes_max,
+        held: VecDeque::new(),
+        jobs: VecDeque::new(),
+        lines: RequestQueues::default(),
+        refused: RefusedLines::default(),
+    };
     let mut account = BufferCharge::new(worker.shared.core.clients().memory(), 0);
     let mut has_unserved = false;
+
     loop {
         responder.settle();
         worker.flush_replication();
         responder.write(stream)?;
+
         input.yield_now().await;
         account.set(responder.replies.capacity() + input.capacity() + responder.lines.waiting_bytes);
-        let (is_full, has_replies) = (responder.is_full(), !responder.replies.is_empty());
+        let is_full = responder.is_full();
+        let has_replies = !responder.replies.is_empty();
         if has_unserved && !is_full {
             event_loop::yield_now().await;
             has_unserved = input.leading(|frames| responder.serve_leading(frames))?;
@@ -86,6 +99,7 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
                 () = event_loop::sleep_until(first.since + worker.shared.failure_timeout().write_confirmation()) => continue,
             },
         };
+
         if ready.is_readable() && !is_full {
             if !input.read(stream, &mut worker.scratch.borrow_mut().input)? {
                 return Ok(());
@@ -154,6 +168,7 @@ impl Responder<'_> {
         if !self.refused.admits(header.id) {
             return close_data_reply(start, DataStatus::NotOwner, &mut self.replies);
         }
+
         let begin = self.replies.len();
         let mut commit_waits = Vec::new();
         let status = match core.serve_peer(self.worker.index, header, request, &mut self.replies, &mut commit_waits) {
@@ -168,6 +183,7 @@ impl Responder<'_> {
                 return;
             }
         };
+
         let stages = timer.lap(core);
         self.refused.note_outcome(core, header.id, status, &self.replies[begin..]);
         if status == DataStatus::NotOwner {
@@ -176,6 +192,7 @@ impl Responder<'_> {
         if commit_waits.is_empty() {
             return close_reply(self.stats, timer.report_threshold, start, stages, &mut self.replies);
         }
+
         let bytes = self.replies.split_off(begin);
         self.replies.truncate(start);
         self.hold(header.id, bytes, commit_waits, stages);
@@ -192,9 +209,11 @@ impl Responder<'_> {
                 None => self.lines.leave(id),
             }
         }
+
         while let Some((header, request)) = self.lines.next() {
             self.serve_one(header, &request, &mut RequestTimer::new(core));
         }
+
         self.held.retain_mut(|reply| {
             if reply.since.elapsed() >= core.failure_timeout().write_confirmation() {
                 reply.held.give_up();
@@ -216,6 +235,7 @@ impl Responder<'_> {
         if !job.reply.is_settled() {
             return Some(job);
         }
+
         match core.settled(self.worker.index, &job) {
             Settled::Again(again) => {
                 core.submit(self.worker.index, &again, self.wake.clone());
@@ -238,7 +258,11 @@ impl Responder<'_> {
     }
 
     fn hold(&mut self, id: u64, bytes: Vec<u8>, mut commit_waits: Vec<CommitWait>, stages: Stages) {
-        commit_waits.iter_mut().for_each(|wait| (wait.start, wait.end) = (0, bytes.len()));
+        for wait in &mut commit_waits {
+            wait.start = 0;
+            wait.end = bytes.len();
+        }
+
         let held = HeldReplies::new(bytes, commit_waits, self.worker.shared.core.replication(), &self.wake);
         self.held.push_back(HeldReply { id, held, stages, since: Instant::now() });
     }

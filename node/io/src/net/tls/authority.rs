@@ -150,7 +150,8 @@ fn named(name: &str) -> DistinguishedName {
 /// Makes the certificate valid until `time` from now, and backdates its start to allow for clock skew.
 fn lasts(params: &mut CertificateParams, time: Duration) {
     let now = date_time_ymd(1970, 1, 1) + Duration::from_millis(process::unix_ms());
-    (params.not_before, params.not_after) = (now - CLOCKS_DIFFER, now + time);
+    params.not_before = now - CLOCKS_DIFFER;
+    params.not_after = now + time;
 }
 
 /// A node's certificate and private key, as stored on disk.
@@ -176,6 +177,7 @@ pub fn certify(
     let root_key =
         key.open(&authority.sealed_key, cluster).ok_or("the cluster key cannot decrypt the CA's private key")?;
     let issuer = Issuer::new(root_params(cluster), KeyPair::from_pem(&root_key).map_err(failed)?);
+
     let mut params = CertificateParams::new(hosts).map_err(failed)?;
     let uri = format!("{NODE_URI}{node}").try_into().map_err(failed)?;
     params.subject_alt_names.push(SanType::URI(uri));
@@ -184,8 +186,10 @@ pub fn certify(
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
     lasts(&mut params, CERTIFICATE_LASTS);
+
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = params.signed_by(&pair, &issuer).map_err(failed)?;
+
     let now = process::unix_ms();
     let life = CERTIFICATE_LASTS.as_millis() as f64;
     let about = NodeCertificate {

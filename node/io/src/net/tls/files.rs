@@ -68,11 +68,14 @@ impl TlsFileContents {
         settings: &TlsSettings,
         tickets: Arc<dyn ProducesTickets>,
     ) -> Result<(ServerConfig, Certificate, CertificateDer<'static>), ConfigError> {
-        let (cert, key) = (settings.cert.display(), settings.key.display());
+        let cert = settings.cert.display();
+        let key = settings.key.display();
+
         let chain = certificates(&settings.cert, &self.cert)?;
         let certificate = describe(&chain[0]).map_err(|why| unusable(&settings.cert, why))?;
         check_names(settings, &chain[0])?;
         let leaf = chain[0].clone();
+
         let private = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| {
             let why = match error {
                 pem::Error::NoItemsFound => "the file contains no unencrypted PEM private key".into(),
@@ -81,6 +84,7 @@ impl TlsFileContents {
             unusable(&settings.key, why)
                 .hint(format!("if the key has a passphrase, remove it: openssl pkey -in {key} -out node.key"))
         })?;
+
         let provider = Arc::new(default_provider());
         let verifier = match (&settings.ca, &self.ca) {
             (Some(path), Some(bytes)) if settings.client_certificates != TlsMode::Off => {
@@ -94,6 +98,7 @@ impl TlsFileContents {
             }
             _ => Arc::new(NoClientAuth),
         };
+
         let unfit = |error: rustls::Error| ConfigError::failed("cannot initialize TLS").why(error.to_string());
         let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(unfit)?.with_client_cert_verifier(verifier);
@@ -103,6 +108,7 @@ impl TlsFileContents {
                 .hint("put the node's certificate first in the file, followed by any intermediate certificates"),
             error => ConfigError::usage(format!("cannot use {cert} and {key}")).why(error.to_string()),
         })?;
+
         config.ticketer = tickets;
         config.session_storage = rustls::server::ServerSessionMemoryCache::new(SESSIONS_MAX);
         Ok((config, certificate, leaf))
@@ -151,9 +157,12 @@ fn describe(certificate: &CertificateDer<'_>) -> Result<Certificate, String> {
     if parsed.version() != X509Version::V3 {
         return Err(format!("the certificate {NOT_VERSION_3}"));
     }
+
     let date = |time: ASN1Time| {
         let time = time.to_datetime();
-        let (month, day, year) = (time.month().to_string(), time.day(), time.year());
+        let month = time.month().to_string();
+        let day = time.day();
+        let year = time.year();
         format!("{month:.3} {day:>2} {:02}:{:02}:{:02} {year} GMT", time.hour(), time.minute(), time.second())
     };
     let validity = parsed.validity();
@@ -203,7 +212,9 @@ pub fn explain_handshake_error(error: &std::io::Error) -> String {
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let mut names = parsed.subject().iter_common_name();
-    let (first, second) = (names.next()?, names.next());
+    let first = names.next()?;
+    let second = names.next();
+
     let name = first.as_str().ok()?;
     let is_plain = !name.is_empty() && !name.chars().any(char::is_control);
     (is_plain && second.is_none()).then(|| name.to_string())

@@ -113,14 +113,17 @@ impl LinkTls {
                 .why(why)
                 .hint("restore the file, or join as a new node with an empty data directory")
         };
+
         let key = read(&dir.join("cluster.key")).map_err(|error| unusable("cluster.key", error.to_string()))?;
         let key = key.unwrap_or_default();
         let keys: Option<Vec<ClusterKey>> = key.chunks(ClusterKey::BYTES).map(ClusterKey::of).collect();
         let keys = keys.ok_or_else(|| unusable("cluster.key", "the file is truncated".into()))?;
+
         let stored = read(&dir.join("links.json")).map_err(|error| unusable("links.json", error.to_string()))?;
         let stored = stored.map(|bytes| serde_json::from_slice(&bytes)).transpose();
         let stored: LinksFile = stored.map_err(|error| unusable("links.json", error.to_string()))?.unwrap_or_default();
         let proof = stored.proof().map_err(|why| unusable("links.json", why))?;
+
         let mode = LinkMode::of(&stored);
         let receiver = Receiver::new().map_err(ConfigError::failed)?;
         Ok(LinkTls {
@@ -178,6 +181,7 @@ impl LinkTls {
             let authority = state.stored.authority.as_ref();
             authority.and_then(|authority| state.key_of(state.stored.cluster, &authority.sealed_key))
         };
+
         // Keep the current CA's key, which is needed until every node has the new one.
         let keys: Vec<ClusterKey> = used.into_iter().chain([key]).collect();
         let bytes: Vec<u8> = keys.iter().flat_map(|key| key.bytes()).copied().collect();
@@ -225,10 +229,12 @@ impl LinkTls {
     fn keep(&self, stored: LinksFile) -> io::Result<()> {
         let proof = stored.proof().map_err(io::Error::other)?;
         write(&self.dir, "links.json", &serde_json::to_vec_pretty(&stored)?)?;
+
         let mode = LinkMode::of(&stored);
         {
             let mut state = self.state.write();
-            (state.stored, state.proof) = (stored, proof);
+            state.stored = stored;
+            state.proof = proof;
         }
         self.mode.send_if_modified(|before| std::mem::replace(before, mode) != mode);
         Ok(())
@@ -306,10 +312,13 @@ impl Drop for OpenLink {
 
 impl LinksFile {
     fn proof(&self) -> Result<Option<Proof>, String> {
-        let (Some(authority), Some(pair)) = (&self.authority, &self.pair) else { return Ok(None) };
+        let Some(authority) = &self.authority else { return Ok(None) };
+        let Some(pair) = &self.pair else { return Ok(None) };
+
         let describe = |error: &dyn std::fmt::Display| error.to_string();
         let own = CertificateDer::from_pem_slice(pair.certificate.as_bytes()).map_err(|error| describe(&error))?;
         let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(|error| describe(&error))?;
+
         let mut roots = RootCertStore::empty();
         // Include the root in the chain for joining nodes, which know only its fingerprint.
         let mut chain = vec![own];
@@ -320,6 +329,7 @@ impl LinksFile {
                 chain.push(root);
             }
         }
+
         let trust = Arc::new(LinkVerifier::new(roots));
         let provider = Arc::new(default_provider());
         let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
@@ -327,9 +337,11 @@ impl LinksFile {
             client.map_err(|error| describe(&error))?.dangerous().with_custom_certificate_verifier(trust.clone());
         let mut client =
             client.with_client_auth_cert(chain.clone(), key.clone_key()).map_err(|error| describe(&error))?;
+
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(|error| describe(&error))?.with_client_cert_verifier(trust);
         let mut server = server.with_single_cert(chain, key).map_err(|error| describe(&error))?;
+
         // Disable resumption: peer connections are long-lived, and each one must present its certificate.
         client.resumption = Resumption::disabled();
         server.send_tls13_tickets = 0;

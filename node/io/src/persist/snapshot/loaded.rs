@@ -55,7 +55,9 @@ impl LoadedSnapshot {
 
     /// Unloads all files.
     pub fn clear(&mut self) {
-        self.held.drain(..).for_each(|number| self.node.unload(number));
+        for number in self.held.drain(..) {
+            self.node.unload(number);
+        }
     }
 
     /// Returns the number of loaded keys.
@@ -72,12 +74,17 @@ impl LoadedSnapshot {
     pub fn request(&mut self, database: u16, requests: &[Vec<Vec<u8>>]) -> Vec<Value> {
         let mut input = Vec::new();
         encode_request(&[&b"SELECT"[..], database.to_string().as_bytes()], &mut input);
-        requests.iter().for_each(|request| encode_request(request, &mut input));
-        let (mut consumed, mut replies) = (0, Vec::new());
+        for request in requests {
+            encode_request(request, &mut input);
+        }
+
+        let mut consumed = 0;
+        let mut replies = Vec::new();
         loop {
             let mut out = Vec::new();
             let advance = self.session.advance(&self.node, &input[consumed..], &mut out);
             consumed += advance.consumed;
+
             let mut rest = &out[..];
             while let Ok(Some((value, length))) = parse_value(rest, &Limits::default()) {
                 replies.push(value);
@@ -87,6 +94,7 @@ impl LoadedSnapshot {
                 break;
             }
         }
+
         // Drop the reply to `SELECT`.
         replies.drain(..1.min(replies.len()));
         replies

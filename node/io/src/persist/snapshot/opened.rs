@@ -95,6 +95,7 @@ impl Opened {
             io::ErrorKind::NotFound => foreign("the directory does not exist".into()),
             _ => foreign(error.to_string()),
         })?;
+
         // Check the version fields first, because the rest of a newer manifest may not parse.
         let known: serde_json::Value =
             serde_json::from_slice(&text).map_err(|error| foreign(format!("{MANIFEST_FILE}: {error}")))?;
@@ -104,6 +105,7 @@ impl Opened {
             let why = format!("{version}; this release reads format {FORMAT} up to protocol level {LEVEL}");
             return Err(SnapshotError::Newer { dir: dir.into(), why });
         }
+
         let manifest: Manifest =
             serde_json::from_value(known).map_err(|error| foreign(format!("{MANIFEST_FILE}: {error}")))?;
         let has_all = manifest.files.len() == usize::from(manifest.partitions)
@@ -113,6 +115,7 @@ impl Opened {
         if !has_all {
             return Err(foreign(format!("{MANIFEST_FILE} does not list one valid file per partition")));
         }
+
         Ok(Opened { dir: dir.into(), manifest, keys: BTreeMap::new() })
     }
 
@@ -147,7 +150,9 @@ impl Opened {
             self.manifest.files.iter().filter(|file| !self.path(file).is_file()).collect();
         let owners: BTreeSet<&str> = missing.iter().map(|file| owner_of(file)).collect();
         let Some(first) = missing.first() else { return Ok(()) };
-        let (count, owners) = (missing.len(), owners.into_iter().collect::<Vec<_>>().join(", "));
+
+        let count = missing.len();
+        let owners = owners.into_iter().collect::<Vec<_>>().join(", ");
         Err(self.damaged(
             first,
             format!("the file is missing ({count} missing in total); copy the directories of {owners} here"),
@@ -172,8 +177,10 @@ impl Opened {
     /// Verifies a file's size and checksum against the manifest.
     pub fn check(&self, file: &SnapshotFile) -> Result<(), SnapshotError> {
         let sum = || {
-            let (mut input, mut buffer) = (File::open(self.path(file))?, vec![0; READ_BYTES]);
-            let (mut sum, mut bytes) = (crc32fast::Hasher::new(), 0);
+            let mut input = File::open(self.path(file))?;
+            let mut buffer = vec![0; READ_BYTES];
+            let mut sum = crc32fast::Hasher::new();
+            let mut bytes = 0;
             loop {
                 match input.read(&mut buffer) {
                     Ok(0) => return Ok((bytes, sum.finalize())),
@@ -186,6 +193,7 @@ impl Opened {
                 }
             }
         };
+
         let (bytes, crc32) = sum().map_err(|error: io::Error| self.unreadable(file, &error))?;
         match (bytes == file.bytes, crc32 == file.crc32) {
             (true, true) => Ok(()),

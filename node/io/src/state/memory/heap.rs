@@ -92,8 +92,10 @@ impl Backoff {
 fn defragment(core: &Node) {
     // The samples were allocated between the blocks, and would pin the same pages.
     free_elsewhere(core.relocate_samples());
+
     for pass in 0..Relocation::PASSES {
-        let (mut relocation, mut has_more) = (Relocation::new(pass), true);
+        let mut relocation = Relocation::new(pass);
+        let mut has_more = true;
         while has_more {
             has_more = core.engine().relocate_step(&mut relocation);
             if relocation.retired.len() >= RETIRED_MAX || !has_more {

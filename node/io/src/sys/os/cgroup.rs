@@ -30,7 +30,9 @@ fn memory_bytes_below(root: &Path) -> Option<u64> {
     let meminfo = read("/proc/meminfo");
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let total = total.trim().trim_end_matches(" kB").parse::<u64>().ok()? * 1024;
-    let (groups, mounts) = (read("/proc/self/cgroup"), read("/proc/self/mountinfo"));
+
+    let groups = read("/proc/self/cgroup");
+    let mounts = read("/proc/self/mountinfo");
     let dirs = cgroup_dirs(&groups, &mounts);
     let limits = dirs.iter().flat_map(|dir| LIMIT_FILES.map(|file| below(root, dir).join(file)));
     // Unlimited cgroups have no effect: "max" (v2) does not parse, and v1 reports a number above any machine's memory.
@@ -48,10 +50,12 @@ fn cgroup_dirs(groups: &str, mounts: &str) -> BTreeSet<PathBuf> {
     let has_memory = |controllers: &str| controllers.is_empty() || controllers.split(',').any(|name| name == "memory");
     let own = groups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (parts.next()?, parts.next()?);
+        let controllers = parts.next()?;
+        let path = parts.next()?;
         has_memory(controllers).then_some(Path::new(path))
     });
     let own: Vec<&Path> = own.collect();
+
     let mut dirs = BTreeSet::new();
     for (top, place) in
         USUAL_PLACES.map(|place| (PathBuf::from("/"), PathBuf::from(place))).into_iter().chain(shown(mounts))

@@ -148,10 +148,12 @@ pub fn unmap_code() {
 fn program_ranges(maps: &str, address: usize) -> Vec<Range<usize>> {
     let mappings = maps.lines().filter_map(|line| {
         let [range, mode, offset, device, inode, _path] = *line.split_whitespace().collect::<Vec<_>>().first_chunk()?;
-        let (hex, (start, end)) = (|text| usize::from_str_radix(text, 16).ok(), range.split_once('-')?);
-        let is_clean = inode != "0" && (mode == "r-xp" || mode == "r--p" && hex(offset)? == 0);
+        let hex = |text| usize::from_str_radix(text, 16).ok();
+        let (start, end) = range.split_once('-')?;
+        let is_clean = inode != "0" && (mode == "r-xp" || (mode == "r--p" && hex(offset)? == 0));
         is_clean.then_some((hex(start)?..hex(end)?, (device, inode)))
     });
+
     let program = mappings.clone().find(|(range, _)| range.contains(&address)).map(|(_, file)| file);
     mappings.filter(|(_, file)| Some(*file) == program).map(|(range, _)| range).collect()
 }
@@ -189,6 +191,7 @@ pub fn holder_of(port: u16) -> Option<String> {
             is_listener.then(|| fields.get(9).map(ToString::to_string)).flatten()
         })
     })?;
+
     let socket = format!("socket:[{inode}]");
     std::fs::read_dir("/proc").ok()?.flatten().find_map(|entry| {
         let pid: u32 = entry.file_name().to_str()?.parse().ok()?;

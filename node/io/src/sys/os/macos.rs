@@ -47,11 +47,13 @@ pub fn machine_ticks() -> Option<Ticks> {
 /// The hard limit is usually infinite, but the kernel enforces `kern.maxfilesperproc`. A request for more may fail and leave
 /// the soft limit at its default of 256.
 pub fn open_files_ceiling() -> Option<u64> {
-    let (mut files, mut size): (libc::c_int, _) = (0, size_of::<libc::c_int>());
+    let mut files: libc::c_int = 0;
+    let mut size = size_of::<libc::c_int>();
     let name = c"kern.maxfilesperproc";
     // SAFETY: `name` ends with a NUL, and `files` is writable for `size` bytes. No new value is passed.
     let status =
         unsafe { libc::sysctlbyname(name.as_ptr(), (&raw mut files).cast(), &mut size, std::ptr::null_mut(), 0) };
+
     let kernel = u64::try_from(files).ok().filter(|_| status == 0).unwrap_or(OPEN_MAX);
     let hard = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     Some(hard.map_or(kernel, |hard| hard.min(kernel)))
@@ -86,7 +88,9 @@ pub fn set_cork(_socket: &socket2::Socket, _is_on: bool) -> io::Result<()> {
 pub fn set_unacknowledged_timeout(socket: &socket2::Socket, timeout: Duration) -> io::Result<()> {
     // The option takes whole seconds, and zero would disable it.
     let seconds = libc::c_int::try_from(timeout.as_millis().div_ceil(1000).max(1)).map_err(io::Error::other)?;
-    let (value, size) = ((&raw const seconds).cast(), size_of_val(&seconds) as libc::socklen_t);
+    let value = (&raw const seconds).cast();
+    let size = size_of_val(&seconds) as libc::socklen_t;
+
     // SAFETY: the descriptor stays open while `socket` is borrowed, and `value` is readable for `size` bytes.
     match unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, TCP_RXT_CONNDROPTIME, value, size) } {
         0 => Ok(()),
