@@ -148,11 +148,13 @@ impl Budget {
     pub fn take(&self, namespace: NamespaceId, stripe: usize, pages: u32, need: Need) -> Option<PageRun> {
         let account = self.of(namespace);
         let bytes = account.raise(pages, need)?;
+
         let run = self.arena.take(pages, need);
         match run {
             Some(_) => _ = account.shares[stripe].fetch_add(bytes, Relaxed),
             None => _ = account.bytes.fetch_sub(bytes, Relaxed),
         }
+
         run
     }
 
@@ -160,11 +162,13 @@ impl Budget {
     pub fn charge(&self, namespace: NamespaceId, stripe: usize, pages: u32, need: Need) -> bool {
         let account = self.of(namespace);
         let Some(bytes) = account.raise(pages, need) else { return false };
+
         let is_charged = self.arena.charge_pages(u64::from(pages), need);
         match is_charged {
             true => _ = account.shares[stripe].fetch_add(bytes, Relaxed),
             false => _ = account.bytes.fetch_sub(bytes, Relaxed),
         }
+
         is_charged
     }
 
@@ -178,10 +182,12 @@ impl Budget {
     pub fn charge_unsettled(&self, namespace: NamespaceId, pages: u32) -> bool {
         let account = self.of(namespace);
         let Some(bytes) = account.raise(pages, Need::Write) else { return false };
+
         let is_charged = self.arena.charge_pages(u64::from(pages), Need::Write);
         if !is_charged {
             account.bytes.fetch_sub(bytes, Relaxed);
         }
+
         is_charged
     }
 
@@ -195,6 +201,7 @@ impl Budget {
     pub fn move_charge(&self, from: NamespaceId, to: NamespaceId, stripe: usize, pages: u32) {
         self.notice(to);
         let bytes = u64::from(pages) * PAGE as u64;
+
         self.give(from, stripe, bytes);
         self.of(to).bytes.fetch_add(bytes, Relaxed);
         self.of(to).shares[stripe].fetch_add(bytes, Relaxed);
@@ -206,10 +213,12 @@ impl Budget {
     pub fn grow(&self, namespace: NamespaceId, run: &mut PageRun, pages: u32) -> bool {
         let account = self.of(namespace);
         let Some(bytes) = account.raise(pages, Need::Write) else { return false };
+
         let has_grown = run.grow(pages, Need::Write);
         if !has_grown {
             account.bytes.fetch_sub(bytes, Relaxed);
         }
+
         has_grown
     }
 
@@ -290,14 +299,18 @@ impl Budget {
     fn must_give_itself(&self, namespace: NamespaceId, bytes: u64) -> bool {
         let account = self.of(namespace);
         let max = account.max();
+
         // Runs are rounded up to whole pages.
         let wanted = bytes.saturating_add(self.arena.run_bytes_min() as u64);
         let is_passed = account.bytes.load(Relaxed).saturating_add(wanted) > soft(max);
+
         // A new segment can exceed the maximum although the entry would not. If the engine lacks space for the segment
         // too, other namespaces must evict for one that may have nothing to evict.
         let can_evict_all = account.is_evictable.load(Relaxed) && account.protected.load(Relaxed) == 0;
         let has_space = self.arena.free_bytes() >= wanted.max(self.segment_bytes_max);
-        max != u64::MAX && is_passed || self.is_near_max(namespace) && (can_evict_all || has_space)
+        let has_max = max != u64::MAX;
+
+        (has_max && is_passed) || (self.is_near_max(namespace) && (can_evict_all || has_space))
     }
 
     /// Returns whether the namespace cannot allocate another page, even after evicting all that its policy allows.
@@ -374,6 +387,7 @@ impl Budget {
         if bytes > own_max.min(self.arena.limit_bytes()) {
             return true;
         }
+
         let given = |id: NamespaceId| match self.is_evictable(id) {
             true if id == writer => self.of(id).bytes.load(Relaxed),
             true => self.surplus(id),
@@ -381,6 +395,7 @@ impl Budget {
             false if id == writer => bytes,
             false => 0,
         };
+
         let evictable: u64 = self.ids().map(given).sum();
         self.arena.free_bytes().saturating_add(evictable) < bytes
     }
@@ -429,6 +444,7 @@ impl Engine {
         let mut locked = self.stripes[stripe].lock();
         let mut search = ReclaimProgress::default();
         let length = usize::try_from(bytes).map_err(|_| OutOfMemory)?;
+
         loop {
             if let Some(prepared) = locked.prepare(namespace, length) {
                 if let Some(victim) = self.budget.pressed(namespace) {
@@ -436,6 +452,7 @@ impl Engine {
                 }
                 return Ok((locked, Some(prepared)));
             }
+
             drop(locked);
             self.reclaim_step(&mut search, stripe, namespace, bytes, now_ms)?;
             locked = self.stripes[stripe].lock();
@@ -454,12 +471,15 @@ impl Engine {
     ) -> Result<(), OutOfMemory> {
         let bytes = u64::from(pages) * PAGE as u64;
         let mut search = ReclaimProgress::default();
+
         while !self.budget.grow(namespace, run, pages) {
             self.reclaim_step(&mut search, stripe, namespace, bytes, now_ms)?;
         }
+
         if let Some(victim) = self.budget.pressed(namespace) {
             self.pay(stripe, &mut self.stripes[stripe].lock(), victim, namespace, bytes, now_ms);
         }
+
         Ok(())
     }
 
@@ -474,9 +494,11 @@ impl Engine {
     ) -> Result<(), OutOfMemory> {
         let bytes = u64::from(pages) * PAGE as u64;
         let mut search = ReclaimProgress::default();
+
         while !self.budget.charge_unsettled(namespace, pages) {
             self.reclaim_step(&mut search, stripe, namespace, bytes, now_ms)?;
         }
+
         Ok(())
     }
 
@@ -511,18 +533,21 @@ impl Engine {
         if step >= STEPS_MAX || (step == 0 && self.budget.is_hopeless(namespace, bytes)) {
             return None;
         }
+
         let is_own = self.budget.must_give_itself(namespace, bytes);
         let victim = if is_own { Some(namespace) } else { self.budget.largest(namespace, search.victims_below) }?;
         let from = match self.budget.has_its_share(victim, stripe) {
             true => stripe,
             false => self.budget.richest(victim),
         };
+
         let what = if step < PATIENT_STEPS { ReclaimUrgency::Now } else { ReclaimUrgency::Forced };
         let urgency = self.budget.allowed_urgency(victim, namespace, what);
         let mut reclaimed = self.stripes[from].lock().reclaim(victim, now_ms, STEP_ENTRIES, urgency);
         if reclaimed.is_stuck {
             reclaimed = self.reclaim_anywhere(victim, now_ms, urgency);
         }
+
         if reclaimed.is_stuck {
             if is_own || !self.budget.is_evictable(victim) {
                 return None;
@@ -530,6 +555,7 @@ impl Engine {
             // All of this victim's memory is in open segments or in staged values. Try the next largest namespace.
             search.victims_below = self.budget.surplus(victim);
         }
+
         Some(())
     }
 
@@ -545,17 +571,20 @@ impl Engine {
     ) -> bool {
         search.steps += 1;
         let budget = &self.budget;
-        if search.steps > STEPS_BESIDE_MAX || search.steps == 1 && budget.is_hopeless(writer, bytes) {
+        if search.steps > STEPS_BESIDE_MAX || (search.steps == 1 && budget.is_hopeless(writer, bytes)) {
             return false;
         }
+
         let is_own = budget.must_give_itself(writer, bytes);
         let victim = if is_own { Some(writer) } else { budget.largest(writer, search.victims_below) };
         let Some(victim) = victim else { return false };
         let urgency = budget.allowed_urgency(victim, writer, ReclaimUrgency::Now);
+
         let is_first = budget.has_its_share(victim, stripe);
         if is_first && !locked.reclaim(victim, now_ms, STEP_ENTRIES, urgency).is_stuck {
             return true;
         }
+
         let richest = budget.richest(victim);
         let others = (richest..self.stripes.len()).chain(0..richest).filter(|other| *other != stripe);
         let mut is_busy = false;
@@ -570,14 +599,17 @@ impl Engine {
                 None => is_busy = true,
             }
         }
+
         if !is_first && !locked.reclaim(victim, now_ms, STEP_ENTRIES, urgency).is_stuck {
             return true;
         }
+
         if is_busy {
             // The thread that holds the lock may be waiting for a CPU.
             std::thread::yield_now();
             return true;
         }
+
         search.victims_below = budget.surplus(victim);
         !is_own && budget.is_evictable(victim)
     }
@@ -610,10 +642,12 @@ impl Engine {
         let budget = &self.budget;
         let urgency = if budget.arena.free_bytes() * 2 < budget.pressure_bytes() { 2 } else { 1 };
         locked.debt = (locked.debt + bytes * urgency).min(budget.segment_bytes_max * 2);
+
         let allowed = budget.allowed_urgency(victim, writer, ReclaimUrgency::Background);
         if allowed == ReclaimUrgency::DeadSpace && budget.is_evictable(victim) {
             return;
         }
+
         let mut visited = 0;
         while locked.debt > 0 && visited < PAY_ENTRIES {
             let reclaimed = if budget.has_its_share(victim, stripe) {
@@ -624,6 +658,7 @@ impl Engine {
                     None => return,
                 }
             };
+
             locked.debt = locked.debt.saturating_sub(reclaimed.bytes);
             visited += reclaimed.visited;
             if reclaimed.is_stuck {
@@ -658,6 +693,7 @@ impl Engine {
             visited += reclaimed.visited;
             (visited < max, reclaimed.is_stuck)
         };
+
         for id in self.budget.ids().filter(|id| self.budget.is_evictable(*id)) {
             while self.budget.is_above_max(id) {
                 match reclaim(id, ReclaimUrgency::Background) {
@@ -667,6 +703,7 @@ impl Engine {
                 }
             }
         }
+
         let mut below = u64::MAX;
         while self.budget.arena.is_above_limit() {
             let Some(id) = self.budget.largest_evictable(below) else { break };
@@ -676,6 +713,7 @@ impl Engine {
                 (true, false) => {}
             }
         }
+
         visited
     }
 }

@@ -54,9 +54,14 @@ struct NamespaceState {
 
 impl Compression {
     pub fn new() -> Compression {
-        let (is_used, is_forced, cpu_clock, jobs, thread) = Default::default();
-        let namespaces = (0..NAMESPACES).map(|_| NamespaceState::default()).collect();
-        Compression { is_used, is_forced, cpu_clock, namespaces, jobs, thread }
+        Compression {
+            is_used: AtomicBool::new(false),
+            is_forced: AtomicBool::new(false),
+            cpu_clock: OnceLock::new(),
+            namespaces: (0..NAMESPACES).map(|_| NamespaceState::default()).collect(),
+            jobs: Mutex::default(),
+            thread: Mutex::default(),
+        }
     }
 
     pub fn is_enabled(&self, namespace: NamespaceId) -> bool {
@@ -74,7 +79,9 @@ impl Compression {
     /// Adds the dictionaries and the CPU time to the counters of the stripes.
     pub fn add_usage(&self, stats: &mut [NamespaceCounters]) {
         for (stats, state) in stats.iter_mut().zip(&self.namespaces) {
-            state.usage.get().iter().for_each(|usage| usage.add_to(stats));
+            if let Some(usage) = state.usage.get() {
+                usage.add_to(stats);
+            }
         }
     }
 }
@@ -122,8 +129,11 @@ impl Engine {
         let _configuring = self.configuring.lock();
         self.compression.is_forced.store(true, Relaxed);
         self.compression.jobs.lock().clear();
+
         let rules = [(Box::default(), Dictionary::forced().map(Arc::new))];
-        (0..=u8::MAX).for_each(|id| self.publish_rules(NamespaceId(id), Some(&rules)));
+        for id in 0..=u8::MAX {
+            self.publish_rules(NamespaceId(id), Some(&rules));
+        }
     }
 
     /// Starts and stops the namespaces' jobs. Values that are already compressed stay so.
@@ -132,6 +142,7 @@ impl Engine {
         if compression.is_forced.load(Relaxed) {
             return;
         }
+
         for (id, is_enabled) in (0..=u8::MAX).map(NamespaceId).zip(enabled) {
             if compression.is_enabled(id) != is_enabled {
                 let mut jobs = compression.jobs.lock();
@@ -142,11 +153,16 @@ impl Engine {
                 compression.namespaces[id.index()].is_enabled.store(is_enabled, Relaxed);
             }
         }
+
         compression.is_used.store(enabled.contains(&true), Relaxed);
-        compression.thread.lock().iter().for_each(std::thread::Thread::unpark);
+        if let Some(thread) = &*compression.thread.lock() {
+            thread.unpark();
+        }
     }
 
     fn publish_rules(&self, namespace: NamespaceId, rules: Option<&[Rule]>) {
-        self.stripes.iter().for_each(|stripe| stripe.lock().frames.set_rules(namespace, rules));
+        for stripe in &self.stripes {
+            stripe.lock().frames.set_rules(namespace, rules);
+        }
     }
 }

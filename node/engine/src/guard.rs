@@ -190,6 +190,7 @@ impl<'a> Guard<'a> {
             self.stripe.count_miss(namespace, hash, found.is_some(), tick_of(now_ms));
             return None;
         };
+
         self.stripe.count_hit(namespace, hash, found.word, tick_of(now_ms));
         self.stripe.touch(hash, &mut found, tick_of(now_ms));
         Some(self.readable(found))
@@ -252,9 +253,11 @@ impl<'a> Guard<'a> {
                 return set.map_err(|(why, _)| why);
             }
         };
+
         let (hash, found) = self.present(database, key, now_ms);
         let expires_at_ms = expires_at_ms.unwrap_or(NEVER);
-        let (used, tags) = (tick_of(now_ms), self.tags_beside(&found, namespace));
+        let used = tick_of(now_ms);
+        let tags = self.tags_beside(&found, namespace);
         let tags = Tags::of_own(&tags);
         let draft = Draft {
             database,
@@ -267,6 +270,7 @@ impl<'a> Guard<'a> {
             used,
             tags,
         };
+
         self.set_found(hash, found, value, &draft, namespace, now_ms)
     }
 
@@ -281,21 +285,26 @@ impl<'a> Guard<'a> {
         now_ms: u64,
     ) -> Result<(), Refused> {
         let is_journaled = self.stripe.begin_change(self.slot);
-        let (database, key) = (draft.database, draft.key);
+        let database = draft.database;
+        let key = draft.key;
+
         if saves_undo() {
             self.save_replaced((database, key, hash), found, namespace)?;
         }
         if is_journaled {
-            let (expires_at_ms, tags) = (Some(draft.expires_at_ms).filter(|at| *at != NEVER), draft.tags);
+            let expires_at_ms = Some(draft.expires_at_ms).filter(|at| *at != NEVER);
+            let tags = draft.tags;
             let change = EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace };
             if !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
             }
         }
+
         let stored = match self.stripe.frames.compresses(namespace) && !draft.is_collection {
             true => self.compress_and_store(hash, found, draft, namespace, now_ms),
             false => self.store(hash, found, draft, namespace, now_ms),
         };
+
         if stored.is_err() && is_journaled {
             self.roll_back(database, key, hash, namespace);
         }
@@ -317,37 +326,45 @@ impl<'a> Guard<'a> {
         now_ms: u64,
     ) -> Result<Spliced, Refused> {
         let (hash, Some(mut found)) = self.present(database, key, now_ms) else { return Ok(Spliced::Missing) };
-        let (value, is_compressed) = (self.entry(found).value, self.is_compressed(&found));
+        let value = self.entry(found).value;
+        let is_compressed = self.is_compressed(&found);
         let before = value.bytes() as usize;
         if value.kind() != Kind::String || before < at {
             return Ok(Spliced::Missing);
         }
+
         let after = before.max(at + patch.len());
         let fits = !is_compressed && (after == before || self.stripe.may_lengthen(&found, after));
         if !fits && !has_capacity && (is_compressed || after > INLINE_MOVE_BYTES) {
             return Ok(Spliced::NeedsSpace(after + after / GROWTH_PADDING_DIVISOR));
         }
+
         self.save_range((database, key, hash), &found, at, patch.len())?;
         let namespace = self.stripe.namespace_of(found.word);
         let is_journaled = self.stripe.begin_change(self.slot);
         let change = EntryChange::Splice { database, key, hash, at: at as u64, bytes: patch, namespace };
+
         if fits {
             if is_journaled && !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
             }
+
             self.stripe.touch(hash, &mut found, tick_of(now_ms));
             let is_done = self.stripe.splice(self.slot, &found, at, patch);
             debug_assert!(is_done, "the patch was checked to fit");
             self.stripe.stats_of(namespace).sets += self.counts();
             return Ok(Spliced::Done);
         }
+
         self.stripe.touch(hash, &mut found, tick_of(now_ms));
         let bytes = self.stripe.bytes_at(found.word);
         let mut value = self.stripe.copy_string(&found);
         value.reserve_exact(after - before);
         value.resize(after, 0);
         value[at..at + patch.len()].copy_from_slice(patch);
-        let (expires_at_ms, used) = (found.layout.expires_at_ms(bytes), tick_of(now_ms));
+
+        let expires_at_ms = found.layout.expires_at_ms(bytes);
+        let used = tick_of(now_ms);
         let tags = found.layout.tags(bytes).bytes().to_vec();
         let tags = Tags::of_own(&tags);
         let draft = Draft {
@@ -361,8 +378,10 @@ impl<'a> Guard<'a> {
             used,
             tags,
         };
+
         let target = self.stripe.present_target(&found);
         let word = self.append(namespace, target, hash, &draft, now_ms)?;
+
         // Making space may have evicted the old entry, in which case the journal has already recorded its removal.
         let found = self.stripe.find(self.slot, hash, database, key);
         let value = ValueRef::String(&value);
@@ -376,22 +395,29 @@ impl<'a> Guard<'a> {
             self.stripe.kill(word, layout);
             return Err(Refused::Journal);
         }
+
         match found {
             Some(found) => self.stripe.replace(&found, word),
             None => self.stripe.enter(self.slot, hash, word),
         }
+
         self.stripe.stats_of(namespace).sets += self.counts();
         Ok(Spliced::Done)
     }
 
     /// Stores a staged value like [`Guard::set`], without copying it. `gap` is the offset of its header.
     pub(crate) fn set_staged(&mut self, staged: Staged, gap: usize, now_ms: u64) -> Result<(), Refused> {
-        let (namespace, now) = (staged.namespace(), tick_of(now_ms));
+        let namespace = staged.namespace();
+        let now = tick_of(now_ms);
         let bytes = &staged.bytes()[gap..];
         let layout = Layout::read(bytes);
-        let (database, key, length) = (layout.database(bytes), bytes[layout.key()].to_vec(), layout.len());
+        let database = layout.database(bytes);
+        let key = bytes[layout.key()].to_vec();
+        let length = layout.len();
+
         let (hash, found) = self.present(database, &key, now_ms);
         self.note_expiry(hash, namespace, layout.expires_at_ms(bytes), now_ms);
+
         let is_journaled = self.stripe.begin_change(self.slot);
         if is_journaled {
             let value = ValueRef::String(&bytes[layout.value()]);
@@ -402,6 +428,7 @@ impl<'a> Guard<'a> {
                 return Err(Refused::Journal);
             }
         }
+
         let target = match found {
             Some(mut found) => {
                 self.stripe.touch(hash, &mut found, now);
@@ -412,16 +439,19 @@ impl<'a> Guard<'a> {
             }
             None => self.stripe.target(namespace, hash, length, now),
         };
+
         let Some(word) = self.stripe.adopt(target, hash, gap, staged) else {
             if is_journaled {
                 self.roll_back(database, &key, hash, namespace);
             }
             return Err(OutOfMemory.into());
         };
+
         match self.stripe.find(self.slot, hash, database, &key) {
             Some(found) => self.stripe.replace(&found, word),
             None => self.stripe.enter(self.slot, hash, word),
         }
+
         self.stripe.stats_of(namespace).sets += self.counts();
         Ok(())
     }
@@ -452,8 +482,11 @@ impl<'a> Guard<'a> {
         namespace: NamespaceId,
         now_ms: u64,
     ) -> Result<(), OutOfMemory> {
-        let (now, database, key) = (draft.used, draft.database, draft.key);
+        let now = draft.used;
+        let database = draft.database;
+        let key = draft.key;
         self.note_expiry(hash, namespace, draft.expires_at_ms, now_ms);
+
         if let Some(mut found) = found {
             self.stripe.touch(hash, &mut found, now);
             if self.stripe.overwrite(self.slot, &mut found, draft, namespace) {
@@ -461,6 +494,7 @@ impl<'a> Guard<'a> {
                 self.stripe.stats_of(namespace).sets += self.counts();
                 return Ok(());
             }
+
             let target = match self.stripe.namespace_of(found.word) == namespace {
                 true => self.stripe.present_target(&found),
                 false => self.stripe.target(namespace, hash, draft.len(), now),
@@ -479,6 +513,7 @@ impl<'a> Guard<'a> {
             let word = self.append(namespace, target, hash, draft, now_ms)?;
             self.stripe.enter(self.slot, hash, word);
         }
+
         self.stripe.stats_of(namespace).sets += self.counts();
         Ok(())
     }
@@ -499,6 +534,7 @@ impl<'a> Guard<'a> {
         let need = if self.prepared.is_some() { Need::Write } else { Need::Reclaim };
         let mut run = self.prepared.as_mut().and_then(|prepared| prepared.run.take());
         let mut word = self.stripe.append(namespace, target, (self.slot, hash), draft, need, &mut run);
+
         let urgency = if self.stripe.evicts(namespace) { ReclaimUrgency::Now } else { ReclaimUrgency::DeadSpace };
         for _ in 0..RESCUES {
             if word.is_some() {
@@ -526,6 +562,7 @@ impl<'a> Guard<'a> {
         if !self.stripe.may_go(self.slot, hash, found.word, Cause::Deleted) {
             return Err(Refused::Journal);
         }
+
         self.stripe.count_gone(self.slot, hash, found.word, Cause::Deleted);
         self.stripe.remove(self.slot, &found);
         Ok(true)
@@ -573,11 +610,13 @@ impl<'a> Guard<'a> {
                 return Err(Refused::Journal);
             }
         }
+
         let expires_at_ms = expires_at_ms.unwrap_or(NEVER);
         if !self.stripe.set_expiry(found, expires_at_ms) {
             let tags = found.layout.tags(self.stripe.bytes_at(found.word)).bytes().to_vec();
             self.rewrite((database, key, hash), found, expires_at_ms, Tags::of_own(&tags), now_ms);
         }
+
         // The entry may have been moved or evicted.
         if let Some(found) = self.stripe.find(self.slot, hash, database, key) {
             self.stripe.note_written(hash, found.word);
@@ -610,8 +649,10 @@ impl<'a> Guard<'a> {
             used,
             tags,
         };
+
         let namespace = self.stripe.namespace_of(found.word);
         let target = self.stripe.present_target(found);
+
         // Hold on to a large collection meanwhile, so that it survives if making space evicts the entry.
         let handle = self.stripe.handle_at(found);
         let large = handle.and_then(|handle| self.stripe.lend_large(handle));
@@ -619,14 +660,18 @@ impl<'a> Guard<'a> {
             true => Overdraft::Large.allow(|| self.append(namespace, target, hash, &draft, now_ms)),
             false => self.append(namespace, target, hash, &draft, now_ms),
         };
+
         let found = self.stripe.find(self.slot, hash, database, key);
-        if let (Some(handle), Some(large)) = (handle, large) {
+        if let Some(handle) = handle
+            && let Some(large) = large
+        {
             self.stripe.return_large(handle, large);
             if word.is_err() && found.is_none() {
                 let large = self.stripe.take_large(handle, namespace, self.slot);
                 drop(large);
             }
         }
+
         match (word, found) {
             (Ok(word), Some(found)) => self.stripe.move_word(&found, word),
             (Ok(word), None) => self.stripe.enter(self.slot, hash, word),
@@ -641,6 +686,7 @@ impl<'a> Guard<'a> {
             }
             (Err(OutOfMemory), None) => {}
         }
+
         let bytes = (value.len() + HEADER_MAX) as u64;
         self.engine.pay_for_change(self.number, &mut self.stripe, namespace, bytes, now_ms);
     }
@@ -698,12 +744,14 @@ impl<'a> Guard<'a> {
     fn lookup(&mut self, database: u16, key: &[u8], now_ms: u64, purpose: LookupPurpose) -> (u64, Option<Found>, bool) {
         let hash = self.hash(database, key);
         let Some(mut found) = self.stripe.find(self.slot, hash, database, key) else { return (hash, None, false) };
+
         if found.layout.has_tags() || self.stripe.affects_all_entries() {
             match self.check_invalidations((database, key, hash), found, now_ms, purpose) {
                 Ok(living) => found = living,
                 Err(ended) => return ended,
             }
         }
+
         if found.layout.has_expiry() {
             let ahead_ms = if purpose == LookupPurpose::Read { self.stripe.leases.ahead_ms() } else { 0 };
             let expires_at_ms = found.layout.expires_at_ms(self.stripe.bytes_at(found.word));
@@ -713,9 +761,11 @@ impl<'a> Guard<'a> {
                 return due;
             }
         }
+
         if found.layout.is_collection() && self.has_due_fields(&found, now_ms) {
             return self.without_due_fields(database, key, (hash, found), now_ms);
         }
+
         (hash, Some(found), true)
     }
 }

@@ -89,14 +89,17 @@ impl Engine {
             );
         }
         slots.sort_unstable_by(|a, b| b.cmp(a));
-        let (mut found, mut visited): (Vec<EntrySummary>, u64) = (Vec::new(), 0);
+
+        let mut found: Vec<EntrySummary> = Vec::new();
+        let mut visited: u64 = 0;
         // Size of the smallest entry kept so far. Smaller entries need not be copied.
         let mut least = 0;
         for (bytes, slot) in slots {
             let is_full = found.len() >= count;
-            if is_full && bytes <= least || visited >= VISITS_MAX {
+            if (is_full && bytes <= least) || visited >= VISITS_MAX {
                 return Largest { entries: found, others_at_most: bytes.max(least) };
             }
+
             let stripe = self.stripes[self.stripe_of(slot)].lock();
             stripe.each(slot, |word| {
                 visited += 1;
@@ -111,6 +114,7 @@ impl Engine {
             drop(stripe);
             least = keep_largest(&mut found, count);
         }
+
         Largest { entries: found, others_at_most: least }
     }
 
@@ -127,6 +131,7 @@ impl Engine {
             );
         }
         slots.sort_unstable();
+
         let mut some = Vec::with_capacity(count);
         for (_, slot) in slots {
             if some.len() >= count {
@@ -141,6 +146,7 @@ impl Engine {
                 }
             });
         }
+
         some
     }
 }

@@ -270,13 +270,17 @@ impl Invalidations {
         let mut forgetting = self.forgetting.lock();
         let before = self.clock.fetch_max(logical_time, Release);
         self.put_all(&mut forgetting, targets, logical_time, now_ms)?;
+
         if is_last || before < logical_time {
             return Ok(logical_time);
         }
+
         if forgetting.unsettled.is_full() {
             return Err(InvalidationsFull);
         }
-        targets.iter().for_each(|target| forgetting.unsettled.expect(target, before, now_ms));
+        for target in targets {
+            forgetting.unsettled.expect(target, before, now_ms);
+        }
         Ok(before + 1)
     }
 
@@ -301,11 +305,13 @@ impl Invalidations {
                 forgetting.unsettled.settle(target, logical_time);
             }
         }
+
         if targets.iter().any(|target| !matches!(target, InvalidationTarget::Key(_))) {
             self.note_arrival(logical_time, now_ms);
             self.puts.fetch_add(1, Release);
             self.rotate_when_due(forgetting, now_ms);
         }
+
         result
     }
 
@@ -336,6 +342,7 @@ impl Invalidations {
         if is_full {
             return Err(InvalidationsFull);
         }
+
         self.activate_prefix(prefix, logical_time, true, now_ms);
         Ok(())
     }
@@ -350,7 +357,8 @@ impl Invalidations {
         let mut prefixes = self.prefixes.write();
         let record = prefixes.entry(database, bytes);
         record.advance(is_soft, logical_time);
-        (record.put_at_ms, record.is_direct) = (now_ms, record.is_direct || is_direct);
+        record.put_at_ms = now_ms;
+        record.is_direct |= is_direct;
         self.has_prefixes.store(true, Release);
     }
 
@@ -390,6 +398,7 @@ impl Invalidations {
         if logical_time >= self.newest.load(Acquire) {
             return Validity::Lives;
         }
+
         let is_invalidated = |tables: &[InvalidationTable; 2]| {
             let mut hashes = tags.hashes().chain(named.iter().copied());
             hashes.any(|hash| tables.iter().any(|table| table.logical_time_of(hash) > logical_time))
@@ -403,7 +412,8 @@ impl Invalidations {
 
     #[cold]
     fn verdict_of_prefixes(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Validity {
-        let (logical_time, prefixes) = (tags.logical_time().unwrap_or(0), self.prefixes.read());
+        let logical_time = tags.logical_time().unwrap_or(0);
+        let prefixes = self.prefixes.read();
         prefixes.verdict(database, key, logical_time).max(prefixes.verdict(EVERY_DATABASE, key, logical_time))
     }
 
@@ -484,10 +494,12 @@ impl Invalidations {
         let Some(logical_time) = tags.logical_time() else { return Vec::new() };
         let by_prefixes =
             |tags| if self.has_prefixes() { self.verdict_of_prefixes(database, key, tags) } else { Validity::Lives };
+
         if tags.hashes().len() + named.len() == 0 {
             let is_needed = logical_time > self.newest_retired() || by_prefixes(Tags::NONE) != Validity::Lives;
             return if is_needed { tags.bytes().to_vec() } else { Vec::new() };
         }
+
         let least = self.floor.load(Acquire).max(self.renewed_to.load(Acquire));
         if logical_time < least
             && self.verdict_since(logical_time, tags, named).max(by_prefixes(tags)) == Validity::Lives
@@ -528,6 +540,7 @@ impl Invalidations {
         if !self.is_rotation_due(forgetting, now_ms) {
             return;
         }
+
         if let Some(logical_time) = forgetting.aside_since {
             if forgetting.passes.iter().any(|(renewed_to, _)| *renewed_to != Some(logical_time)) {
                 return;
@@ -536,8 +549,10 @@ impl Invalidations {
             self.tables[forgetting.present ^ 1].clear();
             self.soft[forgetting.present ^ 1].clear();
         }
+
         forgetting.present ^= 1;
-        (forgetting.turned_at_ms, forgetting.aside_since) = (now_ms, Some(self.clock()));
+        forgetting.turned_at_ms = now_ms;
+        forgetting.aside_since = Some(self.clock());
         self.puts.fetch_add(1, Release);
     }
 
@@ -547,18 +562,24 @@ impl Invalidations {
         let mut forgetting = self.forgetting.lock();
         forgetting.passes[stripe] = (renewed_to, begun_ms);
         self.rotate_when_due(&mut forgetting, now_ms);
+
         if !self.has_prefixes() {
             return;
         }
+
         let all_begun_ms = forgetting.passes.iter().map(|(_, begun_ms)| *begun_ms).min().unwrap_or(0);
         let kept_ms = self.kept_ms.load(Relaxed);
         let is_due = |record: &prefixes::PrefixRecord| {
             record.put_at_ms < all_begun_ms && now_ms.saturating_sub(record.put_at_ms) >= kept_ms
         };
+
         // Archive first, so that a record is never in neither place.
         let mut due = self.prefixes.read().targets(is_due);
         due.sort_unstable_by_key(|(_, logical_time)| *logical_time);
-        due.iter().for_each(|(target, logical_time)| self.archive(target, *logical_time));
+        for (target, logical_time) in &due {
+            self.archive(target, *logical_time);
+        }
+
         let mut prefixes = self.prefixes.write();
         prefixes.remove(is_due);
         self.has_prefixes.store(!prefixes.is_empty(), Release);

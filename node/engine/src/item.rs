@@ -188,11 +188,13 @@ impl Head<'_> {
     /// instruction, whereas a variable-length copy is a function call.
     #[inline]
     fn write_numbers(&self, head: &mut [u8; NUMBERS_MAX]) -> usize {
-        let (value, expiry) = (value_code(self.value_len), self.expiry_code());
+        let value = value_code(self.value_len);
+        let expiry = self.expiry_code();
         let mut shape = value | expiry << EXPIRY_SHIFT;
         if self.is_collection {
             shape |= IS_COLLECTION;
         }
+
         let mut at = 1;
         head[at..at + 4].copy_from_slice(&(self.key_len as u32).to_le_bytes());
         if self.key_len > 0xff {
@@ -201,10 +203,12 @@ impl Head<'_> {
         } else {
             at += 1;
         }
+
         head[at..at + 4].copy_from_slice(&(self.value_len as u32).to_le_bytes());
         at += 1 << value;
         head[at..at + 4].copy_from_slice(&self.used.to_le_bytes());
         at += 4;
+
         let database = self.database_word();
         if database != 0 {
             shape |= HAS_DATABASE;
@@ -215,6 +219,7 @@ impl Head<'_> {
             head[at..at + 8].copy_from_slice(&self.expires_at_ms.to_le_bytes());
             at += if expiry == 1 { 6 } else { 8 };
         }
+
         head[0] = shape;
         at
     }

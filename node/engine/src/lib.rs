@@ -11,7 +11,10 @@
 //! use dcache_engine::{Engine, EngineConfig, NamespaceId, ValueRef, charge};
 //! let config = EngineConfig { memory_bytes: 1 << 20, slots: 16384, threads: 2, slot_of: |_, key| u16::from(key[0]) };
 //! let engine = Engine::new(config);
-//! let (slot, database, namespace, now_ms) = (u16::from(b'k'), 0, NamespaceId::DEFAULT, 1_000);
+//! let slot = u16::from(b'k');
+//! let database = 0;
+//! let namespace = NamespaceId::DEFAULT;
+//! let now_ms = 1_000;
 //!
 //! let mut guard = engine.reserve_and_lock(slot, namespace, charge(3, 5), now_ms)?;
 //! guard.set(database, b"key", ValueRef::String(b"value"), Some(2_000), namespace, now_ms)?;
@@ -275,24 +278,29 @@ impl Engine {
     fn made(config: EngineConfig, hashing: SeedableRandomState, page_bytes: usize) -> Engine {
         let page_bytes = page_bytes.max(pages::system_page_bytes());
         let slots = config.slots.clamp(1, 1 << 14);
+
         let by_memory = (config.memory_bytes / STRIPE_BYTES_MIN).max(1);
         let by_threads = (config.threads.max(1) * 4).next_power_of_two();
         let most = STRIPES_MAX.min(usize::from(slots)) as u64;
         let count = prev_power_of_two(by_memory.min(by_threads as u64).min(most)) as usize;
+
         let share = config.memory_bytes / count as u64 / SEGMENTS_PER_STRIPE;
         let segment_bytes_max = (prev_power_of_two(share.max(1)) as usize).clamp(page_bytes, SEGMENT_BYTES_MAX);
+
         // Reserve, per stripe, one segment for reclamation to copy into before it frees the source, plus the next hash
         // table chunks.
         let chunks = 2 * page_bytes.max(CHUNK_BYTES);
         let reserve = count * (segment_bytes_max + chunks.min(segment_bytes_max * 2));
         let arena = Arena::new(config.memory_bytes, reserve as u64, page_bytes);
         let budget = Arc::new(Budget::new(Arc::clone(&arena), count, segment_bytes_max));
+
         let hasher = Arc::new(Hasher(hashing));
         let hints: Arc<[AtomicU64]> = (0..slots).map(|_| AtomicU64::new(0)).collect();
         let watch = Arc::new(JournalRoles::new(slots));
         let invalidations = Arc::new(Invalidations::new(config.memory_bytes, count));
         let shared: Arc<[Arc<NamespacePolicy>]> =
             (0..NAMESPACES).map(|_| Arc::new(NamespacePolicy::in_arena(&arena))).collect();
+
         let stripe = |number: usize| {
             let own_slots = (u32::from(slots) - number as u32).div_ceil(count as u32);
             let parts = StripeSetup {
@@ -311,6 +319,7 @@ impl Engine {
             Locked(Mutex::new(Stripe::new(parts)))
         };
         let stripes = (0..count).map(stripe).collect();
+
         Engine {
             slots,
             watch,
@@ -344,17 +353,21 @@ impl Engine {
         if configured.as_deref() == Some(&configs) {
             return;
         }
+
         self.budget.configure(&configs);
-        let (policies, refreshes) = (configs.map(|config| config.policy), configs.map(|config| config.refresh));
+        let policies = configs.map(|config| config.policy);
+        let refreshes = configs.map(|config| config.refresh);
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             stripe.configure(&policies, configs.map(|config| config.evicts_only_expiring));
             stripe.leases.configure(&refreshes);
         }
+
         for (is_auto, policy) in self.is_auto.iter().zip(policies) {
             is_auto.store(policy == Policy::Auto, Relaxed);
         }
         self.configure_compression(configs.map(|config| config.compresses));
+
         *configured = Some(Box::new(configs));
     }
 
@@ -390,7 +403,9 @@ impl Engine {
         if self.watch.is_watched() != on {
             self.watch.set_watched(on);
             if on {
-                self.stripes.iter().for_each(|stripe| stripe.lock().restart_sweep());
+                for stripe in &self.stripes {
+                    stripe.lock().restart_sweep();
+                }
             }
         }
     }
@@ -440,9 +455,11 @@ impl Engine {
             Edit::new(value::EditedCollection::empty(kind), &self.hasher, self.limits.of(kind), now_ms, false);
         edit.is_new = true;
         change(&mut edit);
+
         if edit.is_empty() {
             return None;
         }
+
         Some(match edit.into_body() {
             value::EditedCollection::Packed(block) => Value::Packed(block.into()),
             value::EditedCollection::Large(large) => Value::Large(large),
@@ -542,14 +559,19 @@ impl Engine {
     /// A segment is scanned for expiry only if something in it has expired, and at most once per second.
     pub fn expire_step(&self, stripe: usize, now_ms: u64, max: usize) -> (usize, bool) {
         let Some(of_number) = self.stripes.get(stripe) else { return (0, true) };
-        let (swept, due) = {
-            let mut locked = of_number.lock();
-            let (expired, invalid) = (locked.sweep(now_ms, max), locked.sweep_invalid(now_ms, max));
-            ((expired.0 + invalid.0, expired.1 && invalid.1), locked.take_due_fields())
-        };
+
+        let mut locked = of_number.lock();
+        let (expired, is_expiry_done) = locked.sweep(now_ms, max);
+        let (invalid, is_invalid_done) = locked.sweep_invalid(now_ms, max);
+        let due = locked.take_due_fields();
+        drop(locked);
+
         // Looking up a hash removes its expired fields.
-        due.iter().for_each(|(slot, database, key)| _ = self.lock(*slot).peek(*database, key, now_ms));
-        swept
+        for (slot, database, key) in &due {
+            _ = self.lock(*slot).peek(*database, key, now_ms);
+        }
+
+        (expired + invalid, is_expiry_done && is_invalid_done)
     }
 
     /// Returns the number of entries in one slot and database, including expired ones that have not been removed yet.
@@ -632,12 +654,15 @@ impl Engine {
     }
 
     fn clear_part(&self, slot: u16, goes: &dyn Fn(u16, NamespaceId) -> bool) -> u64 {
-        let (mut dropped, mut next) = (0, Some(0));
+        let mut dropped = 0;
+        let mut next = Some(0);
+
         while let Some(from) = next {
             let step = self.stripes[self.stripe_of(slot)].lock().clear_slot(slot, from, goes, CLEAR_STEP);
             dropped += step.0 as u64;
             next = step.1;
         }
+
         dropped
     }
 
@@ -650,6 +675,7 @@ impl Engine {
                 let mut stripe = stripe.lock();
                 stripe.leases.end_all();
                 stripe.fills.note_flush();
+
                 let items = stripe.items(database).0;
                 if items == stripe.items_of_all() {
                     dropped += stripe.clear();
@@ -658,11 +684,13 @@ impl Engine {
                 if items == 0 {
                     continue;
                 }
+
                 let filled = (number..usize::from(self.slots)).step_by(self.stripes.len()).map(|slot| slot as u16);
                 filled.filter(|slot| stripe.slot_items(*slot, database) > 0).collect()
             };
             dropped += slots.into_iter().map(|slot| self.clear_part(slot, &|of, _| of == database)).sum::<u64>();
         }
+
         self.purge();
         dropped
     }
@@ -703,6 +731,7 @@ impl Engine {
                 stats[id].add(&part);
             }
         }
+
         self.budget.add_refused(&mut stats);
         self.compression.add_usage(&mut stats);
         stats

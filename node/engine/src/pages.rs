@@ -109,11 +109,13 @@ impl Mapping {
     ///
     /// SAFETY: no reference into the range may exist.
     unsafe fn purge(&self, first: u32, pages: u32) {
-        let (start, bytes) = (self.address(first), bytes_of(pages));
+        let start = self.address(first);
+        let bytes = bytes_of(pages);
         assert!(
             start.as_ptr().addr().is_multiple_of(self.page_bytes),
             "a purged range must be aligned to the kernel's page size"
         );
+
         // The kernel rounds the length up to its page size. Do the same for an emulated page size.
         let bytes = bytes.next_multiple_of(self.page_bytes);
         // SAFETY: the range lies within the mapping, like every run and hole, and no reference into it exists.
@@ -241,11 +243,13 @@ impl Arena {
         let units = (bytes / page_bytes as u64).clamp(1, u64::from(u32::MAX / unit_pages) / ADDRESSES_PER_PAGE);
         let limit_pages = units * u64::from(unit_pages);
         let reserve_pages = (reserve_bytes.div_ceil(PAGE as u64)).min(limit_pages / 2);
+
         // If address space is limited (`ulimit -v`), fall back to a smaller reservation.
         let mapping = (1..=if cfg!(miri) { 2 } else { ADDRESSES_PER_PAGE }).rev().find_map(|factor| {
             Mapping::reserve(usize::try_from(limit_pages * factor).ok()?.checked_mul(PAGE)?, page_bytes)
         });
         let mapping = mapping.expect("cannot reserve address space for the memory limit");
+
         let mut holes = Holes::default();
         holes.add_clean(0, pages_for(mapping.bytes));
         Arc::new(Arena {
@@ -337,11 +341,13 @@ impl Arena {
     pub fn take(self: &Arc<Self>, pages: u32, need: Need) -> Option<PageRun> {
         let pages = self.whole(pages);
         let mut holes = self.holes.lock();
+
         // `granted_pages` only changes under this lock. It is atomic so that readers need no lock.
         let granted = self.granted_pages.load(Relaxed) + u64::from(pages);
         if !self.may_grant(granted, need) {
             return None;
         }
+
         let first = match holes.take_kept(pages) {
             Some(first) => first,
             None => {
@@ -359,6 +365,7 @@ impl Arena {
                 }
             }
         };
+
         self.granted_pages.store(granted, Relaxed);
         drop(holes);
         Some(PageRun { arena: Arc::clone(self), base: self.mapping.address(first), first, pages, reserved: 0 })
@@ -392,9 +399,11 @@ impl Arena {
         if !self.may_grant(granted, need) {
             return false;
         }
+
         while holes.kept_pages > 0 && granted + holes.kept_pages > self.lasting_pages() {
             holes.purge_one(&self.mapping);
         }
+
         self.granted_pages.store(granted, Relaxed);
         true
     }
@@ -472,6 +481,7 @@ impl Holes {
         if entry.get().is_empty() {
             entry.remove();
         }
+
         let Some(mut first) = first else { return };
         self.kept_pages -= u64::from(length);
         let pages = length.min(PURGED_MAX);
@@ -479,6 +489,7 @@ impl Holes {
             self.add_kept(first, length - pages);
             first += length - pages;
         }
+
         // SAFETY: a kept range has no owner, so no reference into it exists.
         unsafe { mapping.purge(first, pages) };
         self.add_clean(first, pages);
@@ -489,7 +500,8 @@ impl Holes {
             && before + length == first
         {
             self.remove_clean(before, length);
-            (first, pages) = (before, pages + length);
+            first = before;
+            pages += length;
         }
         if let Some((&after, &length)) = self.clean.range(first..).next()
             && first + pages == after
@@ -497,6 +509,7 @@ impl Holes {
             self.remove_clean(after, length);
             pages += length;
         }
+
         self.clean.insert(first, pages);
         self.clean_by_length.insert((pages, first));
     }
@@ -566,7 +579,8 @@ impl PageRun {
         let pages = self.arena.whole(pages);
         if pages < self.pages {
             self.arena.release(self.first + pages, self.pages - pages, self.reserved);
-            (self.pages, self.reserved) = (pages, 0);
+            self.pages = pages;
+            self.reserved = 0;
         }
     }
 
@@ -582,9 +596,11 @@ impl PageRun {
         if !arena.may_grant(granted, need) || pages > self.reserved {
             return false;
         }
+
         while holes.kept_pages > 0 && granted + holes.kept_pages > arena.lasting_pages() {
             holes.purge_one(&arena.mapping);
         }
+
         arena.granted_pages.store(granted, Relaxed);
         self.pages += pages;
         self.reserved -= pages;

@@ -38,12 +38,15 @@ impl Engine {
                     pages::prefetch(address);
                 }
             }
+
             let mut words = [None; KEYS_MAX];
             self.visit_keys(&lists, |stripe, place| {
                 words[place] = stripe.prefetch_segment(keys[place].0, keys[place].1)
             });
             self.visit_keys(&lists, |stripe, place| {
-                words[place].into_iter().for_each(|word| stripe.prefetch_entry(word))
+                if let Some(word) = words[place] {
+                    stripe.prefetch_entry(word);
+                }
             });
         }
     }

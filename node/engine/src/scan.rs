@@ -144,13 +144,15 @@ impl Larges<'_> {
 
     /// Emits one part of one collection. Returns the next part number, or `None` when all are done.
     fn show<'v>(&mut self, part: usize, entries: impl Iterator<Item = Visit<'v>>) -> Option<usize> {
-        let (number, place) = ((part >> PLACE_BITS) as u64, part as u64 & ((1 << PLACE_BITS) - 1));
+        let number = (part >> PLACE_BITS) as u64;
+        let place = part as u64 & ((1 << PLACE_BITS) - 1);
         let larges: Vec<(u64, &Large, Visit<'v>)> = entries
             .filter_map(|seen| match seen.value {
                 ValueRef::Large(large) => Some((self.number_of(&seen), large, seen)),
                 _ => None,
             })
             .collect();
+
         let mut of_number = larges.iter().filter(|found| found.0 == number);
         let mut next_place = 0;
         match (of_number.next(), of_number.next()) {
@@ -162,6 +164,7 @@ impl Larges<'_> {
                 }
             }
         }
+
         if next_place != 0 {
             return Some((number << PLACE_BITS | next_place) as usize);
         }
@@ -205,9 +208,11 @@ impl Engine {
     ) -> u64 {
         let mut visits = count.max(1);
         let mut budget = visits.saturating_mul(VISITS_PER_ENTRY);
+
         let mut tag = cursor as u16;
         let mut order = (cursor >> TAG_BITS) as u8;
         let first = cursor >> (TAG_BITS + ORDER_BITS);
+
         for slot in first..u64::from(self.slots) {
             let slot = slot as u16;
             if self.hints[usize::from(slot)].load(Relaxed) != 0 && wanted(slot) {
@@ -223,16 +228,19 @@ impl Engine {
                             return place << TAG_BITS | u64::from(word.tag());
                         }
                         last = Some(word.tag());
+
                         let seen = Visit::of(&stripe, slot, word);
                         if !self.is_of_order(&seen, order, orders) {
                             continue;
                         }
+
                         budget = budget.saturating_sub(1);
                         if seen.is_listed(&stripe, now_ms) {
                             visits = visits.saturating_sub(1);
                             visit(seen);
                         }
                     }
+
                     tag = 0;
                     if orders == 1 || order == u8::MAX {
                         break;
@@ -242,13 +250,16 @@ impl Engine {
                         return (u64::from(slot) << ORDER_BITS | u64::from(order)) << TAG_BITS;
                     }
                 }
+
                 if visits == 0 || budget == 0 {
                     let next = u64::from(slot) + 1;
                     return if next < u64::from(self.slots) { next << (TAG_BITS + ORDER_BITS) } else { 0 };
                 }
             }
-            (tag, order) = (0, 0);
+            tag = 0;
+            order = 0;
         }
+
         0
     }
 
@@ -283,11 +294,15 @@ impl Engine {
         wanted: &dyn Fn(u16, &[u8]) -> bool,
         visit: &mut dyn FnMut(Visit<'_>, EntryPart<'_>),
     ) -> Option<u64> {
-        let (bytes_max, part_bytes) = (bytes_max.max(1), part_bytes.max(1));
+        let bytes_max = bytes_max.max(1);
+        let part_bytes = part_bytes.max(1);
         let mut bytes = 0;
-        let (mut tag, mut order) = (cursor as u16, (cursor >> TAG_BITS) as u8);
+
+        let mut tag = cursor as u16;
+        let mut order = (cursor >> TAG_BITS) as u8;
         let mut slot = (cursor >> (TAG_BITS + ORDER_BITS)) as u16 & SLOT_MASK;
         let mut part = (cursor >> PART_SHIFT) as usize;
+
         while slot < end_slot.min(self.slots) {
             let stripe = self.stripes[self.stripe_of(slot)].lock();
             let (words, orders) = words_from(&stripe, slot, order, tag);
@@ -299,6 +314,7 @@ impl Engine {
                     if bytes >= bytes_max {
                         return Some((part as u64) << PART_SHIFT | place << TAG_BITS | u64::from(same_tag[0].tag()));
                     }
+
                     if part >= 1 << PLACE_BITS {
                         let shown = same_tag.iter().map(|word| Visit::of(&stripe, slot, *word));
                         let of_order = shown.filter(|seen| self.is_of_order(seen, order, orders));
@@ -309,7 +325,9 @@ impl Engine {
                         }
                         continue;
                     }
-                    let (mut parts_max, mut has_large) = (1, false);
+
+                    let mut parts_max = 1;
+                    let mut has_large = false;
                     for word in same_tag {
                         let seen = Visit::of(&stripe, slot, *word);
                         if !self.is_of_order(&seen, order, orders) {
@@ -323,6 +341,7 @@ impl Engine {
                             has_large = true;
                             continue;
                         }
+
                         let length = seen.value.bytes() as usize;
                         // A packed collection is small, and is always sent as one part.
                         let is_block = matches!(seen.value, ValueRef::Packed(_));
@@ -336,9 +355,12 @@ impl Engine {
                                 .then(|| stripe.frames.decompress(seen.stored));
                             let value = original.as_deref().map_or(seen.value, ValueRef::String);
                             visit(Visit { value, ..seen }, EntryPart::Bytes(range));
-                            original.into_iter().for_each(|buffer| stripe.frames.recycle(buffer));
+                            if let Some(buffer) = original {
+                                stripe.frames.recycle(buffer);
+                            }
                         }
                     }
+
                     part += 1;
                     if part >= parts_max {
                         if !has_large {
@@ -349,9 +371,12 @@ impl Engine {
                 }
                 part = 0;
             }
-            (tag, part) = (0, 0);
+
+            tag = 0;
+            part = 0;
             if orders == 1 || order == u8::MAX {
-                (slot, order) = (slot + 1, 0);
+                slot += 1;
+                order = 0;
             } else {
                 order += 1;
             }
@@ -359,6 +384,7 @@ impl Engine {
                 return Some((u64::from(slot) << ORDER_BITS | u64::from(order)) << TAG_BITS);
             }
         }
+
         None
     }
 
@@ -402,6 +428,7 @@ impl Engine {
             chosen -= counts[first];
             first += 1;
         }
+
         for stripe in (first..self.stripes.len()).chain(0..first) {
             let slots = self.filled_slots(stripe, database);
             let mut at = 0;
@@ -409,6 +436,7 @@ impl Engine {
                 chosen -= slots[at].1;
                 at += 1;
             }
+
             let around = slots.iter().skip(at).chain(slots.iter().take(at));
             for (slot, _) in around {
                 let mut keys = self.keys_in_slot(*slot, database, usize::MAX, now_ms);

@@ -107,12 +107,14 @@ impl Staged {
             used: tick_of(now_ms),
             tags,
         };
+
         let gap = GAP - head.len();
         if let Some(run) = &mut self.run {
             item::fill(&mut run.bytes_mut()[..gap]);
             // The key is already in place.
             head.write(&mut run.bytes_mut()[gap..GAP]);
         }
+
         gap
     }
 
@@ -187,6 +189,7 @@ impl Engine {
     ) -> StagedCollection {
         self.budget.notice(namespace);
         assert!(slot < self.slots, "slot {slot} is out of range for {} slots", self.slots);
+
         let large = Some(Box::new(Large::empty(kind, self.hasher())));
         let budget = Arc::clone(&self.budget);
         StagedCollection { budget, large, namespace, slot, database, key: key.into(), pages: 0 }
@@ -195,12 +198,16 @@ impl Engine {
     /// Applies encoded operations to a staged collection, evicting like a write if necessary.
     pub fn add(&self, staged: &mut StagedCollection, ops: &[u8], now_ms: u64) -> Result<(), OutOfMemory> {
         let Some(large) = &mut staged.large else { return Ok(()) };
+
         let wanted = pages_for(large.heap_bytes() + 2 * ops.len() + OPS_SLACK);
         if let Some(pages) = wanted.checked_sub(staged.pages).filter(|pages| *pages > 0) {
             self.reserve_and_charge(self.stripe_of(staged.slot), staged.namespace, pages, now_ms)?;
             staged.pages = wanted;
         }
-        crate::ops_in(ops).for_each(|op| large.apply(&op));
+
+        for op in crate::ops_in(ops) {
+            large.apply(&op);
+        }
         Ok(())
     }
 
@@ -214,9 +221,12 @@ impl Engine {
         now_ms: u64,
     ) -> Result<(), Refused> {
         let Some(large) = staged.large.take() else { return Ok(()) };
-        let (slot, database, namespace) = (staged.slot, staged.database, staged.namespace);
+        let slot = staged.slot;
+        let database = staged.database;
+        let namespace = staged.namespace;
         let key = std::mem::take(&mut staged.key);
         drop(staged);
+
         let mut guard = self.lock(slot);
         guard.tag_as(tags);
         let set = guard.set_value(database, &key, Value::Large(large), expires_at_ms, namespace, now_ms);
@@ -234,20 +244,21 @@ impl Engine {
     ) -> Result<Staged, OutOfMemory> {
         self.budget.notice(namespace);
         let stripe = self.stripe_of(slot);
+
         // An entry's length must fit in 32 bits.
-        let bytes = charge(
-            key.len() + max_tag_bytes(TAGS_MAX),
-            u64::from(u32::try_from(value_bytes).map_err(|_| OutOfMemory)?),
-        );
+        let value_len = u32::try_from(value_bytes).map_err(|_| OutOfMemory)?;
+        let bytes = charge(key.len() + max_tag_bytes(TAGS_MAX), u64::from(value_len));
         let bytes = u32::try_from(bytes).map_err(|_| OutOfMemory)? as usize;
         if self.budget.is_hopeless(namespace, bytes as u64) && !overdraft::is_allowed() {
             return Err(OutOfMemory);
         }
+
         let arena = self.budget.shared_arena();
         let mut run = arena.reserve(arena.pages_for(bytes)).ok_or(OutOfMemory)?;
         let value_at = GAP + key.len();
         self.reserve_and_grow(stripe, namespace, &mut run, arena.pages_for(value_at), now_ms)?;
         run.bytes_mut()[GAP..value_at].copy_from_slice(key);
+
         Ok(Staged {
             budget: Arc::clone(&self.budget),
             run: Some(run),
@@ -264,11 +275,13 @@ impl Engine {
     pub fn fill(&self, staged: &mut Staged, bytes: &[u8], now_ms: u64) -> Result<(), OutOfMemory> {
         let bytes = &bytes[..bytes.len().min(staged.value_len - staged.filled)];
         let Some(run) = &mut staged.run else { return Ok(()) };
+
         let from = GAP + staged.key_len + staged.filled;
         let pages = self.budget.arena().pages_for(from + bytes.len()).saturating_sub(pages_for(run.len()));
         if pages > 0 {
             self.reserve_and_grow(self.stripe_of(staged.slot), staged.namespace, run, pages, now_ms)?;
         }
+
         run.bytes_mut()[from..from + bytes.len()].copy_from_slice(bytes);
         staged.filled += bytes.len();
         Ok(())
@@ -278,12 +291,14 @@ impl Engine {
     pub fn restage(&self, mut staged: Staged, value_bytes: u64, now_ms: u64) -> Result<Staged, OutOfMemory> {
         let place = (staged.slot, staged.database, staged.key().to_vec());
         let mut longer = self.stage((place.0, place.1, &place.2), staged.namespace, value_bytes, now_ms)?;
+
         let value_at = GAP + staged.key_len;
         let filled = staged.filled.min(longer.value_len);
         for from in (0..filled).step_by(INLINE_RESTAGE_BYTES) {
             let to = filled.min(from + INLINE_RESTAGE_BYTES);
             self.fill(&mut longer, &staged.bytes()[value_at + from..value_at + to], now_ms)?;
         }
+
         staged.filled = 0;
         Ok(longer)
     }
@@ -300,6 +315,7 @@ impl Engine {
         now_ms: u64,
     ) -> Result<(), Refused> {
         assert!(staged.is_whole(), "only {} of {} bytes have been received", staged.filled, staged.value_len);
+
         let tags = self.invalidations.admit(tags);
         let gap = staged.finish(staged.slot, expires_at_ms, Tags::of_own(&tags), now_ms);
         self.lock(staged.slot).set_staged(staged, gap, now_ms)

@@ -390,7 +390,10 @@ impl Stripe {
         if self.spaces.len() <= index {
             self.spaces.resize_with(index + 1, || None);
         }
-        let (policy, shared, budget) = (self.policies[index], &self.shared[index], &self.budget);
+
+        let policy = self.policies[index];
+        let shared = &self.shared[index];
+        let budget = &self.budget;
         let miss_tracker = MissTracker::new(usize::from(self.stride));
         self.spaces[index].get_or_insert_with(|| {
             Box::new(Space {
@@ -439,6 +442,7 @@ impl Stripe {
             }
             (segment.namespace, segment.queue % PROTECTED, used)
         };
+
         let heap =
             if found.layout.is_collection() { self.heap_of(self.bytes_at(found.word), &found.layout) } else { 0 };
         let bytes = u32::try_from(found.layout.len() + heap).unwrap_or(u32::MAX);
@@ -466,12 +470,15 @@ impl Stripe {
 
     /// Sets each namespace's eviction policy. Existing entries are kept.
     pub fn configure(&mut self, policies: &[Policy; NAMESPACES], protecting: [bool; NAMESPACES]) {
-        (*self.policies, self.protecting) = (*policies, protecting);
+        *self.policies = *policies;
+        self.protecting = protecting;
+
         for index in 0..self.spaces.len() {
             if self.spaces[index].is_some() {
                 self.count_protected(NamespaceId(index as u8));
             }
         }
+
         for ((space, policy), shared) in self.spaces.iter_mut().zip(policies).zip(self.shared.iter()) {
             if let Some(space) = space
                 && space.policy != *policy

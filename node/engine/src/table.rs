@@ -42,7 +42,8 @@ const SIZES: [u16; 44] = sizes();
 const fn sizes() -> [u16; 44] {
     let mut sizes = [0u16; 44];
     sizes[1] = HALF as u16;
-    let (mut class, mut per_chunk) = (2, CHUNK_BUCKETS);
+    let mut class = 2;
+    let mut per_chunk = CHUNK_BUCKETS;
     while per_chunk >= 3 {
         let words = (CHUNK_BUCKETS / per_chunk * BUCKET) as u16;
         if words != sizes[class - 1] {
@@ -230,6 +231,7 @@ impl Tables {
         let table = &self.tables[number as usize];
         let words = self.words_of(table);
         let tag = tag_of(hash);
+
         if let Ok(words) = <&[u64; HALF]>::try_from(words) {
             for (index, word) in (0..).zip(words) {
                 if (word >> 48) as u16 == tag && *word != 0 && is_it(Word(*word)) {
@@ -238,6 +240,7 @@ impl Tables {
             }
             return None;
         }
+
         let buckets = words.len() / BUCKET;
         let mut bucket = home(tag, buckets);
         for _ in 0..buckets {
@@ -312,6 +315,7 @@ impl Tables {
                 return Err(TableFull);
             }
         };
+
         let table = self.tables[number as usize];
         put(self.words_of_mut(&table), word.0);
         self.tables[number as usize].used += 1;
@@ -334,8 +338,13 @@ impl Tables {
     pub fn each(&self, slot: u32, mut visit: impl FnMut(Word)) {
         let mut all = |number: u32| {
             let words = self.words_of(&self.tables[number as usize]);
-            words.iter().filter(|word| **word != 0).for_each(|word| visit(Word(*word)));
+            for &word in words {
+                if word != 0 {
+                    visit(Word(word));
+                }
+            }
         };
+
         match self.directory(slot) {
             None => all(slot),
             Some(directory) => {
@@ -359,18 +368,25 @@ impl Tables {
             self.each(slot, visit);
             return 1;
         };
+
         // The directory is indexed by the order's top bits, so an 8-bit prefix covers several tables or part of one.
         let shift = 16 - directory.depth;
         let first = usize::from((u16::from(order8) << 8) >> shift);
         let last = usize::from((u16::from(order8) << 8 | 0xff) >> shift);
+
         let mut before = u32::MAX;
         for number in &directory.tables[first..=last] {
             if *number != before {
                 let words = self.words_of(&self.tables[*number as usize]);
-                words.iter().filter(|word| **word != 0).for_each(|word| visit(Word(*word)));
+                for &word in words {
+                    if word != 0 {
+                        visit(Word(word));
+                    }
+                }
             }
             before = *number;
         }
+
         256
     }
 
@@ -438,6 +454,7 @@ impl Tables {
             }
             return;
         }
+
         let needed = usize::from(table.used) * 3 / 2;
         let smaller = (1..table.class).find(|class| words_of_class(*class) >= needed);
         if let Some(smaller) = smaller {
@@ -450,12 +467,18 @@ impl Tables {
     fn resize(&mut self, slot: u32, number: u32, class: u8) -> Result<(), TableFull> {
         let old = self.tables[number as usize];
         let new = SlotTable { used: old.used, ..self.block(number, class)? };
+
         // The size classes differ, so the new block is in a different chunk from the old one.
         let mut to = self.chunks[new.chunk as usize].take().expect("a block's chunk exists");
         let words = &mut to.words_mut()[new.first as usize..new.first as usize + new.words()];
         words.fill(0);
-        self.words_of(&old).iter().filter(|word| **word != 0).for_each(|word| put(words, *word));
+        for &word in self.words_of(&old) {
+            if word != 0 {
+                put(words, word);
+            }
+        }
         self.chunks[new.chunk as usize] = Some(to);
+
         self.release(number);
         self.tables[number as usize] = new;
         if number == slot {
@@ -471,6 +494,7 @@ impl Tables {
             None => self.begin_directory(slot),
         };
         let Some(of_slot) = self.directories[directory].as_mut() else { return Err(TableFull) };
+
         let mut sharing = of_slot.tables.iter().filter(|table| **table == number).count();
         if sharing == 1 {
             if of_slot.depth == DEPTH_MAX {
@@ -480,6 +504,7 @@ impl Tables {
             of_slot.tables = of_slot.tables.iter().flat_map(|table| [*table, *table]).collect();
             sharing = 2;
         }
+
         let depth = of_slot.depth;
         let first = of_slot.tables.iter().position(|table| *table == number).unwrap_or(0);
         let middle = first + sharing / 2;
@@ -487,6 +512,7 @@ impl Tables {
         let is_upper = |word: u64| usize::from(order_of(hash_of(Word(word))) >> (16 - depth)) >= middle;
         let (upper, lower): (Vec<u64>, Vec<u64>) =
             self.words_of(&old).iter().copied().filter(|word| *word != 0).partition(|word| is_upper(*word));
+
         let class_for = |words: &[u64]| {
             let fits = |class: &u8| entries_max(words_of_class(*class)) > words.len();
             (1..SIZES.len() as u8).find(fits).unwrap_or(SIZES.len() as u8 - 1)
@@ -500,11 +526,15 @@ impl Tables {
                 return Err(full);
             }
         };
+
         for (table, words) in [(low, &lower), (high, &upper)] {
             let to = self.words_of_mut(&table);
             to.fill(0);
-            words.iter().for_each(|word| put(to, *word));
+            for &word in words {
+                put(to, word);
+            }
         }
+
         // Install the new tables first. Freeing the old block moves the last table of its class, which may be `low`
         // itself.
         self.tables[other as usize] = high;
@@ -522,6 +552,7 @@ impl Tables {
         let table = self.tables[slot as usize];
         self.tables[number as usize] = table;
         self.classes[usize::from(table.class)].owners[table.position as usize] = number;
+
         let directory = Some(Directory { depth: 0, tables: vec![number] });
         let at = match self.directories.iter().position(Option::is_none) {
             Some(at) => {
@@ -533,6 +564,7 @@ impl Tables {
                 self.directories.len() - 1
             }
         };
+
         self.tables[slot as usize] = SlotTable { class: SPLIT, first: at as u32, ..SlotTable::default() };
         self.hint(slot, SPLIT_HINT);
         (number, at)
@@ -580,6 +612,7 @@ impl Tables {
         if block.class == 0 {
             return;
         }
+
         let class = &mut self.classes[usize::from(block.class)];
         let last = class.owners.len() - 1;
         let position = block.position as usize;
@@ -587,6 +620,7 @@ impl Tables {
         let from = place_of(class, block.class, last, self.chunk_words);
         let moved = class.owners[last];
         class.owners.swap_remove(position);
+
         if position != last {
             self.copy_block(&from, &block);
             let used = self.tables[moved as usize].used;
@@ -595,6 +629,7 @@ impl Tables {
                 self.publish(moved);
             }
         }
+
         let class = &mut self.classes[usize::from(block.class)];
         let per_chunk = self.chunk_words / words_of_class(block.class);
         if class.owners.len() <= (class.chunks.len() - 1) * per_chunk
@@ -685,6 +720,7 @@ fn take(words: &mut [u64], index: usize) {
         if !was_full {
             return;
         }
+
         // Find the next word that overflowed past this bucket, meaning that its home is at or before it. Like a lookup,
         // the search can stop at the first bucket that is not full.
         let mut found = None;
@@ -701,9 +737,11 @@ fn take(words: &mut [u64], index: usize) {
                 break;
             }
         }
+
         let Some((at, position)) = found else { return };
         words[bucket * BUCKET + BUCKET - 1] = words[at * BUCKET + position];
-        (bucket, index) = (at, position);
+        bucket = at;
+        index = position;
     }
 }
 

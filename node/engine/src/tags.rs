@@ -45,7 +45,9 @@ pub(crate) struct NamedTags {
 impl NamedTags {
     pub fn new(namespaces: &[NamespaceId], tags_of: Arc<TagsOf>) -> NamedTags {
         let mut has = [false; NAMESPACES];
-        namespaces.iter().for_each(|namespace| has[namespace.index()] = true);
+        for namespace in namespaces {
+            has[namespace.index()] = true;
+        }
         NamedTags { has, tags_of }
     }
 

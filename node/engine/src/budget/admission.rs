@@ -77,7 +77,7 @@ impl Engine {
     pub fn is_full(&self, namespace: NamespaceId, now_ms: impl FnOnce() -> u64) -> bool {
         let bytes = self.budget.arena.run_bytes_min() as u64;
         let is_short = self.compresses() && self.lacks_headroom(Writer::Client, namespace, bytes);
-        is_short && !self.admit(Writer::Client, namespace, bytes, now_ms()) || self.budget.is_full(namespace)
+        (is_short && !self.admit(Writer::Client, namespace, bytes, now_ms())) || self.budget.is_full(namespace)
     }
 
     fn admit_and_lock(
@@ -92,13 +92,16 @@ impl Engine {
             self.budget.of(namespace).refused.fetch_add(1, Relaxed);
             return Err(OutOfMemory);
         }
+
         let may_exceed =
-            writer == Writer::Replica || writer == Writer::Import && self.compression.is_enabled(namespace);
+            writer == Writer::Replica || (writer == Writer::Import && self.compression.is_enabled(namespace));
         let exceeds = || may_exceed && self.budget.is_blocked_by_overhead(namespace, bytes);
         let unreserved = || (self.stripes[stripe].lock(), None);
+
         if exceeds() {
             return Ok(unreserved());
         }
+
         // A failed reservation has compacted the dead space, which may be enough.
         self.reserve_and_lock_stripe(stripe, namespace, bytes, now_ms)
             .or_else(|error| exceeds().then(unreserved).ok_or(error))
@@ -109,26 +112,35 @@ impl Engine {
     #[inline(never)]
     fn admit(&self, writer: Writer, namespace: NamespaceId, bytes: u64, now_ms: u64) -> bool {
         let budget = &self.budget;
-        let (limit, max) = (budget.arena.limit_bytes(), budget.of(namespace).max_bytes.load(Relaxed));
+        let limit = budget.arena.limit_bytes();
+        let max = budget.of(namespace).max_bytes.load(Relaxed);
         if budget.arena.free_bytes() > limit / 4 + bytes && budget.bytes(namespace) + bytes < max / 4 * 3 {
             return true;
         }
+
         let compressed = || budget.ids().filter(|id| self.compression.is_enabled(*id));
         if writer != Writer::Client && self.compression.is_enabled(namespace) {
             // A bulk load must not evict keys for space that compression is about to free.
             let settled = self.compression.settled_bytes(namespace).load(Relaxed);
             if budget.bytes(namespace) > settled + limit.min(max) / 4 {
-                (0..2 + bytes / 4096).take(STEPS_MAX).all(|_| self.compress_namespace(namespace, now_ms, true));
+                for _ in (0..2 + bytes / 4096).take(STEPS_MAX) {
+                    if !self.compress_namespace(namespace, now_ms, true) {
+                        break;
+                    }
+                }
             }
         }
+
         // Without headroom, compression must catch up while a new segment still fits.
         let wanted = bytes + if writer == Writer::Replica { 2 * budget.segment_bytes_max } else { 0 };
         let compact = |id| !self.reclaim_anywhere(id, now_ms, ReclaimUrgency::DeadSpace).is_stuck;
+
         for _ in 0..STEPS_MAX {
             let lacks_headroom = self.lacks_headroom(writer, namespace, wanted);
             if !lacks_headroom && (writer == Writer::Client || !self.should_shrink(namespace)) {
                 return true;
             }
+
             if !compressed().any(|id| self.compress_namespace(id, now_ms, true))
                 && !compressed().chain([namespace]).any(compact)
             {
@@ -136,6 +148,7 @@ impl Engine {
                 return writer == Writer::Replica || !lacks_headroom;
             }
         }
+
         true
     }
 
@@ -144,18 +157,20 @@ impl Engine {
         if !self.should_shrink(namespace) {
             return false;
         }
+
         let is_stuck = self.reclaim_anywhere(namespace, now_ms, ReclaimUrgency::DeadSpace).is_stuck;
         if is_stuck {
             self.budget.note_compacted(namespace);
         }
+
         !is_stuck
     }
 
     /// Returns whether a namespace has passed the point at which clients stop, and may have dead space. Finding none
     /// takes a scan of all segments, so that is repeated only after the namespace's size has changed.
     fn should_shrink(&self, namespace: NamespaceId) -> bool {
-        let (bytes, compacted) =
-            (self.budget.bytes(namespace), self.budget.of(namespace).compacted_bytes.load(Relaxed));
+        let bytes = self.budget.bytes(namespace);
+        let compacted = self.budget.of(namespace).compacted_bytes.load(Relaxed);
         bytes.abs_diff(compacted) > bytes / 256 && self.lacks_headroom(Writer::Client, namespace, 0)
     }
 
@@ -163,13 +178,16 @@ impl Engine {
     fn lacks_headroom(&self, writer: Writer, namespace: NamespaceId, bytes: u64) -> bool {
         let budget = &self.budget;
         let compressed = |id| if self.compression.is_enabled(id) { budget.unevictable(id) } else { 0 };
-        let (own, total) = (budget.unevictable(namespace), budget.ids().map(compressed).sum());
+        let own = budget.unevictable(namespace);
+        let total: u64 = budget.ids().map(compressed).sum();
         if own == 0 || total == 0 {
             return false;
         }
+
         let free =
             if writer == Writer::Client { budget.arena.free_bytes() } else { budget.arena.free_with_outside_bytes() };
         let evictable: u64 = budget.ids().filter(|id| budget.is_evictable(*id)).map(|id| budget.surplus(id)).sum();
+
         free + evictable < bytes + writer.headroom(total)
             || own + bytes + writer.headroom(compressed(namespace)) > soft(budget.of(namespace).max_bytes.load(Relaxed))
     }

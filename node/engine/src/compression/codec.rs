@@ -64,17 +64,25 @@ impl Dictionary {
     /// The crate's safe function searches for parameters, which is much slower.
     #[allow(unsafe_code)]
     pub fn train(samples: &[Vec<u8>], piece_bytes: u32) -> Option<Dictionary> {
-        let (bytes, lengths): (Vec<u8>, Vec<usize>) = (samples.concat(), samples.iter().map(Vec::len).collect());
-        let (mut content, count) = (vec![0u8; DICTIONARY_BYTES], u32::try_from(lengths.len()).ok()?);
+        let bytes: Vec<u8> = samples.concat();
+        let lengths: Vec<usize> = samples.iter().map(Vec::len).collect();
+        let mut content = vec![0u8; DICTIONARY_BYTES];
+        let count = u32::try_from(lengths.len()).ok()?;
+
         // SAFETY: the parameters are plain numbers, for which zero selects the default. The lengths add up to the size of
         // `bytes`, and zstd writes at most the given capacity.
         let length = unsafe {
             let mut parameters: zstd_sys::ZDICT_fastCover_params_t = std::mem::zeroed();
-            (parameters.k, parameters.d, parameters.f) = (piece_bytes, 8, 17);
+            parameters.k = piece_bytes;
+            parameters.d = 8;
+            parameters.f = 17;
             parameters.zParams.compressionLevel = LEVEL;
-            let (to, from) = (content.as_mut_ptr().cast(), bytes.as_ptr().cast());
+
+            let to = content.as_mut_ptr().cast();
+            let from = bytes.as_ptr().cast();
             zstd_sys::ZDICT_trainFromBuffer_fastCover(to, content.len(), from, lengths.as_ptr(), count, parameters)
         };
+
         // Error codes are larger than any length.
         Dictionary::load(content.get(..length)?, false)
     }
@@ -84,7 +92,8 @@ impl Dictionary {
     }
 
     fn load(content: &[u8], is_forced: bool) -> Option<Dictionary> {
-        let (compressor, decompressor) = (CDict::try_create(content, LEVEL)?, DDict::try_create(content)?);
+        let compressor = CDict::try_create(content, LEVEL)?;
+        let decompressor = DDict::try_create(content)?;
         Some(Dictionary { compressor, decompressor, is_forced, usage: None, charge: OnceLock::new() })
     }
 
@@ -111,12 +120,15 @@ impl Dictionary {
 
     /// Appends a value's frame to `out`. Returns `false` unless all of `out` is at least an eighth shorter than the value.
     pub fn compress(&self, value: &[u8], out: &mut Vec<u8>) -> bool {
-        if !(is_eligible(value) || self.is_forced && (1..=VALUE_BYTES_MAX).contains(&value.len())) {
+        if !(is_eligible(value) || (self.is_forced && (1..=VALUE_BYTES_MAX).contains(&value.len()))) {
             return false;
         }
+
         out.reserve_exact(zstd_safe::compress_bound(value.len()));
-        let (start, mut end) = (out.len() as u64, Cursor::new(&mut *out));
+        let start = out.len() as u64;
+        let mut end = Cursor::new(&mut *out);
         end.set_position(start);
+
         let compress = |context: &mut CCtx| context.compress_with_cdict(&mut end, value, &self.compressor);
         let result = self.sampled(Work::Compress, || COMPRESSOR.with_borrow_mut(compress));
         result.is_ok() && (self.is_forced || out.len() <= value.len() - value.len() / 8)
@@ -187,8 +199,14 @@ impl Usage {
     /// Counts the CPU time of `run`, `weight` times.
     pub fn timed<T>(&self, work: Work, weight: u64, run: impl FnOnce() -> T) -> T {
         let Some(now) = self.cpu_clock else { return run() };
+
         // Reading the clock takes about as long as decompressing, so its cost is measured and subtracted.
-        let (_warm_up, first, second, result, end) = (now(), now(), now(), run(), now());
+        let _warm_up = now();
+        let first = now();
+        let second = now();
+        let result = run();
+        let end = now();
+
         let time = end.saturating_sub(second).saturating_sub(second.saturating_sub(first));
         self.nanos[work as usize].fetch_add(time.as_nanos() as u64 * weight, Relaxed);
         result
@@ -198,7 +216,8 @@ impl Usage {
         let stats = &mut counters.compression;
         [stats.compress_ns, stats.decompress_ns, stats.train_ns] =
             self.nanos.each_ref().map(|nanos| nanos.load(Relaxed));
-        (stats.dictionaries, stats.trained) = (self.dictionaries(), self.trained.load(Relaxed));
+        stats.dictionaries = self.dictionaries();
+        stats.trained = self.trained.load(Relaxed);
         stats.dictionary_bytes = self.bytes.load(Relaxed);
         counters.bytes += stats.dictionary_bytes;
     }

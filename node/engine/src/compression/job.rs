@@ -88,10 +88,12 @@ impl Job {
     /// Runs a survey, one trial or a part of the pass. Returns `false` if nothing was due.
     pub fn step(&mut self, engine: &Engine, now_ms: u64, is_urgent: bool) -> bool {
         // A full namespace has space for a dictionary only once that has shrunk some values.
-        self.groups
-            .iter()
-            .flat_map(|group| &group.dictionary)
-            .for_each(|it| it.try_charge(&engine.budget, self.namespace));
+        for group in &self.groups {
+            if let Some(dictionary) = &group.dictionary {
+                dictionary.try_charge(&engine.budget, self.namespace);
+            }
+        }
+
         let usage = engine.compression.usage(self.namespace);
         if let Some((index, sample)) = self.trials.pop() {
             usage.timed(Work::Train, 1, || self.try_group(engine, index, &sample));
@@ -108,6 +110,7 @@ impl Job {
             }
             usage.timed(Work::Train, 1, || self.survey(engine, totals));
         }
+
         true
     }
 
@@ -125,8 +128,9 @@ impl Job {
         let is_fruitless = self.groups.iter().all(|group| group.dictionary.is_none());
         let interval_ms = if is_fruitless { FRUITLESS_INTERVAL_MS } else { SURVEY_INTERVAL_MS };
         let is_allowed = is_urgent || is_resized || now.at_ms >= self.surveyed.at_ms + interval_ms;
-        is_allowed && now.has_changed_since(&self.surveyed)
-            || !is_urgent && self.groups.iter().any(|group| self.is_retrial_due(group, now))
+
+        (is_allowed && now.has_changed_since(&self.surveyed))
+            || (!is_urgent && self.groups.iter().any(|group| self.is_retrial_due(group, now)))
     }
 
     fn is_retrial_due(&self, group: &Group, now: &Totals) -> bool {
@@ -145,6 +149,7 @@ impl Job {
                     Group { prefix: sample.prefix.clone(), dictionary, ..Group::default() }
                 }
             };
+
             group.tried_bytes = group.tried_bytes.min(sample.original_bytes);
             let has_drifted = sample.stored_bytes as f64 * BETTER_SHARE > sample.original_bytes as f64 * group.share;
             if has_drifted || group.has_doubled(&sample) || self.is_retrial_due(&group, &now) {
@@ -152,21 +157,28 @@ impl Job {
             }
             groups.push(group);
         }
-        (self.groups, self.surveyed) = (groups, now);
+
+        self.groups = groups;
+        self.surveyed = now;
         self.publish(engine);
     }
 
     fn try_group(&mut self, engine: &Engine, index: usize, sample: &GroupSample) {
-        let (group, usage) = (&mut self.groups[index], engine.compression.usage(self.namespace));
+        let group = &mut self.groups[index];
+        let usage = engine.compression.usage(self.namespace);
         let better_share = if group.has_doubled(sample) { BETTER_SHARE_WHEN_GROWN } else { BETTER_SHARE };
         let trial = Trial::run(engine, self.namespace, sample, group.dictionary.as_deref(), better_share);
+
         let stored_share = sample.stored_bytes as f64 / sample.original_bytes as f64;
-        (group.tried, group.tried_bytes, group.share) =
-            (self.surveyed, sample.original_bytes, stored_share.max(trial.share));
+        group.tried = self.surveyed;
+        group.tried_bytes = sample.original_bytes;
+        group.share = stored_share.max(trial.share);
+
         if !trial.is_useful() {
             group.dictionary = None;
         } else if let Some(replacement) = trial.replacement.filter(|_| usage.dictionaries() < DICTIONARIES_MAX) {
-            (group.dictionary, group.share) = (Some(replacement.adopt(usage)), trial.share);
+            group.dictionary = Some(replacement.adopt(usage));
+            group.share = trial.share;
             self.pass = Some(Pass::default());
         } else if trial.share < stored_share * BETTER_SHARE
             && sample.values.iter().any(|(_, string)| string.is_outdated)
@@ -174,6 +186,7 @@ impl Job {
             // Values have come from another group or namespace, or moved while the last pass ran.
             self.pass = Some(Pass::default());
         }
+
         self.publish(engine);
     }
 
@@ -189,16 +202,19 @@ impl Pass {
     fn step(&mut self, engine: &Engine, namespace: NamespaceId, now_ms: u64) -> bool {
         if self.strings.is_empty() && self.segments.is_empty() {
             let Some(stripe) = engine.stripes.get(self.stripes) else { return false };
-            (self.stripes, self.segments) = (self.stripes + 1, stripe.lock().segments_of(namespace));
+            self.stripes += 1;
+            self.segments = stripe.lock().segments_of(namespace);
             self.segments.reverse();
             return true;
         }
-        let (mut stripe, mut bytes) = (engine.stripes[self.stripes - 1].lock(), 0);
+
+        let mut stripe = engine.stripes[self.stripes - 1].lock();
         if let Some((segment, _)) = self.segments.pop_if(|_| self.strings.is_empty()) {
             stripe.each_string(namespace, segment, 0..usize::MAX, &mut |_, string| self.strings.push(string));
             self.strings.retain(|string| string.is_outdated);
             self.strings.reverse();
         } else {
+            let mut bytes = 0;
             while let Some(string) = self.strings.pop_if(|_| bytes < STEP_BYTES) {
                 stripe.recompress(namespace, &string);
                 bytes += string.original_bytes;
@@ -207,6 +223,7 @@ impl Pass {
                 stripe.compact_sparse(namespace, now_ms);
             }
         }
+
         parking_lot::MutexGuard::unlock_fair(stripe);
         true
     }

@@ -74,13 +74,15 @@ impl Engine {
     pub(super) fn survey(&self, namespace: NamespaceId, known: &[&[u8]]) -> Vec<GroupSample> {
         let (mut keys, weight) = self.sample_keys(namespace);
         keys.sort_unstable_by_key(|key| key.string.hash);
-        let (mut groups, mut rest) = (Vec::new(), keys.iter().collect::<Vec<_>>());
+
+        let mut groups = Vec::new();
+        let mut rest = keys.iter().collect::<Vec<_>>();
         let least = original_bytes(&rest) / SHARE_DIVISOR;
         for prefix in frequent_prefixes(&keys) {
             let (own, others): (Vec<_>, _) = rest.iter().partition(|key| key.start.starts_with(prefix));
             let scale = if known.contains(&prefix) { 4 } else { 1 };
             let is_large = own.len() * scale >= GROUP_VALUES_MIN && original_bytes(&own) * scale as u64 >= least;
-            if prefix.is_empty() && !own.is_empty() || is_large && groups.len() + 1 < GROUPS_MAX {
+            if (prefix.is_empty() && !own.is_empty()) || (is_large && groups.len() + 1 < GROUPS_MAX) {
                 groups.push(GroupSample {
                     prefix: prefix.into(),
                     values: own.iter().map(|key| (key.stripe, key.string)).collect(),
@@ -90,14 +92,21 @@ impl Engine {
                 rest = others;
             }
         }
+
         groups
     }
 
     /// Returns a uniform sample of the eligible strings, and the number of entries that each one stands for.
     fn sample_keys(&self, namespace: NamespaceId) -> (Vec<SampledKey>, f64) {
-        let (mut all, mut sampled_bytes) = (NamespaceCounters::default(), 0);
-        self.stripes.iter().for_each(|stripe| all.add(&stripe.lock().counters(namespace)));
-        let (stride, mut keys, mut passed) = (all.items.div_ceil(SAMPLE_ENTRIES).max(1), Vec::new(), 0);
+        let mut all = NamespaceCounters::default();
+        for stripe in &self.stripes {
+            all.add(&stripe.lock().counters(namespace));
+        }
+
+        let stride = all.items.div_ceil(SAMPLE_ENTRIES).max(1);
+        let mut keys = Vec::new();
+        let mut sampled_bytes = 0;
+        let mut passed = 0;
         for (stripe, locked) in self.stripes.iter().enumerate() {
             let segments = locked.lock().segments_of(namespace);
             for (segment, items) in segments {
@@ -107,23 +116,19 @@ impl Engine {
                     // A segment's first entry tends to be long, because it did not fit in the previous one.
                     let spare = u64::from(items) - wanted;
                     let first = (self.hash(0, &passed.to_le_bytes()) % (spare + 1).min(24)) as usize;
-                    sampled_bytes += locked.lock().each_string(
-                        namespace,
-                        segment,
-                        first..first + wanted as usize,
-                        &mut |key, string| {
-                            keys.push(SampledKey {
-                                start: key[..key.len().min(PREFIX_BYTES_MAX)].into(),
-                                stripe,
-                                string,
-                            });
-                        },
-                    );
+                    let range = first..first + wanted as usize;
+
+                    sampled_bytes += locked.lock().each_string(namespace, segment, range, &mut |key, string| {
+                        let start = key[..key.len().min(PREFIX_BYTES_MAX)].into();
+                        keys.push(SampledKey { start, stripe, string });
+                    });
                 }
             }
         }
+
         // Scaling by bytes cancels the sampling error of the mean size. The bound applies if a few huge values distort it.
-        (keys, (all.stored_bytes as f64 / sampled_bytes.max(1) as f64).clamp(stride as f64 * 0.8, stride as f64 * 1.25))
+        let weight = all.stored_bytes as f64 / sampled_bytes.max(1) as f64;
+        (keys, weight.clamp(stride as f64 * 0.8, stride as f64 * 1.25))
     }
 }
 
@@ -136,9 +141,12 @@ fn frequent_prefixes(keys: &[SampledKey]) -> Vec<&[u8]> {
     let mut counts: BTreeMap<&[u8], usize> = BTreeMap::new();
     for SampledKey { start, .. } in keys {
         let ends = (1..start.len()).filter(|at| b":/._-|#".contains(&start[*at]));
-        ends.take(8).for_each(|at| *counts.entry(&start[..=at]).or_default() += 1);
+        for at in ends.take(8) {
+            *counts.entry(&start[..=at]).or_default() += 1;
+        }
     }
     counts.retain(|_, count| *count * 4 >= GROUP_VALUES_MIN);
+
     let mut prefixes: Vec<&[u8]> = counts.into_keys().chain([&[][..]]).collect();
     prefixes.sort_by_key(|prefix| std::cmp::Reverse(prefix.len()));
     prefixes

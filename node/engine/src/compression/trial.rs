@@ -41,7 +41,8 @@ impl Trial {
         current: Option<&Dictionary>,
         better_share: f64,
     ) -> Trial {
-        let (mut values, mut bytes) = (Vec::new(), 0);
+        let mut values = Vec::new();
+        let mut bytes = 0;
         for (stripe, string) in &group.values {
             let value = engine.stripes[*stripe].lock().read_string(namespace, string);
             bytes += value.as_ref().map_or(0, Vec::len);
@@ -53,6 +54,7 @@ impl Trial {
         if values.is_empty() {
             return Trial { replacement: None, share: group.stored_bytes as f64 / group.original_bytes as f64 };
         }
+
         let (training, test) = values.split_at(values.len() / 2);
         let before = current.map_or(1.0, |current| share_of(current, test));
         let trained = PIECE_BYTES.into_iter().filter_map(|piece_bytes| Dictionary::train(training, piece_bytes));
@@ -60,6 +62,7 @@ impl Trial {
             .map(|new| (share_of(&new, test), new))
             .take_while(|(share, _)| *share < 1.0)
             .min_by(|a, b| a.0.total_cmp(&b.0));
+
         let pays = |(after, new): &(f64, Dictionary)| {
             *after < USEFUL_SHARE
                 && *after < before * better_share
@@ -75,11 +78,14 @@ impl Trial {
 }
 
 fn share_of(dictionary: &Dictionary, values: &[Vec<u8>]) -> f64 {
-    let (mut frame, mut stored, mut original) = (Vec::new(), 0, 0);
+    let mut frame = Vec::new();
+    let mut stored = 0;
+    let mut original = 0;
     for value in values {
         frame.resize(FRAME_HEADER_BYTES, 0);
         stored += if dictionary.compress(value, &mut frame) { frame.len() } else { value.len() };
         original += value.len();
     }
+
     stored as f64 / original as f64
 }

@@ -67,11 +67,13 @@ impl Guard<'_> {
             let ValueRef::Large(large) = guard.entry(found).value else { return None };
             Some((guard.stripe.namespace_of(found.word), large.heap_bytes() as u64))
         };
+
         let Some((before, bytes)) = find(self) else { return Ok(false) };
         let other = (before != namespace).then_some(bytes);
         if let Some(bytes) = other {
             self.reserve_heap(namespace, bytes, now_ms)?;
         }
+
         let tags = self.tags(from.0, from.1, now_ms);
         let Some((Value::Large(large), expires_at_ms)) = self.take(from.0, from.1, now_ms)? else { return Ok(false) };
         self.tagging = Tagging::As(tags);
@@ -106,12 +108,14 @@ impl Guard<'_> {
         {
             return Err((why.into(), large));
         }
+
         let (hash, found) = self.present(database, key, now_ms);
         if saves_undo()
             && let Err(why) = self.save_replaced((database, key, hash), found, namespace)
         {
             return Err((why, large));
         }
+
         let tags = self.tags_beside(&found, namespace);
         let tags = Tags::of_own(&tags);
         let is_journaled = self.stripe.begin_change(self.slot);
@@ -122,6 +126,7 @@ impl Guard<'_> {
                 return Err((Refused::Journal, large));
             }
         }
+
         let kept = large.kind();
         let handle = self.stripe.add_large(large, namespace, self.slot);
         let value = value_of(kept, handle);
@@ -138,8 +143,10 @@ impl Guard<'_> {
             used,
             tags,
         };
+
         let stored = self.store(hash, found, &draft, namespace, now_ms);
         let Err(why) = stored else { return Ok(()) };
+
         let large =
             self.stripe.take_large(handle, namespace, self.slot).expect("nothing else holds the collection's handle");
         if is_journaled {
@@ -153,6 +160,7 @@ impl Guard<'_> {
         if self.stripe.reserve_heap(namespace, bytes, Need::Write) {
             return Ok(());
         }
+
         let mut search = ReclaimProgress::default();
         while self.engine.reclaim_step_beside(&mut search, self.number, &mut self.stripe, (namespace, bytes), now_ms)
             || search.restart_with_overdraft()
@@ -196,6 +204,7 @@ impl Guard<'_> {
                 handle = found.as_ref().and_then(|found| self.stripe.handle_at(found));
             }
         }
+
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled || saves_undo();
         let mut expires_at_ms = if_new_expires_at_ms.unwrap_or(NEVER);
         let mut body = EditedCollection::empty(kind);
@@ -213,10 +222,12 @@ impl Guard<'_> {
                 }
             };
         }
+
         let heap_before = if let EditedCollection::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
         let mut edit = Edit::new(body, self.engine.hasher(), self.engine.limits.of(kind), now_ms, is_journaled);
         edit.is_new = found.is_none();
         let result = change(&mut edit);
+
         self.close((database, key, hash), found, handle, edit, heap_before, expires_at_ms, namespace, now_ms)?;
         Ok(result)
     }
@@ -234,10 +245,14 @@ impl Guard<'_> {
         namespace: NamespaceId,
         now_ms: u64,
     ) -> Result<(), Refused> {
-        if let (true, Some(handle), Some(found)) = (edit.was_large(), handle, &found) {
+        if edit.was_large()
+            && let Some(handle) = handle
+            && let Some(found) = &found
+        {
             let of_entry = self.stripe.namespace_of(found.word);
             let is_empty = edit.is_empty() && !edit.is_repeat();
             let edit_is_changed = edit.is_changed();
+
             let mut is_refused =
                 edit_is_changed && saves_undo() && self.save_edit((database, key, hash), found, &mut edit).is_err();
             if edit_is_changed && !is_refused && !is_empty && self.stripe.begin_change(self.slot) {
@@ -253,6 +268,7 @@ impl Guard<'_> {
             if is_refused {
                 edit.roll_back();
             }
+
             let EditedCollection::Large(mut large) = edit.into_body() else {
                 unreachable!("a large collection stays large")
             };
@@ -263,6 +279,7 @@ impl Guard<'_> {
             self.stripe.return_large(handle, large);
             self.stripe.heap_changed(of_entry, Some(self.slot), heap_before, heap_after);
             self.stripe.note_fields(found.word);
+
             if is_refused {
                 return Err(Refused::Journal);
             }
@@ -276,9 +293,11 @@ impl Guard<'_> {
             }
             return Ok(());
         }
+
         if !edit.is_changed() {
             return Ok(());
         }
+
         if edit.is_empty() && !edit.is_repeat() {
             let Some(found) = found else { return Ok(()) };
             self.save_entry((database, key, hash), &found)?;
@@ -289,6 +308,7 @@ impl Guard<'_> {
             self.stripe.remove(self.slot, &found);
             return Ok(());
         }
+
         match edit.into_body() {
             EditedCollection::Packed(block) => {
                 let used = tick_of(now_ms);
@@ -340,9 +360,12 @@ impl Guard<'_> {
         if kind == Kind::String {
             return Ok(());
         }
+
         let namespace = self.stripe.namespace_of(found.word);
         let edited = self.edit((database, key), kind, namespace, None, reserve, now_ms, |edit| {
-            crate::ops_in(ops).for_each(|op| edit.repeat(&op));
+            for op in crate::ops_in(ops) {
+                edit.repeat(&op);
+            }
         });
         match edited {
             Ok(()) | Err(Unedited::WrongKind) => Ok(()),
@@ -357,6 +380,7 @@ impl Guard<'_> {
         if !self.stripe.may_go(self.slot, hash, found.word, Cause::Deleted) {
             return Err(Refused::Journal);
         }
+
         let namespace = self.stripe.namespace_of(found.word);
         let expires_at_ms = self.entry(found).expires_at_ms();
         let large = match self.stripe.handle_at(&found) {
@@ -367,6 +391,7 @@ impl Guard<'_> {
             Some(large) => Value::Large(large),
             None => self.readable(found).value().to_owned(),
         };
+
         self.stripe.count_gone(self.slot, hash, found.word, Cause::Deleted);
         self.stripe.remove(self.slot, &found);
         Ok(Some((value, expires_at_ms)))
@@ -382,11 +407,13 @@ impl Guard<'_> {
                 let namespace = self.stripe.namespace_of(found.word);
                 let entry = self.entry(found);
                 let value = original.as_deref().map_or(entry.value, ValueRef::String);
-                let (expires_at_ms, tags) = (entry.expires_at_ms(), entry.tags());
+                let expires_at_ms = entry.expires_at_ms();
+                let tags = entry.tags();
                 EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace }
             }
             None => EntryChange::Remove { database, key, hash, namespace, cause: Cause::Evicted },
         };
+
         // The journal accepted the previous change under this same lock, so it also accepts this one.
         self.stripe.record(self.slot, change);
     }
@@ -409,6 +436,7 @@ impl Guard<'_> {
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled || saves_undo();
         let namespace = self.stripe.namespace_of(found.word);
         let handle = self.stripe.handle_at(&found);
+
         let bytes = self.stripe.bytes_at(found.word);
         let expires_at_ms = found.layout.expires_at_ms(bytes);
         let block = bytes[found.layout.value()].to_vec();
@@ -417,12 +445,15 @@ impl Guard<'_> {
             None => EditedCollection::Packed(block),
         };
         let heap_before = if let EditedCollection::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
+
         let fits = self.engine.limits.of(Kind::Hash);
         let mut edit = Edit::new(body, self.engine.hasher(), fits, now_ms, is_journaled);
         edit.remove_expired();
+
         // A failure is harmless, because readers skip expired fields.
         let place = (database, key, hash);
         let _ = self.close(place, Some(found), handle, edit, heap_before, expires_at_ms, namespace, now_ms);
+
         let found = self.stripe.find(self.slot, hash, database, key);
         self.stripe.fields_are_gone(self.slot, database, key, found.is_none());
         (hash, found, found.is_some())

@@ -75,7 +75,9 @@ impl Guard<'_> {
     pub fn check_fill(&mut self, fill: &Fill<'_>) -> Option<u64> {
         let hash = self.hash(fill.database, fill.key);
         let given = if let Tagging::As(tags) = &self.tagging { Tags::of_own(tags) } else { Tags::NONE };
-        let (given_time, tags): (_, Vec<TagHash>) = (given.logical_time(), given.hashes().collect());
+        let given_time = given.logical_time();
+        let tags: Vec<TagHash> = given.hashes().collect();
+
         let misses = self.stripe.fills.resolve_miss(hash, fill.host, fill.window_ms, fill.now_ms);
         if let Some(KeyMisses { newest, .. }) = misses
             && (self.stripe.fills.was_deleted_since(hash, newest.stamp)
@@ -84,19 +86,22 @@ impl Guard<'_> {
             self.stripe.stats_of(fill.namespace).invalidations += 1;
             return Some(fill.now_ms);
         }
+
         let begun = self.earliest_start(fill, misses);
         let deadline_ms = self.deadline(fill, begun, |since| {
             self.verdict_since(fill, &tags, since) != Validity::Lives
                 || self.stripe.fills.may_be_deleted_since(self.slot, hash, since.stamp)
-                || misses.is_some() && self.stripe.fills.was_flushed_since(begun.stamp)
+                || (misses.is_some() && self.stripe.fills.was_flushed_since(begun.stamp))
         });
         self.stripe.fills.set_deadline(hash, deadline_ms);
+
         // Give the value the invalidation time of its miss, so that an invalidation that is being recorded concurrently
         // still applies to it.
         if let Some(misses) = misses.filter(|_| !tags.is_empty() || self.stripe.needs_logical_time(fill.namespace)) {
             let logical_time = if deadline_ms.is_some() { misses.newest.logical_time } else { begun.logical_time };
             self.tagging = Tagging::As(encode(logical_time.min(given_time.unwrap_or(logical_time)), tags));
         }
+
         deadline_ms
     }
 
@@ -109,19 +114,23 @@ impl Guard<'_> {
         let Fill { database, key, host, window_ms, now_ms, .. } = *fill;
         let hash = self.hash(database, key);
         let Some(entry) = self.peek(database, key, now_ms) else { return Ok(()) };
-        let (expires_at_ms, tags): (_, Vec<TagHash>) = (entry.expires_at_ms(), entry.tags().hashes().collect());
+        let expires_at_ms = entry.expires_at_ms();
+        let tags: Vec<TagHash> = entry.tags().hashes().collect();
+
         let misses = match is_new {
             true => self.stripe.fills.resolve_miss(hash, host, window_ms, now_ms),
             false => self.stripe.fills.misses(hash, host, window_ms, now_ms),
         };
         let begun = self.earliest_start(fill, misses);
         let deadline_ms = self.deadline(fill, begun, |since| self.verdict_since(fill, &tags, since) != Validity::Lives);
+
         if is_new || deadline_ms.is_some() {
             self.stripe.fills.set_deadline(hash, deadline_ms);
         }
         if deadline_ms.is_some_and(|deadline_ms| expires_at_ms.is_none_or(|at| at > deadline_ms)) {
             self.set_expiry(database, key, deadline_ms, now_ms)?;
         }
+
         Ok(())
     }
 

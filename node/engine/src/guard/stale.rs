@@ -69,6 +69,7 @@ impl Guard<'_> {
         if !is_over && expires_at_ms > now_ms.saturating_add(refresh.ahead_ms) {
             return None;
         }
+
         let stays = now_ms < expires_at_ms.saturating_add(refresh.grace_ms);
         match purpose {
             LookupPurpose::Read if stays => match self.acquire(hash, &refresh, now_ms, !is_over) {
@@ -115,6 +116,7 @@ impl Guard<'_> {
             Some(_) => Freshness::Stale,
             None => Freshness::Missing,
         };
+
         let is_ahead = freshness == Freshness::Fresh;
         let is_due = !is_ahead || expires_at_ms.is_some_and(|at| at <= now_ms.saturating_add(refresh.ahead_ms));
         let (token, until_ms) = match is_due.then(|| self.acquire(hash, &refresh, now_ms, is_ahead)) {
@@ -122,18 +124,22 @@ impl Guard<'_> {
             Some(LeaseRole::Other { until_ms }) if !is_ahead => (None, Some(until_ms)),
             _ => (None, expires_at_ms),
         };
+
         let stats = self.stripe.stats_of(namespace);
         stats.leases += u64::from(token.is_some());
         stats.stale_hits += u64::from(freshness == Freshness::Stale);
+
         let Some(mut found) = found else {
             self.stripe.count_miss(namespace, hash, false, crate::item::tick_of(now_ms));
             return Leased { entry: None, freshness, token, until_ms };
         };
+
         self.stripe.count_hit(namespace, hash, found.word, crate::item::tick_of(now_ms));
         self.stripe.touch(hash, &mut found, crate::item::tick_of(now_ms));
         if freshness == Freshness::Stale {
             self.stripe.notify_stale(found.word);
         }
+
         Leased { entry: Some(self.readable(found)), freshness, token, until_ms }
     }
 
@@ -174,6 +180,7 @@ impl Guard<'_> {
         let (hash, found, is_living) = self.lookup(database, key, now_ms, LookupPurpose::Peek);
         self.stripe.leases.end(hash);
         let Some(found) = found.filter(|_| is_living) else { return Ok(false) };
+
         if self.stripe.leases.refresh_of(self.stripe.namespace_of(found.word)).grace_ms == 0 {
             return self.remove(database, key, now_ms);
         }

@@ -62,7 +62,9 @@ impl Guard<'_> {
         if !saves_undo() || next.is_some_and(|at| at < now_ms + NEAR_EXPIRY_MS) {
             return self.save_entry(place, found);
         }
-        let (expires_at_ms, namespace) = (self.entry(*found).expires_at_ms(), self.stripe.namespace_of(found.word));
+
+        let expires_at_ms = self.entry(*found).expires_at_ms();
+        let namespace = self.stripe.namespace_of(found.word);
         self.save(EntryChange::Expiry { database, key, hash, expires_at_ms, namespace })
     }
 
@@ -78,6 +80,7 @@ impl Guard<'_> {
         if !saves_undo() {
             return Ok(());
         }
+
         let namespace = self.stripe.namespace_of(found.word);
         match self.entry(*found).value.beside_key().get(at..at + length) {
             Some(bytes) => self.save(EntryChange::Splice { database, key, hash, at: at as u64, bytes, namespace }),
@@ -98,6 +101,7 @@ impl Guard<'_> {
             edit.roll_back();
             return self.save_value(place, found, edit.value());
         }
+
         let namespace = self.stripe.namespace_of(found.word);
         self.save(EntryChange::Edit { database, key, hash, ops: &edit.inverse(), namespace })
     }
@@ -109,10 +113,13 @@ impl Guard<'_> {
         found: &Found,
         value: ValueRef<'_>,
     ) -> Result<(), Refused> {
-        let (entry, original) = (self.entry(*found), self.decompressed(found));
+        let entry = self.entry(*found);
+        let original = self.decompressed(found);
         let value = original.as_deref().map_or(value, ValueRef::String);
-        let (expires_at_ms, tags) = (entry.expires_at_ms(), entry.tags());
+        let expires_at_ms = entry.expires_at_ms();
+        let tags = entry.tags();
         let namespace = self.stripe.namespace_of(found.word);
+
         self.save(EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace })
     }
 

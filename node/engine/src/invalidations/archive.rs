@@ -48,7 +48,9 @@ impl<T: Default> Generations<T> {
         self.bytes += bytes;
         if self.bytes >= self.bytes_max {
             self.previous = std::mem::take(&mut self.current);
-            (self.floor, self.previous_until, self.bytes) = (self.floor.max(self.previous_until), self.newest, 0);
+            self.floor = self.floor.max(self.previous_until);
+            self.previous_until = self.newest;
+            self.bytes = 0;
         }
     }
 }

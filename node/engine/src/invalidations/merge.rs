@@ -45,6 +45,7 @@ impl Invalidations {
     pub fn all(&self) -> KnownInvalidations {
         // LOCK: keeps a record from moving to the archive or being discarded in the middle of the snapshot.
         let _forgetting = self.forgetting.lock();
+
         let mut invalidations = self.prefixes.read().targets(|_| true);
         invalidations.retain(|(target, _)| !matches!(target, InvalidationTarget::Prefix(EVERY_DATABASE, _)));
         for table in &self.tables {
@@ -53,7 +54,9 @@ impl Invalidations {
         for table in &self.soft {
             table.each(|hash, logical_time| invalidations.push((InvalidationTarget::SoftTag(hash), logical_time)));
         }
-        let (archived, (floor, prefix_floor)) = (self.archive.read().all(), self.floors());
+
+        let archived = self.archive.read().all();
+        let (floor, prefix_floor) = self.floors();
         KnownInvalidations { logical_time: self.clock(), floor, prefix_floor, invalidations, archived }
     }
 
@@ -67,6 +70,7 @@ impl Invalidations {
         let mut forgetting = self.forgetting.lock();
         let complete_until = self.complete_until();
         let mut merged = Merged::default();
+
         self.raise(theirs.logical_time.max(theirs.floor).max(theirs.prefix_floor));
         if theirs.floor > complete_until {
             merged.has_unverified |= self.raise_floor(theirs.floor, options.holds_entries);
@@ -101,6 +105,7 @@ impl Invalidations {
             let least = if is_missed && options.advances_records { complete_until + 1 } else { 0 };
             let logical_time = least.max(*logical_time);
             self.raise(logical_time);
+
             if let Some(prefix) = target.as_prefix() {
                 // The other node may still replicate older entries, so a new process also needs the prefixes from its
                 // own log. Any other node may have written entries without an invalidation time since it retired them.
@@ -110,12 +115,14 @@ impl Invalidations {
             } else if is_missed && !self.store_missed_tag(&mut forgetting, target, logical_time, now_ms) {
                 merged.has_unverified |= self.raise_floor(logical_time, options.holds_entries);
             }
+
             if is_missed {
                 self.note_arrival(logical_time, now_ms);
                 merged.added.push((target.clone(), logical_time));
             }
             forgetting.unsettled.settle(target, logical_time);
         }
+
         self.puts.fetch_add(1, Release);
         self.rotate_when_due(&mut forgetting, now_ms);
         merged
@@ -132,7 +139,9 @@ impl Invalidations {
         if self.put_tag(forgetting.present, target, logical_time).is_ok() {
             return true;
         }
-        (forgetting.turned_at_ms, forgetting.aside_since) = (now_ms, Some(self.clock()));
+
+        forgetting.turned_at_ms = now_ms;
+        forgetting.aside_since = Some(self.clock());
         self.put_tag(forgetting.present ^ 1, target, logical_time).is_ok()
     }
 
@@ -141,6 +150,7 @@ impl Invalidations {
         if let Some((tables, hash)) = self.tables_of(target) {
             return tables.iter().map(|table| table.logical_time_of(hash)).fold(self.floor.load(Acquire), u64::max);
         }
+
         let active = target.as_prefix().and_then(|(database, prefix, is_soft)| {
             self.prefixes.read().get(database, prefix).map(|record| record.time(is_soft))
         });

@@ -50,7 +50,9 @@ impl PrefixRecords {
     /// Returns the validity of a key that was written at `logical_time`.
     pub fn verdict(&self, database: u16, key: &[u8], logical_time: u64) -> Validity {
         let Some(records) = self.0.get(&database) else { return Validity::Lives };
-        let (mut verdict, mut rest) = (Validity::Lives, key);
+
+        let mut verdict = Validity::Lives;
+        let mut rest = key;
         // Every prefix of `rest` sorts at or before it, and is also a prefix of anything that sorts between the two.
         while let Some((prefix, record)) = records.range::<[u8], _>((Unbounded, Included(rest))).next_back() {
             let common = prefix.iter().zip(rest).take_while(|(one, other)| one == other).count();
@@ -58,21 +60,26 @@ impl PrefixRecords {
                 rest = &rest[..common];
                 continue;
             }
+
             if record.hard > logical_time {
                 return Validity::Dead;
             }
             if record.soft > logical_time {
                 verdict = Validity::Stale;
             }
+
             let Some(shorter) = common.checked_sub(1) else { break };
             rest = &rest[..shorter];
         }
+
         verdict
     }
 
     /// Removes the records that `is_due` selects.
     pub fn remove(&mut self, is_due: impl Fn(&PrefixRecord) -> bool) {
-        self.0.values_mut().for_each(|records| records.retain(|_, record| !is_due(record)));
+        for records in self.0.values_mut() {
+            records.retain(|_, record| !is_due(record));
+        }
         self.0.retain(|_, records| !records.is_empty());
     }
 

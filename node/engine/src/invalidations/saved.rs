@@ -37,16 +37,18 @@ impl Invalidations {
             let prefixes = self.prefixes.read();
             (prefixes.verdict(database, key, valid_at), prefixes.verdict(database, key, 0) != Validity::Lives)
         };
+
         let archive = self.archive.read();
         if by_tags.max(by_prefixes) == Validity::Dead
             || archive.has_prefix_of(database, key, valid_at)
-            || may_lack_deletions && archive.has_key(|| KeyHash::of(slot, database, key), saved_at)
+            || (may_lack_deletions && archive.has_key(|| KeyHash::of(slot, database, key), saved_at))
         {
             return SavedEntry::Invalidated;
         }
-        if valid_at < archive.prefix_floor() || is_tagged && valid_at < self.floor.load(Acquire) {
+        if valid_at < archive.prefix_floor() || (is_tagged && valid_at < self.floor.load(Acquire)) {
             return SavedEntry::Unverified;
         }
+
         SavedEntry::Valid(match () {
             // An entry gets no invalidation time that it does not need, so that it fits in the memory that it came
             // from.

@@ -79,6 +79,7 @@ impl InvalidationTable {
         for (number, level) in self.levels.iter().enumerate() {
             let make = || (0..BUCKET << (FIRST_BITS as usize + number)).map(|_| AtomicU64::new(0)).collect();
             let words = level.get_or_init(make);
+
             let at = bucket_of(number, hash);
             for word in &words[at..at + BUCKET] {
                 let present = word.load(Relaxed);
@@ -96,6 +97,7 @@ impl InvalidationTable {
                 }
             }
         }
+
         Err(InvalidationsFull)
     }
 
@@ -118,7 +120,9 @@ impl InvalidationTable {
     /// Removes all records. Must be called by one thread at a time, once no reader depends on them.
     pub fn clear(&self) {
         for words in self.levels.iter().filter_map(OnceLock::get) {
-            words.iter().for_each(|word| word.store(0, Release));
+            for word in words {
+                word.store(0, Release);
+            }
         }
         self.count.store(0, Relaxed);
     }

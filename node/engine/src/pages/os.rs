@@ -47,7 +47,8 @@ mod portable {
 
     /// Maps fresh pages over the range. Outside Linux, `MADV_DONTNEED` is a hint that neither frees nor zeroes pages.
     pub unsafe fn discard(start: *mut c_void, bytes: usize) {
-        let (access, flags) = (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE | MapFlags::FIXED);
+        let access = ProtFlags::READ | ProtFlags::WRITE;
+        let flags = MapFlags::PRIVATE | MapFlags::FIXED;
         // SAFETY: the caller owns the range and holds no reference into it. `MAP_FIXED` replaces it atomically.
         let result = unsafe { mmap_anonymous(start, bytes, access, flags) };
         // After a failure the range may be unmapped, and must not be handed out again.

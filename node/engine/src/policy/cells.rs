@@ -98,15 +98,20 @@ impl<const BYTES: usize> Cells<BYTES> {
     /// Applies `change` to up to `most` cells starting at `from`, without crossing a chunk boundary. Returns the index
     /// of the next cell.
     pub fn change(&mut self, from: usize, most: usize, change: impl Fn([u8; BYTES]) -> [u8; BYTES]) -> usize {
-        let (chunk, index) = (from / Self::PER_CHUNK, from % Self::PER_CHUNK);
+        let chunk = from / Self::PER_CHUNK;
+        let index = from % Self::PER_CHUNK;
         let cells = match chunk.checked_sub(1).map(|other| self.others.get_mut(other)) {
             None => &mut self.first[..],
             Some(Some(Some(chunk))) => chunk.bytes_mut().as_chunks_mut::<BYTES>().0,
             // The chunk is not allocated, or lies past the end.
             Some(_) => return (chunk + 1) * Self::PER_CHUNK,
         };
+
         let end = (index + most).min(cells.len());
-        cells[index..end].iter_mut().for_each(|cell| *cell = change(*cell));
+        for cell in &mut cells[index..end] {
+            *cell = change(*cell);
+        }
+
         if end < Self::PER_CHUNK { from - index + end } else { (chunk + 1) * Self::PER_CHUNK }
     }
 
@@ -140,6 +145,7 @@ impl<const BYTES: usize> Cells<BYTES> {
         if chunk == 0 || self.others[chunk - 1].is_some() {
             return;
         }
+
         let mut new = match &self.arena {
             Some(arena) => match arena.take(arena.pages_for(CHUNK), Need::Reclaim) {
                 Some(run) => Chunk::Pages(run),
@@ -147,6 +153,7 @@ impl<const BYTES: usize> Cells<BYTES> {
             },
             None => Chunk::Heap(vec![0; CHUNK].into_boxed_slice()),
         };
+
         let source = match self.made(chunk) {
             0 => self.first.as_flattened(),
             other => self.others[other - 1].as_ref().map_or(&[][..], Chunk::bytes),

@@ -229,8 +229,12 @@ struct CurveCounts {
 
 impl CurveCounts {
     fn add(&mut self, other: &CurveCounts) {
-        self.misses.iter_mut().zip(other.misses).for_each(|(sum, count)| *sum += count);
-        self.at_present.iter_mut().zip(other.at_present).for_each(|(sum, count)| *sum += count);
+        for (sum, count) in self.misses.iter_mut().zip(other.misses) {
+            *sum += count;
+        }
+        for (sum, count) in self.at_present.iter_mut().zip(other.at_present) {
+            *sum += count;
+        }
     }
 }
 
@@ -297,7 +301,8 @@ impl CurveState {
         }
         if self.paused_until.take().is_some() {
             self.stale = self.stale.max(WARM * self.held());
-            (self.row, self.row_began) = (0, now);
+            self.row = 0;
+            self.row_began = now;
         }
         true
     }
@@ -315,19 +320,22 @@ impl CurveState {
         if self.row < IN_A_ROW * held {
             return;
         }
+
         let ticks = u32::try_from(self.row * 1000 / A_SECOND).unwrap_or(u32::MAX >> 1);
         let took = now.wrapping_sub(self.row_began);
         if took < ticks && held < HELD_LEAST * 2 {
             self.paused_until = Some(self.row_began.wrapping_add(ticks));
             return;
         }
+
         if took < ticks {
             // Set the maximum below the current count, so that the sample is halved.
             self.held_max = held * 3 / 4;
         } else if took / 8 > ticks {
             self.held_max = (self.held_max * 2).min(self.held_most);
         }
-        (self.row, self.row_began) = (0, now);
+        self.row = 0;
+        self.row_began = now;
     }
 
     /// Adapts the stores to the namespace's size, and picks up any new policy choice and hit densities.
@@ -345,16 +353,21 @@ impl CurveState {
                 size.store.retain(|hash| is_sampled(mixed(hash), halvings + more));
             }
         }
+
         for (size, (quarters, more)) in self.sizes.iter_mut().zip(SIZES) {
             size.store.set_capacity(((bytes / 4 * quarters) >> (halvings + more)).max(1));
         }
+
         if !matches!(self.policy, Policy::Auto | Policy::Lhd) {
             return;
         }
         if shared.generation() != self.generation {
             self.generation = shared.generation();
-            self.sizes.iter_mut().for_each(|size| size.policy = InForce::Candidate(shared.chosen(now)));
+            for size in &mut self.sizes {
+                size.policy = InForce::Candidate(shared.chosen(now));
+            }
         }
+
         if let Some(densities) = shared.densities_since(&mut self.version) {
             for size in &mut self.sizes {
                 if let InForce::Candidate(policy) = &mut size.policy {
@@ -370,6 +383,7 @@ impl CurveState {
         if !is_of(0) {
             return;
         }
+
         let of_size = SIZES.map(|(_, more)| is_of(more));
         match request {
             KeyAccess::Miss => self.read(hash, None, of_size, now),
@@ -379,8 +393,13 @@ impl CurveState {
                     size.store.write(size.policy.get(), hash, bytes, expires, now);
                 }
             }
-            KeyAccess::Remove => self.sizes.iter_mut().for_each(|size| size.store.remove(hash)),
+            KeyAccess::Remove => {
+                for size in &mut self.sizes {
+                    size.store.remove(hash);
+                }
+            }
         }
+
         self.spend(now);
     }
 
@@ -389,6 +408,7 @@ impl CurveState {
         self.rotate();
         let counts = self.stale == 0;
         self.stale = self.stale.saturating_sub(1);
+
         let part = (hash >> 60) as usize % GROUPS;
         let misses_at_present = !self.sizes[PRESENT].read(hash, held, now);
         for (index, size) in self.sizes.iter_mut().enumerate().filter(|(index, _)| of_size[*index]) {
@@ -406,8 +426,10 @@ impl CurveState {
     /// Starts a new period if another size has warmed up or the current period is long enough.
     fn rotate(&mut self) {
         let held = self.held();
-        let (is_warm, is_old) = (self.reads > WARM * held, self.reads > WARM * WARM * held);
-        let warm = self.sizes.iter().take_while(|size| is_warm && size.store.work.evicted > 0 || is_old).count();
+        let is_warm = self.reads > WARM * held;
+        let is_old = self.reads > WARM * WARM * held;
+        let warm = self.sizes.iter().take_while(|size| (is_warm && size.store.work.evicted > 0) || is_old).count();
+
         let (before, is_over) = match self.periods.front_mut() {
             Some(period) => {
                 period.sampled += 1;
@@ -415,6 +437,7 @@ impl CurveState {
             }
             None => (PRESENT, false),
         };
+
         if warm > before || is_over {
             self.periods.truncate(PERIODS - 1);
             self.periods.push_front(CurvePeriod { sizes: warm.max(before), ..CurvePeriod::default() });
@@ -426,12 +449,16 @@ impl CurveState {
     fn stats(&self, memory_bytes: u64) -> CurveStats {
         let of = |sizes: usize| {
             let mut counts = [CurveCounts::default(); SIZES.len()];
-            let (mut reads, mut misses) = (0, 0);
+            let mut reads = 0;
+            let mut misses = 0;
             for period in self.periods.iter().take_while(|period| period.sizes >= sizes) {
                 reads += period.hits + period.misses;
                 misses += period.misses;
-                counts.iter_mut().zip(&period.counts).for_each(|(sum, part)| sum.add(part));
+                for (sum, part) in counts.iter_mut().zip(&period.counts) {
+                    sum.add(part);
+                }
             }
+
             let points = counts.iter().zip(&self.sizes).zip(SIZES).take(sizes);
             let points = points.map(|((counts, size), (quarters, _))| MissesAtSize {
                 quarters,
@@ -441,6 +468,7 @@ impl CurveState {
             });
             CurveStats { memory_bytes, reads, misses, points: points.collect() }
         };
+
         let is_known = |stats: &CurveStats| stats.points[PRESENT].misses.iter().sum::<f32>() >= CURVE_MISSES_MIN as f32;
         let warm = self.periods.front().map_or(0, |period| period.sizes);
         let mut most_first = (PRESENT + 1..=warm).rev().map(of);
@@ -461,6 +489,7 @@ impl NamespacePolicy {
     ) {
         let curve = self.curve();
         curve.sample.report(view.report.get_or_insert_with(|| curve.sample.join()), items, bytes);
+
         let Some(whole) = curve.sample.whole() else { return };
         let Some(mut trial) = curve.state.try_lock() else { return };
         if trial.state.as_ref().is_none_or(|state| state.policy != policy) {
@@ -471,6 +500,7 @@ impl NamespacePolicy {
             }
             trial.state = Some(Box::new(CurveState::new(policy, self, now, held_max)));
         }
+
         let Some(state) = trial.state.as_mut() else { return };
         state.follow(whole, self, now);
         view.halvings = if state.is_awake(now) { state.halvings } else { ASLEEP };
@@ -486,6 +516,7 @@ impl NamespacePolicy {
             return;
         };
         state.request(hash, request, now);
+
         let reported = std::mem::replace(&mut view.reported, reads);
         if let Some(period) = state.periods.front_mut() {
             period.hits += reads.0.saturating_sub(reported.0);

@@ -121,17 +121,21 @@ impl Lhd {
         let age = meta.age(now);
         let limit = self.threshold * meta.bytes as f32;
         let Some(densities) = &self.densities else { return 1.0 / limit - age as f32 };
+
         let row = &densities[Class::of(meta.uses).index()];
         let first = age_bucket(age);
         if row[first] < limit {
             return 0.0;
         }
+
         let below = row[first..].iter().position(|density| *density < limit);
         let last = below.map_or(AGES, |below| first + below) - 1;
+
         // Interpolate the age at which the score crosses the threshold. A bucket's density applies to its midpoint.
         let next = row.get(last + 1).copied().unwrap_or(0.0);
         let part = ((row[last] - limit) / (row[last] - next).max(1e-30)).clamp(0.0, 1.0);
-        let (start, end) = (bucket_start(last), bucket_start(last + 1));
+        let start = bucket_start(last);
+        let end = bucket_start(last + 1);
         (start + (end - start) * (0.5 + part) - age as f32).max(0.0)
     }
 
@@ -143,8 +147,10 @@ impl Lhd {
 /// Returns an entry's expected hits per tick and byte.
 fn score(densities: Option<&Densities>, class: Class, age: u32, bytes: u32) -> f32 {
     let Some(densities) = densities else { return 1.0 / (wheel::ticks(age) * bytes as f32) };
+
+    let row = &densities[class.index()];
     // Interpolating breaks ties within an age bucket, which can hold a third of the entries.
-    let (row, (bucket, part)) = (&densities[class.index()], age_position(age));
+    let (bucket, part) = age_position(age);
     (row[bucket] + (row[(bucket + 1).min(AGES - 1)] - row[bucket]) * part / 2.0) / bytes as f32
 }
 
@@ -177,11 +183,13 @@ impl Replacement for Lhd {
     fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {
         let (items, bytes) = sum(queues);
         self.ghost.fit((items * GHOSTS_PER_ENTRY).min(bytes / GHOST_SHARE));
+
         if self.horizon == 0.0 {
             self.begin(queues, now);
         } else {
             self.follow_turnover(bytes, now);
         }
+
         self.threshold = self.residents.percentile(EVICTABLE, self.densities.as_deref()).unwrap_or(self.threshold);
         wheel::most_overdue(queues, self.horizon, now).0
     }
@@ -194,6 +202,7 @@ impl Replacement for Lhd {
         if score > self.threshold && !is_worthless {
             return Verdict::Keep { queue: self.queue_for(meta, now), uses: meta.uses };
         }
+
         self.ghost.put(meta.hash, meta.uses);
         Verdict::Evict
     }

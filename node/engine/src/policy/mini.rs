@@ -141,10 +141,13 @@ impl Mini {
             self.insert(policy, hash, bytes, None, now);
             return false;
         };
+
         let entry = self.entries[index as usize];
         let uses = policy.hit(&meta(&entry), now);
         let held = &mut self.entries[index as usize];
-        (held.uses, held.used) = (uses, now);
+        held.uses = uses;
+        held.used = now;
+
         if bytes < entry.bytes {
             // Shrink in place, as the engine does.
             held.bytes = bytes;
@@ -166,9 +169,11 @@ impl Mini {
             self.forget(index);
             return false;
         }
+
         let uses = policy.hit(&meta(&entry), now);
         let held = &mut self.entries[index as usize];
-        (held.uses, held.used) = (uses, now);
+        held.uses = uses;
+        held.used = now;
         true
     }
 
@@ -181,10 +186,12 @@ impl Mini {
                 self.forget(self.swept as u32);
             }
         }
+
         // Removed entries stay in their segments. If nothing is being reclaimed, only compaction frees them.
         if self.entries.len() > self.items + self.items / 4 + SPARE {
             self.compact();
         }
+
         if let Some(index) = self.find(hash).filter(|index| is_over(&self.entries[*index as usize], now)) {
             self.forget(index);
         }
@@ -216,8 +223,10 @@ impl Mini {
     fn compact(&mut self) {
         let before = std::mem::take(&mut self.entries);
         self.entries.reserve_exact(self.items + self.items / GROWTH);
+
         let mut moved = |first: u32| {
-            let (mut at, mut list) = (first, (NIL, NIL));
+            let mut at = first;
+            let mut list = (NIL, NIL);
             while at != NIL {
                 let entry = before[at as usize];
                 if entry.bytes > 0 {
@@ -233,6 +242,7 @@ impl Mini {
             }
             list
         };
+
         for queue in &mut self.queues {
             queue.retain_mut(|segment| {
                 (segment.first, segment.last) = moved(segment.first);
@@ -240,6 +250,7 @@ impl Mini {
             });
         }
         self.walked = moved(self.walked).0;
+
         self.free = NIL;
         self.rehash();
     }
@@ -273,6 +284,7 @@ impl Mini {
             }
             self.entries[before as usize].chain = chain;
         }
+
         self.entries[index as usize].bytes = 0;
         self.count_out(queue, bytes);
         self.bytes -= u64::from(bytes);
@@ -291,12 +303,15 @@ impl Mini {
         if u64::from(bytes) > self.capacity {
             return;
         }
+
         while self.bytes + u64::from(bytes) > self.capacity {
             self.reclaim(policy, now);
         }
+
         let new = Meta { hash, bytes, used: now, uses: 0, queue: 0 };
         let (queue, uses) = target.unwrap_or_else(|| policy.insert(&new, now));
         let queue = queue % QUEUES as u8;
+
         if self.items >= self.buckets.len() {
             self.rehash();
         }
@@ -305,6 +320,7 @@ impl Mini {
             MiniEntry { hash, bytes, used: now, expires: 0, uses, queue, next: NIL, chain: self.buckets[bucket] };
         let index = self.place(entry);
         self.buckets[bucket] = index;
+
         self.bytes += u64::from(bytes);
         self.items += 1;
         self.append(index, now);
@@ -371,9 +387,13 @@ impl Mini {
             stats.segments = queue.len() as u32;
             stats.begun = queue.front().map_or(now, |segment| segment.begun);
         }
+
         let positions = (0..4 * self.entries.len()).map(|_| self.sampled.below(self.entries.len()));
         let live = positions.map(|index| &self.entries[index]).filter(|entry| entry.bytes > 0);
-        live.take(policy.samples_wanted()).for_each(|entry| policy.sample(&meta(entry), 1, now));
+        for entry in live.take(policy.samples_wanted()) {
+            policy.sample(&meta(entry), 1, now);
+        }
+
         let wanted = usize::from(policy.reclaim_from(&self.stats, now)) % QUEUES;
         let filled = std::iter::once(wanted).chain(0..QUEUES).find(|queue| !self.queues[*queue].is_empty());
         filled.and_then(|queue| self.queues[queue].pop_front()).map_or(NIL, |segment| segment.first)
@@ -387,7 +407,8 @@ impl Mini {
                     self.kept += 1;
                     self.count_out(entry.queue, entry.bytes);
                     let kept = &mut self.entries[index as usize];
-                    (kept.queue, kept.uses) = (queue % QUEUES as u8, uses);
+                    kept.queue = queue % QUEUES as u8;
+                    kept.uses = uses;
                     self.work.copied += u64::from(entry.bytes);
                     return self.append(index, now);
                 }
@@ -398,6 +419,7 @@ impl Mini {
                 }
             }
         }
+
         self.entries[index as usize].next = self.free;
         self.free = index;
     }

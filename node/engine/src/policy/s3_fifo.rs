@@ -54,7 +54,9 @@ impl Replacement for S3Fifo {
     fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], _: u32) -> u8 {
         let (items, bytes) = sum(queues);
         self.ghost.fit(items);
-        let (small, main) = (&queues[SMALL as usize], &queues[MAIN as usize]);
+
+        let small = &queues[SMALL as usize];
+        let main = &queues[MAIN as usize];
         if small.segments > 0 && (small.bytes as f64 > SMALL_SHARE * bytes as f64 || main.segments == 0) {
             SMALL
         } else if main.segments > 0 && queues[2].segments + queues[3].segments == 0 {

@@ -63,8 +63,11 @@ impl SampledPart {
     /// Returns the namespace's total entries and bytes, or `None` before the first report. Stripes that have not
     /// reported are assumed to be of average size.
     pub fn whole(&self) -> Option<(u64, u64)> {
-        let (parts, reported) = (u64::from(self.parts.load(Relaxed)), u64::from(self.reported.load(Relaxed)));
-        let (items, bytes) = (self.items.load(Relaxed), self.bytes.load(Relaxed));
+        let parts = u64::from(self.parts.load(Relaxed));
+        let reported = u64::from(self.reported.load(Relaxed));
+        let items = self.items.load(Relaxed);
+        let bytes = self.bytes.load(Relaxed);
+
         (reported > 0 && items > 0).then(|| (items * parts.max(1) / reported, bytes * parts.max(1) / reported))
     }
 

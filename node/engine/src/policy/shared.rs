@@ -84,7 +84,8 @@ impl NamespacePolicy {
     pub fn leave(&self, part: &mut StripeReport) {
         if self.sample.leave(part) {
             let mut state = self.state.lock();
-            (*state, *self.lessons.lock()) = (None, None);
+            *state = None;
+            *self.lessons.lock() = None;
             self.is_awake.store(false, Relaxed);
             self.sample.set_halvings(0);
         }

@@ -66,11 +66,13 @@ impl Threshold {
         self.state ^= self.state >> 17;
         self.state ^= self.state << 5;
         let place = place(score) + (self.state >> (32 - FRACTION)) as i32;
+
         let weight = bytes.max(1) as f32;
         self.buckets[((place >> FRACTION) as usize).min(BUCKETS - 1)] += weight;
         self.total += weight;
         self.count += 1.0;
         self.noted += 1;
+
         if self.noted >= self.window {
             self.noted = 0;
             for held in self.buckets.iter_mut() {
@@ -80,11 +82,13 @@ impl Threshold {
             self.count *= 0.5;
             self.due = 0;
         }
+
         if self.due == 0 {
             self.due = (self.window / 16).max(1);
             self.value = self.quantile();
         }
         self.due -= 1;
+
         // The offset corrects the histogram's quantization error over time.
         let fell = place < self.value + self.offset as i32;
         let gain = (16 << FRACTION) as f32 / self.window as f32 * weight * self.seen() / self.total.max(1.0);

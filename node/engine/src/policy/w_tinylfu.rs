@@ -55,7 +55,9 @@ impl Replacement for WTinyLfu {
         let (items, bytes) = sum(queues);
         self.threshold.set_items(items);
         self.sketch.fit(items);
-        let (window, main) = (&queues[WINDOW as usize], &queues[MAIN as usize]);
+
+        let window = &queues[WINDOW as usize];
+        let main = &queues[MAIN as usize];
         if window.segments > 0 && (window.bytes as f64 > WINDOW_SHARE * bytes as f64 || main.segments == 0) {
             WINDOW
         } else if main.segments > 0 && queues[2].segments + queues[3].segments == 0 {
@@ -69,10 +71,12 @@ impl Replacement for WTinyLfu {
         for _ in 0..meta.uses.min(15) {
             self.sketch.note(meta.hash);
         }
+
         let age = meta.age(now) as f32;
         if meta.queue == MAIN {
             self.mean += (age - self.mean) * 0.004;
         }
+
         let score = (f32::from(self.sketch.frequency(meta.hash)) + 0.1) / (age / (self.mean + 1.0) + 1.0);
         if self.threshold.falls(score, meta.bytes) { Verdict::Evict } else { Verdict::Keep { queue: MAIN, uses: 0 } }
     }

@@ -49,6 +49,7 @@ fn list(trace: &Trace, capacity: u64, touch: bool) -> Score {
     let end = trace.keys;
     next[end] = end as u32;
     prev[end] = end as u32;
+
     let mut score = Score::default();
     let mut used = 0u64;
     for request in &trace.requests {
@@ -58,11 +59,13 @@ fn list(trace: &Trace, capacity: u64, touch: bool) -> Score {
             score.gets += 1;
             score.misses += u64::from(!held);
         }
+
         let mut place = true;
         if held {
             used -= u64::from(size[key]);
             if touch || request.op == TraceOp::Delete || u64::from(request.bytes) > capacity {
-                let (before, after) = (prev[key], next[key]);
+                let before = prev[key];
+                let after = next[key];
                 next[before as usize] = after;
                 prev[after as usize] = before;
                 next[key] = NONE;
@@ -71,6 +74,7 @@ fn list(trace: &Trace, capacity: u64, touch: bool) -> Score {
                 place = false;
             }
         }
+
         if request.op == TraceOp::Delete || u64::from(request.bytes) > capacity {
             continue;
         }
@@ -84,6 +88,7 @@ fn list(trace: &Trace, capacity: u64, touch: bool) -> Score {
             prev[end] = key as u32;
             score.held += 1;
         }
+
         while used > capacity {
             let first = next[end] as usize;
             let second = next[first];
@@ -94,6 +99,7 @@ fn list(trace: &Trace, capacity: u64, touch: bool) -> Score {
             score.held -= 1;
         }
     }
+
     score
 }
 
@@ -134,17 +140,20 @@ fn belady(trace: &Trace, next: &[u32], capacity: u64) -> Score {
     let mut order: BTreeSet<(u32, u32)> = BTreeSet::new();
     let mut score = Score::default();
     let mut used = 0u64;
+
     for (index, request) in trace.requests.iter().enumerate() {
         let key = request.key as usize;
         if request.op == TraceOp::Get {
             score.gets += 1;
             score.misses += u64::from(!is_held[key]);
         }
+
         if is_held[key] {
             order.remove(&(held[key], request.key));
             used -= u64::from(size[key]);
             is_held[key] = false;
         }
+
         if request.op == TraceOp::Delete || next[index] == NONE || u64::from(request.bytes) > capacity {
             continue;
         }
@@ -153,12 +162,14 @@ fn belady(trace: &Trace, next: &[u32], capacity: u64) -> Score {
         is_held[key] = true;
         used += u64::from(request.bytes);
         order.insert((next[index], request.key));
+
         while used > capacity {
             let Some((_, last)) = order.pop_last() else { break };
             used -= u64::from(size[last as usize]);
             is_held[last as usize] = false;
         }
     }
+
     score.held = order.len();
     score
 }
@@ -170,12 +181,14 @@ fn belady_size(trace: &Trace, next: &[u32], capacity: u64, power: f32) -> Score 
     let mut score = Score::default();
     let mut used = 0u64;
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
+
     for (index, request) in trace.requests.iter().enumerate() {
         let key = request.key as usize;
         if request.op == TraceOp::Get {
             score.gets += 1;
             score.misses += u64::from(place[key] == NONE);
         }
+
         let mut drop = |at: u32, held: &mut Vec<(u32, u32, f32, u32)>, place: &mut Vec<u32>| {
             let gone = held.swap_remove(at as usize);
             place[gone.0 as usize] = NONE;
@@ -187,12 +200,14 @@ fn belady_size(trace: &Trace, next: &[u32], capacity: u64, power: f32) -> Score 
         if place[key] != NONE {
             drop(place[key], &mut held, &mut place);
         }
+
         if request.op == TraceOp::Delete || next[index] == NONE || u64::from(request.bytes) > capacity {
             continue;
         }
         used += u64::from(request.bytes);
         place[key] = held.len() as u32;
         held.push((request.key, next[index], (request.bytes as f32).powf(power), request.bytes));
+
         while used > capacity {
             let mut worst = (0u32, -1.0f32);
             for draw in 0..64.min(held.len() as u32) {
@@ -210,6 +225,7 @@ fn belady_size(trace: &Trace, next: &[u32], capacity: u64, power: f32) -> Score 
                     worst = (at, value);
                 }
             }
+
             let gone = held.swap_remove(worst.0 as usize);
             place[gone.0 as usize] = NONE;
             if let Some(moved) = held.get(worst.0 as usize) {
@@ -218,6 +234,7 @@ fn belady_size(trace: &Trace, next: &[u32], capacity: u64, power: f32) -> Score 
             used -= u64::from(gone.3);
         }
     }
+
     score.held = held.len();
     score
 }

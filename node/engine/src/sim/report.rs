@@ -59,6 +59,7 @@ impl ReplayReport {
                 optimum: optimum(trace, capacity).ratio(),
                 misses: misses.collect(),
             };
+
             let Cell { held, lru, fifo, optimum, .. } = cell;
             let percent = share * 100.0;
             let of_policies = cell.misses.iter().map(|misses| format!(" {misses:>9.4}")).collect::<String>();
@@ -81,13 +82,17 @@ impl ReplayReport {
             let closed: f64 =
                 cells.iter().map(|cell| part(cell.lru - cell.misses[index], cell.lru - cell.optimum)).sum();
             let worst = cells.iter().map(|cell| part(cell.misses[index] - cell.lru, cell.lru)).fold(f64::MIN, f64::max);
-            let (cells, closed, worst) = (cells.len(), 100.0 * closed / cells.len().max(1) as f64, 100.0 * worst);
+
+            let closed = 100.0 * closed / cells.len().max(1) as f64;
+            let worst = 100.0 * worst;
+            let cells = cells.len();
             _ = writeln!(
                 lines,
                 "{policy:<10} closes {closed:>6.2} % of the gap from lru* to the optimum; worst against \
                      lru* {worst:>+6.2} % ({cells} cells with at least 1 % and {HELD_MIN} objects)"
             );
         }
+
         for policy in [Policy::Lru, Policy::Fifo] {
             let Some(index) = self.policies.iter().position(|other| *other == policy) else { continue };
             for (least, most) in [(2000, usize::MAX), (200, 2000)] {
@@ -96,8 +101,9 @@ impl ReplayReport {
                 let exact = |cell: &Cell| if policy == Policy::Lru { cell.lru } else { cell.fifo };
                 let off = cells.map(|cell| part(cell.misses[index] - exact(cell), exact(cell)));
                 let worst = off.fold(0.0, |worst: f64, off| if off.abs() > worst.abs() { off } else { worst });
-                let (name, to) =
-                    (policy.name(), if most == usize::MAX { "up".to_owned() } else { format!("to {most}") });
+
+                let name = policy.name();
+                let to = if most == usize::MAX { "up".to_owned() } else { format!("to {most}") };
                 _ = writeln!(
                     lines,
                     "{name:<10} deviates from exact by at most {:>+6.2} %, from {least} objects {to}",
@@ -105,6 +111,7 @@ impl ReplayReport {
                 );
             }
         }
+
         lines
     }
 }

@@ -42,8 +42,11 @@ impl WorkloadShape {
     /// Generates the trace for `seed`.
     pub fn trace(self, seed: u64) -> Trace {
         let mut rng = ShapeRng(hash(seed << 8 | self as u64));
-        let (keys, skew) = (4_000 + rng.below(12_000), 0.6 + 0.35 * rng.fraction());
-        let (rounds, has_sizes) = (10 + rng.below(15), rng.below(2) == 0);
+        let keys = 4_000 + rng.below(12_000);
+        let skew = 0.6 + 0.35 * rng.fraction();
+        let rounds = 10 + rng.below(15);
+        let has_sizes = rng.below(2) == 0;
+
         let request = |at: u32| {
             let newest = at / rounds;
             let key = match self {
@@ -59,6 +62,7 @@ impl WorkloadShape {
                 WorkloadShape::Phases => at / (3 * keys) % 3 * keys + rng.zipf(keys / 3, skew),
                 WorkloadShape::Window => newest + rng.below(keys / 3),
             };
+
             let bytes = match self {
                 WorkloadShape::Growing => 100 << ((newest - key + 1).ilog2() / 4),
                 _ if has_sizes => 64 << (hash(seed << 32 | u64::from(key)) % 6),
@@ -66,6 +70,7 @@ impl WorkloadShape {
             };
             TraceRequest { key, bytes, op: TraceOp::Get }
         };
+
         Trace::of((0..keys * rounds).map(request).collect())
     }
 }

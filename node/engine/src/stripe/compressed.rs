@@ -42,7 +42,9 @@ impl Stripe {
         let Some(segment) = &self.segments[word.segment() as usize] else { return };
         let bytes = &segment.run.bytes()[word.offset() as usize..];
         let frame = &bytes[Layout::read(bytes).value()];
-        let (Some(original), stored) = (original_length(frame), frame.len()) else { return };
+        let Some(original) = original_length(frame) else { return };
+        let stored = frame.len();
+
         self.frames.count(frame, change);
         let stats = &mut self.space(segment.namespace).stats.compression;
         for (total, amount) in
@@ -78,7 +80,10 @@ impl Stripe {
         visit: &mut dyn FnMut(&[u8], StoredString),
     ) -> u64 {
         let Some(Some(segment)) = self.segments.get(number as usize) else { return 0 };
-        let (mut offset, mut index, mut stored) = (0, 0, 0);
+
+        let mut offset = 0;
+        let mut index = 0;
+        let mut stored = 0;
         while segment.namespace == namespace && offset < segment.len && index < range.end {
             let bytes = &segment.run.bytes()[offset as usize..];
             offset += match item::read(bytes) {
@@ -87,15 +92,16 @@ impl Stripe {
                 SegmentRecord::Entry(layout) => {
                     if range.contains(&index) {
                         stored += u64::from(layout.key_len() + layout.value_len());
-                        self.string_at(number, offset)
-                            .into_iter()
-                            .for_each(|string| visit(&bytes[layout.key()], string));
+                        if let Some(string) = self.string_at(number, offset) {
+                            visit(&bytes[layout.key()], string);
+                        }
                     }
                     index += 1;
                     layout.len()
                 }
             } as u32;
         }
+
         stored
     }
 
@@ -103,11 +109,13 @@ impl Stripe {
     fn string_at(&self, segment: u32, offset: u32) -> Option<StoredString> {
         let bytes = &self.segment(segment).run.bytes()[offset as usize..];
         let layout = Layout::read(bytes);
-        let (key, value) = (&bytes[layout.key()], &bytes[layout.value()]);
+        let key = &bytes[layout.key()];
+        let value = &bytes[layout.value()];
         let (length, dictionary) = match layout.is_collection() {
             true => (original_length(value)?, Some(dictionary_of(value))),
             false => (is_eligible(value) && !layout.is_changed_in_parts()).then_some((value.len(), None))?,
         };
+
         let wanted = self.frames.dictionary_for(self.segment(segment).namespace, key);
         Some(StoredString {
             hash: self.hasher.hash(layout.database(bytes), key),
@@ -143,12 +151,15 @@ impl Stripe {
     /// an access.
     pub fn recompress(&mut self, namespace: NamespaceId, string: &StoredString) {
         let Some(mut found) = self.find_string(namespace, string) else { return };
-        let (bytes, layout) = (self.bytes_at(found.word), found.layout);
+        let bytes = self.bytes_at(found.word);
+        let layout = found.layout;
         let dictionary = self.frames.dictionary_for(namespace, &bytes[layout.key()]);
         let Some(frame) = dictionary.and_then(|number| self.frames.compress(number, &self.copy_string(&found))) else {
             return;
         };
-        let (key, tags) = (bytes[layout.key()].to_vec(), layout.tags(bytes).bytes().to_vec());
+
+        let key = bytes[layout.key()].to_vec();
+        let tags = layout.tags(bytes).bytes().to_vec();
         let draft = Draft {
             database: layout.database(bytes),
             pin: item::pin_of(string.slot),
@@ -160,15 +171,21 @@ impl Stripe {
             used: layout.used(bytes),
             tags: Tags::of_own(&tags),
         };
+
         // Moving a segment's only entry frees that segment, so it may use the reserve of reclamation.
         let frees = self.segment(string.segment).items == 1 && draft.len() < layout.len();
-        let (need, target) = (if frees { Need::Reclaim } else { Need::Write }, self.present_target(&found));
+        let need = if frees { Need::Reclaim } else { Need::Write };
+        let target = self.present_target(&found);
+
         // The sweeper for invalidations may already have passed the new place, so a dead entry stays where it is.
         let may_move = !self.is_invalid(bytes, &layout);
-        match may_move
-            .then(|| self.append(namespace, target, (string.slot, string.hash), &draft, need, &mut None))
-            .flatten()
-        {
+        let moved = if may_move {
+            self.append(namespace, target, (string.slot, string.hash), &draft, need, &mut None)
+        } else {
+            None
+        };
+
+        match moved {
             Some(word) => {
                 self.renew_moved(word);
                 // Allocating may have moved the hash table.

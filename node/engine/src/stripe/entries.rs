@@ -16,17 +16,20 @@ impl Stripe {
         need: Need,
         prepared: &mut Option<PageRun>,
     ) -> Option<Word> {
-        let (queue, uses) = (self.queue_for(namespace, target.0, draft.expires_at_ms != NEVER), target.1);
+        let queue = self.queue_for(namespace, target.0, draft.expires_at_ms != NEVER);
+        let uses = target.1;
+
         let bytes = draft.len();
         let wanted = if draft.grows { bytes + bytes / GROWTH_PADDING_DIVISOR } else { bytes };
         let is_apart = wanted > bytes && self.gets_own_segment(namespace, bytes);
         // A dedicated segment is only as large as requested, so include the padding. A shared segment usually has spare
         // space anyway.
-        let number = match is_apart.then(|| self.segment_with_space(namespace, queue, wanted, need, prepared)).flatten()
-        {
+        let padded = is_apart.then(|| self.segment_with_space(namespace, queue, wanted, need, prepared)).flatten();
+        let number = match padded {
             Some(number) => number,
             None => self.segment_with_space(namespace, queue, bytes, need, prepared)?,
         };
+
         let segment = self.segment_mut(number);
         let offset = segment.len;
         draft.write(&mut segment.run.bytes_mut()[offset as usize..]);
@@ -35,6 +38,7 @@ impl Stripe {
         if draft.grows {
             self.leave_padding(number, bytes / GROWTH_PADDING_DIVISOR);
         }
+
         let word = Word::new(hash, uses, number, offset);
         self.note_fields(word);
         self.report_protected(namespace);
@@ -55,19 +59,24 @@ impl Stripe {
     /// Turns a staged value's pages into a dedicated segment. Returns the entry's table word, which the caller must
     /// insert. The entry starts after `gap` bytes of filler.
     pub fn adopt(&mut self, target: (u8, u8), hash: u64, gap: usize, staged: Staged) -> Option<Word> {
-        let (namespace, (queue, uses)) = (staged.namespace(), target);
+        let namespace = staged.namespace();
+        let (queue, uses) = target;
         let run = staged.settle(self.number);
         self.space(namespace).run_bytes += run.len() as u64;
+
         let queue = self.queue_for(namespace, queue, Layout::read(&run.bytes()[gap..]).has_expiry());
         let number = self.add_segment(run, namespace, queue)?;
         self.segment_mut(number).len = gap as u32;
+
         let word = Word::new(hash, uses, number, gap as u32);
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
-        let (database, expires_at_ms) = (layout.database(bytes), layout.expires_at_ms(bytes));
+        let database = layout.database(bytes);
+        let expires_at_ms = layout.expires_at_ms(bytes);
         let slot = layout.slot(bytes, self.slot_of);
         let stored = u64::from(layout.key_len() + layout.value_len());
         self.count_in(number, layout.len() as u32, stored, database, expires_at_ms, slot);
+
         self.note_tags(word);
         self.seal(number);
         self.report_protected(namespace);
@@ -86,21 +95,28 @@ impl Stripe {
     ) {
         let sweep_at_ms = self.sweep_due(self.segment(number).namespace, expires_at_ms);
         self.next_sweep_ms = self.next_sweep_ms.min(sweep_at_ms);
+
         let segment = self.segment_mut(number);
         segment.len += bytes;
         segment.live += bytes;
         segment.items += 1;
         segment.expires_at_ms = segment.expires_at_ms.min(expires_at_ms);
         segment.sweep_at_ms = segment.sweep_at_ms.min(sweep_at_ms);
-        let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
+        let namespace = segment.namespace;
+        let queue = usize::from(segment.queue);
+
         let space = self.space(namespace);
         space.live_bytes += u64::from(bytes);
         space.stats.items += 1;
         space.stats.stored_bytes += stored;
         let stats = &mut space.queues[queue].stats;
-        (stats.items, stats.bytes) = (stats.items + 1, stats.bytes + u64::from(bytes));
+        stats.items += 1;
+        stats.bytes += u64::from(bytes);
+
         let state = &mut self.slots[usize::from(slot / self.stride)];
-        (state.items, state.bytes) = (state.items + 1, state.bytes + u64::from(bytes) + TABLE_SHARE);
+        state.items += 1;
+        state.bytes += u64::from(bytes) + TABLE_SHARE;
+
         let counts = at_database(&mut self.databases, database);
         counts.0 += 1;
         counts.1 += u64::from(expires_at_ms != NEVER);
@@ -114,6 +130,7 @@ impl Stripe {
     /// The caller is responsible for the table word and any large collection, because the entry may only have moved.
     pub fn kill(&mut self, word: Word, layout: Layout) {
         self.count_frame(word, layout, -1);
+
         let number = word.segment();
         let bytes = self.bytes_at(word);
         let database = layout.database(bytes);
@@ -121,20 +138,28 @@ impl Stripe {
         let slot = layout.slot(bytes, self.slot_of);
         layout.kill(self.bytes_at_mut(word));
         let length = layout.len() as u32;
+
         let segment = self.segment_mut(number);
         segment.live -= length;
         segment.items -= 1;
-        let (namespace, queue, state) = (segment.namespace, usize::from(segment.queue), segment.state);
-        let (is_empty, is_open) = (segment.items == 0, state == SegmentState::Open);
+        let namespace = segment.namespace;
+        let queue = usize::from(segment.queue);
+        let state = segment.state;
+        let is_empty = segment.items == 0;
+        let is_open = state == SegmentState::Open;
+
         let space = self.space(namespace);
         space.live_bytes -= u64::from(length);
         space.stats.items -= 1;
         space.stats.stored_bytes -= u64::from(layout.key_len() + layout.value_len());
         let stats = &mut space.queues[queue].stats;
-        (stats.items, stats.bytes) = (stats.items - 1, stats.bytes - u64::from(length));
+        stats.items -= 1;
+        stats.bytes -= u64::from(length);
+
         let of_slot = &mut self.slots[usize::from(slot / self.stride)];
         of_slot.items -= 1;
         of_slot.bytes -= u64::from(length) + TABLE_SHARE;
+
         let counts = at_database(&mut self.databases, database);
         counts.0 -= 1;
         counts.1 -= u64::from(has_expiry);
@@ -146,6 +171,7 @@ impl Stripe {
                 self.others.remove(&(slot, database));
             }
         }
+
         if is_empty && is_open && self.segment(number).run.len() > self.segment_bytes(namespace) {
             // The segment was sized when the namespace held more data.
             self.space(namespace).queues[queue].open = NIL;
@@ -155,7 +181,8 @@ impl Stripe {
             // No entry is left in the open segment, so reuse it from the start.
             let segment = self.segment_mut(number);
             segment.len = 0;
-            (segment.expires_at_ms, segment.sweep_at_ms) = (NEVER, NEVER);
+            segment.expires_at_ms = NEVER;
+            segment.sweep_at_ms = NEVER;
             if self.sweep.segment == number {
                 self.sweep = Sweep::default();
             }
@@ -198,6 +225,7 @@ impl Stripe {
             (SlotRole::Kept, Cause::Expired | Cause::Invalidated) => false,
             (SlotRole::Journaled, _) | (SlotRole::Kept, Cause::Evicted) => self.record_removal(slot, hash, word, cause),
         };
+
         if cause != Cause::Deleted && self.watch.is_watched() && may && role != SlotRole::Kept {
             self.report_removal(word, cause);
         }
@@ -231,7 +259,8 @@ impl Stripe {
     fn record_removal(&self, slot: u16, hash: u64, word: Word, cause: Cause) -> bool {
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
-        let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
+        let database = layout.database(bytes);
+        let key = &bytes[layout.key()];
         let namespace = self.namespace_of(word);
         self.watch.record(slot, EntryChange::Remove { database, key, hash, namespace, cause })
     }
@@ -248,7 +277,8 @@ impl Stripe {
     pub fn enter(&mut self, slot: u16, hash: u64, word: Word) {
         let local = self.local(slot);
         for _ in 0..2 {
-            let (segments, hasher) = (&self.segments, &self.hasher);
+            let segments = &self.segments;
+            let hasher = &self.hasher;
             let hash_of = |word: Word| {
                 let Some(Some(segment)) = segments.get(word.segment() as usize) else { return 0 };
                 let bytes = &segment.run.bytes()[word.offset() as usize..];
@@ -269,10 +299,12 @@ impl Stripe {
             if !self.may_evict(slot, hash_of_victim, victim.1) {
                 break;
             }
+
             let layout = Layout::read(self.bytes_at(victim.1));
             self.count_gone(slot, hash_of_victim, victim.1, Cause::Evicted);
             self.remove(slot, &Found { place: victim.0, word: victim.1, layout });
         }
+
         // With no memory for a table and no entry to evict, the new entry is evicted immediately. The journal has just
         // accepted the write under this lock, so it cannot reject the removal.
         self.may_go(slot, hash, word, Cause::Evicted);
@@ -284,8 +316,10 @@ impl Stripe {
 
     /// Updates the miss tracking and the miss ratio curve after an entry was created or its expiry changed.
     pub fn note_written(&mut self, hash: u64, word: Word) {
-        let (namespace, now) = (self.namespace_of(word), self.now);
+        let namespace = self.namespace_of(word);
+        let now = self.now;
         self.try_write(namespace, hash, word);
+
         if self.space(namespace).miss_tracker.has(hash) {
             let bytes = self.bytes_at(word);
             let expires_at_ms = Layout::read(bytes).expires_at_ms(bytes);
@@ -315,7 +349,8 @@ impl Stripe {
     }
 
     fn try_sizes(&mut self, namespace: NamespaceId, hash: u64, request: KeyAccess) {
-        let (now, shared) = (self.now, Arc::clone(&self.shared[namespace.index()]));
+        let now = self.now;
+        let shared = Arc::clone(&self.shared[namespace.index()]);
         let space = self.space(namespace);
         let reads = (space.stats.hits, space.stats.misses);
         shared.try_sizes(&mut space.curve, hash, request, reads, now);
@@ -326,7 +361,10 @@ impl Stripe {
         if cause == Cause::Invalidated {
             self.note_invalid_removal(word);
         }
-        let (namespace, now, is_kept) = (self.namespace_of(word), self.now, self.role(slot) == SlotRole::Kept);
+
+        let namespace = self.namespace_of(word);
+        let now = self.now;
+        let is_kept = self.role(slot) == SlotRole::Kept;
         let space = self.space(namespace);
         let stats = &mut space.stats;
         match cause {
@@ -336,13 +374,16 @@ impl Stripe {
             Cause::Expired => stats.expirations += 1,
             Cause::Invalidated => stats.invalidations += 1,
         }
-        let (is_of_curve, is_tracked) = (space.curve.has(hash), space.miss_tracker.has(hash));
+
+        let is_of_curve = space.curve.has(hash);
+        let is_tracked = space.miss_tracker.has(hash);
         if is_of_curve && matches!(cause, Cause::Deleted | Cause::Invalidated) {
             self.try_sizes(namespace, hash, KeyAccess::Remove);
         }
         if !is_tracked {
             return;
         }
+
         let (removal_cause, at) = match cause {
             // A replica does not learn why the primary removed an entry.
             Cause::Deleted if is_kept => (None, now),
@@ -353,7 +394,9 @@ impl Stripe {
                 (Some(RemovalCause::Expired), tick_of(Layout::read(bytes).expires_at_ms(bytes)))
             }
         };
-        let (mut capacity, space) = (self.record_capacity, self.space(namespace));
+
+        let mut capacity = self.record_capacity;
+        let space = self.space(namespace);
         space.miss_tracker.went(hash, (removal_cause, at), now, (space.stats.hits, space.stats.misses), &mut capacity);
         self.record_capacity = capacity;
     }
@@ -396,28 +439,34 @@ impl Stripe {
     /// Overwrites an entry in place. Returns `false` if the namespace differs, or the new entry does not fit in the old
     /// one plus the unused space after it.
     pub fn overwrite(&mut self, slot: u16, found: &mut Found, draft: &Draft<'_>, namespace: NamespaceId) -> bool {
-        let (old, new) = (found.layout.len(), draft.len());
+        let old = found.layout.len();
+        let new = draft.len();
         let number = found.word.segment();
         let segment = self.segment(number);
         let becomes_evictable = segment.queue == PROTECTED && draft.expires_at_ms != NEVER;
         if segment.namespace != namespace || segment.state == SegmentState::Walked || becomes_evictable {
             return false;
         }
+
         let pages_for = |bytes| self.budget.arena().pages_for(bytes);
         if segment.items == 1 && segment.state == SegmentState::Sealed && pages_for(new) < pages_for(old) {
             // The entry is alone in its segment, so shrinking it in place would leave whole pages unused.
             return false;
         }
+
         let offset = found.word.offset() as usize;
         let capacity = if new > old { segment.free_bytes_after(offset + old, new - old) } else { 0 };
         if old + capacity < new {
             return false;
         }
+
         self.release(found.word, found.layout);
         self.count_frame(found.word, found.layout, -1);
         let had_expiry = found.layout.has_expiry();
+
         let sweep_at_ms = self.sweep_due(namespace, draft.expires_at_ms);
         self.next_sweep_ms = self.next_sweep_ms.min(sweep_at_ms);
+
         let segment = self.segment_mut(number);
         segment.len = segment.len.max((offset + old + capacity) as u32);
         let bytes = &mut segment.run.bytes_mut()[offset..offset + old + capacity];
@@ -429,8 +478,10 @@ impl Stripe {
         segment.live = segment.live + new as u32 - old as u32;
         segment.expires_at_ms = segment.expires_at_ms.min(draft.expires_at_ms);
         segment.sweep_at_ms = segment.sweep_at_ms.min(sweep_at_ms);
+
         self.sweeps_past(number, offset..offset + old + capacity, sweep_at_ms);
         self.note_fields(found.word);
+
         let stored_before = u64::from(found.layout.key_len() + found.layout.value_len());
         let stored = u64::from(new_layout.key_len() + new_layout.value_len());
         let space = self.space(namespace);
@@ -439,6 +490,7 @@ impl Stripe {
             let counts = at_database(&mut self.databases, draft.database);
             counts.1 = counts.1 + u64::from(new_layout.has_expiry()) - u64::from(had_expiry);
         }
+
         found.layout = new_layout;
         if new != old {
             self.count_length(slot, number, old as u64, new as u64);
@@ -449,11 +501,14 @@ impl Stripe {
     /// Updates the counters after an entry changed length. The segment's own counters must already be updated.
     fn count_length(&mut self, slot: u16, number: u32, old: u64, new: u64) {
         let segment = self.segment(number);
-        let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
+        let namespace = segment.namespace;
+        let queue = usize::from(segment.queue);
+
         let space = self.space(namespace);
         space.live_bytes = space.live_bytes + new - old;
         let stats = &mut space.queues[queue].stats;
         stats.bytes = stats.bytes + new - old;
+
         let state = &mut self.slots[usize::from(slot / self.stride)];
         state.bytes = state.bytes + new - old;
         self.note_dead(number);
@@ -462,12 +517,14 @@ impl Stripe {
     /// Writes `patch` into a string in place, in time proportional to the patch. Returns `false` if the string cannot
     /// grow enough in place.
     pub fn splice(&mut self, slot: u16, found: &Found, at: usize, patch: &[u8]) -> bool {
-        let (number, offset) = (found.word.segment(), found.word.offset() as usize);
+        let number = found.word.segment();
+        let offset = found.word.offset() as usize;
         let before = found.layout.value_len() as usize;
         let after = before.max(at + patch.len());
         if after > before && !self.lengthen(slot, found, after) {
             return false;
         }
+
         let bytes = &mut self.segment_mut(number).run.bytes_mut()[offset..];
         let from = found.layout.value().start + at;
         bytes[from..from + patch.len()].copy_from_slice(patch);
@@ -486,12 +543,14 @@ impl Stripe {
 
     /// Extends a value into the unused space after it. The new bytes are not zeroed.
     fn lengthen(&mut self, slot: u16, found: &Found, value_len: usize) -> bool {
-        let (number, offset) = (found.word.segment(), found.word.offset() as usize);
+        let number = found.word.segment();
+        let offset = found.word.offset() as usize;
         let old = found.layout.len();
         let more = value_len - found.layout.value_len() as usize;
         if !self.may_lengthen(found, value_len) {
             return false;
         }
+
         let segment = self.segment_mut(number);
         let capacity = segment.free_bytes_after(offset + old, more);
         found.layout.set_value_len(&mut segment.run.bytes_mut()[offset..], value_len);
@@ -500,7 +559,9 @@ impl Stripe {
             item::fill(&mut segment.run.bytes_mut()[offset + old + more..offset + old + capacity]);
         }
         segment.live += more as u32;
-        let (namespace, expires_at_ms) = (segment.namespace, segment.expires_at_ms);
+        let namespace = segment.namespace;
+        let expires_at_ms = segment.expires_at_ms;
+
         self.sweeps_past(number, offset..offset + old + capacity, expires_at_ms);
         self.space(namespace).stats.stored_bytes += more as u64;
         self.count_length(slot, number, old as u64, (old + more) as u64);
@@ -517,7 +578,8 @@ impl Stripe {
     /// Schedules a sweep of all segments with expiring entries, after the reporting of removals was turned on.
     pub fn restart_sweep(&mut self) {
         for segment in self.segments.iter_mut().flatten().filter(|segment| segment.expires_at_ms != NEVER) {
-            (segment.sweep_at_ms, self.next_sweep_ms) = (0, 0);
+            segment.sweep_at_ms = 0;
+            self.next_sweep_ms = 0;
         }
     }
 
@@ -536,9 +598,12 @@ impl Stripe {
         if !found.layout.set_expiry(self.bytes_at_mut(found.word), expires_at_ms) {
             return false;
         }
-        let (number, offset) = (found.word.segment(), found.word.offset() as usize);
+
+        let number = found.word.segment();
+        let offset = found.word.offset() as usize;
         let sweep_at_ms = self.sweep_due(self.segment(number).namespace, expires_at_ms);
         self.next_sweep_ms = self.next_sweep_ms.min(sweep_at_ms);
+
         let segment = self.segment_mut(number);
         segment.expires_at_ms = segment.expires_at_ms.min(expires_at_ms);
         segment.sweep_at_ms = segment.sweep_at_ms.min(sweep_at_ms);

@@ -65,8 +65,13 @@ struct Generations<V> {
 
 impl<V: Copy> Generations<V> {
     fn new(records_max: usize) -> Generations<V> {
-        let (young, old, young_since, complete_since) = Default::default();
-        Generations { young, old, records_max, young_since, complete_since }
+        Generations {
+            young: HashMap::default(),
+            old: HashMap::default(),
+            records_max,
+            young_since: Stamp::default(),
+            complete_since: Stamp::default(),
+        }
     }
 
     fn get(&self, id: u64) -> Option<V> {

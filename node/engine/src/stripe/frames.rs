@@ -82,6 +82,7 @@ impl Frames {
         let known = all.iter().position(|held| held.as_ref().is_some_and(|(held, _)| Arc::ptr_eq(held, dictionary)));
         let index = known.or_else(|| all.iter().position(Option::is_none)).unwrap_or(all.len());
         let number = u16::try_from(index).ok().filter(|number| *number < MARKER)?;
+
         all.resize(all.len().max(index + 1), None);
         all[index].get_or_insert_with(|| (Arc::clone(dictionary), 0));
         Some(number)
@@ -106,7 +107,9 @@ impl Frames {
 
     /// Records that all entries have been removed.
     pub(super) fn clear(&mut self) {
-        self.dictionaries.iter_mut().flatten().for_each(|(_, entries)| *entries = 0);
+        for (_, entries) in self.dictionaries.iter_mut().flatten() {
+            *entries = 0;
+        }
     }
 
     /// Returns the number of the dictionary for a key's value.
@@ -117,15 +120,18 @@ impl Frames {
 
     /// Counts a write, and returns the frame to store instead of its value. Pass it to [`Frames::recycle`] afterwards.
     pub fn compress_write(&mut self, namespace: NamespaceId, key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-        self.namespaces.get_mut(namespace.index())?.as_mut()?.written +=
-            if is_eligible(value) { value.len() as u64 } else { 0 };
+        let rules = self.namespaces.get_mut(namespace.index())?.as_mut()?;
+        rules.written += if is_eligible(value) { value.len() as u64 } else { 0 };
+
         self.compress(self.dictionary_for(namespace, key)?, value)
     }
 
     pub(super) fn compress(&self, number: u16, value: &[u8]) -> Option<Vec<u8>> {
-        let (length, mut frame) = (u16::try_from(value.len().checked_sub(1)?).ok()?, self.spare.take());
+        let length = u16::try_from(value.len().checked_sub(1)?).ok()?;
+        let mut frame = self.spare.take();
         frame.clear();
         frame.extend_from_slice([(MARKER + number).to_be_bytes(), length.to_le_bytes()].as_flattened());
+
         if self.dictionary(number).compress(value, &mut frame) {
             return Some(frame);
         }
@@ -138,14 +144,17 @@ impl Frames {
     }
 
     pub fn decompress(&self, frame: &[u8]) -> Vec<u8> {
-        let (length, mut value) = (original_length(frame).expect("the value is a frame"), self.spare.take());
+        let length = original_length(frame).expect("the value is a frame");
+        let mut value = self.spare.take();
         self.dictionary(dictionary_of(frame)).decompress(&frame[FRAME_HEADER_BYTES..], length, &mut value);
         value
     }
 
     /// Prepares [`Frames::original`] for another frame.
     pub fn forget_original(&mut self) {
-        self.original.take().into_iter().for_each(|buffer| self.recycle(buffer));
+        if let Some(buffer) = self.original.take() {
+            self.recycle(buffer);
+        }
     }
 
     /// Decompresses a frame, at most once after each call of [`Frames::forget_original`].

@@ -83,8 +83,10 @@ impl Stripe {
             let state = &mut self.slots[usize::from(slot / self.stride)];
             state.bytes = state.bytes + after - before;
         }
+
         let space = self.space(namespace);
         space.heap_bytes = space.heap_bytes + after - before;
+
         let wanted = pages_for(space.heap_bytes as usize);
         let charged = space.heap_pages;
         if wanted > charged {
@@ -143,11 +145,13 @@ impl Stripe {
         if !layout.is_collection() {
             return;
         }
+
         let bytes = self.bytes_at(word);
         let Some(handle) = handle_of(&bytes[layout.value()]) else { return };
         let slot = layout.slot(bytes, self.slot_of);
         let namespace = self.namespace_of(word);
         let Some(large) = self.larges[handle as usize].take() else { return };
+
         self.free_larges.push(handle);
         self.discard(large, namespace, Some(slot));
     }
@@ -159,6 +163,7 @@ impl Stripe {
             drop(large);
             return self.heap_changed(namespace, slot, bytes, 0);
         }
+
         if let Some(slot) = slot {
             self.slots[usize::from(slot / self.stride)].bytes -= bytes;
         }
@@ -168,11 +173,13 @@ impl Stripe {
     /// Frees part of a deleted collection. Returns the bytes freed, or `None` if nothing is left to free.
     pub fn free_some(&mut self, blocks: usize) -> Option<u64> {
         let garbage = self.garbage.front_mut()?;
-        let (namespace, freed) = (garbage.namespace, garbage.large.free_step(blocks));
+        let namespace = garbage.namespace;
+        let freed = garbage.large.free_step(blocks);
         let freed = match freed {
             Some(freed) => (freed as u64).min(garbage.bytes),
             None => garbage.bytes,
         };
+
         garbage.bytes -= freed;
         if garbage.bytes == 0 {
             self.garbage.pop_front();
@@ -188,7 +195,8 @@ impl Stripe {
 
     /// Relocates part of one collection, and advances the cursor.
     pub fn relocate_step(&mut self, relocation: &mut Relocation) {
-        let (stripe, handle) = (relocation.stripe, relocation.handle);
+        let stripe = relocation.stripe;
+        let handle = relocation.handle;
         let next = self.larges.get_mut(handle).map(|large| large.as_mut()?.relocate(relocation));
         (relocation.stripe, relocation.handle, relocation.position) = match next {
             Some(Some(position)) => (stripe, handle, position),
@@ -226,8 +234,10 @@ impl Stripe {
 
     fn note_fields_and_tags(&mut self, word: Word) {
         let bytes = self.bytes_at(word);
-        let (layout, soonest) = (Layout::read(bytes), self.soonest_field(bytes));
+        let layout = Layout::read(bytes);
+        let soonest = self.soonest_field(bytes);
         self.count_frame(word, layout, 1);
+
         let segment = self.segment_mut(word.segment());
         segment.has_tags |= layout.has_tags();
         segment.sweep_at_ms = segment.sweep_at_ms.min(soonest);
@@ -241,9 +251,12 @@ impl Stripe {
         if soonest > now_ms {
             return soonest;
         }
+
         let layout = Layout::read(bytes);
-        let (database, key) = (layout.database(bytes), bytes[layout.key()].to_vec());
+        let database = layout.database(bytes);
+        let key = bytes[layout.key()].to_vec();
         self.due_fields.push((layout.slot(bytes, self.slot_of), database, key));
+
         // The remaining fields determine the next sweep. Check again in one second at the latest.
         now_ms + 1000
     }
@@ -256,10 +269,13 @@ impl Stripe {
     pub(super) fn discard_all(&mut self) {
         for number in 1..self.segments.len() {
             let Some(segment) = &self.segments[number] else { continue };
-            let (namespace, mut at, mut handles) = (segment.namespace, 0, Vec::new());
             if self.larges.len() == self.free_larges.len() {
                 return;
             }
+
+            let namespace = segment.namespace;
+            let mut at = 0;
+            let mut handles = Vec::new();
             while at < segment.len as usize {
                 let bytes = &segment.run.bytes()[at..];
                 match item::read(bytes) {
@@ -272,6 +288,7 @@ impl Stripe {
                     }
                 }
             }
+
             for handle in handles {
                 if let Some(large) = self.larges[handle as usize].take() {
                     self.free_larges.push(handle);
@@ -286,8 +303,10 @@ impl Stripe {
         if bytes == 0 || from == to {
             return;
         }
+
         let pages = pages_for(bytes as usize).min(self.space(from).heap_pages);
         self.budget.move_charge(from, to, self.number, pages);
+
         let moved = u64::from(pages) * PAGE as u64;
         let source = self.space(from);
         source.heap_pages -= pages;
@@ -295,6 +314,7 @@ impl Stripe {
         let target = self.space(to);
         target.heap_pages += pages;
         target.run_bytes += moved;
+
         self.heap_changed(from, None, bytes, 0);
         self.heap_changed(to, None, 0, bytes);
     }

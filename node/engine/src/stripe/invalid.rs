@@ -108,7 +108,8 @@ impl Stripe {
     pub(super) fn note_invalid_removal(&self, word: Word) {
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
-        let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
+        let database = layout.database(bytes);
+        let key = &bytes[layout.key()];
         self.invalidations.note_removal(database, key, layout.tags(bytes), &self.named_tags(database, key));
     }
 
@@ -131,12 +132,14 @@ impl Stripe {
     }
 
     fn begins_pass(&mut self, now_ms: u64) -> bool {
-        let (puts, took_ms) = (self.invalidations.puts(), self.invalid.ended_ms.saturating_sub(self.invalid.begun_ms));
+        let puts = self.invalidations.puts();
+        let took_ms = self.invalid.ended_ms.saturating_sub(self.invalid.begun_ms);
         let idle_ms = now_ms.saturating_sub(self.invalid.ended_ms);
         let is_due = match puts == self.invalid.puts {
             true => self.affects_all_entries() && idle_ms >= RESWEEP_INTERVAL_MS,
             false => self.invalid.gain > 0 || idle_ms >= took_ms * IDLE_FACTOR,
         };
+
         if is_due {
             let renews_to = self.invalidations.renews_to();
             self.invalid = Pass { at: Some((1, 0)), puts, renews_to, begun_ms: now_ms, ended_ms: now_ms, gain: 0 };
@@ -147,22 +150,26 @@ impl Stripe {
     /// Removes invalidated entries, visiting at most `max`. Returns the number removed, and whether all due work is
     /// done.
     pub fn sweep_invalid(&mut self, now_ms: u64, max: usize) -> (usize, bool) {
-        let (mut visited, mut dropped) = (0, 0);
         if self.invalid.at.is_none() && !self.begins_pass(now_ms) {
             return (0, true);
         }
+
+        let mut visited = 0;
+        let mut dropped = 0;
         let checks_all = self.affects_all_entries();
         while let Some((number, at)) = self.invalid.at {
             if visited >= max {
                 return (dropped, false);
             }
             visited += 1;
+
             let of_number = self.segments.get(number as usize);
             let Some(segment) = of_number else { break };
             let Some(segment) = segment.as_ref().filter(|s| at < s.len && (s.has_tags || checks_all)) else {
                 self.invalid.at = Some((number + 1, 0));
                 continue;
             };
+
             let bytes = &segment.run.bytes()[at as usize..];
             let layout = match item::read(bytes) {
                 SegmentRecord::Filler(length) => {
@@ -171,20 +178,26 @@ impl Stripe {
                 }
                 SegmentRecord::Entry(layout) => layout,
             };
+
             // Advance first: removing the entry may free its segment, and the segment number may be reused.
             self.invalid.at = Some((number, at + layout.len() as u32));
-            if layout.is_dead() || !layout.has_tags() && !checks_all {
+            if layout.is_dead() || (!layout.has_tags() && !checks_all) {
                 continue;
             }
-            let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
-            let (hash, slot) = (self.hasher.hash(database, key), layout.slot(bytes, self.slot_of));
-            let (verdict, expires_at_ms) = (self.verdict(bytes, &layout), layout.expires_at_ms(bytes));
+
+            let database = layout.database(bytes);
+            let key = &bytes[layout.key()];
+            let hash = self.hasher.hash(database, key);
+            let slot = layout.slot(bytes, self.slot_of);
+            let verdict = self.verdict(bytes, &layout);
+            let expires_at_ms = layout.expires_at_ms(bytes);
             if verdict == Validity::Stale && expires_at_ms > now_ms && self.role(slot) != SlotRole::Kept {
                 // The next lookup sets its expiry to now.
                 let key = key.to_vec();
                 self.due_fields.push((slot, database, key));
                 continue;
             }
+
             let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) else { continue };
             if verdict != Validity::Dead {
                 self.invalid.gain -= 1;
@@ -203,8 +216,11 @@ impl Stripe {
                 self.sweep_invalid_again();
             }
         }
+
         let Pass { renews_to, begun_ms, .. } = self.invalid;
-        (self.invalid.at, self.invalid.renews_to, self.invalid.ended_ms) = (None, None, now_ms);
+        self.invalid.at = None;
+        self.invalid.renews_to = None;
+        self.invalid.ended_ms = now_ms;
         self.invalidations.passed(self.number, renews_to, begun_ms, now_ms);
         (dropped, true)
     }

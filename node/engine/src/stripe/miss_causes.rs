@@ -88,7 +88,9 @@ pub struct MissStats {
 impl MissStats {
     pub(crate) fn add(&mut self, other: &MissStats) {
         self.total.add(&other.total);
-        self.recent.iter_mut().zip(&other.recent).for_each(|(sum, other)| sum.add(other));
+        for (sum, other) in self.recent.iter_mut().zip(&other.recent) {
+            sum.add(other);
+        }
         self.sampled += other.sampled;
         self.hits += other.hits;
         self.misses += other.misses;
@@ -211,11 +213,17 @@ impl MissTracker {
         capacity: &mut usize,
     ) {
         self.rotate(now, reads);
+
         let before = self.find(hash).map_or(0, |record| record.bits);
         match cause {
             Some(cause) => self.put(hash, before & !(CAUSE_MASK | REQUESTED) | cause as u32, at, now, capacity),
-            None => _ = self.find(hash).map(|record| *record = RemovalRecord::default()),
+            None => {
+                if let Some(record) = self.find(hash) {
+                    *record = RemovalRecord::default();
+                }
+            }
         }
+
         if cause == Some(RemovalCause::Evicted) && is_sampled(tag_of(hash), self.counted) {
             self.count(hash, 4, |total| &mut total.evictions);
         }
@@ -228,6 +236,7 @@ impl MissTracker {
         if !is_sampled(tag_of(hash), self.counted) {
             return;
         }
+
         self.present.sampled = self.present.sampled.saturating_add(1);
         let Some(found) = self.find(hash) else {
             return match is_there {
@@ -235,9 +244,11 @@ impl MissTracker {
                 false => self.count(hash, 0, |total| &mut total.new),
             };
         };
+
         let record = *found;
         let is_first = record.bits & REQUESTED == 0;
         found.bits |= REQUESTED;
+
         match record.cause() {
             Some(RemovalCause::Evicted) => {
                 self.count(hash, 2, |total| &mut total.evicted);
@@ -276,11 +287,13 @@ impl MissTracker {
         if period == self.period || period.wrapping_add(1) == self.period {
             return;
         }
+
         let is_next = period == self.period.wrapping_add(1);
         let ended = std::mem::replace(&mut self.present, MissPeriod { reads, ..MissPeriod::default() });
         // If a period was skipped, it had no misses.
         self.previous = if is_next { ended } else { MissPeriod { reads, ..MissPeriod::default() } };
         self.period = period;
+
         // Every key that was sampled during the last period has a record by now.
         self.counted = self.halvings;
         let young = self.records.iter().filter(|record| record.cause().is_some() && record.age(now) < KNOWN).count();
@@ -309,20 +322,23 @@ impl MissTracker {
                 *found = new;
                 return;
             }
+
             let age = |record: &RemovalRecord| if record.cause().is_none() { u32::MAX } else { record.age(now) };
             let oldest = self.bucket(new.tag).iter_mut().max_by_key(|record| age(record));
             if let Some(oldest) = oldest.filter(|oldest| age(oldest) >= KNOWN) {
                 *oldest = new;
                 return;
             }
+
             self.grow_or_thin(capacity);
         }
     }
 
     /// Doubles the number of records if the limits allow it. Otherwise halves the sampling rate.
     fn grow_or_thin(&mut self, capacity: &mut usize) {
-        let (held, wanted) = (self.records.len(), (self.records.len() * 2).max(FIRST));
-        if held == 0 || wanted <= self.records_max && wanted - held <= *capacity {
+        let held = self.records.len();
+        let wanted = (held * 2).max(FIRST);
+        if held == 0 || (wanted <= self.records_max && wanted - held <= *capacity) {
             *capacity = capacity.saturating_sub(wanted - held);
             let before = std::mem::replace(&mut self.records, vec![RemovalRecord::default(); wanted]);
             for record in before.into_iter().filter(|record| record.bits & CAUSE_MASK != 0) {
@@ -331,15 +347,19 @@ impl MissTracker {
             }
             return;
         }
+
         self.halvings += 1;
         self.counted = self.counted.max(self.halvings);
-        let halvings = self.halvings;
-        let left = self.records.iter_mut().filter(|record| !is_sampled(record.tag, halvings));
-        left.for_each(|record| *record = RemovalRecord::default());
+        for record in &mut self.records {
+            if !is_sampled(record.tag, self.halvings) {
+                *record = RemovalRecord::default();
+            }
+        }
     }
 
     pub fn stats(&mut self, now: u32, reads: (u64, u64)) -> MissStats {
         self.rotate(now, reads);
+
         let mut recent = [MissCauseCounts::default(); GROUPS];
         for period in [&self.previous, &self.present] {
             for (sum, counts) in recent.iter_mut().zip(&period.counts) {
@@ -347,8 +367,10 @@ impl MissTracker {
                 sum.add(&MissCauseCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon });
             }
         }
+
         let sampled = u64::from(self.previous.sampled) + u64::from(self.present.sampled);
-        let (hits, misses) = (reads.0 - self.previous.reads.0, reads.1 - self.previous.reads.1);
+        let hits = reads.0 - self.previous.reads.0;
+        let misses = reads.1 - self.previous.reads.1;
         MissStats { total: self.total, recent, sampled, hits, misses }
     }
 }

@@ -56,12 +56,14 @@ impl Stripe {
         self.now = item::tick_of(now_ms);
         let keeps_all = urgency == ReclaimUrgency::DeadSpace;
         self.free_under_pressure(max, &mut done);
+
         let space = self.space(namespace);
         space.kept_max = match urgency {
             ReclaimUrgency::Now => KEPT_MAX,
             ReclaimUrgency::Forced => 1,
             ReclaimUrgency::Background | ReclaimUrgency::DeadSpace => KEPT_MAX.max(space.stats.items),
         };
+
         while done.visited < max {
             let walk = match self.space(namespace).walk {
                 Some(walk) => walk,
@@ -80,6 +82,7 @@ impl Stripe {
                 return done;
             }
         }
+
         done
     }
 
@@ -97,6 +100,7 @@ impl Stripe {
                 None => return None,
             },
         };
+
         self.unlink(number);
         self.segment_mut(number).state = SegmentState::Walked;
         let walk = ReclaimWalk { segment: number, at: 0, compacts };
@@ -121,17 +125,22 @@ impl Stripe {
             let begun = if first != NIL { self.segment(first).begun } else { self.now };
             QueueStats { segments: stats.segments + u32::from(has_open), begun, ..stats }
         });
-        let (shared, budget) = (Arc::clone(&self.shared[namespace.index()]), Arc::clone(&self.budget));
+
+        let shared = Arc::clone(&self.shared[namespace.index()]);
+        let budget = Arc::clone(&self.budget);
         shared.note_time(now_ms);
         self.sample_for_policy(namespace, item::tick_of(now_ms));
-        let (now, space) = (item::tick_of(now_ms), self.space(namespace));
+        let now = item::tick_of(now_ms);
+        let space = self.space(namespace);
         if space.policy != Policy::None {
             shared.follow_curve(&mut space.curve, space.policy, crate::policy::sum(&stats), now, budget.shared_arena());
         }
-        let wanted = usize::from(space.replacement.reclaim_from(&stats, item::tick_of(now_ms))) % QUEUES;
+
+        let wanted = usize::from(space.replacement.reclaim_from(&stats, now)) % QUEUES;
         // After a full pass in which nothing in this queue could be evicted, move on to the next queue.
         let rounds = space.passed / stats[wanted].items.max(1);
         let wanted = (wanted + rounds as usize) % QUEUES;
+
         // Entries that are no longer protected go to the policy first.
         let released = (!self.protects(namespace, false)).then_some(usize::from(PROTECTED));
         for queue in released.into_iter().chain([wanted]).chain(0..QUEUES) {
@@ -147,6 +156,7 @@ impl Stripe {
                 return Some(open);
             }
         }
+
         None
     }
 
@@ -199,17 +209,11 @@ impl Stripe {
                 }
             }
         }
+
         let now = item::tick_of(now_ms);
         for (offset, hash, slot) in ahead.into_iter().take(count) {
-            if !self.evaluate(
-                namespace,
-                number,
-                offset,
-                (hash, slot),
-                (now, now_ms),
-                (keeps_all || walk.compacts, keeps_all),
-                done,
-            ) {
+            let keeps = keeps_all || walk.compacts;
+            if !self.evaluate(namespace, number, offset, (hash, slot), (now, now_ms), (keeps, keeps_all), done) {
                 self.space(namespace).walk = Some(ReclaimWalk { at: offset, ..walk });
                 // Put the segment back at the head of its queue, to retry later.
                 self.relink_oldest(number);
@@ -220,6 +224,7 @@ impl Stripe {
                 return true;
             }
         }
+
         if at >= end {
             self.space(namespace).walk = None;
             done.visited += 1;
@@ -235,13 +240,17 @@ impl Stripe {
     fn relink_oldest(&mut self, number: u32) {
         let segment = self.segment_mut(number);
         segment.state = SegmentState::Sealed;
-        let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
+        let namespace = segment.namespace;
+        let queue = usize::from(segment.queue);
+
         let oldest = self.space(namespace).queues[queue].oldest;
         let segment = self.segment_mut(number);
-        (segment.previous, segment.next) = (NIL, oldest);
+        segment.previous = NIL;
+        segment.next = oldest;
         if oldest != NIL {
             self.segment_mut(oldest).previous = number;
         }
+
         let space = self.space(namespace);
         space.walk = None;
         let of_queue = &mut space.queues[queue];
@@ -250,6 +259,7 @@ impl Stripe {
             of_queue.youngest = number;
         }
         of_queue.stats.segments += 1;
+
         if self.segment(number).items == 0 {
             self.free_segment(number);
         }
@@ -274,14 +284,18 @@ impl Stripe {
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
         let found = Found { place, word, layout };
-        let (length, heap) = (layout.len(), self.heap_of(bytes, &layout));
+        let length = layout.len();
+        let heap = self.heap_of(bytes, &layout);
+
         if self.is_dead(bytes, &layout) && self.may_go(slot, hash, word, Cause::Invalidated) {
             done.bytes += (length + heap) as u64;
             self.count_gone(slot, hash, word, Cause::Invalidated);
             self.remove(slot, &found);
             return true;
         }
-        let (expires_at_ms, used) = (layout.expires_at_ms(bytes), layout.used(bytes));
+
+        let expires_at_ms = layout.expires_at_ms(bytes);
+        let used = layout.used(bytes);
         // Stale entries survive compaction, but not an eviction pass.
         let ends_ms = if keeps { self.leases.stays_until(namespace, expires_at_ms) } else { expires_at_ms };
         let is_expired = ends_ms <= now_ms;
@@ -291,6 +305,7 @@ impl Stripe {
             self.remove(slot, &found);
             return true;
         }
+
         let queue = self.queue_for(namespace, self.segment(number).queue, layout.has_expiry());
         let (queue, uses) = if keeps || queue == PROTECTED || self.passes(namespace, slot) {
             (queue, word.uses())
@@ -305,7 +320,8 @@ impl Stripe {
                 }
                 _ if self.may_go(slot, hash, word, Cause::Evicted) => {
                     let space = self.space(namespace);
-                    (space.kept, space.passed) = (0, 0);
+                    space.kept = 0;
+                    space.passed = 0;
                     done.bytes += (length + heap) as u64;
                     self.count_gone(slot, hash, word, Cause::Evicted);
                     self.remove(slot, &found);
@@ -314,6 +330,7 @@ impl Stripe {
                 _ => (queue, word.uses()),
             }
         };
+
         // A staged entry starts after the filler that its header did not need.
         let before = item::read(self.segment(number).run.bytes());
         let is_first = offset == 0 || before == SegmentRecord::Filler(offset as usize);
@@ -324,6 +341,7 @@ impl Stripe {
             self.tables.set(place, word.with_uses(uses));
             return true;
         }
+
         if expires_at_ms <= now_ms && self.role(slot) != SlotRole::Kept {
             // The sweeper may already have passed the entry's new location.
             self.notify_stale(word);
@@ -339,6 +357,7 @@ impl Stripe {
         if !self.may_evict(slot, hash, word) {
             return false;
         }
+
         done.bytes += length as u64;
         if let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, offset) {
             self.count_gone(slot, hash, word, Cause::Evicted);
@@ -363,14 +382,20 @@ impl Stripe {
         let now = self.now;
         let segment = self.segment_mut(number);
         segment.begun = now;
-        let (namespace, old, live) = (segment.namespace, usize::from(segment.queue), u64::from(segment.live));
+        let namespace = segment.namespace;
+        let old = usize::from(segment.queue);
+        let live = u64::from(segment.live);
         segment.queue = queue;
+
         let space = self.space(namespace);
         space.walk = None;
         let stats = &mut space.queues[old].stats;
-        (stats.items, stats.bytes) = (stats.items - 1, stats.bytes - live);
+        stats.items -= 1;
+        stats.bytes -= live;
         let stats = &mut space.queues[usize::from(queue)].stats;
-        (stats.items, stats.bytes) = (stats.items + 1, stats.bytes + live);
+        stats.items += 1;
+        stats.bytes += live;
+
         self.seal(number);
     }
 
@@ -380,16 +405,19 @@ impl Stripe {
         let Some(to) = self.segment_with_space(namespace, target.0, length, Need::Reclaim, &mut None) else {
             return false;
         };
+
         let from = found.word.segment();
         let Some(source) = self.segments[from as usize].take() else { return false };
         let bytes = &source.run.bytes()[found.word.offset() as usize..][..length];
         let segment = self.segment_mut(to);
         let offset = segment.len;
         segment.run.bytes_mut()[offset as usize..offset as usize + length].copy_from_slice(bytes);
-        let (database, expires_at_ms) = (found.layout.database(bytes), found.layout.expires_at_ms(bytes));
+        let database = found.layout.database(bytes);
+        let expires_at_ms = found.layout.expires_at_ms(bytes);
         let stored = u64::from(found.layout.key_len() + found.layout.value_len());
         self.count_in(to, length as u32, stored, database, expires_at_ms, slot);
         self.segments[from as usize] = Some(source);
+
         // Allocating may have moved hash tables, so the table position is looked up again below.
         let word = Word::new(hash, target.1, to, offset);
         self.note_fields(word);
@@ -397,6 +425,7 @@ impl Stripe {
         if let Some((place, _)) = self.tables.find_at(self.local(slot), hash, from, found.word.offset()) {
             self.tables.set(place, word);
         }
+
         self.kill(found.word, found.layout);
         true
     }
@@ -432,12 +461,14 @@ impl Stripe {
 
     /// Removes expired entries, visiting at most `max`. Returns the number removed, and whether all due work is done.
     pub fn sweep(&mut self, now_ms: u64, max: usize) -> (usize, bool) {
-        let (mut visited, mut dropped) = (0, 0);
+        let mut visited = 0;
+        let mut dropped = 0;
         while visited < max {
             if self.sweep.segment == NIL {
                 let Some(number) = self.segment_to_sweep(now_ms) else { return (dropped, true) };
                 self.sweep = Sweep { segment: number as u32, at: 0, soonest: NEVER, began_at_ms: now_ms };
             }
+
             let Sweep { segment: number, at, soonest, began_at_ms } = self.sweep;
             let segment = self.segment(number);
             if at >= segment.len {
@@ -450,6 +481,7 @@ impl Stripe {
                 visited += 8;
                 continue;
             }
+
             let bytes = &segment.run.bytes()[at as usize..];
             match item::read(bytes) {
                 SegmentRecord::Filler(length) => self.sweep.at = at + length as u32,
@@ -464,8 +496,11 @@ impl Stripe {
                         self.sweep = Sweep { at: next, soonest, ..self.sweep };
                         continue;
                     }
-                    let (namespace, swept_at_ms) = (segment.namespace, segment.swept_at_ms);
-                    let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
+
+                    let namespace = segment.namespace;
+                    let swept_at_ms = segment.swept_at_ms;
+                    let database = layout.database(bytes);
+                    let key = &bytes[layout.key()];
                     let stays_until_ms = self.leases.stays_until(namespace, expires_at_ms);
                     if stays_until_ms > now_ms {
                         let has_changed = expires_at_ms >= swept_at_ms && self.watch.is_watched();
@@ -475,7 +510,9 @@ impl Stripe {
                         self.sweep = Sweep { at: next, soonest: soonest.min(stays_until_ms), ..self.sweep };
                         continue;
                     }
-                    let (hash, slot) = (self.hasher.hash(database, key), layout.slot(bytes, self.slot_of));
+
+                    let hash = self.hasher.hash(database, key);
+                    let slot = layout.slot(bytes, self.slot_of);
                     self.sweep.at = next;
                     if let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) {
                         if !self.may_go(slot, hash, word, Cause::Expired) {
@@ -492,6 +529,7 @@ impl Stripe {
                 }
             }
         }
+
         (dropped, false)
     }
 }

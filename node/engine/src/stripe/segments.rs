@@ -69,11 +69,13 @@ impl Stripe {
             let run = self.take(namespace, self.pages_for(bytes), Need::Write)?;
             return Some(Prepared { namespace, run: Some(run) });
         }
+
         let none = Some(Prepared { namespace, run: None });
         let space = self.space(namespace);
         if space.spare.as_ref().is_some_and(|spare| spare.len() >= bytes) {
             return none;
         }
+
         let opens = space.queues.map(|queue| queue.open);
         let has_capacity = |open: u32| {
             let segment = self.segment(open);
@@ -83,6 +85,7 @@ impl Stripe {
         if opens[..used].iter().all(|open| *open != NIL && has_capacity(*open)) {
             return none;
         }
+
         let length = self.segment_bytes(namespace).max(bytes);
         let run = self.take(namespace, self.pages_for(length), Need::Write)?;
         self.release_spare(namespace);
@@ -132,6 +135,7 @@ impl Stripe {
                 return Some(open);
             }
         }
+
         if self.gets_own_segment(namespace, bytes) {
             let pages = self.pages_for(bytes);
             let run = match prepared.take() {
@@ -154,6 +158,7 @@ impl Stripe {
             self.seal(number);
             return Some(number);
         }
+
         let length = self.segment_bytes(namespace).max(bytes);
         let run = match self.take(namespace, self.pages_for(length), need) {
             Some(run) => run,
@@ -171,6 +176,7 @@ impl Stripe {
                 }
             }
         };
+
         if open != NIL {
             self.seal(open);
         }
@@ -197,6 +203,7 @@ impl Stripe {
             swept_at_ms: 0,
             begun: self.now,
         };
+
         if let Some(number) = self.free_segments.pop() {
             self.segments[number as usize] = Some(segment);
             return Some(number);
@@ -212,14 +219,18 @@ impl Stripe {
     /// Closes a segment to further entries and adds it to the tail of its queue.
     pub(super) fn seal(&mut self, number: u32) {
         let segment = self.segment_mut(number);
-        let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
+        let namespace = segment.namespace;
+        let queue = usize::from(segment.queue);
         segment.state = SegmentState::Sealed;
+
         let youngest = self.space(namespace).queues[queue].youngest;
         let segment = self.segment_mut(number);
-        (segment.previous, segment.next) = (youngest, NIL);
+        segment.previous = youngest;
+        segment.next = NIL;
         if youngest != NIL {
             self.segment_mut(youngest).next = number;
         }
+
         let of_queue = &mut self.space(namespace).queues[queue];
         of_queue.youngest = number;
         if of_queue.oldest == NIL {
@@ -229,19 +240,24 @@ impl Stripe {
             of_queue.open = NIL;
         }
         of_queue.stats.segments += 1;
+
         self.note_dead(number);
     }
 
     pub(super) fn unlink(&mut self, number: u32) {
         let segment = self.segment(number);
-        let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
-        let (previous, next) = (segment.previous, segment.next);
+        let namespace = segment.namespace;
+        let queue = usize::from(segment.queue);
+        let previous = segment.previous;
+        let next = segment.next;
+
         if previous != NIL {
             self.segment_mut(previous).next = next;
         }
         if next != NIL {
             self.segment_mut(next).previous = previous;
         }
+
         let of_queue = &mut self.space(namespace).queues[queue];
         if of_queue.oldest == number {
             of_queue.oldest = next;
@@ -270,6 +286,7 @@ impl Stripe {
         if self.sweep.segment == number {
             self.sweep = Sweep::default();
         }
+
         let space = self.space(segment.namespace);
         if segment.is_sparse {
             space.sparse.retain(|sparse| *sparse != number);

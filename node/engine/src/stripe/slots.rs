@@ -17,6 +17,7 @@ impl Stripe {
                 self.give(segment.namespace, segment.run);
             }
         }
+
         for id in (0..self.spaces.len()).map(|id| NamespaceId(id as u8)) {
             if self.spaces[id.index()].is_some() {
                 self.shared[id.index()].empty_curve();
@@ -28,12 +29,15 @@ impl Stripe {
                 space.queues = Default::default();
                 space.curve.sleep();
                 space.sparse.clear();
-                (space.walk, space.live_bytes) = (None, 0);
-                (space.stats.items, space.stats.stored_bytes) = (0, 0);
+                space.walk = None;
+                space.live_bytes = 0;
+                space.stats.items = 0;
+                space.stats.stored_bytes = 0;
                 space.stats.compression = Default::default();
                 self.report_protected(id);
             }
         }
+
         self.segments = vec![None];
         self.free_segments.clear();
         self.tables.clear();
@@ -45,6 +49,7 @@ impl Stripe {
         self.leases.end_all();
         self.fills.note_flush();
         self.debt = 0;
+
         items
     }
 
@@ -61,7 +66,10 @@ impl Stripe {
     ) -> (usize, Option<u8>) {
         self.leases.end_all();
         self.fills.note_flush();
-        let (mut dropped, mut visited, mut next) = (0, 0, Some(from));
+
+        let mut dropped = 0;
+        let mut visited = 0;
+        let mut next = Some(from);
         let local = self.local(slot);
         while let Some(order) = next.filter(|_| dropped < max && visited < VISITS_PER_STEP) {
             let mut words = Vec::new();
@@ -75,6 +83,7 @@ impl Stripe {
             if dropped < max {
                 next = order.checked_add(1).filter(|next| u32::from(*next) < orders);
             }
+
             // Remove these before visiting the next order, because one table may cover several orders.
             for word in words {
                 let bytes = self.bytes_at(word);
@@ -85,6 +94,7 @@ impl Stripe {
                 }
             }
         }
+
         (dropped, next)
     }
 
@@ -97,17 +107,20 @@ impl Stripe {
     /// number visited.
     pub fn reclassify(&mut self, slot: u16, now: u32, classify: &dyn Fn(u16, &[u8]) -> NamespaceId) -> usize {
         let local = self.local(slot);
-        let (mut visited, mut moving) = (0, Vec::new());
+        let mut visited = 0;
+        let mut moving = Vec::new();
         self.tables.each(local, |word| {
             visited += 1;
             let bytes = self.bytes_at(word);
             let layout = Layout::read(bytes);
-            let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
+            let database = layout.database(bytes);
+            let key = &bytes[layout.key()];
             let namespace = classify(database, key);
             if namespace != self.namespace_of(word) {
                 moving.push((word, self.hasher.hash(database, key), namespace));
             }
         });
+
         for (word, hash, namespace) in moving {
             if let Some((place, word)) = self.tables.find_at(local, hash, word.segment(), word.offset()) {
                 let layout = Layout::read(self.bytes_at(word));
@@ -115,6 +128,7 @@ impl Stripe {
                 self.move_to(slot, hash, &Found { place, word, layout }, namespace, now);
             }
         }
+
         visited
     }
 
@@ -144,7 +158,8 @@ impl Stripe {
 
     /// Returns `(slot, items, bytes)` for every non-empty slot.
     pub fn slot_stats(&self) -> impl Iterator<Item = (u16, u64, u64)> {
-        let (stride, offset) = (self.stride, self.number as u16);
+        let stride = self.stride;
+        let offset = self.number as u16;
         let filled = (0u16..).zip(&self.slots).filter(|(_, slot)| slot.items > 0);
         filled.map(move |(number, slot)| (number * stride + offset, u64::from(slot.items), slot.bytes))
     }

@@ -160,11 +160,13 @@ impl Buckets {
             self.chunks[found.bucket / CHUNK][found.bucket % CHUNK][found.value.clone()].copy_from_slice(value);
             return false;
         }
+
         let lengths = length_bytes(key.len()) + if self.has_values { length_bytes(value.len()) } else { 0 };
         let length = 1 + lengths + key.len() + value.len();
         let number = found.as_ref().map_or_else(|| self.number_of(hash), |found| found.bucket);
         let bucket = self.bucket(number);
         let place = found.as_ref().map_or(bucket.len()..bucket.len(), |found| found.element.clone());
+
         let mut new = Vec::with_capacity(bucket.len() - place.len() + length);
         new.extend_from_slice(&bucket[..place.start]);
         new.push((hash >> 56) as u8);
@@ -175,11 +177,13 @@ impl Buckets {
         new.extend_from_slice(key);
         new.extend_from_slice(value);
         new.extend_from_slice(&bucket[place.end..]);
+
         self.bytes = self.bytes + length - place.len();
         self.set_bucket(number, new);
         if found.is_none() {
             self.items += 1;
         }
+
         for _ in 0..2 {
             let count = self.count();
             if self.items > count * ELEMENTS_MAX || (self.items > count && self.bytes > count * BYTES_MAX) {
@@ -197,6 +201,7 @@ impl Buckets {
         self.bytes -= found.element.len();
         self.items -= 1;
         self.set_bucket(found.bucket, new);
+
         let count = self.count();
         let is_sparse = self.items < count * ELEMENTS_MIN && self.bytes < count * BYTES_MIN;
         if count > 1 && (is_sparse || self.items * 2 < count) {
@@ -210,15 +215,20 @@ impl Buckets {
         if self.level >= 47 {
             return;
         }
+
         let bit = 1u64 << self.level;
-        let (low, number) = (self.split, self.count());
+        let low = self.split;
+        let number = self.count();
         let bucket = std::mem::take(&mut self.chunks[low / CHUNK][low % CHUNK]);
         self.heap -= allocated(bucket.len());
-        let (mut stays, mut goes) = (Vec::with_capacity(bucket.len()), Vec::new());
+
+        let mut stays = Vec::with_capacity(bucket.len());
+        let mut goes = Vec::new();
         for element in elements(&bucket, self.has_values) {
             let to = if self.hash(element.key) & bit == 0 { &mut stays } else { &mut goes };
             to.extend_from_slice(&bucket[element.place]);
         }
+
         let before = self.directory_bytes();
         if number.is_multiple_of(CHUNK) {
             // The first chunk grows on demand. Later chunks are allocated at full size.
@@ -226,19 +236,23 @@ impl Buckets {
         }
         self.chunks[number / CHUNK].push(Bucket::default());
         self.heap = self.heap + self.directory_bytes() - before;
+
         self.set_bucket(low, stays);
         self.set_bucket(number, goes);
         self.split += 1;
         if self.split == 1 << self.level {
-            (self.level, self.split) = (self.level + 1, 0);
+            self.level += 1;
+            self.split = 0;
         }
     }
 
     fn merge_one(&mut self) {
         if self.split == 0 {
-            (self.level, self.split) = (self.level - 1, 1 << (self.level - 1));
+            self.level -= 1;
+            self.split = 1 << self.level;
         }
         self.split -= 1;
+
         let number = self.count();
         let before = self.directory_bytes();
         let last = self.chunks[number / CHUNK].pop().unwrap_or_default();
@@ -246,6 +260,7 @@ impl Buckets {
             self.chunks.pop();
         }
         self.heap = self.heap + self.directory_bytes() - before - allocated(last.len());
+
         let joined = [&self.bucket(self.split)[..], &last].concat();
         self.set_bucket(self.split, joined);
     }
@@ -253,7 +268,9 @@ impl Buckets {
     /// Calls `visit` with every key and value.
     pub fn each<'a>(&'a self, mut visit: impl FnMut(&'a [u8], &'a [u8])) {
         for bucket in self.chunks.iter().flatten() {
-            elements(bucket, self.has_values).for_each(|element| visit(element.key, &bucket[element.value]));
+            for element in elements(bucket, self.has_values) {
+                visit(element.key, &bucket[element.value]);
+            }
         }
     }
 
@@ -263,12 +280,14 @@ impl Buckets {
         let hash = position.reverse_bits();
         let number = self.number_of(hash);
         let bits = if number < self.split || number >= 1 << self.level { self.level + 1 } else { self.level };
+
         let bucket = self.bucket(number);
         for element in elements(bucket, self.has_values) {
             if self.hash(element.key).reverse_bits() >= position {
                 visit(element.key, &bucket[element.value]);
             }
         }
+
         if bits == 0 {
             return 0;
         }
@@ -281,17 +300,20 @@ impl Buckets {
         if self.items == 0 {
             return None;
         }
+
         // Rejection sampling: give every bucket the same number of positions, mostly empty, so that all elements are
         // equally likely.
         const PLACES: u64 = 4 * ELEMENTS_MAX as u64;
         let count = self.count() as u64;
         for _ in 0..DRAWS {
-            let (number, place) = (rng() % count, rng() % PLACES);
+            let number = rng() % count;
+            let place = rng() % PLACES;
             let bucket = self.bucket(number as usize);
             if let Some(element) = elements(bucket, self.has_values).nth(place as usize) {
                 return Some((element.key, &bucket[element.value]));
             }
         }
+
         let first = rng() % count;
         (0..count).find_map(|offset| {
             let bucket = self.bucket(((first + offset) % count) as usize);

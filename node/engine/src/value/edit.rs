@@ -87,11 +87,9 @@ pub struct Edit {
 impl Edit {
     pub(crate) fn new(body: EditedCollection, hasher: &Hasher, fits: Fits, now_ms: u64, is_journaled: bool) -> Edit {
         let was_large = matches!(body, EditedCollection::Large(_));
-        let (ops, undo) = (Vec::new(), Vec::new());
-        let hasher = hasher.clone();
         Edit {
             body,
-            hasher,
+            hasher: hasher.clone(),
             fits,
             now_ms,
             was_large,
@@ -99,8 +97,8 @@ impl Edit {
             is_changed: false,
             is_repeat: false,
             is_new: false,
-            ops,
-            undo,
+            ops: Vec::new(),
+            undo: Vec::new(),
         }
     }
 
@@ -145,7 +143,11 @@ impl Edit {
         let EditedCollection::Large(large) = &mut self.body else { return };
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             match (undo, &mut large.0) {
-                (Undo::Op(op), _) => super::ops_in(&op).for_each(|op| large.apply(&op)),
+                (Undo::Op(ops), _) => {
+                    for op in super::ops_in(&ops) {
+                        large.apply(&op);
+                    }
+                }
                 (Undo::Front(nodes), Collection::Stream(stream)) => stream.put_back(nodes),
                 _ => {}
             }
@@ -176,7 +178,8 @@ impl Edit {
 
     /// Replays an operation from the primary. Converts the collection to the large form, which the primary's has.
     pub(crate) fn repeat(&mut self, op: &Op<'_>) {
-        (self.is_changed, self.is_repeat) = (true, true);
+        self.is_changed = true;
+        self.is_repeat = true;
         if self.notes {
             op.encode(&mut self.ops);
         }
@@ -202,10 +205,12 @@ impl Edit {
     /// Sets a hash field's value and expiry. Returns `true` if the field is new.
     pub fn put_field(&mut self, field: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> bool {
         self.is_changed = true;
+
         if let EditedCollection::Packed(block) = &mut self.body {
             if expires_at_ms.is_some() && block[0] == packed::HASH {
                 *block = with_expiries(block);
             }
+
             let found = packed::elements(block).find(|place| &block[item_at(block, place.start)] == field);
             let is_too_large = field.len().max(value.len()) > self.fits.element_bytes
                 || block.len() + field.len() + value.len() > self.fits.block_bytes
@@ -222,19 +227,23 @@ impl Edit {
                         return false;
                     }
                 }
+
                 let mut element = Vec::with_capacity(field.len() + value.len() + 16);
                 put_item(field, &mut element);
                 put_item(value, &mut element);
                 if block[0] == packed::HASH_WITH_EXPIRIES {
                     element.extend_from_slice(&expires_at_ms.unwrap_or(0).to_le_bytes());
                 }
+
                 let end = block.len();
                 splice(block, found.unwrap_or(end..end), &element);
                 recount(block, isize::from(is_new));
                 return is_new;
             }
+
             self.grow();
         }
+
         let op = Op::Put { field, value, expires_at_ms };
         if self.notes {
             let mut undo = Vec::new();
@@ -246,6 +255,7 @@ impl Edit {
             op.encode(&mut self.ops);
             self.undo.push(Undo::Op(undo));
         }
+
         match &mut self.grow().0 {
             Collection::Hash(fields) => fields.put(field, value, expires_at_ms),
             _ => false,
@@ -258,6 +268,7 @@ impl Edit {
             let found = packed::elements(block).find(|place| &block[item_at(block, place.start)] == field);
             return self.remove_element(found);
         }
+
         if self.notes {
             let Some((value, expires_at_ms)) = self.value().as_hash(0).and_then(|hash| hash.find(field)) else {
                 return false;
@@ -267,6 +278,7 @@ impl Edit {
             Op::Drop { key: field }.encode(&mut self.ops);
             self.undo.push(Undo::Op(undo));
         }
+
         let is_removed = match &mut self.grow().0 {
             Collection::Hash(fields) => fields.remove(field),
             _ => false,
@@ -289,8 +301,12 @@ impl Edit {
         } else {
             return 0;
         }
+
         let count = due.len();
-        due.iter().for_each(|field| _ = self.remove_field(field));
+        for field in &due {
+            self.remove_field(field);
+        }
+
         if let EditedCollection::Large(large) = &mut self.body
             && let Collection::Hash(fields) = &mut large.0
         {
@@ -300,7 +316,9 @@ impl Edit {
     }
 
     fn remove_element(&mut self, found: Option<Range<usize>>) -> bool {
-        let (EditedCollection::Packed(block), Some(place)) = (&mut self.body, found) else { return false };
+        let EditedCollection::Packed(block) = &mut self.body else { return false };
+        let Some(place) = found else { return false };
+
         splice(block, place, &[]);
         recount(block, -1);
         self.is_changed = true;
@@ -312,6 +330,7 @@ impl Edit {
         if self.value().as_set().is_none_or(|set| set.contains(member)) {
             return false;
         }
+
         self.is_changed = true;
         if let EditedCollection::Packed(block) = &mut self.body {
             let number = packed::integer_of(member);
@@ -327,6 +346,7 @@ impl Edit {
                     _ => {}
                 }
             }
+
             if block[0] == packed::SET
                 && packed::count(block) < self.fits.elements
                 && member.len() <= self.fits.element_bytes
@@ -336,8 +356,10 @@ impl Edit {
                 recount(block, 1);
                 return true;
             }
+
             self.grow();
         }
+
         self.note(&Op::Add { member }, Op::Drop { key: member });
         self.grow().apply(&Op::Add { member });
         true
@@ -348,16 +370,21 @@ impl Edit {
         if let EditedCollection::Packed(block) = &mut self.body {
             if block[0] == packed::INTEGERS {
                 let found = packed::integer_of(member).and_then(|number| packed::find_integer(block, number).ok());
-                found.iter().for_each(|index| packed::remove_integer(block, *index));
+                if let Some(index) = found {
+                    packed::remove_integer(block, index);
+                }
                 self.is_changed |= found.is_some();
                 return found.is_some();
             }
+
             let found = packed::elements(block).find(|place| &block[item_at(block, place.start)] == member);
             return self.remove_element(found);
         }
+
         if !self.value().as_set().is_some_and(|set| set.contains(member)) {
             return false;
         }
+
         self.is_changed = true;
         self.note(&Op::Drop { key: member }, Op::Add { member });
         self.grow().apply(&Op::Drop { key: member });
@@ -380,11 +407,13 @@ impl Edit {
             EditedCollection::Packed(block) => found.as_ref().map(|place| score_at(block, place.start).0),
             EditedCollection::Large(_) => self.value().as_sorted_set().and_then(|set| set.score(member)),
         };
+
         let Some(score) = decide(old) else { return old };
         debug_assert!(!score.is_nan());
         if old == Some(score) {
             return old;
         }
+
         self.is_changed = true;
         if let EditedCollection::Packed(block) = &mut self.body {
             let is_too_large = found.is_none()
@@ -395,6 +424,7 @@ impl Edit {
                 if let Some(place) = found {
                     splice(block, place, &[]);
                 }
+
                 let mut element = Vec::with_capacity(member.len() + 16);
                 put_score(score, &mut element);
                 put_item(member, &mut element);
@@ -403,8 +433,10 @@ impl Edit {
                 recount(block, isize::from(old.is_none()));
                 return old;
             }
+
             self.grow();
         }
+
         let op = Op::Score { member, score };
         self.note(&op, old.map_or(Op::Drop { key: member }, |score| Op::Score { member, score }));
         self.grow().apply(&op);
@@ -417,6 +449,7 @@ impl Edit {
             let found = packed::find_scored(block, member);
             return self.remove_element(found);
         }
+
         let Some(score) = self.value().as_sorted_set().and_then(|set| set.score(member)) else { return false };
         self.is_changed = true;
         self.note(&Op::Drop { key: member }, Op::Score { member, score });
@@ -434,7 +467,10 @@ impl Edit {
                 true
             });
         }
-        members.iter().for_each(|member| _ = self.remove_scored(member));
+
+        for member in &members {
+            self.remove_scored(member);
+        }
     }
 
     fn list_len(&self) -> usize {
@@ -454,6 +490,7 @@ impl Edit {
     /// Inserts a list item at `index`, which may equal the list's length.
     pub fn insert(&mut self, index: usize, item: &[u8]) {
         self.is_changed = true;
+
         if let EditedCollection::Packed(block) = &mut self.body {
             let length = packed::length_bytes(item.len()) + item.len();
             if block.len() + length <= self.fits.block_bytes && packed::count(block) < self.fits.elements {
@@ -465,22 +502,28 @@ impl Edit {
                 recount(block, 1);
                 return;
             }
+
             self.grow();
         }
+
         let notes = self.notes;
         let Collection::List(window) = &mut self.grow().0 else { return };
-        let (first, count) = (window.first, window.items.len());
+        let first = window.first;
+        let count = window.items.len();
         let goes_left = index < count - index;
+
         let mut undo = Vec::new();
         if notes {
             journal_items(window, if goes_left { 0..index } else { index..count }, goes_left, &mut undo);
             let trim = if goes_left { Op::From { number: first } } else { Op::Until { number: first + count as i64 } };
             trim.encode(&mut undo);
         }
+
         window.items.insert(index, item);
         if goes_left {
             window.first -= 1;
         }
+
         if notes {
             let mut ops = std::mem::take(&mut self.ops);
             let Collection::List(window) = &self.grow().0 else { return };
@@ -493,6 +536,7 @@ impl Edit {
     /// Replaces the list item at `index`.
     pub fn set_item(&mut self, index: usize, item: &[u8]) {
         self.is_changed = true;
+
         if let EditedCollection::Packed(block) = &mut self.body {
             let at = (0..index).fold(packed::HEAD, |at, _| item_at(block, at).end);
             let place = at..item_at(block, at).end;
@@ -502,8 +546,10 @@ impl Edit {
                 splice(block, place, &element);
                 return;
             }
+
             self.grow();
         }
+
         let notes = self.notes;
         let mut undo = Vec::new();
         let Collection::List(window) = &mut self.grow().0 else { return };
@@ -521,32 +567,38 @@ impl Edit {
     /// Removes the list items at `indexes`, which must be ascending.
     pub fn remove_each(&mut self, indexes: &[usize]) {
         let [first, .., last] = *indexes else {
-            return indexes.iter().for_each(|index| self.remove_items(*index..*index + 1, |_| {}));
+            if let Some(&index) = indexes.first() {
+                self.remove_items(index..index + 1, |_| {});
+            }
+            return;
         };
         if let EditedCollection::Packed(_) = &self.body {
             // Remove from the back, so that the remaining indexes stay valid.
-            return indexes.iter().rev().for_each(|index| self.remove_items(*index..*index + 1, |_| {}));
+            for &index in indexes.iter().rev() {
+                self.remove_items(index..index + 1, |_| {});
+            }
+            return;
         }
+
         self.is_changed = true;
         let notes = self.notes;
         let mut undo = Vec::new();
         let Collection::List(window) = &mut self.grow().0 else { return };
+
         // Renumber the shorter side: the items before the last one removed, or those after the first.
         let goes_left = last < window.items.len() - first;
         if notes {
-            journal_items(
-                window,
-                if goes_left { 0..last + 1 } else { first..window.items.len() },
-                goes_left,
-                &mut undo,
-            );
+            let renumbered = if goes_left { 0..last + 1 } else { first..window.items.len() };
+            journal_items(window, renumbered, goes_left, &mut undo);
         }
+
         for index in indexes.iter().rev() {
             window.items.remove(*index..*index + 1, &mut |_| {});
         }
         if goes_left {
             window.first += indexes.len() as i64;
         }
+
         if notes {
             let mut ops = std::mem::take(&mut self.ops);
             let Collection::List(window) = &self.grow().0 else { return };
@@ -568,6 +620,7 @@ impl Edit {
         if range.is_empty() {
             return;
         }
+
         self.is_changed = true;
         if let EditedCollection::Packed(block) = &mut self.body {
             let start = (0..range.start).fold(packed::HEAD, |at, _| item_at(block, at).end);
@@ -577,10 +630,12 @@ impl Edit {
                 end = item.end;
                 removed(&block[item]);
             }
+
             splice(block, start..end, &[]);
             recount(block, -(range.len() as isize));
             return;
         }
+
         let notes = self.notes;
         let mut undo = Vec::new();
         let Collection::List(window) = &mut self.grow().0 else { return };
@@ -589,10 +644,12 @@ impl Edit {
         if notes {
             journal_items(window, if goes_left { 0..range.end } else { range.start..length }, goes_left, &mut undo);
         }
+
         window.items.remove(range.clone(), &mut removed);
         if goes_left {
             window.first += range.len() as i64;
         }
+
         if notes {
             let mut ops = std::mem::take(&mut self.ops);
             let Collection::List(window) = &self.grow().0 else { return };
@@ -650,7 +707,9 @@ fn with_expiries(block: &[u8]) -> Vec<u8> {
 fn members_of_integers(block: &[u8]) -> Vec<u8> {
     let mut new = packed::empty(packed::SET);
     let count = packed::integer_count(block);
-    (0..count).for_each(|index| put_item(Digits::of(packed::integer_at(block, index)).as_bytes(), &mut new));
+    for index in 0..count {
+        put_item(Digits::of(packed::integer_at(block, index)).as_bytes(), &mut new);
+    }
     packed::set_count(&mut new, count);
     new
 }

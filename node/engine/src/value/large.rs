@@ -83,6 +83,7 @@ impl HashFields {
         if self.expiring > 0 {
             self.expiring -= usize::from(self.table.get(field).is_some_and(|stored| stored[0] != 0));
         }
+
         let mut stored = Vec::with_capacity(9 + value.len());
         stored.push(u8::from(expires_at_ms.is_some()));
         if let Some(at_ms) = expires_at_ms {
@@ -121,6 +122,7 @@ impl Scored {
             let at = self.before(old, member);
             self.order.remove(at..at + 1, &mut |_| {});
         }
+
         let bytes = score.to_bits().to_le_bytes();
         let item = [&bytes[..], member].concat();
         self.order.insert(self.before(score, member), &item);
@@ -248,6 +250,7 @@ impl Large {
             let moved = Box::new(std::mem::replace(&mut **self, Large::of_nothing()));
             relocation.retired.push(std::mem::replace::<Box<Large>>(self, moved));
         }
+
         match &mut self.0 {
             Collection::Hash(HashFields { table, .. }) | Collection::Set(table) => table.relocate(position, relocation),
             Collection::SortedSet(scored) => match position.checked_sub(ORDER) {
@@ -276,6 +279,7 @@ impl Large {
                 }
             }
         };
+
         match &self.0 {
             Collection::Hash(fields) => in_table(&fields.table, &mut |field, stored| {
                 let (value, expires_at_ms) = field_parts(stored);
@@ -341,7 +345,9 @@ impl ListItems {
                 if is_gone { self.first } else { ((steps + ahead) * ITEMS_A_PLACE).max(self.first) }
             }
         };
-        let (mut number, mut count) = (from, 0);
+
+        let mut number = from;
+        let mut count = 0;
         let start = (from - self.first).min(self.items.len() as i64) as usize;
         self.items.each(start..self.items.len(), |item| {
             if count >= bytes && number.rem_euclid(ITEMS_A_PLACE) == 0 {
@@ -352,6 +358,7 @@ impl ListItems {
             number += 1;
             true
         });
+
         if number >= self.end() { 0 } else { place_of(number) }
     }
 }

@@ -263,9 +263,11 @@ impl<'a> Op<'a> {
     pub fn take(rest: &mut &'a [u8]) -> Option<Op<'a>> {
         let (kind, after) = rest.split_first()?;
         *rest = after;
+
         Some(match kind {
             1 => {
-                let (field, value) = (take_item(rest)?, take_item(rest)?);
+                let field = take_item(rest)?;
+                let value = take_item(rest)?;
                 Op::Put { field, value, expires_at_ms: Some(take_word(rest)?).filter(|at| *at != 0) }
             }
             2 => Op::Drop { key: take_item(rest)? },
@@ -274,13 +276,17 @@ impl<'a> Op<'a> {
                 let member = take_item(rest)?;
                 let score = f64::from_bits(take_word(rest)?);
                 // Reject NaN, which cannot be ordered.
-                Op::Score { member, score: if score.is_nan() { return None } else { score } }
+                if score.is_nan() {
+                    return None;
+                }
+                Op::Score { member, score }
             }
             5 => Op::At { number: take_item_number(rest)?, item: take_item(rest)? },
             6 => Op::From { number: take_word(rest)? as i64 },
             7 => Op::Until { number: take_word(rest)? as i64 },
             8 => {
-                let (id, begins) = (take_id(rest)?, take_byte(rest)? != 0);
+                let id = take_id(rest)?;
+                let begins = take_byte(rest)? != 0;
                 let added = Some(take_word(rest)?).filter(|added| *added != 0);
                 let fields = take_item(rest)?;
                 are_pairs(fields).then_some(Op::Entry { id, begins, added, fields })?
@@ -288,21 +294,26 @@ impl<'a> Op<'a> {
             9 => Op::Gone { id: take_id(rest)? },
             10 => Op::Before { id: take_id(rest)? },
             11 => {
-                let (last_id, max_deleted_id) = (take_id(rest)?, take_id(rest)?);
+                let last_id = take_id(rest)?;
+                let max_deleted_id = take_id(rest)?;
                 Op::State { last_id, max_deleted_id, entries_added: take_word(rest)? }
             }
             12 => {
-                let (name, last_delivered) = (take_item(rest)?, take_id(rest)?);
+                let name = take_item(rest)?;
+                let last_delivered = take_id(rest)?;
                 Op::Group { name, last_delivered, entries_read: take_known(rest)? }
             }
             13 => Op::Ungroup { name: take_item(rest)? },
             14 => {
-                let (group, name) = (take_item(rest)?, take_item(rest)?);
+                let group = take_item(rest)?;
+                let name = take_item(rest)?;
                 Op::Consumer { group, name, seen_ms: take_word(rest)?, active_ms: take_known(rest)? }
             }
             15 => Op::Leave { group: take_item(rest)?, name: take_item(rest)? },
             16 => {
-                let (group, consumer, id) = (take_item(rest)?, take_item(rest)?, take_id(rest)?);
+                let group = take_item(rest)?;
+                let consumer = take_item(rest)?;
+                let id = take_id(rest)?;
                 Op::Pending { group, consumer, id, delivered_ms: take_word(rest)?, count: take_word(rest)? }
             }
             17 => Op::Acked { group: take_item(rest)?, id: take_id(rest)? },

@@ -107,15 +107,18 @@ pub fn take_item<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     if rest.len() < needed {
         return None;
     }
+
     let item = item_at(rest, 0);
-    let (taken, after) = (rest.get(item.clone())?, &rest[item.end..]);
+    let taken = rest.get(item.clone())?;
+    let after = &rest[item.end..];
     *rest = after;
     Some(taken)
 }
 
 /// Replaces a range of the block with `new`.
 pub fn splice(block: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
-    let (old, tail) = (range.len(), block.len() - range.end);
+    let old = range.len();
+    let tail = block.len() - range.end;
     if new.len() > old {
         block.resize(block.len() + new.len() - old, 0);
         block.copy_within(range.end..range.end + tail, range.start + new.len());
@@ -123,6 +126,7 @@ pub fn splice(block: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
         block.copy_within(range.end..range.end + tail, range.start + new.len());
         block.truncate(range.start + new.len() + tail);
     }
+
     block[range.start..range.start + new.len()].copy_from_slice(new);
 }
 
@@ -225,13 +229,18 @@ fn checked(bytes: &[u8]) -> Option<()> {
         let numbers = || (0..integer_count(bytes)).map(|index| integer_at(bytes, index));
         return (is_whole && numbers().zip(numbers().skip(1)).all(|(one, next)| one < next)).then_some(());
     }
+
     let mut rest = bytes.get(HEAD..)?;
     let mut last: Option<(f64, &[u8])> = None;
     for _ in 0..count(bytes) {
         match bytes[0] {
-            HASH => _ = (take_item(&mut rest)?, take_item(&mut rest)?),
+            HASH => {
+                take_item(&mut rest)?;
+                take_item(&mut rest)?;
+            }
             HASH_WITH_EXPIRIES => {
-                let _ = (take_item(&mut rest)?, take_item(&mut rest)?);
+                take_item(&mut rest)?;
+                take_item(&mut rest)?;
                 rest = rest.get(8..)?;
             }
             LIST | SET => _ = take_item(&mut rest)?,
@@ -247,6 +256,7 @@ fn checked(bytes: &[u8]) -> Option<()> {
             _ => return None,
         }
     }
+
     rest.is_empty().then_some(())
 }
 
@@ -268,7 +278,8 @@ pub fn integer_at(block: &[u8], index: usize) -> i64 {
 
 /// Binary-searches an integer set. Returns the integer's index, or else the index at which to insert it.
 pub fn find_integer(block: &[u8], number: i64) -> Result<usize, usize> {
-    let (mut low, mut high) = (0, integer_count(block));
+    let mut low = 0;
+    let mut high = integer_count(block);
     while low < high {
         let middle = (low + high) / 2;
         match integer_at(block, middle).cmp(&number) {
@@ -293,12 +304,13 @@ pub fn add_integer(block: &mut Vec<u8>, index: usize, number: i64) {
     let wanted = width_of(number);
     if wanted > usize::from(block[1]) {
         let mut wider = vec![INTEGERS, wanted as u8];
-        (0..integer_count(block)).for_each(|index| {
+        for index in 0..integer_count(block) {
             let bytes = integer_at(block, index).to_le_bytes();
             wider.extend_from_slice(&bytes[..wanted]);
-        });
+        }
         *block = wider;
     }
+
     let width = usize::from(block[1]);
     let at = 2 + index * width;
     splice(block, at..at, &number.to_le_bytes()[..width]);
@@ -319,6 +331,7 @@ pub fn integer_of(member: &[u8]) -> Option<i64> {
     if digits.is_empty() || digits.len() > 19 || (digits[0] == b'0' && (digits.len() > 1 || negative)) {
         return None;
     }
+
     let mut value: i64 = 0;
     for digit in digits {
         let digit = digit.wrapping_sub(b'0');
@@ -342,7 +355,8 @@ pub struct Digits {
 impl Digits {
     pub fn of(number: i64) -> Digits {
         let mut bytes = [0; 20];
-        let (mut first, mut rest) = (20, number.unsigned_abs());
+        let mut first = 20;
+        let mut rest = number.unsigned_abs();
         loop {
             first -= 1;
             bytes[first] = b'0' + (rest % 10) as u8;
@@ -351,6 +365,7 @@ impl Digits {
                 break;
             }
         }
+
         if number < 0 {
             first -= 1;
             bytes[first] = b'-';

@@ -151,9 +151,11 @@ impl<'a> HashRef<'a> {
     pub fn each_whole(&self, mut visit: impl FnMut(&'a [u8], &'a [u8], Option<u64>)) {
         match self.of {
             StoredValue::Packed(block) => {
-                fields(block)
-                    .filter(|found| self.lives(found.2))
-                    .for_each(|(field, value, at)| visit(field, value, at));
+                for (field, value, expires_at_ms) in fields(block) {
+                    if self.lives(expires_at_ms) {
+                        visit(field, value, expires_at_ms);
+                    }
+                }
             }
             StoredValue::Large(Large(Collection::Hash(fields), _)) => fields.table.each(|field, stored| {
                 let (value, expires_at_ms) = field_parts(stored);
@@ -316,11 +318,14 @@ impl<'a> SetRef<'a> {
     pub fn each(&self, mut visit: impl FnMut(&[u8])) {
         match self.0 {
             StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
-                (0..packed::integer_count(block))
-                    .for_each(|index| visit(Digits::of(packed::integer_at(block, index)).as_bytes()));
+                for index in 0..packed::integer_count(block) {
+                    visit(Digits::of(packed::integer_at(block, index)).as_bytes());
+                }
             }
             StoredValue::Packed(block) => {
-                packed::elements(block).for_each(|place| visit(&block[item_at(block, place.start)]))
+                for place in packed::elements(block) {
+                    visit(&block[item_at(block, place.start)]);
+                }
             }
             StoredValue::Large(Large(Collection::Set(members), _)) => members.each(|member, _| visit(member)),
             StoredValue::Large(_) => {}
@@ -476,7 +481,7 @@ pub(super) fn scored_before(block: &[u8], score: f64, member: &[u8]) -> usize {
         let (other, behind) = score_at(block, at);
         let found = item_at(block, behind);
         let end = found.end;
-        if !(other < score || other == score && block[found] < *member) {
+        if !(other < score || (other == score && block[found] < *member)) {
             return at;
         }
         at = end;

@@ -132,12 +132,14 @@ impl TreeNode {
                 if *count > 0 && (bytes.len() + length > LEAF_BYTES || *count >= LEAF_ITEMS) {
                     return Some(self.insert_cutting(index, item, heap));
                 }
+
                 let before = allocated(bytes.capacity());
                 let at = if index == *count { bytes.len() } else { offset_of(bytes, index) };
                 // Grow by half instead of doubling, to limit the unused capacity across many leaves.
                 if bytes.capacity() < bytes.len() + length {
                     bytes.reserve_exact(length.max(bytes.len() / 2).max(16));
                 }
+
                 insert_at(bytes, at, item);
                 *count += 1;
                 *heap = *heap + allocated(bytes.capacity()) - before;
@@ -146,6 +148,7 @@ impl TreeNode {
             TreeNode::Inner { children, count } => {
                 *count += 1;
                 let (mut child, mut index) = place_to_insert(children, index);
+
                 // At a boundary between leaves, prefer the one with space. Otherwise every insert there would cause a
                 // split.
                 let length = length_bytes(item.len()) + item.len();
@@ -153,8 +156,10 @@ impl TreeNode {
                     && !children[child].has_capacity(length)
                     && children.get(child + 1).is_some_and(|next| next.has_capacity(length))
                 {
-                    (child, index) = (child + 1, 0);
+                    child += 1;
+                    index = 0;
                 }
+
                 let right = children[child].insert(index, item, heap)?;
                 let before = allocated(children.capacity() * size_of::<TreeNode>());
                 children.insert(child + 1, right);
@@ -167,6 +172,7 @@ impl TreeNode {
                     *count -= moved;
                     TreeNode::Inner { children: right, count: moved }
                 });
+
                 *heap = *heap + allocated(children.capacity() * size_of::<TreeNode>()) - before;
                 *heap += cut.as_ref().map_or(0, TreeNode::own_heap);
                 cut
@@ -178,6 +184,7 @@ impl TreeNode {
     fn insert_cutting(&mut self, index: usize, item: &[u8], heap: &mut usize) -> TreeNode {
         let TreeNode::Leaf { bytes, count } = self else { unreachable!("only leaves hold items") };
         let before = allocated(bytes.capacity());
+
         let mut cut = match index {
             _ if index == *count => *count,
             0 => 0,
@@ -188,20 +195,24 @@ impl TreeNode {
         if LEAF_BYTES < if goes_right { bytes.len() - at } else { at } {
             // The target half already holds a long item. Split at the insertion point instead, and add the new item to
             // the shorter side.
-            (cut, at) = (index, offset_of(bytes, index));
+            cut = index;
+            at = offset_of(bytes, index);
             goes_right = bytes.len() - at < at;
         }
+
         let mut right = bytes[at..].to_vec();
         bytes.truncate(at);
         bytes.shrink_to_fit();
         let mut right_count = *count - cut;
         *count = cut;
+
         let (to, to_count, index) =
             if goes_right { (&mut right, &mut right_count, index - cut) } else { (bytes, count, index) };
         let at = offset_of(to, index);
         to.reserve_exact(length_bytes(item.len()) + item.len());
         insert_at(to, at, item);
         *to_count += 1;
+
         let right = TreeNode::Leaf { bytes: right, count: right_count };
         *heap = *heap + self.own_heap() + right.own_heap() - before;
         right
@@ -219,8 +230,10 @@ impl TreeNode {
                     end = item.end;
                     removed(&bytes[item]);
                 }
+
                 bytes.drain(start..end);
                 *count -= range.len();
+
                 if bytes.capacity() > 64 && bytes.len() * 4 < bytes.capacity() {
                     let before = allocated(bytes.capacity());
                     bytes.shrink_to(bytes.len() * 2);
@@ -229,6 +242,7 @@ impl TreeNode {
             }
             TreeNode::Inner { children, count } => {
                 *count -= range.len();
+
                 let mut start = 0;
                 let mut touched = None;
                 let mut child = 0;
@@ -244,6 +258,7 @@ impl TreeNode {
                     start += of_child;
                     child += 1;
                 }
+
                 let Some(first) = touched else { return };
                 let before = allocated(children.capacity() * size_of::<TreeNode>());
                 let freed: usize = children[first..child].iter().filter(|c| c.is_empty()).map(TreeNode::own_heap).sum();
@@ -254,9 +269,11 @@ impl TreeNode {
                     number += 1;
                     stays
                 });
+
                 for at in [first, first.saturating_sub(1)] {
                     join_at(children, at, heap);
                 }
+
                 if children.capacity() > 8 && children.len() * 4 < children.capacity() {
                     children.shrink_to(children.len() * 2);
                 }
@@ -358,9 +375,11 @@ fn insert_at(bytes: &mut Vec<u8>, at: usize, item: &[u8]) {
     if at == bytes.len() {
         return put_item(item, bytes);
     }
+
     let length = length_bytes(item.len());
     let mut head = Vec::with_capacity(5);
     super::packed::put_length(item.len(), &mut head);
+
     let tail = bytes.len() - at;
     bytes.resize(bytes.len() + length + item.len(), 0);
     bytes.copy_within(at..at + tail, at + length + item.len());
@@ -373,10 +392,12 @@ fn join_at(children: &mut Vec<TreeNode>, at: usize, heap: &mut usize) {
     if at + 1 >= children.len() {
         return;
     }
-    let (one, other) = (&children[at], &children[at + 1]);
+    let one = &children[at];
+    let other = &children[at + 1];
     if !(one.is_small() || other.is_small()) || !one.fits_with(other) {
         return;
     }
+
     let right = children.remove(at + 1);
     *heap -= right.own_heap() + children[at].own_heap();
     match (&mut children[at], right) {
@@ -435,7 +456,8 @@ impl Sequence {
     /// Relocates the leaf with item `index`, and the nodes that start there. Returns the index after that leaf, or `None`
     /// at the end.
     pub fn relocate(&mut self, index: usize, relocation: &mut super::Relocation) -> Option<usize> {
-        let (mut node, mut offset) = (Some(&mut self.root).filter(|root| index < root.count())?, index);
+        let mut node = Some(&mut self.root).filter(|root| index < root.count())?;
+        let mut offset = index;
         loop {
             match node {
                 TreeNode::Leaf { bytes, count } => {
@@ -447,7 +469,8 @@ impl Sequence {
                         relocation.visit(children);
                     }
                     let (child, within) = place(children, offset);
-                    (node, offset) = (&mut children[child], within);
+                    node = &mut children[child];
+                    offset = within;
                 }
             }
         }

@@ -174,6 +174,7 @@ impl Stream {
                 return None;
             }
         }
+
         let begins = begins || self.nodes.back().is_none_or(|node| node.is_full_for(fields));
         self.put_at(self.nodes.len(), id, fields, begins);
         self.entries_added = self.entries_added.saturating_add(1);
@@ -218,10 +219,13 @@ impl Stream {
         if node.entries().any(|entry| entry.id == id) {
             return false;
         }
+
         // Move the later entries to their own node, so that this entry and its successors can be appended.
-        let (before, behind) = (node.part(|other| other < id), node.part(|other| other > id));
+        let before = node.part(|other| other < id);
+        let behind = node.part(|other| other > id);
         self.blocks -= allocated(node.capacity());
         self.nodes.remove(at);
+
         if let Some(behind) = behind {
             self.insert_node(at, behind);
         }
@@ -270,6 +274,7 @@ impl Stream {
         if !node.delete(id) {
             return false;
         }
+
         self.blocks -= before;
         if node.live > 0 {
             self.blocks += allocated(node.capacity());
@@ -298,12 +303,14 @@ impl Stream {
             Precision::Nodes { limit: Some(limit) } => limit,
             _ => u64::MAX,
         };
+
         let mut gone = 0;
         while let Some(node) = self.nodes.front_mut() {
             let live = u64::from(node.live);
             if matches!(keep, Keep::Length(length) if self.length <= length) || gone + live > limit {
                 break;
             }
+
             let is_whole = match keep {
                 Keep::Length(length) => self.length - live >= length,
                 Keep::From(id) => node.last < id,
@@ -311,6 +318,7 @@ impl Stream {
             if !is_whole && precision != Precision::Exact {
                 break;
             }
+
             self.blocks -= allocated(node.capacity());
             if is_whole {
                 let node = self.nodes.pop_front();
@@ -318,12 +326,15 @@ impl Stream {
                     gone_from.extend(node);
                 }
                 self.first_number = self.first_number.wrapping_add(1);
-                (gone, self.length) = (gone + live, self.length - live);
+                gone += live;
+                self.length -= live;
                 continue;
             }
+
             if let Some(gone_from) = gone_from {
                 gone_from.push(node.clone());
             }
+
             let mut too_many = match keep {
                 Keep::Length(length) => self.length - length,
                 Keep::From(_) => u64::MAX,
@@ -333,10 +344,13 @@ impl Stream {
                 too_many -= u64::from(is_gone);
                 is_gone
             }));
+
             self.blocks += allocated(node.capacity());
-            (gone, self.length) = (gone + some, self.length - some);
+            gone += some;
+            self.length -= some;
             break;
         }
+
         gone
     }
 

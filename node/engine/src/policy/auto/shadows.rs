@@ -203,7 +203,9 @@ impl Shadows {
 
     pub fn learn(&mut self, densities: &Arc<Densities>) {
         self.densities = Some(Arc::clone(densities));
-        self.shadows.iter_mut().for_each(|shadow| shadow.candidate.learn(densities));
+        for shadow in &mut self.shadows {
+            shadow.candidate.learn(densities);
+        }
     }
 
     /// Adapts the sampling rate to `items`. The shadows' keys must be a subset of the namespace's sample, which has
@@ -213,6 +215,7 @@ impl Shadows {
         if halvings == self.halvings {
             return;
         }
+
         self.halvings = halvings;
         for shadow in &mut self.shadows {
             shadow.store.retain(|hash| is_sampled(mixed(hash), halvings));
@@ -230,9 +233,11 @@ impl Shadows {
         if !is_sampled(mixed(hash), self.halvings) {
             return;
         }
+
         if let Some((_, bytes)) = whole {
             self.set_capacity((bytes >> self.halvings).max(1));
         }
+
         let mut hits = [false; CANDIDATES];
         for (shadow, hit) in self.shadows.iter_mut().zip(&mut hits) {
             *hit = shadow.store.request(&mut shadow.candidate, hash, bytes, now);
@@ -240,6 +245,7 @@ impl Shadows {
         if self.capacity == 0 {
             return;
         }
+
         self.count(hits);
         self.unseen += 1;
         if self.unseen >= EVALUATION_INTERVAL {
@@ -260,9 +266,12 @@ impl Shadows {
                 self.shadows.push(Shadow { candidate, store, misses: 0.0 });
             }
         }
+
         if capacity != self.capacity {
             self.capacity = capacity;
-            self.shadows.iter_mut().for_each(|shadow| shadow.store.set_capacity(capacity));
+            for shadow in &mut self.shadows {
+                shadow.store.set_capacity(capacity);
+            }
         }
     }
 
@@ -272,6 +281,7 @@ impl Shadows {
         for (shadow, hit) in self.shadows.iter_mut().zip(hits) {
             shadow.misses += f32::from(u8::from(!hit));
         }
+
         if hits != [hits[0]; CANDIDATES] {
             for (row, first) in self.ahead.iter_mut().zip(hits) {
                 for (count, second) in row.iter_mut().zip(hits) {
@@ -285,8 +295,12 @@ impl Shadows {
         if self.undecayed > MEMORY * self.held() as u64 {
             self.undecayed = 0;
             self.requests *= 0.5;
-            self.shadows.iter_mut().for_each(|shadow| shadow.misses *= 0.5);
-            self.ahead.iter_mut().flatten().for_each(|count| *count *= 0.5);
+            for shadow in &mut self.shadows {
+                shadow.misses *= 0.5;
+            }
+            for count in self.ahead.as_flattened_mut() {
+                *count *= 0.5;
+            }
         }
     }
 
@@ -296,14 +310,16 @@ impl Shadows {
 
     /// Returns the lead of `first` over `second` in standard deviations.
     fn lead(&self, first: usize, second: usize) -> f32 {
-        let (won, lost) = (self.ahead[first][second], self.ahead[second][first]);
+        let won = self.ahead[first][second];
+        let lost = self.ahead[second][first];
         (won - lost) / (won + lost).max(1.0).sqrt()
     }
 
     fn choose(&mut self, now: u32) {
         let wanted = self.wanted();
         if wanted != self.chosen {
-            (self.chosen, self.since) = (wanted, now);
+            self.chosen = wanted;
+            self.since = now;
             self.changes += 1;
         }
     }
@@ -313,17 +329,21 @@ impl Shadows {
         if self.held() < HELD_MIN || self.densities.is_none() {
             return LRU;
         }
+
         let misses = |index: usize| self.shadows[index].misses;
         let by_misses = (0..CANDIDATES).min_by(|a, b| misses(*a).total_cmp(&misses(*b)));
-        let (best, chosen) = (by_misses.unwrap_or(LHD), self.chosen);
+        let best = by_misses.unwrap_or(LHD);
+        let chosen = self.chosen;
         if chosen != LRU && self.lead(LRU, chosen) > GUARD_SIGMAS {
             return LRU;
         }
+
         let has_seen_enough = chosen != LHD || self.requests > EVIDENCE * self.held() as f32;
         let is_clear = self.lead(best, chosen) > SIGMAS && misses(best) < misses(chosen) * (1.0 - MARGIN);
         if has_seen_enough && is_clear {
             return best;
         }
+
         let sigmas = if chosen == LRU { LRU_SIGMAS } else { FAVOUR_SIGMAS };
         if chosen != LHD && self.lead(chosen, LHD) < sigmas {
             return LHD;
@@ -368,9 +388,11 @@ impl Shadows {
         if held < HELD_MIN {
             return format!("{held} sampled entries are too few to compare policies");
         }
+
         let other = candidates.iter().enumerate().filter(|(index, _)| *index != self.chosen).map(|(_, other)| other);
         let best = other.min_by(|a, b| a.1.total_cmp(&b.1)).copied().unwrap_or((Policy::Lru, 1.0));
         let (policy, ratio) = candidates[self.chosen];
+
         // The sample includes writes and ignores expiry, so its miss ratios differ from what clients see. They are only
         // comparable with each other.
         let percent = 100.0 * ((ratio - best.1) / best.1.max(f64::MIN_POSITIVE)).min(9.99);

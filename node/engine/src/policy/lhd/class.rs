@@ -24,7 +24,8 @@ pub fn age_bucket(age: u32) -> usize {
 #[inline]
 pub fn age_position(age: u32) -> (usize, f32) {
     let bucket = age_bucket(age);
-    let (start, end) = (bucket_start(bucket), bucket_start(bucket + 1));
+    let start = bucket_start(bucket);
+    let end = bucket_start(bucket + 1);
     (bucket, ((age as f32 + 1.5 - start) / (end - start)).min(1.0))
 }
 

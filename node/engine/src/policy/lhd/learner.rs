@@ -128,12 +128,14 @@ impl Learner {
         // The low bits select the sample, so mix in other bits to select the set.
         let set = (mixed.rotate_left(12).wrapping_mul(0x9e37_79b1) >> 16) as usize % (TRACKS / WAYS) * WAYS;
         let set = &mut self.tracks[set..set + WAYS];
+
         let age = |track: &Track| now.wrapping_sub(track.used);
         if let Some(track) = set.iter_mut().find(|track| track.is_set && track.tag == mixed) {
             let age = age(track);
             self.hits[Class::of(track.uses).index()][age_bucket(age)] += 1.0;
             track.end(&mut self.ends, now);
-            (track.used, track.uses) = (now, step(track.uses, age));
+            track.used = now;
+            track.uses = step(track.uses, age);
         } else {
             let new = Track { tag: mixed, used: now, uses: 0, is_set: true };
             if let Some(place) = set.iter_mut().find(|track| !track.is_set) {
@@ -145,6 +147,7 @@ impl Learner {
             oldest.end(&mut self.ends, now);
             *oldest = new;
         }
+
         self.unlearnt += 1;
     }
 
@@ -165,14 +168,17 @@ impl Learner {
             (true, false) => LESSON,
             (true, true) => LATER_LESSON,
         };
+
         if self.update.is_none() && self.unlearnt >= interval {
             self.undecayed += std::mem::take(&mut self.unlearnt);
             let decays = self.undecayed >= MEMORY;
             if decays {
-                (self.undecayed, self.knows_much) = (0, true);
+                self.undecayed = 0;
+                self.knows_much = true;
             }
             self.update = Some(Update::new(if decays { 0.5 } else { 1.0 }));
         }
+
         let densities = self.update.as_mut()?.step(&self.tracks, &mut self.hits, &mut self.ends, now)?;
         self.update = None;
         Some(densities)
@@ -200,29 +206,41 @@ impl Update {
             self.tracks += TRACKS_PER_STEP;
             return None;
         }
+
         if self.classes == 0 {
             // Arithmetic on subnormal numbers is slow.
             let decayed = |count: f32| if count.abs() < 1e-6 { 0.0 } else { count * self.decay };
-            hits.as_flattened_mut().iter_mut().for_each(|count| *count = decayed(*count));
+            for count in hits.as_flattened_mut() {
+                *count = decayed(*count);
+            }
             for (ended, open) in ends.as_flattened_mut().iter_mut().zip(self.rows.as_flattened_mut()) {
                 // Open intervals will be counted in full again, so their decay is kept as negative ends.
                 let total = decayed(*ended + *open);
-                (*ended, *open) = (total - *open, total);
+                *ended = total - *open;
+                *open = total;
             }
+
             self.prior = [sum(hits, &[0.0; AGES]), sum(&self.rows, &[0.0; AGES])];
             let weight = PRIOR / self.prior.as_flattened().iter().sum::<f32>().max(1.0);
-            self.prior.as_flattened_mut().iter_mut().for_each(|count| *count *= weight);
+            for count in self.prior.as_flattened_mut() {
+                *count *= weight;
+            }
         }
+
         let family = self.classes..self.classes + if self.classes == 0 { 1 } else { INTERVALS };
         let bonus = HISTORY_BONUS.powi((family.end / INTERVALS) as i32);
         self.classes = family.end;
-        let (hits, rows) = (&hits[family.clone()], &mut self.rows[family]);
+
+        let hits = &hits[family.clone()];
+        let rows = &mut self.rows[family];
         let common = hit_rates(&sum(hits, &self.prior[0]), &sum(rows, &self.prior[1]), &[0.0; AGES]);
-        let (of_family, is_only_class) = (densities(&common, bonus), rows.len() == 1);
+        let of_family = densities(&common, bonus);
+        let is_only_class = rows.len() == 1;
         for (row, hits) in rows.iter_mut().zip(hits) {
             let has_own_data = !is_only_class && *row != [0.0; AGES];
             *row = if has_own_data { densities(&hit_rates(hits, row, &common), bonus) } else { of_family };
         }
+
         (self.classes >= CLASSES).then(|| Arc::new(self.rows))
     }
 }
@@ -233,7 +251,8 @@ fn sum(rows: &[[f32; AGES]], prior: &[f32; AGES]) -> [f32; AGES] {
 
 /// Returns the hits per tick at risk at each age. Where there are few observations, the result is close to `prior`.
 fn hit_rates(hits: &[f32; AGES], ends: &[f32; AGES], prior: &[f32; AGES]) -> [f32; AGES] {
-    let (mut rates, mut older) = ([0.0; AGES], 0.0);
+    let mut rates = [0.0; AGES];
+    let mut older = 0.0;
     for age in (0..AGES).rev() {
         let width = bucket_start(age + 1) - bucket_start(age);
         let (prior_hits, prior_time) =
@@ -242,6 +261,7 @@ fn hit_rates(hits: &[f32; AGES], ends: &[f32; AGES], prior: &[f32; AGES]) -> [f3
         rates[age] = (hits[age] + prior_hits) / f32::max(older * width + prior_time, 0.1 * width);
         older += ends[age];
     }
+
     rates
 }
 
@@ -250,17 +270,22 @@ fn hit_rates(hits: &[f32; AGES], ends: &[f32; AGES], prior: &[f32; AGES]) -> [f3
 /// From a given age, keeping the entry until some later age yields an expected number of hits over an expected time.
 /// The density is the best such ratio, because an entry is evicted once its value has dropped.
 fn densities(rates: &[f32; AGES], mut scale: f32) -> [f32; AGES] {
-    let (mut chance, mut stay) = ([0.0; AGES], [0.0; AGES]);
+    let mut chance = [0.0; AGES];
+    let mut stay = [0.0; AGES];
     for (age, &rate) in rates.iter().enumerate() {
         let width = bucket_start(age + 1) - bucket_start(age);
         chance[age] = if rate > 0.0 { -(-rate * width).exp_m1() } else { 0.0 };
         stay[age] = if rate > 0.0 { chance[age] / rate } else { width };
     }
+
     let last_hit = chance.iter().rposition(|chance| *chance > 0.0).unwrap_or(0);
     std::array::from_fn(|from| {
         scale *= AGE_DISCOUNT;
         let mut weight = scale;
-        let (mut hits, mut time, mut alive, mut best) = (0.0f32, 0.0f32, 1.0f32, 0.0f32);
+        let mut hits = 0.0f32;
+        let mut time = 0.0f32;
+        let mut alive = 1.0f32;
+        let mut best = 0.0f32;
         for age in from..last_hit + 1 {
             hits += alive * chance[age] * weight;
             weight *= WAIT_DISCOUNT;
@@ -271,6 +296,7 @@ fn densities(rates: &[f32; AGES], mut scale: f32) -> [f32; AGES] {
                 break;
             }
         }
+
         // If no hits are expected, break the tie in favour of the younger entry.
         best + 1e-12 / bucket_start(from)
     })

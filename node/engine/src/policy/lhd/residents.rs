@@ -50,11 +50,14 @@ impl Residents {
         } else if due < RENEWED_MIN {
             return 0;
         }
+
         // If the store has found nothing to sample, an outdated threshold must not block eviction.
         if !std::mem::take(&mut self.is_renewed) {
             self.samples.drain(..due.min(self.samples.len()));
         }
-        (self.walked, self.is_scored) = (0, false);
+
+        self.walked = 0;
+        self.is_scored = false;
         due
     }
 
@@ -62,9 +65,12 @@ impl Residents {
         if self.samples.len() == SAMPLES {
             self.samples.pop_front();
         }
-        let (class, weight) = (Class::of(meta.uses), meta.bytes as f32 * weight as f32);
+
+        let class = Class::of(meta.uses);
+        let weight = meta.bytes as f32 * weight as f32;
         self.samples.push_back(Resident { class, age: meta.age(now), bytes: meta.bytes, weight });
-        (self.is_renewed, self.is_scored) = (true, false);
+        self.is_renewed = true;
+        self.is_scored = false;
     }
 
     /// Marks the percentile as out of date.
@@ -78,10 +84,12 @@ impl Residents {
         if std::mem::replace(&mut self.is_scored, true) {
             return None;
         }
+
         let scored = |entry: &Resident| (score(densities, entry.class, entry.age, entry.bytes), entry.weight);
         let mut scores: Vec<(f32, f32)> = self.samples.iter().map(scored).collect();
         // The bits of positive floats are in the same order as their values.
         scores.sort_unstable_by_key(|(score, _)| score.to_bits());
+
         let mut left = share * scores.iter().map(|(_, weight)| weight).sum::<f32>();
         let last = scores.into_iter().find(|(_, weight)| {
             left -= weight;

@@ -26,7 +26,8 @@ impl Stream {
             Op::Entry { id, begins, added, fields } => {
                 self.put(id, &pairs(fields), begins);
                 if let Some(added) = added {
-                    (self.last_id, self.entries_added) = (id, added);
+                    self.last_id = id;
+                    self.entries_added = added;
                 }
             }
             Op::Gone { id } => _ = self.take_out(id),
@@ -119,9 +120,11 @@ impl Edit {
         let begins = begins || self.stream().last_node_entries() >= self.fits.elements;
         let appended = self.stream_mut().and_then(|stream| stream.append_at_node(id, fields, begins));
         let Some(begins) = appended else { return false };
+
         self.is_changed = true;
         if self.notes {
-            let (mut text, mut undo) = (Vec::new(), Vec::new());
+            let mut text = Vec::new();
+            let mut undo = Vec::new();
             items(fields, &mut text);
             let added = Some(self.stream().entries_added());
             Op::Entry { id, begins, added, fields: &text }.encode(&mut self.ops);
@@ -135,17 +138,21 @@ impl Edit {
     /// Deletes a stream entry. Returns `false` if it does not exist.
     pub fn delete_entry(&mut self, id: StreamId) -> bool {
         let Some(entry) = self.stream().get(id) else { return false };
-        let (mut undo, before) = (Vec::new(), self.stream().state());
+
+        let mut undo = Vec::new();
+        let before = self.stream().state();
         if self.notes {
             let mut text = Vec::new();
             items(&entry.fields().collect::<Vec<_>>(), &mut text);
             Op::Entry { id, begins: false, added: None, fields: &text }.encode(&mut undo);
             before.encode(&mut undo);
         }
+
         let Some(stream) = self.stream_mut() else { return false };
         stream.delete(id);
         let state = stream.state();
         self.is_changed = true;
+
         if self.notes {
             Op::Gone { id }.encode(&mut self.ops);
             state.encode(&mut self.ops);
@@ -156,13 +163,16 @@ impl Edit {
 
     /// Removes entries from the front of the stream and returns their number.
     pub fn trim_entries(&mut self, keep: Keep, precision: Precision) -> u64 {
-        let (notes, mut nodes) = (self.notes, Vec::new());
+        let notes = self.notes;
+        let mut nodes = Vec::new();
         let Some(stream) = self.stream_mut() else { return 0 };
         let gone = stream.trim_keeping(keep, precision, notes.then_some(&mut nodes));
         if gone == 0 {
             return 0;
         }
-        let (is_empty, first) = (stream.is_empty(), stream.first_id());
+
+        let is_empty = stream.is_empty();
+        let first = stream.first_id();
         self.is_changed = true;
         if notes {
             let first = if is_empty { StreamId::MAX } else { first };
@@ -264,7 +274,8 @@ fn consumer_op<'a>(group: &'a [u8], of: &Group, name: &'a [u8]) -> Op<'a> {
 fn pending_op(stream: &Stream, group: &[u8], id: StreamId, undo: &mut Vec<u8>) {
     match stream.group(group).and_then(|of| of.pending_at(id)) {
         Some(pending) => {
-            let (consumer, delivered_ms) = (&pending.consumer[..], pending.delivered_ms);
+            let consumer = &pending.consumer[..];
+            let delivered_ms = pending.delivered_ms;
             Op::Pending { group, consumer, id, delivered_ms, count: pending.count }.encode(undo);
         }
         None => Op::Acked { group, id }.encode(undo),

@@ -46,7 +46,8 @@ pub struct Group {
 
 impl Clone for Group {
     fn clone(&self) -> Group {
-        let (consumers, pending) = (self.consumers.clone(), self.pending.clone());
+        let consumers = self.consumers.clone();
+        let pending = self.pending.clone();
         let consumers_bytes = consumers.iter().map(|(name, of)| name_bytes(name) + of.ids.heap_bytes()).sum();
         Group { consumers, pending, consumers_bytes, ..*self }
     }
@@ -165,7 +166,8 @@ impl Group {
 
     pub(super) fn set_consumer(&mut self, name: &[u8], seen_ms: u64, active_ms: Option<u64>) {
         let consumer = self.put_consumer(name).1;
-        (consumer.seen_ms, consumer.active_ms) = (seen_ms, active_ms);
+        consumer.seen_ms = seen_ms;
+        consumer.active_ms = active_ms;
     }
 
     pub(super) fn note_seen(&mut self, name: &[u8], seen_ms: u64) {
@@ -177,19 +179,25 @@ impl Group {
     pub(super) fn remove_consumer(&mut self, name: &[u8]) {
         let Some(consumer) = self.consumers.remove(name) else { return };
         self.consumers_bytes -= name_bytes(name) + consumer.ids.heap_bytes();
-        consumer.ids.range(..).for_each(|(id, ())| _ = self.pending.remove(id));
+        for (id, ()) in consumer.ids.range(..) {
+            self.pending.remove(id);
+        }
     }
 
     pub(super) fn set_pending(&mut self, id: StreamId, name: &[u8], delivered_ms: u64, count: u64) {
         if let Some(pending) = self.pending.get_mut(id).filter(|pending| *pending.consumer == *name) {
-            (pending.delivered_ms, pending.count) = (delivered_ms, count);
+            pending.delivered_ms = delivered_ms;
+            pending.count = count;
             return;
         }
+
         self.remove_pending(id);
         let (name, consumer) = self.put_consumer(name);
         let before = consumer.ids.heap_bytes();
         consumer.ids.insert(id, ());
-        let (after, consumer) = (consumer.ids.heap_bytes(), Arc::clone(name));
+        let after = consumer.ids.heap_bytes();
+        let consumer = Arc::clone(name);
+
         self.consumers_bytes = self.consumers_bytes - before + after;
         self.pending.insert(id, PendingEntry { consumer, delivered_ms, count });
     }
@@ -227,7 +235,8 @@ impl Groups {
                 self.by_name.entry(name.into()).or_default()
             }
         };
-        (group.last_delivered, group.entries_read) = (last_delivered, entries_read);
+        group.last_delivered = last_delivered;
+        group.entries_read = entries_read;
     }
 
     pub fn remove(&mut self, name: &[u8]) {
@@ -240,7 +249,9 @@ impl Groups {
     /// Applies `change` to a group, if it exists, and updates the accounting.
     pub fn change(&mut self, name: &[u8], change: impl FnOnce(&mut Group)) {
         let Some(group) = self.by_name.get_mut(name) else { return };
-        let (before, gone_before) = (group.bytes(), group.pending.blocks_gone());
+        let before = group.bytes();
+        let gone_before = group.pending.blocks_gone();
+
         change(group);
         self.bytes = self.bytes - before + group.bytes();
         // Renumber the earlier blocks upwards, so that a copy in progress may repeat blocks but never skips one.
@@ -271,10 +282,13 @@ impl Groups {
     pub fn free_step(&mut self, count: usize) -> Option<usize> {
         let before = self.heap_bytes();
         let name = self.by_name.keys().next()?.clone();
+
         let mut is_done = false;
         self.change(&name, |group| {
             let ids: Vec<StreamId> = group.pending(..).rev().take(8 * count).map(|(id, _)| id).collect();
-            ids.iter().for_each(|id| group.remove_pending(*id));
+            for id in &ids {
+                group.remove_pending(*id);
+            }
             if group.pending.is_empty() {
                 let gone = std::iter::from_fn(|| group.consumers.pop_last()).take(8 * count - ids.len());
                 group.consumers_bytes -= gone.map(|(name, _)| name_bytes(&name)).sum::<usize>();
@@ -284,6 +298,7 @@ impl Groups {
         if is_done {
             self.remove(&name);
         }
+
         // Report at least one byte, so that the caller sees progress and continues.
         Some((before - self.heap_bytes()).max(1))
     }

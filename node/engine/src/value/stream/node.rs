@@ -50,7 +50,8 @@ pub struct StreamEntry<'a> {
 impl<'a> StreamEntry<'a> {
     /// Returns the entry's field names and values in their original order.
     pub fn fields(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let (mut names, mut rest) = (self.names, self.rest);
+        let mut names = self.names;
+        let mut rest = self.rest;
         std::iter::from_fn(move || {
             let name = match &mut names {
                 Some(names) => take_item(names)?,
@@ -104,11 +105,13 @@ fn put_number(mut number: u64, out: &mut Vec<u8>) {
 }
 
 fn number_at(bytes: &[u8], mut at: usize) -> (u64, usize) {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     loop {
         let byte = bytes[at];
         number |= u64::from(byte & 0x7f) << shift;
-        (at, shift) = (at + 1, shift + 7);
+        at += 1;
+        shift += 7;
         if byte & 0x80 == 0 {
             return (number, at);
         }
@@ -119,10 +122,14 @@ impl Node {
     /// Creates a node with one entry.
     pub fn new(id: StreamId, fields: &[(&[u8], &[u8])]) -> Node {
         let mut names = Vec::new();
-        fields.iter().for_each(|(name, _)| put_item(name, &mut names));
+        for (name, _) in fields {
+            put_item(name, &mut names);
+        }
+
         let mut bytes = Vec::new();
         put_length(names.len(), &mut bytes);
         bytes.extend_from_slice(&names);
+
         // The field count may need more than one byte.
         let listpack_bytes = LISTPACK_EMPTY_BYTES - 2
             + listpack_integer(fields.len() as i64)
@@ -156,11 +163,10 @@ impl Node {
         if self.bytes.capacity() < self.bytes.len() + length + 8 {
             self.bytes.reserve_exact((length + 24).max(self.bytes.len() / 2));
         }
+
         put_number(id.ms - self.first.ms, &mut self.bytes);
-        put_number(
-            if id.ms == self.first.ms { id.sequence - self.first.sequence } else { id.sequence },
-            &mut self.bytes,
-        );
+        let sequence = if id.ms == self.first.ms { id.sequence - self.first.sequence } else { id.sequence };
+        put_number(sequence, &mut self.bytes);
         put_length(if has_names { 0 } else { fields.len() }, &mut self.bytes);
         for (name, value) in fields {
             if !has_names {
@@ -168,6 +174,7 @@ impl Node {
             }
             put_item(value, &mut self.bytes);
         }
+
         self.listpack_bytes += listpack_entry(self.first, id, fields, has_names);
         self.live += 1;
         self.last = id;
@@ -182,7 +189,9 @@ impl Node {
             0 => StreamId::new(self.first.ms, self.first.sequence + sequence),
             _ => StreamId::new(self.first.ms + ms, sequence),
         };
-        let (mut left, mut end) = (names, start);
+
+        let mut left = names;
+        let mut end = start;
         let mut pass = || end = crate::value::packed::item_at(&self.bytes, end).end;
         match count {
             0 => {
@@ -190,14 +199,20 @@ impl Node {
                     pass();
                 }
             }
-            _ => (0..2 * count).for_each(|_| pass()),
+            _ => {
+                for _ in 0..2 * count {
+                    pass();
+                }
+            }
         }
+
         (StreamEntry { id, names: (count == 0).then_some(names), rest: &self.bytes[start..end] }, end)
     }
 
     fn places(&self) -> impl Iterator<Item = (StreamEntry<'_>, Range<usize>)> {
         let names = self.names();
-        let (mut place, names) = (names.end, &self.bytes[names]);
+        let mut place = names.end;
+        let names = &self.bytes[names];
         std::iter::from_fn(move || {
             if place >= self.bytes.len() {
                 return None;
@@ -224,13 +239,16 @@ impl Node {
     /// Deletes entries from the front while `is_gone` returns `true`, and returns their number.
     pub fn delete_front(&mut self, mut is_gone: impl FnMut(StreamId) -> bool) -> u32 {
         let start = self.names().end;
-        let (mut end, mut count) = (start, 0);
+        let mut end = start;
+        let mut count = 0;
         for (entry, place) in self.places() {
             if !is_gone(entry.id) {
                 break;
             }
-            (end, count) = (place.end, count + 1);
+            end = place.end;
+            count += 1;
         }
+
         self.bytes.drain(start..end);
         self.deleted_some(count);
         count

@@ -71,7 +71,8 @@ impl<T> Ordered<T> {
     }
 
     pub fn range(&self, range: impl RangeBounds<StreamId>) -> impl DoubleEndedIterator<Item = (StreamId, &T)> {
-        let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
+        let start = range.start_bound().cloned();
+        let end = range.end_bound().cloned();
         let is_before = move |id: &StreamId| match start {
             Bound::Included(start) => *id < start,
             Bound::Excluded(start) => *id <= start,
@@ -82,6 +83,7 @@ impl<T> Ordered<T> {
             Bound::Excluded(end) => *id < end,
             Bound::Unbounded => true,
         };
+
         let from = self.blocks.partition_point(|block| block.last().is_some_and(|(id, _)| is_before(id)));
         let to = self.blocks.partition_point(|block| block.first().is_some_and(|(id, _)| is_up_to_end(id)));
         self.blocks.range(from..to.max(from)).flat_map(move |block| {
@@ -118,19 +120,25 @@ impl<T> Ordered<T> {
             }
             Err(index) => index,
         };
+
         if at == self.blocks.len() {
             // The ID is the highest, so append it to the last block or start a new one.
             match self.blocks.back().map(Vec::len).filter(|len| *len < BLOCK_MAX) {
-                Some(len) => (at, index) = (at - 1, len),
+                Some(len) => {
+                    at -= 1;
+                    index = len;
+                }
                 None => self.insert_block(at, Vec::new()),
             }
         } else if self.blocks[at].len() == BLOCK_MAX {
             let behind = self.change_block(at, |block| block.split_off(BLOCK_MAX / 2));
             self.insert_block(at + 1, behind);
             if index > BLOCK_MAX / 2 {
-                (at, index) = (at + 1, index - BLOCK_MAX / 2);
+                at += 1;
+                index -= BLOCK_MAX / 2;
             }
         }
+
         self.change_block(at, |block| block.insert(index, (id, value)));
         self.len += 1;
     }
@@ -146,6 +154,7 @@ impl<T> Ordered<T> {
             gone
         });
         self.len -= 1;
+
         if self.blocks[at].is_empty() {
             self.bytes -= self.blocks.remove(at).as_ref().map_or(0, block_bytes);
             self.blocks_gone += 1;

@@ -57,6 +57,7 @@ impl Stream {
                 visit(Op::Group { name, last_delivered: group.last_delivered(), entries_read: group.entries_read() });
             }
         }
+
         let has_consumers = self.groups().any(|(_, group)| group.consumers().len() > 0);
         let next = match place {
             CONSUMERS.. => return self.walk_consumers(place - CONSUMERS, bytes, visit),
@@ -70,16 +71,19 @@ impl Stream {
                 next => next,
             },
         };
+
         if bytes == usize::MAX && next != 0 { self.walk(next, bytes, visit) } else { next }
     }
 
     fn walk_nodes(&self, place: u64, bytes: usize, visit: &mut dyn FnMut(Op<'_>)) -> u64 {
         let from = index_of(place, self.first_number, NODE_MASK);
-        let (mut count, mut items) = (0, Vec::new());
+        let mut count = 0;
+        let mut items = Vec::new();
         for (index, node) in self.nodes.iter().enumerate().skip(from) {
             if count >= bytes.max(1) {
                 return place_of(index, self.first_number, NODE_MASK);
             }
+
             let mut begins = true;
             for entry in node.entries() {
                 items.clear();
@@ -92,6 +96,7 @@ impl Stream {
                 begins = false;
             }
         }
+
         0
     }
 
@@ -104,11 +109,13 @@ impl Stream {
                 return place_of(index, groups.first_number(), BLOCK_MASK);
             }
             for (id, pending) in group.pending_block(block) {
-                let (consumer, delivered_ms) = (&pending.consumer[..], pending.delivered_ms);
+                let consumer = &pending.consumer[..];
+                let delivered_ms = pending.delivered_ms;
                 visit(Op::Pending { group: name, consumer, id, delivered_ms, count: pending.count });
                 count += PENDING_BYTES;
             }
         }
+
         0
     }
 
@@ -119,11 +126,13 @@ impl Stream {
         let width = if wanted >= count { END } else { (END * wanted as u64 / count as u64).max(1) };
         let end = from.saturating_add(width);
         let is_in = |place: u64| (from..end).contains(&place);
+
         for (name, group) in self.groups() {
             for (consumer, of) in group.consumers().filter(|(consumer, _)| is_in(place_of_name(consumer))) {
                 visit(Op::Consumer { group: name, name: consumer, seen_ms: of.seen_ms, active_ms: of.active_ms });
             }
         }
+
         if end >= END { 0 } else { CONSUMERS + end }
     }
 }
