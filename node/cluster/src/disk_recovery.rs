@@ -204,6 +204,8 @@ impl Evidence<'_> {
     /// Chooses how to recover the partition. Returns `None` if it is too early to decide or recovery is already in
     /// progress.
     fn choose(&self, has_flush_records: bool) -> Option<Choice> {
+        debug_assert!(self.config.is_lost(self.registry), "only a lost partition is recovered from disk");
+
         let usable: Vec<Found<'_>> = self.found.iter().copied().filter(|found| self.is_usable(*found)).collect();
         if let Some(reader) = self.config.disk_recovery.filter(|reader| self.registry.is_alive(reader.member)) {
             // A node that fails to read its file stops listing it as intact, and another source is chosen.
@@ -265,6 +267,7 @@ impl Evidence<'_> {
         let is_damaged = self.holders_of(FileState::Damaged).next().is_some();
         let lacking = if is_damaged { Shortfall::Damaged } else { Shortfall::Missing };
         if let Some((member, file)) = newest.filter(|(_, entry)| entry.state == FileState::Intact) {
+            debug_assert!(self.is_usable((member, file)), "only a usable file is loaded");
             let shortfall = (has_flush_records && returned > 0 && !has_own_file).then_some(lacking);
             return Some((Some((DiskRecovery { member, is_complete: false }, file.age_ms)), shortfall));
         }

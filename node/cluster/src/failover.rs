@@ -381,6 +381,7 @@ impl Configuration {
         let mut before = if is_tracked { self.in_sync.clone() } else { Vec::new() };
 
         change(self);
+        debug_assert!(self.generation >= generation, "generations never decrease");
 
         if self.generation == generation {
             before.retain(|member| !self.in_sync.contains(member));
@@ -426,6 +427,8 @@ impl Configuration {
 
     /// Starts a new generation with `member` as the primary and only in-sync node. Data on other nodes is abandoned.
     fn reset_to(&mut self, member: Member) {
+        debug_assert!(self.primary.is_none(), "a partition with a primary keeps its generation");
+
         self.generation += 1;
         self.term += 1;
         self.version += 1;

@@ -590,6 +590,8 @@ impl Replica {
             return Err(Refusal::TooFewInSync);
         }
 
+        debug_assert_eq!(self.applied, self.log.last().seq, "a primary has applied its whole log");
+
         let seq = self.log.last().seq + 1;
         self.log.push(Entry { position: Position { term: self.configuration.term, seq }, effect });
         self.applied = seq;
@@ -627,6 +629,7 @@ impl Replica {
             return Ok(last);
         }
 
+        debug_assert_eq!(self.applied, last, "a primary has applied its whole log");
         self.log.push(Entry {
             position: Position { term: self.configuration.term, seq: last + 1 },
             effect: EffectBytes::new(),
@@ -715,6 +718,8 @@ impl Replica {
     }
 
     fn adopt(&mut self, new: &Configuration, out: &mut Vec<ReplicaOutput>) {
+        debug_assert!(new.version > self.configuration.version, "configuration versions only increase");
+
         let old = std::mem::replace(&mut self.configuration, new.clone());
         self.pending = None;
         self.parked = None;

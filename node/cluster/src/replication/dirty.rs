@@ -38,12 +38,15 @@ impl Dirty {
 
     /// Records a write to `key`. Entries up to `commit` may be dropped.
     pub fn note(&mut self, key: u64, seq: u64, commit: u64) {
+        debug_assert!(seq > 0, "sequence number 0 marks a free slot");
+
         if (self.used + 1) * 2 > self.slots.len() {
             self.renew(commit);
         }
         let place = self.place(key);
         self.used += usize::from(self.slots[place].1 == 0);
         self.slots[place] = (key, seq);
+        debug_assert!(self.used * 2 <= self.slots.len(), "at least half of the slots stay free");
     }
 
     /// Returns the slot of `key`, or the free slot for it. At least half of the slots are always free.

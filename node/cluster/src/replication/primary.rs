@@ -117,6 +117,8 @@ pub enum SyncState {
 
 impl Replica {
     pub(super) fn keep_peers(&mut self, now: Duration) {
+        debug_assert!(self.is_primary(), "only a primary tracks peers");
+
         let wanted: Vec<Member> = self.others().chain(self.learners.iter().copied()).collect();
         let end = self.log.last().seq;
 
@@ -324,6 +326,8 @@ impl Replica {
     /// Handles timeouts: resends unacknowledged entries and proposes any configuration change that is due.
     pub fn tick(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         if !self.is_primary() {
+            debug_assert!(self.pending.is_none(), "only a primary admits a learner");
+            debug_assert!(self.parked.is_none() && self.draining.is_none(), "only a primary switches over");
             return self.report_if_incomplete(now, out);
         }
         self.end_silent_syncs(now, out);
@@ -391,6 +395,8 @@ impl Replica {
     }
 
     fn propose(&mut self, now: Duration, change: Change, out: &mut Vec<ReplicaOutput>) {
+        debug_assert!(self.is_primary(), "only a primary proposes changes");
+
         self.proposed_at = Some(now);
         out.push(ReplicaOutput::Propose { version: self.configuration.version, change });
     }
@@ -501,6 +507,8 @@ impl Replica {
         let last = self.log.last().seq;
         let Some(index) = self.index_of(to) else { return };
         let Some(sync) = self.peers[index].sync.as_mut() else { return };
+        debug_assert!(sync.loaded <= sync.sent, "only sent chunks count as loaded");
+        debug_assert!(sync.sent - sync.loaded < WINDOW, "a chunk is read only if the window has room");
 
         let reads_as_of = sync.reads_as_of.take();
         // The chunk contains every write up to `as_of`, and none after `last`.
@@ -703,12 +711,19 @@ impl Replica {
     }
 
     pub(super) fn advance(&mut self) {
+        debug_assert!(self.is_primary(), "only a primary decides commits");
+        debug_assert!(
+            self.pending.is_none_or(|member| !self.configuration.in_sync.contains(&member)),
+            "a pending member is not in sync yet"
+        );
+
         if !self.configuration.departed.is_empty() {
             return;
         }
         let pending = self.pending.filter(|_| !broken!(self, CommitIgnoresPending));
         let everyone = self.others().chain(pending).map(|member| self.acked_by(member)).min();
         let committed = everyone.unwrap_or(u64::MAX).min(self.log.last().seq);
+        debug_assert!(committed <= self.applied, "a primary commits only entries that it has applied");
         self.commit = self.commit.max(committed);
     }
 }

@@ -408,6 +408,7 @@ impl StoreDir {
         self.disk.rename(&self.path_with(partition, "tmp"), &self.path(partition))?;
         self.is_unsynced.store(true, Relaxed);
         let mut state = self.state.lock();
+        debug_assert!(state.discards_of(partition) >= discards, "discard counts never decrease");
         // If the partition was forgotten during the rename, the removal of its file is still pending.
         if state.discards_of(head.partition) != discards {
             return Ok(false);

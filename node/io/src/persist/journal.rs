@@ -102,7 +102,9 @@ impl Store {
     fn enqueue(&self, add: impl FnOnce(&mut Queue)) {
         let mut queue = self.journal.queue.lock();
         add(&mut queue);
-        let was_empty = std::mem::replace(&mut queue.newest, self.core.replication().disk_writes.queue()) == 0;
+        let number = self.core.replication().disk_writes.queue();
+        debug_assert!(number > queue.newest, "writes are queued in the order of their numbers");
+        let was_empty = std::mem::replace(&mut queue.newest, number) == 0;
         drop(queue);
 
         if let Some(wake) = self.journal.wake.get().filter(|_| was_empty) {
@@ -119,6 +121,7 @@ impl Store {
     pub fn write_journal(&self) {
         let mut is_failing = self.journal.is_failing.lock();
         let Queue { newest, has_gap, records, .. } = std::mem::take(&mut *self.journal.queue.lock());
+        debug_assert!(!has_gap || records.is_empty(), "a queue with a gap keeps no records");
 
         let renamed = self.dir.rename_flushed().map_err(|error| format!("renaming partition files: {error}"));
         // The record of a flush that arrived just now would rule out the files that are not renamed yet.

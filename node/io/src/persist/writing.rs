@@ -271,6 +271,9 @@ impl Store {
         last_until: Option<Instant>,
     ) -> io::Result<bool> {
         let is_final = last_until.is_some();
+        debug_assert!(self.writing.is_locked(), "partition files are written under the `writing` lock");
+        debug_assert!(!is_final || self.is_ending.load(Relaxed), "final files are written only at shutdown");
+
         let may_vote = metadata.is_formed() && !is_final;
         self.dir.require_free_space(bytes, if may_vote { u64::MAX } else { SMALL_RESERVE })?;
 
