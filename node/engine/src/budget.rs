@@ -148,6 +148,7 @@ impl Budget {
     pub fn take(&self, namespace: NamespaceId, stripe: usize, pages: u32, need: Need) -> Option<PageRun> {
         let account = self.of(namespace);
         let bytes = account.raise(pages, need)?;
+        debug_assert_eq!(self.arena.pages_for(bytes as usize), pages, "the run would be longer than its charge");
 
         let run = self.arena.take(pages, need);
         match run {
@@ -213,6 +214,7 @@ impl Budget {
     pub fn grow(&self, namespace: NamespaceId, run: &mut PageRun, pages: u32) -> bool {
         let account = self.of(namespace);
         let Some(bytes) = account.raise(pages, Need::Write) else { return false };
+        debug_assert_eq!(self.arena.pages_for(bytes as usize), pages, "the run would grow by more than its charge");
 
         let has_grown = run.grow(pages, Need::Write);
         if !has_grown {
@@ -229,7 +231,8 @@ impl Budget {
 
     /// Releases the namespace's charge for a run that never belonged to a stripe.
     pub fn give_unsettled(&self, namespace: NamespaceId, bytes: u64) {
-        self.of(namespace).bytes.fetch_sub(bytes, Relaxed);
+        let before = self.of(namespace).bytes.fetch_sub(bytes, Relaxed);
+        debug_assert!(before >= bytes, "released {bytes} unsettled bytes from an account of {before}");
     }
 
     /// Transfers a run that does not belong to a stripe yet to another namespace, which may exceed its maximum as a
@@ -245,14 +248,22 @@ impl Budget {
         let account = self.of(namespace);
         let before = account.bytes.fetch_sub(bytes, Relaxed);
         debug_assert!(before >= bytes, "released {bytes} bytes from an account of {before}");
-        account.shares[stripe].fetch_sub(bytes, Relaxed);
+
+        let share = account.shares[stripe].fetch_sub(bytes, Relaxed);
+        debug_assert!(share >= bytes, "released {bytes} bytes from a stripe's share of {share}");
+    }
+
+    /// Returns the bytes of a namespace that are charged to `stripe`. They change only under that stripe's lock.
+    pub fn share(&self, namespace: NamespaceId, stripe: usize) -> u64 {
+        self.of(namespace).shares[stripe].load(Relaxed)
     }
 
     /// Sets the part of a stripe's share that is protected from eviction.
     pub fn set_protected(&self, namespace: NamespaceId, stripe: usize, bytes: u64) {
         let account = self.of(namespace);
         let before = account.protected_shares[stripe].swap(bytes, Relaxed);
-        account.protected.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        let total = account.protected.fetch_add(bytes.wrapping_sub(before), Relaxed);
+        debug_assert!(total >= before, "a stripe protected {before} bytes of a total of {total}");
     }
 
     /// Copies the counts of rejected writes into `stats`, extending it for namespaces that have no other activity.

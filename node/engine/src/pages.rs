@@ -412,6 +412,7 @@ impl Arena {
     pub fn discharge_pages(&self, pages: u64) {
         let _holes = self.holes.lock();
         let granted = self.granted_pages.load(Relaxed);
+        debug_assert!(granted >= pages, "discharged {pages} pages of {granted} granted");
         self.granted_pages.store(granted - pages, Relaxed);
     }
 
@@ -430,7 +431,9 @@ impl Arena {
     fn release(&self, first: u32, pages: u32, reserved: u32) {
         let mut holes = self.holes.lock();
         let granted = self.granted_pages.load(Relaxed);
+        debug_assert!(granted >= u64::from(pages), "released {pages} pages of {granted} granted");
         self.granted_pages.store(granted - u64::from(pages), Relaxed);
+
         if pages > 0 {
             holes.add_kept(first, pages);
         }

@@ -120,6 +120,8 @@ impl Staged {
 
     /// Transfers the pages to the account of `stripe` and returns them.
     pub(crate) fn settle(mut self, stripe: usize) -> PageRun {
+        debug_assert!(self.is_whole(), "only a complete value becomes a segment");
+
         let run = self.run.take().expect("the run is only taken here, which consumes the value");
         self.budget.settle(self.namespace, stripe, run.len() as u64);
         run

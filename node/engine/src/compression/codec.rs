@@ -159,7 +159,8 @@ impl Drop for Dictionary {
         }
         if let Some(usage) = &self.usage {
             usage.dictionaries.fetch_sub(1, Relaxed);
-            usage.bytes.fetch_sub(self.bytes() as u64, Relaxed);
+            let before = usage.bytes.fetch_sub(self.bytes() as u64, Relaxed);
+            debug_assert!(before >= self.bytes() as u64, "a dictionary is larger than when it was adopted");
         }
     }
 }

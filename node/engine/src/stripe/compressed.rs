@@ -50,7 +50,9 @@ impl Stripe {
         for (total, amount) in
             [(&mut stats.items, 1), (&mut stats.original_bytes, original), (&mut stats.compressed_bytes, stored)]
         {
-            *total = total.wrapping_add_signed(change * amount as i64);
+            let delta = change * amount as i64;
+            debug_assert!(total.checked_add_signed(delta).is_some(), "a compression counter would wrap");
+            *total = total.wrapping_add_signed(delta);
         }
     }
 

@@ -63,6 +63,7 @@ impl Stripe {
         let (queue, uses) = target;
         let run = staged.settle(self.number);
         self.space(namespace).run_bytes += run.len() as u64;
+        self.debug_assert_charges(namespace);
 
         let queue = self.queue_for(namespace, queue, Layout::read(&run.bytes()[gap..]).has_expiry());
         let number = self.add_segment(run, namespace, queue)?;
@@ -142,6 +143,8 @@ impl Stripe {
         let segment = self.segment_mut(number);
         segment.live -= length;
         segment.items -= 1;
+        debug_assert_eq!(segment.items == 0, segment.live == 0, "the segment's live bytes have drifted");
+
         let namespace = segment.namespace;
         let queue = usize::from(segment.queue);
         let state = segment.state;
@@ -152,6 +155,11 @@ impl Stripe {
         space.live_bytes -= u64::from(length);
         space.stats.items -= 1;
         space.stats.stored_bytes -= u64::from(layout.key_len() + layout.value_len());
+        debug_assert!(
+            space.stats.items > 0 || (space.live_bytes == 0 && space.stats.stored_bytes == 0),
+            "an empty namespace still counts bytes"
+        );
+
         let stats = &mut space.queues[queue].stats;
         stats.items -= 1;
         stats.bytes -= u64::from(length);

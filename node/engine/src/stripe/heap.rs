@@ -98,6 +98,8 @@ impl Stripe {
             space.run_bytes -= u64::from(charged - keeps) * PAGE as u64;
             self.budget.discharge(namespace, self.number, charged - keeps);
         }
+
+        self.debug_assert_charges(namespace);
     }
 
     /// Stores a collection and returns its handle. Its memory must already be reserved.

@@ -109,13 +109,25 @@ impl Stripe {
     pub(super) fn take(&mut self, namespace: NamespaceId, pages: u32, need: Need) -> Option<PageRun> {
         let run = self.budget.take(namespace, self.number, pages, need)?;
         self.space(namespace).run_bytes += run.len() as u64;
+        self.debug_assert_charges(namespace);
         Some(run)
     }
 
     pub(super) fn give(&mut self, namespace: NamespaceId, run: PageRun) {
         self.space(namespace).run_bytes -= run.len() as u64;
         self.budget.give(namespace, self.number, run.len() as u64);
+        self.debug_assert_charges(namespace);
         self.report_protected(namespace);
+    }
+
+    /// Asserts that this stripe and the budget agree on the memory charged to a namespace.
+    #[inline]
+    pub(super) fn debug_assert_charges(&self, namespace: NamespaceId) {
+        debug_assert_eq!(
+            self.run_bytes(namespace),
+            self.budget.share(namespace, self.number),
+            "the stripe's share of the budget has drifted"
+        );
     }
 
     /// Returns a segment of `queue` with space for `bytes`, allocating one if necessary.
