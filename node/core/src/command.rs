@@ -10,7 +10,6 @@
 
 pub mod differences;
 mod internal_flags;
-pub(crate) mod level;
 pub mod manual;
 #[cfg(test)]
 mod replies;
@@ -25,7 +24,6 @@ pub use dcache_keyspace::{
 };
 pub use internal_flags::InternalFlags;
 pub use table::COMMANDS;
-pub(crate) use table::needs_tags;
 pub use uses::KeyUses;
 pub(crate) use uses::actual_flags;
 

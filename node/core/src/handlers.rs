@@ -73,7 +73,6 @@ impl<'a> Context<'a> {
             namespaces: self.view.by_key(),
             slots: self.view,
             limits: self.client.access.database_limits.as_deref().map(|permissions| permissions as _),
-            level: self.view.level(),
             database: self.database,
             now_ms: self.now_ms,
             // Writer IDs are greater than all client IDs, so this picks the writer ID if there is one.

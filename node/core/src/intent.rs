@@ -186,11 +186,6 @@ impl Intents {
         contended.all(|intent| self.table.lock().admits(own.claim.load(Relaxed), intent)).then_some(turn)
     }
 
-    /// Returns whether `slot` is held by a script that has called [`Claim::admit_scripts`].
-    pub fn admits_scripts(&self, slot: u16) -> bool {
-        self.table.lock().admits_scripts(slot)
-    }
-
     /// Creates an empty claim.
     pub fn claim(self: &Arc<Intents>, holder: Holder) -> Claim {
         Claim { intents: Arc::clone(self), id: 0, holder }
@@ -311,14 +306,6 @@ impl Claim {
     pub fn waiter(&self) -> impl FnOnce(Duration, bool, Wake) + use<> {
         let (intents, id) = (Arc::clone(&self.intents), self.id);
         move |deadline, outlasts_scripts, wake| intents.change(|table| table.wait(id, deadline, outlasts_scripts, wake))
-    }
-
-    /// Lets the calls of other scripts use this claim's slots. In a cluster without rounds, scripts cannot restart and
-    /// would otherwise deadlock.
-    pub fn admit_scripts(&mut self) {
-        let mut table = self.intents.table.lock();
-        table.register(&mut self.id, self.holder);
-        table.admit_scripts(self.id);
     }
 
     /// Releases all intents.

@@ -82,8 +82,6 @@ pub(crate) struct InvalidationState {
     are_persisted: AtomicBool,
     /// Set if this node has an invalidation log that it cannot read at the moment.
     is_log_unreadable: AtomicBool,
-    /// Set if the log that was loaded at startup recorded the node's completeness.
-    has_marker: AtomicBool,
     /// LOCK: taken before the other locks of this module and those of replication.
     catch_up: Mutex<CatchUp>,
     /// The voters of the metadata log. LOCK: a leaf lock.

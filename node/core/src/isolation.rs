@@ -45,10 +45,10 @@ pub(crate) struct Spread {
 }
 
 impl Spread {
-    /// Adds a key. Does nothing in a cluster without strong namespaces or without rounds.
+    /// Adds a key. Does nothing in a cluster without strong namespaces.
     #[inline]
     pub fn add(&mut self, node: &Node, view: &View, database: u16, key: &[u8]) {
-        if !node.replication().has_strong() || !view.has_rounds() {
+        if !node.replication().has_strong() {
             return;
         }
         let slot = view.slot_in(database, key);

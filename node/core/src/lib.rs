@@ -29,7 +29,6 @@ pub mod handlers;
 mod intent;
 mod invalidation;
 mod isolation;
-mod legacy;
 mod memcached;
 pub mod monitoring;
 mod node;

@@ -53,7 +53,7 @@ use std::sync::LazyLock;
 pub(crate) const VERSION: &str = concat!("1.6.18-dcache-", env!("CARGO_PKG_VERSION"));
 
 /// Marks a command that stands for a binary request. It follows the expiry of `touch` and replaces the data length of
-/// `ms`. Text clients cannot pass it in either position, and older nodes ignore both.
+/// `ms`. Text clients cannot pass it in either position.
 pub(crate) const FROM_BINARY: &str = "binary";
 
 /// Maximum length of a key, in bytes.

@@ -68,7 +68,6 @@ use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Lag, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{Invalidations, NamespaceId, Tags};
 use dcache_keyspace::events::Events;
-use dcache_protocol::level::level_first;
 use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
 use disk_writes::{DISK, DiskWrites};
 use effect::Effect;
@@ -84,7 +83,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use throttle::Throttle;
@@ -155,8 +154,6 @@ pub struct Replication {
     standalone: OnceLock<Partitions>,
     /// The metadata that was last applied to the state machines. LOCK: taken before all other locks in this module.
     configured: Mutex<Option<Arc<Metadata>>>,
-    /// The cluster's protocol level.
-    level: AtomicU16,
     /// The flags of each namespace, indexed by namespace id.
     kinds: [AtomicU8; 256],
     allows_replica_reads: AtomicBool,
@@ -372,7 +369,6 @@ impl Replication {
             partitions: OnceLock::new(),
             standalone: OnceLock::new(),
             configured: Mutex::default(),
-            level: AtomicU16::new(level_first()),
             kinds: [const { AtomicU8::new(0) }; 256],
             allows_replica_reads: AtomicBool::new(false),
             has_strong: AtomicBool::new(false),
@@ -554,9 +550,8 @@ impl Replication {
         for output in outputs.drain(..) {
             match output {
                 ReplicaOutput::Send(to, message) => {
-                    let level = self.level.load(Relaxed);
                     let logical_time = self.invalidations.are_used().then(|| self.invalidations.clock());
-                    self.queues.of(to.node).push(|out| wire::encode(number, &message, level, logical_time, out));
+                    self.queues.of(to.node).push(|out| wire::encode(number, &message, logical_time, out));
                 }
                 ReplicaOutput::Propose { version, change } => {
                     let mut newest = self.proposals.newest.lock();

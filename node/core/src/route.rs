@@ -17,7 +17,6 @@
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Flags, Gateway, Gather, InternalFlags, Merge, keys_of, sort};
-use crate::legacy;
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
@@ -152,15 +151,11 @@ fn route_gateway<'a>(
             Some(first) if keys_of(command, args).skip(1).all(|key| view.slot_in(database, key) == first) => {
                 to_owner(view, first)
             }
-            Some(_) => match to_main_owner(view, command, args, database)? {
-                route if view.has_rounds() => Ok(route),
-                _ => Err(legacy::cross_slot()),
-            },
+            Some(_) => to_main_owner(view, command, args, database),
         },
         Gateway::SameSlot => match to_common_owner(view, command, args, database)? {
             Some(route) if !reads_other_nodes(view, command, args, database) => Ok(route),
-            _ if view.has_rounds() || legacy::may_compose(command, args) => Ok(Route::Together),
-            _ => Err(legacy::cross_slot()),
+            _ => Ok(Route::Together),
         },
     }
 }

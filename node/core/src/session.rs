@@ -226,7 +226,7 @@ impl Session {
             span.queue = span.since.saturating_sub(stalled.since);
         }
         let mut stalls = false;
-        let forwards = !view.owns_everything() && self.listener_kind == ListenerKind::Gateway && view.has_rounds();
+        let forwards = !view.owns_everything() && self.listener_kind == ListenerKind::Gateway;
         self.batch.is_wide = forwards;
         let step = loop {
             if stalled.is_some_and(|stalled| consumed >= stalled.bytes) {

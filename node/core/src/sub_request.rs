@@ -114,7 +114,7 @@ pub(crate) enum ReplyPolicy {
     Counts,
 }
 
-/// Returns the request sent to each node for a flush. Nodes that run older releases send the same request.
+/// Returns the request sent to each node for a flush.
 pub(crate) fn flush_request() -> Vec<u8> {
     let mut request = Vec::new();
     dcache_protocol::resp::value::encode_request(&[b"FLUSHDB"], &mut request);

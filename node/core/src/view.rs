@@ -23,7 +23,6 @@ use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;
 use dcache_keyspace::Slots;
 use dcache_keyspace::namespaces::Namespaces;
-use dcache_protocol::level::{EPOCHS, ROUNDS};
 use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins};
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{
@@ -343,12 +342,6 @@ impl View {
         self.level
     }
 
-    /// Returns `true` if all nodes support rounds.
-    #[inline]
-    pub fn has_rounds(&self) -> bool {
-        self.level >= ROUNDS
-    }
-
     /// Returns this node, or `None` if it is not in the metadata.
     pub fn my_node(&self) -> Option<&ViewNode> {
         self.nodes.get(usize::from(self.my_index))
@@ -374,9 +367,9 @@ impl View {
     }
 
     /// Returns the minimum epoch to attach to a request that covers all of a node's slots. A node at an earlier epoch
-    /// may not know about the partitions that it has gained. Returns 0 if the protocol level does not support this.
+    /// may not know about the partitions that it has gained.
     pub fn epoch_named(&self) -> u64 {
-        if self.level >= EPOCHS { self.epoch().0 } else { 0 }
+        self.epoch().0
     }
 
     /// Returns `true` if `node` is this node or is marked up.

@@ -16,7 +16,6 @@ use dcache_engine::{
     Edit, Guard, HashRef, Kind, ListRef, NamespaceId, ScannedElement, SetRef, SortedSetRef, Unedited, Value, ValueRef,
 };
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::COLLECTIONS;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 
@@ -184,7 +183,6 @@ impl<'a> Context<'a> {
     /// Reserves memory for an edit that adds `reserve` bytes, and locks the slot of `key`.
     #[inline]
     pub fn lock_for(&self, key: &[u8], namespace: NamespaceId, reserve: usize) -> Result<Guard<'a>, WireError> {
-        self.may_have_collections()?;
         self.reserve_and_lock(key, namespace, reserve + BLOCK_HEADROOM)
     }
 
@@ -287,14 +285,6 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Fails if the protocol level is too low for collections, because older nodes cannot replicate them.
-    fn may_have_collections(&self) -> Result<(), WireError> {
-        match self.level >= COLLECTIONS {
-            true => Ok(()),
-            false => Err(error("cannot write collections until all nodes in the cluster run this release")),
-        }
-    }
-
     /// Stores a computed collection at `key` and emits `event`. Deletes the key if `value` is `None`.
     pub fn store_collection(&self, key: &[u8], value: Option<Value>, event: &'static str) -> Result<(), WireError> {
         let Some(value) = value else { return self.delete_for_nothing(key) };
@@ -327,8 +317,6 @@ impl<'a> Context<'a> {
         requested_ms: Option<u64>,
         tags: NewTags,
     ) -> Result<(Guard<'a>, bool), WireError> {
-        self.may_have_collections()?;
-
         let namespace = self.namespace_of(key);
         let reserve = ValueRef::from(&value).beside_key().len() + tags.bytes_needed();
         let mut guard = self.reserve_and_lock(key, namespace, reserve)?;

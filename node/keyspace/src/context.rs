@@ -9,7 +9,6 @@ use crate::events::{EventClass, KeyEvent};
 use crate::namespaces::Namespaces;
 use dcache_engine::{EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, ValueRef, Writer, charge};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::REDIS_8_COMMANDS;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
@@ -57,8 +56,6 @@ pub struct Context<'a> {
     pub slots: &'a dyn Slots,
     /// The client's ACL restrictions on database-wide commands. `None` if it may access the whole database.
     pub limits: Option<&'a dyn KeyRestrictions>,
-    /// The protocol level that every node in the cluster supports ([`dcache_protocol::level`]).
-    pub level: u16,
     /// The internal number of the selected database (see [`Namespaces::database`]).
     pub database: u16,
     /// The current entry time: Unix milliseconds on a clock that never jumps. Constant for the whole command.
@@ -89,12 +86,6 @@ pub struct Context<'a> {
 /// Returns the "wrong number of arguments" error for `command`.
 pub fn wrong_arity(command: &str) -> WireError {
     WireError::WrongArity { command: command.into() }
-}
-
-/// Fails if a cluster at protocol level `level` may have a node that lacks the commands and options of Redis 8.
-pub fn require_redis_8(level: u16) -> Result<(), WireError> {
-    let text = "ERR this command or option needs all nodes upgraded: see dcache cluster upgrade";
-    if level >= REDIS_8_COMMANDS { Ok(()) } else { Err(WireError::Other(text.into())) }
 }
 
 /// Returns Redis's error for a subcommand that validates its own argument count.

@@ -10,7 +10,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
-use dcache_protocol::{LEVEL, SLOTS, Slot, slot_in};
+use dcache_protocol::{SLOTS, Slot, slot_in};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -75,7 +75,6 @@ impl Keys {
             slots: &All,
             limits: None,
             host: 0,
-            level: LEVEL,
             database: 0,
             now_ms: NOW_MS,
             client: 1,

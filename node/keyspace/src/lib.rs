@@ -43,8 +43,8 @@ pub mod string;
 pub mod tag;
 
 pub use context::{
-    Context, KeyRestrictions, Slots, VisibleKeys, WaitsFor, refused, require_redis_8, string_of, text,
-    unknown_subcommand_or_arity, wrong_arity,
+    Context, KeyRestrictions, Slots, VisibleKeys, WaitsFor, refused, string_of, text, unknown_subcommand_or_arity,
+    wrong_arity,
 };
 
 pub use dcache_protocol::glob;

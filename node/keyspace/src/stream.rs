@@ -10,7 +10,7 @@ pub mod read;
 
 use super::collection::{bytes_needed, error, is, when};
 use crate::number::parse_integer;
-use crate::{Context, require_redis_8, wrong_arity};
+use crate::{Context, wrong_arity};
 use dcache_engine::{Edit, Guard, Keep, Kind, Limit, Precision, Stream, StreamEntry, StreamId};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -140,11 +140,7 @@ impl NewId {
 
 impl AddOptions {
     fn parse(context: &Context<'_>, is_add: bool) -> Result<AddOptions, WireError> {
-        let options = AddOptions::of(context.args, is_add, context.keyspace.engine.limit(Limit::NodeEntries) as u64)?;
-        if options.references.is_some() {
-            require_redis_8(context.level)?;
-        }
-        Ok(options)
+        AddOptions::of(context.args, is_add, context.keyspace.engine.limit(Limit::NodeEntries) as u64)
     }
 
     /// Parses the options for a stream whose nodes hold `node_entries` entries.
@@ -220,11 +216,6 @@ impl AddOptions {
     fn trim(&self, edit: &mut Edit) -> u64 {
         self.trim.map_or(0, |(keep, precision)| self.references.unwrap_or_default().trim(edit, keep, precision))
     }
-}
-
-/// Returns whether an `XADD` or `XTRIM` request has a `KEEPREF`, `DELREF` or `ACKED` option.
-pub fn has_reference_option(args: Args<'_>, is_add: bool) -> bool {
-    AddOptions::of(args, is_add, 0).is_ok_and(|options| options.references.is_some())
 }
 
 fn append(edit: &mut Edit, requested: NewId, now_ms: u64, fields: &[(&[u8], &[u8])]) -> Result<StreamId, WireError> {

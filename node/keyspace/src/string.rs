@@ -17,11 +17,10 @@ pub use msetex::{Msetex, msetex};
 use crate::events::EventClass;
 use crate::number::{Extended, parse_integer};
 use crate::tag::NewTags;
-use crate::{Context, Keyspace, refused, require_redis_8, string_of as string, tag};
+use crate::{Context, Keyspace, refused, string_of as string, tag};
 use compare::Comparison;
 use dcache_engine::{ENTRY_OVERHEAD, Guard, NamespaceId, Spliced, ValueRef};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::{SPLICES, TAGS};
 use dcache_protocol::resp::parse::Args;
 use std::ops::Range;
 
@@ -123,9 +122,6 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     }
 
     let options = SetOptions::parse(context.args.from(SET_OPTIONS), OptionsOf::Set)?;
-    if options.needs_redis_8() {
-        require_redis_8(context.level)?;
-    }
     let requested_ms = options.expiry.at_ms(context, "set")?;
     let tags = options.tags.with_those_of(context, options.parts.map(|at| context.arg(SET_OPTIONS + at)))?;
 
@@ -136,8 +132,8 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     let since = options.lease.map(|token| guard.lease_logical_time(context.database, key, token));
     let is_valid = match since {
         Some(None) => false,
-        Some(Some(logical_time)) if context.level >= TAGS => tags.dated(logical_time).give(context, &mut guard, key),
-        _ => tags.give(context, &mut guard, key),
+        Some(Some(logical_time)) => tags.dated(logical_time).give(context, &mut guard, key),
+        None => tags.give(context, &mut guard, key),
     };
 
     let before = if options.returns_old {
@@ -188,16 +184,6 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         (false, false) => context.reply.null(),
     }
     Ok(())
-}
-
-/// Returns whether a `SET` request has a `TAGS` or `TAGDUMP` option.
-pub fn is_tagged_set(args: Args<'_>) -> bool {
-    args.iter().skip(SET_OPTIONS).any(|arg| arg.eq_ignore_ascii_case(b"tags") || arg.eq_ignore_ascii_case(b"tagdump"))
-}
-
-/// Returns whether a `SET` request has an `IFNE`, `IFDEQ` or `IFDNE` option.
-pub fn set_needs_redis_8(args: Args<'_>) -> bool {
-    SetOptions::parse(args.from(SET_OPTIONS), OptionsOf::Set).is_ok_and(|options| options.needs_redis_8())
 }
 
 /// Returns the argument indexes of the `TAGSOF` keys of a `SET` request. The range is empty if there are none or the
@@ -457,17 +443,13 @@ pub fn incrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
 /// Patches an existing string in place, at a cost proportional to the patch rather than to the string.
 ///
 /// `change` inspects the string and returns an offset, the bytes to write there (possibly none) and a result. It may be
-/// called more than once. Returns the new length and that result, or `None` if the key does not exist or the cluster's
-/// protocol level does not support splices.
+/// called more than once. Returns the new length and that result, or `None` if the key does not exist.
 pub(super) fn splice<R>(
     context: &Context<'_>,
     key: &[u8],
     namespace: NamespaceId,
     change: impl Fn(&[u8]) -> Result<(usize, Vec<u8>, R), WireError>,
 ) -> Result<Option<(usize, R)>, WireError> {
-    if context.level < SPLICES {
-        return Ok(None);
-    }
     let mut reserve = None;
     loop {
         let mut guard = match reserve {
@@ -678,10 +660,6 @@ enum TimeUnit {
 }
 
 impl<'a> SetOptions<'a> {
-    fn needs_redis_8(&self) -> bool {
-        self.comparison.is_some_and(|(comparison, _)| comparison != Comparison::Equal)
-    }
-
     fn parse(args: Args<'a>, form: OptionsOf) -> Result<SetOptions<'a>, WireError> {
         let mut options = SetOptions {
             condition: Condition::None,

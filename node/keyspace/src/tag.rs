@@ -13,7 +13,6 @@ use crate::number::parse_integer;
 use crate::{Context, refused};
 use dcache_engine::{TAGS_MAX, TagHash};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::TAGS;
 use std::collections::BTreeSet;
 
 /// Maximum length of a tag name, in bytes.
@@ -53,25 +52,8 @@ fn too_many() -> WireError {
     error(format_args!("a key can have at most {TAGS_MAX} tags"))
 }
 
-impl Context<'_> {
-    /// Fails if the cluster's protocol level does not support tags.
-    pub fn may_have_tags(&self) -> Result<(), WireError> {
-        check_level(self.level)
-    }
-}
-
-/// Fails if protocol `level` does not support tags, which means that some node still runs an older release.
-pub fn check_level(level: u16) -> Result<(), WireError> {
-    match level >= TAGS {
-        true => Ok(()),
-        false => Err(error("cannot tag keys until all nodes in the cluster run this release")),
-    }
-}
-
 /// Implements `TAG ADD key tag [tag ...]`.
 pub fn add(context: &mut Context<'_>) -> Result<(), WireError> {
-    context.may_have_tags()?;
-
     // A full engine still relocates a protected entry, so the memory for its growth is checked here.
     let key = context.arg(2);
     let namespace = context.namespaces.of(context.database, key);

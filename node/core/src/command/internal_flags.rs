@@ -48,12 +48,10 @@ impl InternalFlags {
     pub const KEEPS_TAGS: InternalFlags = InternalFlags(1 << 16);
     /// The command is `SET … TAGSOF`. For every key after the first, the gateway fetches only the tags, not the value.
     pub const TAGS_OF_PARTS: InternalFlags = InternalFlags(1 << 17);
-    /// The command operates on a key's tags, which nodes on the previous release do not support.
-    pub const OF_TAGS: InternalFlags = InternalFlags(1 << 18);
     /// The command reveals keys of all namespaces, so it is denied to users that are restricted to some of them.
-    pub const REVEALS_ALL_KEYS: InternalFlags = InternalFlags(1 << 19);
+    pub const REVEALS_ALL_KEYS: InternalFlags = InternalFlags(1 << 18);
     /// The command discards the partition files, so its reply waits for the disk.
-    pub const FLUSHES: InternalFlags = InternalFlags(1 << 20);
+    pub const FLUSHES: InternalFlags = InternalFlags(1 << 19);
 
     /// Returns the union of the two sets.
     pub const fn or(self, other: InternalFlags) -> InternalFlags {

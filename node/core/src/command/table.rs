@@ -100,13 +100,6 @@ pub(super) fn form_of(command: &'static Command, args: Args<'_>) -> &'static Com
     if has_forms(command, args.len()) && !string::parts_of_set(args).is_empty() { &SET_TAGSOF } else { command }
 }
 
-/// Returns `true` if the request can only run on a node that supports tags.
-pub(crate) fn needs_tags(command: &'static Command, args: Args<'_>) -> bool {
-    let has_flag =
-        command.internal_flags.has(InternalFlags::OF_TAGS) || command.internal_flags.has(InternalFlags::TAGS_OF_PARTS);
-    has_flag || command.id == SET_TAGSOF.id && string::is_tagged_set(args)
-}
-
 const BUCKETS: usize = 512;
 
 /// Maximum length of a name that fits into a `u64` and can be matched with one comparison.

@@ -3,8 +3,8 @@
 //! A request that waits is *parked*: it keeps its place in the queues, and the worker repeats it when its turn comes.
 //! Other clients' requests on the same link do not wait for it.
 
+use super::blocking;
 use super::serve::{Served, dispatch, with_forwarded};
-use super::{LINE_SHIFT, SCRIPTS, blocking};
 use crate::command::{self, Command, Gateway, keys_of};
 use crate::commit::message::Message;
 use crate::intent::Denial;
@@ -81,7 +81,7 @@ fn way_of<'a>(cx: &Context<'a>, header: DataHeader, is_own: bool, args: Args<'_>
     let (Context { node, view, thread, .. }, database) = (*cx, header.database);
     let admit = |command, args| Way::Admitted(node.admit(view, thread, command, args, database));
     // Any owner of one of the keys can coordinate a round.
-    let may_coordinate = |has_key: bool| view.has_rounds() && (is_own || has_key);
+    let may_coordinate = |has_key: bool| is_own || has_key;
     let refused = Way::Admitted(Admission::Denied(Denial::Conflict));
     let command = match args.get(0).and_then(PeerCommand::of) {
         Some(PeerCommand::Exec) => {
@@ -115,12 +115,7 @@ fn way_of<'a>(cx: &Context<'a>, header: DataHeader, is_own: bool, args: Args<'_>
     let is_script = command.gateway == Gateway::Script;
     if is_script || matches!(command.gateway, Gateway::Split(_) | Gateway::SameSlot) {
         if !route::is_all_mine(view, command, args, database) {
-            let is_composed = is_own && command.gateway == Gateway::SameSlot;
-            return if is_composed || may_coordinate(slots().any(|slot| view.is_mine(slot))) {
-                Way::Job(command)
-            } else {
-                refused
-            };
+            return if may_coordinate(slots().any(|slot| view.is_mine(slot))) { Way::Job(command) } else { refused };
         }
         if is_script
             || node.needs_round(view, command, args, database)
@@ -129,12 +124,7 @@ fn way_of<'a>(cx: &Context<'a>, header: DataHeader, is_own: bool, args: Args<'_>
             return Way::Job(command);
         }
     }
-    let is_of_script = header.id >> LINE_SHIFT == SCRIPTS;
-    if is_of_script && slots().any(|slot| node.intents.admits_scripts(slot.number())) {
-        Way::Now
-    } else {
-        admit(command, args)
-    }
+    admit(command, args)
 }
 
 /// The outcome of a job that ran a forwarded request.

@@ -40,7 +40,6 @@ impl Fanout {
 fn elements_of(reply: &[u8]) -> Option<Vec<Value>> {
     match parse_value(reply, &Limits::default()) {
         Ok(Some((Value::Array(elements), _))) => Some(elements),
-        // A node running an older release does not recognize the request.
         _ => None,
     }
 }

@@ -8,7 +8,6 @@ use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INT
 use crate::command::Gather;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
-use crate::transaction::steps::FirstReply;
 use crate::view::{View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
@@ -24,7 +23,6 @@ const STABLE_EPOCH_TIMEOUT: Duration = Duration::from_millis(250);
 pub(super) struct Everywhere {
     gather: Gather,
     request: Vec<u8>,
-    first: Option<FirstReply>,
     /// Replies that are already available.
     here: Vec<Vec<u8>>,
     /// The reason why some keys are not covered, if any.
@@ -38,19 +36,18 @@ pub(crate) fn everywhere(
     origin: Origin,
     gather: Gather,
     args: Args<'_>,
-    first: Option<FirstReply>,
     out: &mut Vec<u8>,
 ) -> Result<Option<Fanout>, WireError> {
     if gather == Gather::Cursor {
         return scan::scan(node, view, origin, args, out);
     }
-    begin(node, view, origin, gather, &args.iter().collect::<Vec<_>>(), first, out)
+    begin(node, view, origin, gather, &args.iter().collect::<Vec<_>>(), out)
 }
 
 /// Plans memcached's `flush_all`, which replies `OK`. The fan-out is a barrier, so that later writes cannot overtake
 /// the flush.
 pub(crate) fn flush(node: &Node, view: &View, origin: Origin, out: &mut Vec<u8>) -> Result<Option<Fanout>, WireError> {
-    let fanout = begin(node, view, origin, Gather::Ok, &[b"FLUSHDB"], None, out)?;
+    let fanout = begin(node, view, origin, Gather::Ok, &[b"FLUSHDB"], out)?;
     Ok(fanout.map(|fanout| Fanout { barrier: true, ..fanout }))
 }
 
@@ -60,14 +57,13 @@ fn begin(
     origin: Origin,
     gather: Gather,
     args: &[&[u8]],
-    first: Option<FirstReply>,
     out: &mut Vec<u8>,
 ) -> Result<Option<Fanout>, WireError> {
     let mut request = Vec::new();
     encode_request(args, &mut request);
     let run_here =
         |args: &[&[u8]], commit_waits: &mut Vec<CommitWait>| origin.run_here(node, view, args, commit_waits).map(Some);
-    let fanout = plan(view, origin, gather, request, first, run_here)?;
+    let fanout = plan(view, origin, gather, request, run_here)?;
     if fanout.sub_requests.is_empty() && fanout.commit_waits.is_empty() {
         return fanout.settle(node, Vec::new(), out, &mut Vec::new());
     }
@@ -80,7 +76,6 @@ fn plan(
     origin: Origin,
     gather: Gather,
     request: Vec<u8>,
-    first: Option<FirstReply>,
     run_here: impl FnOnce(&[&[u8]], &mut Vec<CommitWait>) -> Result<Option<Vec<u8>>, WireError>,
 ) -> Result<Fanout, WireError> {
     let owners = view.owners_by_tag();
@@ -94,13 +89,11 @@ fn plan(
         (_, lacking) => lacking
             .map(|owner| format!("{}: its keys were skipped, but the command ran on all other nodes", why(owner))),
     };
-    let (completed, mut here, mut commit_waits) = match &first {
-        Some(first) => (Some(first.from), vec![first.reply.clone()], first.commit_waits.clone()),
-        None => (None, Vec::new(), Vec::new()),
-    };
+    let mut here = Vec::new();
+    let mut commit_waits = Vec::new();
     let mut parser = Parser::new(Limits::default());
     let args: Vec<&[u8]> = own_request(&mut parser, &request).iter().collect();
-    let is_requested = |owner: &&&ViewNode| Some(owner.id) != completed && view.is_reachable(owner);
+    let is_requested = |owner: &&&ViewNode| view.is_reachable(owner);
     let others = owners.iter().filter(is_requested).filter(|owner| owner.id != view.me);
     let sub_request =
         |to| if is_of_slots { origin.slot_sub_request(view, to, &args) } else { origin.sub_request(to, &args) };
@@ -111,7 +104,7 @@ fn plan(
             None => sub_requests.push(sub_request(view.me)),
         }
     }
-    let plan = FanoutPlan::Everywhere(Box::new(Everywhere { gather, request, first, here, unreached }));
+    let plan = FanoutPlan::Everywhere(Box::new(Everywhere { gather, request, here, unreached }));
     Ok(Fanout { sub_requests, commit_waits, ..Fanout::new(origin, plan) })
 }
 
@@ -183,7 +176,7 @@ impl CompletedFanout<'_> {
                 ran => ran.map(Some),
             }
         };
-        let again = plan(self.view, origin, all.gather, all.request.clone(), all.first, run_here)?;
+        let again = plan(self.view, origin, all.gather, all.request.clone(), run_here)?;
         Ok(Some(again.with_barrier(RETRY_INTERVAL)))
     }
 }

@@ -23,7 +23,6 @@ use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::{InvalidationTarget, LOGICAL_TIME_END};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::INVALIDATION_CLOCK;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
@@ -116,9 +115,6 @@ impl Fanout {
                 let fanout = rounds(targets, id, None)?.advance(node, view, origin)?;
                 // No barrier, so that pipelined invalidations can run concurrently.
                 Ok(fanout.map(|fanout| Fanout { barrier: false, ..fanout }))
-            }
-            Invalidates::Keys(request) if view.level() < INVALIDATION_CLOCK => {
-                keys::delete(node, view, origin, &request).map(Some)
             }
             Invalidates::Keys(request) => {
                 let (named, targets) = NamedKeys::new(node, view, origin.database, &request);

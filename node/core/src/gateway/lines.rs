@@ -16,7 +16,6 @@
 use super::{Fanout, FanoutPlan, scripts};
 use crate::clients::order::{InProgress, OrderedTarget, RequestOrder};
 use crate::node::Node;
-use dcache_protocol::level::ORDERED_RETRIES;
 use dcache_protocol::peer::DataStatus;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -71,10 +70,6 @@ impl RefusedLines {
 
     #[cold]
     fn note_refusal(&mut self, node: &Node, id: u64) {
-        // Earlier releases use the `FOLLOWS` bit as part of the sequence number.
-        if node.view().level() < ORDERED_RETRIES {
-            return;
-        }
         let now = node.now();
         if now >= self.next_prune {
             self.refused_at.retain(|_, at| now.saturating_sub(*at) < REFUSAL_RETENTION);

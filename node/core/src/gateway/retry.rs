@@ -72,12 +72,6 @@ impl CompletedFanout<'_> {
                 let takes_long = !self.sub_requests[0].extra_timeout.is_zero();
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }
-            Route::Split(merge) if !self.view.has_rounds() => {
-                match super::split(self.node, self.view, origin, merge, args) {
-                    Err(WireError::NotServing | WireError::NoLease) => Ok(Some(self.whole_in_a_moment())),
-                    split => Ok(Some(split?.with_barrier(self.delay()))),
-                }
-            }
             _ => {
                 let (cx, header) =
                     (Context::new(self.node, self.view, worker), DataHeader { database, ..self.origin.header() });

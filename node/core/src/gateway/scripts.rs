@@ -155,7 +155,7 @@ impl CompletedFanout<'_> {
             let command = if is_exec { &*transaction::ROW } else { command::resolve(args)? };
             let among = (database, command.first_key(args).map(|key| self.view.slot_in(database, key)));
             let is_tracked = request.tracks && !request.is_one_slot && command.gateway == Gateway::Script;
-            let route = match (is_exec || is_tracked) && self.view.has_rounds() {
+            let route = match is_exec || is_tracked {
                 true => Route::Local,
                 false => route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())?,
             };

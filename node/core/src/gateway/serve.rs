@@ -150,7 +150,7 @@ pub(super) fn dispatch(
         Some(PeerCommand::Exec) => serve_transaction(node, view, worker, args, &mut state, out, commit_waits),
         Some(PeerCommand::Invalidate) => node.handle_invalidate(view, version, args, out, commit_waits),
         Some(PeerCommand::ListInvalidations) => {
-            node.write_invalidations(version, args, out);
+            node.write_invalidations(version, out);
             Ok(())
         }
         Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),

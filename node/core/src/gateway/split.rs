@@ -1,5 +1,5 @@
-//! Splits a multi-key request by key owner, without making it atomic. This serves `INVALIDATE KEY`, and `MSET`, `DEL` and
-//! `MGET` in a cluster without rounds.
+//! Splits a multi-key request by key owner, without making it atomic. This serves `INVALIDATE KEY` and
+//! zone reads.
 
 use super::{Destination, Fanout, FanoutPlan, Fragment, FragmentReply, Origin, SubRequest, brief};
 use crate::command::{self, Merge};

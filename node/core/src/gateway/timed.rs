@@ -10,7 +10,6 @@ use crate::monitoring::stages::Stages;
 use crate::node::Node;
 use crate::script::Job;
 use crate::transaction;
-use dcache_protocol::level::SERVED_TIMES;
 use dcache_protocol::peer::ServedTimes;
 use dcache_protocol::resp::parse::{Limits, Parser};
 use dcache_protocol::resp::value::encode_request;
@@ -92,10 +91,6 @@ impl Origin {
     pub(crate) fn note_slow(&self, node: &Node, request: &[u8], stages: Stages, is_traced: bool) {
         node.note_spike(self.command, stages.total());
         let Some(client) = self.client(node) else { return };
-        // Older releases do not report their execution time, so count all of the time as execution rather than as
-        // waiting.
-        let reports_times = node.view().level() >= SERVED_TIMES;
-        let stages = if reports_times { stages } else { Stages::run(stages.total()) };
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
         match is_traced {

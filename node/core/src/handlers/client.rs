@@ -19,7 +19,6 @@ use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{SplitMix, help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::{CLUSTER_WIDE_CLIENTS, WRITERS};
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -120,7 +119,7 @@ fn may_be_here(context: &Context<'_>, id: u64) -> bool {
 
 /// Passes a request from the gateway port on to all other nodes. Returns `false` if there is none to ask.
 fn ask_other_nodes(context: &mut Context<'_>, policy: ReplyPolicy) -> bool {
-    if context.listener_kind == ListenerKind::Gateway && context.view.level() >= CLUSTER_WIDE_CLIENTS {
+    if context.listener_kind == ListenerKind::Gateway {
         context.client.broadcast = context.view.broadcast(&context.args.encoded(), policy);
     }
     context.client.broadcast.is_some()
@@ -308,7 +307,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut charge = Charge::new(context.node.clients().memory(), Some(&client));
     charge.try_grow(requested.prefixes.iter().map(|prefix| 2 * (prefix.len() + size_of_val(prefix))).sum())?;
 
-    if requested.no_loop && context.view.level() >= WRITERS {
+    if requested.no_loop {
         let seed = context.node.config().incarnation.0 ^ context.node.random();
         requested.writer = SplitMix::new(seed).draw() | WRITER_MIN;
     }

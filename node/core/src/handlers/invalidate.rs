@@ -7,7 +7,6 @@ use super::Context;
 use dcache_engine::InvalidationTarget;
 use dcache_keyspace::tag::hashes_of;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::TAGS;
 use dcache_protocol::resp::value::encode_request;
 
 /// Maximum number of tags, prefixes or keys in one request.
@@ -37,9 +36,6 @@ pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
     let metadata = &context.view.metadata;
     if !metadata.nodes.contains_key(&context.view.me) {
         return Err(WireError::ClusterDown { reason: "this node has not joined its cluster yet".into() });
-    }
-    if context.view.level() < TAGS {
-        return Err(error("INVALIDATE is not available until all nodes in the cluster run this release"));
     }
     let is_soft = context.arg(1).eq_ignore_ascii_case(b"soft");
     let mut at = 1 + usize::from(is_soft);

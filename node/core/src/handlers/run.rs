@@ -68,8 +68,8 @@ impl Invocation<'_> {
         let Invocation { node, view, command, args, database, place, now, .. } = *self;
         let guarded = guard::GuardedRequest { node, view, now, command, args, database, place };
         let begun = guarded.begin()?;
-        if begun.count() > 1 && command.is_write() && !dcache_engine::saves_undo() && view.has_rounds() {
-            return node.all_or_nothing(view, out, commit_waits, |out, waits| self.run_guarded(client, out, waits));
+        if begun.count() > 1 && command.is_write() && !dcache_engine::saves_undo() {
+            return node.all_or_nothing(out, commit_waits, |out, waits| self.run_guarded(client, out, waits));
         }
         let start = out.len();
         let result = self.run_unguarded(client, out);

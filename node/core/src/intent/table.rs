@@ -70,7 +70,6 @@ struct ClaimState {
     waiter: Option<Waiter>,
     /// The error for requests behind this claim, once its script has exceeded the busy limit.
     busy: Option<&'static str>,
-    admits_scripts: bool,
 }
 
 struct Waiter {
@@ -133,14 +132,6 @@ impl Table {
     /// Returns whether a command with `intent` may run now, on a thread that acts for claim `id`.
     pub fn admits(&self, id: u32, intent: Intent) -> bool {
         self.blocker(id, intent).is_none()
-    }
-
-    pub fn admit_scripts(&mut self, id: u32) {
-        self.claims[id as usize].admits_scripts = true;
-    }
-
-    pub fn admits_scripts(&self, slot: u16) -> bool {
-        self.queue(slot).front().is_some_and(|first| self.claims[first.claim as usize].admits_scripts)
     }
 
     /// Takes an intent if no other claim holds or awaits a conflicting one.
@@ -230,7 +221,7 @@ impl Table {
         self.drop_held(id);
         let claim = &mut self.claims[id as usize];
         claim.held.shrink_to(ENTRIES_KEPT);
-        (claim.holder, claim.grant, claim.busy, claim.admits_scripts) = Default::default();
+        (claim.holder, claim.grant, claim.busy) = Default::default();
         self.spare_claims.push(id);
         self.counts.claims.store(self.counts.claims.load(Relaxed) - 1, Release);
     }

@@ -18,18 +18,16 @@ use crate::node::Node;
 use crate::sub_request::ForwardError;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_engine::{InvalidationTarget, MergeOptions, PREFIXES_MAX};
+use dcache_engine::MergeOptions;
 use dcache_protocol::NodeId;
-use dcache_protocol::level::TAGS;
 use dcache_protocol::peer::PeerCommand;
-use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
 
-/// The argument with which a node requests the record types of protocol level 5. Older nodes ignore it.
+/// The argument without which release 0.2.0 leaves archived records out of its reply.
 const WITH_ARCHIVE: &[u8] = b"archive";
 
 /// How current a node's records are: 0 if it is not intact, or else 1 plus the epoch of its last return for which it
@@ -228,7 +226,7 @@ impl Node {
         };
         let may_be_on_disk = has_all && !is_known && view.metadata.persists();
         let awaited: Vec<NodeId> = voters.into_iter().filter(|id| may_be_on_disk && is_awaited(id)).collect();
-        if view.level() < TAGS || is_broken(Rule::InvalidationsAreCaughtUp) {
+        if is_broken(Rule::InvalidationsAreCaughtUp) {
             self.finish(catch_up, view, true);
         } else if has_all && awaited.is_empty() || is_known && catch_up.is_overdue {
             self.finish(catch_up, view, is_known);
@@ -258,7 +256,7 @@ impl Node {
     }
 
     /// Handles a [`PeerCommand::ListInvalidations`] request from a node that is catching up.
-    pub(crate) fn write_invalidations(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) {
+    pub(crate) fn write_invalidations(&self, version: Version, out: &mut Vec<u8>) {
         let (epoch, view) = (self.epoch_in_force().0, self.view());
         let catch_up = self.invalidations.catch_up.lock();
         let completeness = self.completeness();
@@ -269,9 +267,6 @@ impl Node {
         let is_behind = !is_current || catch_up.lease_end.is_none() || self.is_missing_invalidations();
         drop(catch_up);
         let mut records = Records { known: self.engine().invalidations().all(), completeness: Some(completeness) };
-        if args.get(1) != Some(WITH_ARCHIVE) {
-            records.keep_for_release_0_1();
-        }
         if is_broken(Rule::ArchivedRecordsAreKept) {
             records.known.archived.clear();
         }
@@ -288,18 +283,5 @@ impl Node {
     #[cfg(test)]
     pub(crate) fn finish_catch_up(&self) {
         self.finish(&mut self.invalidations.catch_up.lock(), &self.view(), true);
-    }
-}
-
-impl Records {
-    /// Removes the record types that release 0.1.0 cannot read, and all but the newest prefixes, which it has room for.
-    fn keep_for_release_0_1(&mut self) {
-        (self.completeness, self.known.prefix_floor, self.known.archived) = (None, 0, Vec::new());
-        self.known.invalidations.sort_unstable_by_key(|(_, logical_time)| std::cmp::Reverse(*logical_time));
-        let mut prefixes = 0;
-        self.known.invalidations.retain(|(target, _): &(InvalidationTarget, u64)| {
-            prefixes += usize::from(!target.is_tag());
-            target.is_tag() || prefixes <= PREFIXES_MAX
-        });
     }
 }

@@ -10,7 +10,6 @@ use super::wire::Records;
 use crate::node::Node;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::{InvalidationTarget, KnownInvalidations, MergeOptions};
-use dcache_protocol::level::INVALIDATION_CLOCK;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Node {
@@ -56,9 +55,6 @@ impl Node {
     ) -> Vec<u8> {
         let (floor, prefix_floor) = self.engine().invalidations().floors();
         let known = KnownInvalidations { logical_time, floor, prefix_floor, invalidations, archived: Vec::new() };
-        // A node can be downgraded until its cluster reaches this level, and release 0.1.0 cannot read the marker.
-        let is_needed = self.view().level() >= INVALIDATION_CLOCK || self.invalidations.has_marker.load(Acquire);
-        let completeness = completeness.filter(|_| is_needed);
         let mut bytes = Vec::with_capacity(32 + 20 * known.invalidations.len());
         Records { known, completeness }.encode(&mut bytes);
         bytes
@@ -95,7 +91,6 @@ impl Node {
         let invalidations = self.engine().invalidations();
         invalidations.merge(&all, MergeOptions::default(), self.unix_ms());
         invalidations.set_complete_until(all.logical_time);
-        self.invalidations.has_marker.store(completeness.is_some(), Release);
         self.invalidations.completeness.store(completeness.unwrap_or(Completeness::INTACT).0, Release);
         true
     }

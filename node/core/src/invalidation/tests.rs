@@ -138,27 +138,6 @@ fn invalid_invalidate_requests_return_errors() {
 }
 
 #[test]
-fn tags_are_rejected_at_older_protocol_level() {
-    let cluster = Cluster::new(3);
-    let mut metadata = fixture::metadata(3);
-    (metadata.level, metadata.epoch.0) = (2, metadata.epoch.0 + 1);
-    cluster.publish(&metadata);
-    let mut client = cluster.client(0, ListenerKind::Gateway);
-    let refused = "-ERR cannot tag keys until all nodes in the cluster run this release\r\n";
-    assert_eq!(client.run("SET a 1 TAGS 1 t"), refused);
-    assert_eq!(client.run("SET a 1"), "+OK\r\n");
-    assert_eq!(client.run("TAG ADD a t"), refused);
-    let (there, carried) = (fixture::key_of(1, 3, 0), cluster.carried.get());
-    for request in ["SET _ 1 EX 5 TAGS 1 t", "SET _ 1 TAGSOF 1 _", "TAG ADD _ t", "TAG HAS _ t"] {
-        assert_eq!(client.run(&request.replace('_', &there)), refused);
-    }
-    assert_eq!(cluster.carried.get(), carried, "nothing is forwarded to a node that may not support tags");
-    let refused = "-ERR INVALIDATE is not available until all nodes in the cluster run this release\r\n";
-    assert_eq!(client.run("INVALIDATE TAG t"), refused);
-    assert_eq!(client.run("GET a"), "$1\r\n1\r\n");
-}
-
-#[test]
 fn invalidation_with_id_runs_once() {
     let cluster = leased(3);
     let mut clients: Vec<_> = (0..2).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();

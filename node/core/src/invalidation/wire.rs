@@ -9,7 +9,7 @@
 //!           c                 the time is the node's `Completeness`
 //! ```
 //!
-//! Integers are little-endian. The types `k`, `a`, `f` and `c` require protocol level 5.
+//! Integers are little-endian.
 
 use super::catch_up::Completeness;
 use dcache_engine::{InvalidationTarget, KeyHash, KnownInvalidations, TagHash};

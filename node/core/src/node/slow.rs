@@ -7,7 +7,6 @@ use crate::monitoring::slow::{Measurement, SlowLogKind, length_of};
 use crate::monitoring::stages::Stages;
 use crate::monitoring::usage::groups;
 use crate::script::Job;
-use dcache_protocol::level::SERVED_TIMES;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::usage::name_text;
@@ -37,10 +36,7 @@ impl Node {
 
     /// Returns the duration at or above which a forwarded request's timing is reported to the node that sent it.
     pub fn report_threshold(&self) -> Duration {
-        match self.view().level() >= SERVED_TIMES {
-            true => self.slow.report_threshold(),
-            false => Duration::MAX,
-        }
+        self.slow.report_threshold()
     }
 
     /// Returns the newest `count` entries of a slow log. Values are redacted, because operators need not have access to

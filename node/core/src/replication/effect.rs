@@ -17,8 +17,7 @@
 //!
 //! Integers are little-endian. The key's slot is included so that the receiver need not recompute it. The namespace is
 //! not included, because the receiver derives it from the key. Every effect is idempotent: applying it twice, or to
-//! data that already reflects it, changes nothing further. Types 7 to 9 require protocol level 2, and types 10 and
-//! above require level 3.
+//! data that already reflects it, changes nothing further.
 //!
 //! - `part` and `elements` carry a large value in several effects, and change nothing until the last one arrives
 //!   (`staging.rs`). In `which`, bit 0 marks the first elements and bit 1 the last.

@@ -173,7 +173,7 @@ mod tests {
     fn deliver(node: &Arc<Node>, body: Body) -> Option<Message> {
         let message = Message { from: member(0), generation: 1, term: 1, body };
         let mut bytes = Vec::new();
-        wire::encode(PartitionId(0), &message, dcache_protocol::LEVEL, None, &mut bytes);
+        wire::encode(PartitionId(0), &message, None, &mut bytes);
         assert!(node.receive_replication_frames(member(0), &[&bytes]));
         node.replication().flush();
         let mut sent = Vec::new();

@@ -21,7 +21,6 @@ use dcache_cluster::replication::{Body, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{NamespaceId, SlotRole, Tags};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::ZONE_READS;
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::{Consistency, NodeId, PartitionId, Persist, Share, Slot};
 use std::sync::atomic::AtomicU8;
@@ -45,7 +44,7 @@ impl Node {
             let also = [
                 (CONFIRM, spec.strong_read == StrongRead::Confirm),
                 (ANY_REPLICA, spec.reads == Reads::Any || spec.reads_in_zone()),
-                (ZONE_REPLICA, spec.reads_in_zone() && metadata.level >= ZONE_READS),
+                (ZONE_REPLICA, spec.reads_in_zone()),
                 (MINORITY, spec.minority_writes),
                 (SAVED, persist != Persist::Off),
                 (SAVED_WHILE_RUNNING, persist.every_ms().is_some()),
@@ -82,7 +81,6 @@ impl Node {
         if let Some(alone) = self.replication.standalone.get().filter(|_| self.replication.partitions.get().is_none()) {
             self.replication.close_taps(self.engine(), alone.list.iter());
         }
-        self.replication.level.store(metadata.level, Relaxed);
         self.replication.throttle.set_rate(metadata.operation().map_or(0, |operation| operation.pace.rate_bytes));
         let partitions = self.replication.partitions.get_or_init(|| {
             let partitions = all();

@@ -197,12 +197,11 @@ impl Node {
     /// Runs changes to one partition so that a failover keeps all of them or none. The caller holds their intents.
     pub(crate) fn all_or_nothing(
         &self,
-        view: &View,
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
         run: impl FnOnce(&mut Vec<u8>, &mut Vec<CommitWait>) -> Result<(), WireError>,
     ) -> Result<(), WireError> {
-        if saves_undo() || !view.has_rounds() {
+        if saves_undo() {
             return run(out, commit_waits);
         }
         let lane = LaneId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };

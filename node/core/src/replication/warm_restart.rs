@@ -20,7 +20,6 @@ use crate::node::Node;
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::replication::{Position, Replica};
 use dcache_protocol::PartitionId;
-use dcache_protocol::level::COMPARES;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
@@ -133,8 +132,7 @@ impl Node {
     /// keys as of that log position.
     pub fn end_returning(&self, number: PartitionId, logical_time: Option<u64>, as_of: Option<Position>) {
         let Some(partition) = self.replication.of(number) else { return };
-        let compared = logical_time.filter(|_| self.view().metadata.level >= COMPARES);
-        let inventory = compared
+        let inventory = logical_time
             .and_then(|logical_time| Inventory::take(self.engine(), partition, self.config.member(), logical_time));
         let configured = self.replication.configured.lock();
         let Some(metadata) = configured.as_ref() else { return };

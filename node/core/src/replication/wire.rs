@@ -37,7 +37,6 @@ use super::freshness::Level;
 use dcache_cluster::failover::Member;
 use dcache_cluster::replication::{Body, EffectBytes, Entry, Message, Position};
 use dcache_protocol::PartitionId;
-use dcache_protocol::level::ACKS_CONFIG_VERSION;
 
 /// The partition number of a message that applies to all partitions.
 const ALL: u16 = u16::MAX;
@@ -128,9 +127,8 @@ pub fn decode_inventory(bytes: &[u8]) -> Option<(PartitionId, u64, Vec<u64>)> {
     (fingerprints.len() <= ENTRIES_MAX).then(|| (PartitionId(partition), logical_time, parse()))
 }
 
-/// Encodes a message for the cluster's protocol `level` ([`dcache_protocol::level`]). `logical_time` is this node's
-/// invalidation clock, if tags are in use.
-pub fn encode(partition: PartitionId, message: &Message, level: u16, logical_time: Option<u64>, out: &mut Vec<u8>) {
+/// Encodes a message. `logical_time` is this node's invalidation clock, if tags are in use.
+pub fn encode(partition: PartitionId, message: &Message, logical_time: Option<u64>, out: &mut Vec<u8>) {
     let mut put = |bytes: &[u8]| out.extend_from_slice(bytes);
     put(&partition.0.to_le_bytes());
     let kind: u8 = match &message.body {
@@ -164,7 +162,7 @@ pub fn encode(partition: PartitionId, message: &Message, level: u16, logical_tim
                 put(&number.to_le_bytes());
             }
             put(&[u8::from(*has_data)]);
-            if let Some(config_version) = config_version.filter(|_| level >= ACKS_CONFIG_VERSION) {
+            if let Some(config_version) = config_version {
                 put(&config_version.to_le_bytes());
             }
         }
@@ -310,7 +308,7 @@ impl<'a> UnreadEffect<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dcache_protocol::{Incarnation, LEVEL, NodeId};
+    use dcache_protocol::{Incarnation, NodeId};
 
     fn some() -> Vec<Message> {
         let from = Member { node: NodeId(3), incarnation: Incarnation(4) };
@@ -347,7 +345,7 @@ mod tests {
     fn messages_round_trip_and_reject_truncation() {
         for message in some() {
             let mut with_clock = Vec::new();
-            encode(PartitionId(513), &message, LEVEL, Some(77), &mut with_clock);
+            encode(PartitionId(513), &message, Some(77), &mut with_clock);
             assert_eq!(decode(message.from, &with_clock), Some((PartitionId(513), message.clone())));
             let is_append = matches!(message.body, Body::Append { .. });
             assert_eq!(
@@ -355,7 +353,7 @@ mod tests {
                 (is_append.then_some(77), is_append)
             );
             let mut bytes = Vec::new();
-            encode(PartitionId(513), &message, LEVEL, None, &mut bytes);
+            encode(PartitionId(513), &message, None, &mut bytes);
             assert_eq!(decode(message.from, &bytes), Some((PartitionId(513), message.clone())));
             assert_eq!(logical_time_of(&bytes), None);
             let commit = match message.body {
@@ -371,23 +369,6 @@ mod tests {
                 assert_eq!(decode(message.from, &bytes[..length]), None, "{message:?} {length}");
             }
         }
-    }
-
-    #[test]
-    fn acks_omit_config_version_for_older_releases() {
-        let from = some()[0].from;
-        let body = |config_version| Body::Ack { seq: 1, applied: 2, attempt: 3, has_data: true, config_version };
-        let [mut old, mut new] = [Vec::new(), Vec::new()];
-        for (config_version, level, bytes) in [(None, LEVEL, &mut old), (Some(9), ACKS_CONFIG_VERSION - 1, &mut new)] {
-            encode(
-                PartitionId(1),
-                &Message { from, generation: 7, term: 5, body: body(config_version) },
-                level,
-                None,
-                bytes,
-            );
-        }
-        assert_eq!((old.len(), old), (44, new));
     }
 
     #[test]
@@ -422,7 +403,7 @@ mod tests {
     #[test]
     fn oversized_entry_count_is_rejected_without_allocation() {
         let mut bytes = Vec::new();
-        encode(PartitionId(0), &some()[1], LEVEL, None, &mut bytes);
+        encode(PartitionId(0), &some()[1], None, &mut bytes);
         let count = bytes.len() - 4;
         bytes[count..].copy_from_slice(&u32::MAX.to_le_bytes());
         assert_eq!(decode(some()[0].from, &bytes), None);

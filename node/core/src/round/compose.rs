@@ -16,7 +16,6 @@ use crate::gateway::blocking::{join_streams, reads_streams, requests_in_turn};
 use crate::node::{Node, ScratchNode};
 use crate::view::View;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::TAGS;
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
@@ -142,9 +141,9 @@ impl Composed<'_, '_> {
     fn copy(&mut self, database: u16, replaces: bool) -> Result<Option<bool>, WireError> {
         let args = self.args;
         // Read the tags first, so that an invalidation between the reads is newer than their invalidation time.
-        let tags = (self.view.level() >= TAGS).then(|| encoded(&[b"TAG", b"DUMP", &args[1]]));
-        let mut replies =
-            self.ask(self.database, &tags.into_iter().chain(Dumped::requests(&args[1])).collect::<Vec<_>>())?;
+        let mut requests = vec![encoded(&[b"TAG", b"DUMP", &args[1]])];
+        requests.extend(Dumped::requests(&args[1]));
+        let mut replies = self.ask(self.database, &requests)?;
         let Some(value) = Dumped::pop(&mut replies) else { return Ok(None) };
         let options = restore_options(replies.first(), replaces);
         match self.ask(database, &[value.restore(&args[2], &options)]) {
@@ -175,7 +174,6 @@ impl Composed<'_, '_> {
 
     /// Runs `SET … TAGSOF n key…` with the keys replaced by their tags.
     fn set_with_tags(&mut self) -> Result<Vec<u8>, WireError> {
-        dcache_keyspace::tag::check_level(self.view.level())?;
         let (args, keys) = (self.args, string::parts_of_set(self.args));
         let dumps = self
             .ask(self.database, &keys.clone().map(|key| encoded(&[b"TAG", b"DUMP", &args[key]])).collect::<Vec<_>>())?;
@@ -189,7 +187,7 @@ impl Composed<'_, '_> {
         let scratch = self.node.scratch.get_or_init(|| ScratchNode::of(self.node));
         let mut wanted: BTreeSet<Vec<u8>> = keys_of(self.command, self.args).map(<[u8]>::to_vec).collect();
         let (args, mut values) = (self.args, BTreeMap::new());
-        let keeps_tags = self.command.internal_flags.has(InternalFlags::KEEPS_TAGS) && self.view.level() >= TAGS;
+        let keeps_tags = self.command.internal_flags.has(InternalFlags::KEEPS_TAGS);
         let tags = keeps_tags.then(|| self.call(&[b"TAG", b"DUMP", &args[1]])).transpose()?;
         loop {
             let mut replies =

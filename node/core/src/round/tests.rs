@@ -5,6 +5,8 @@ mod undo;
 use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Caller, Cluster, hold, id, key_of};
+use dcache_cluster::metadata::Metadata;
+use dcache_protocol::level::level_first;
 use std::time::Duration;
 
 /// Returns one key of each node.
@@ -231,13 +233,17 @@ fn forwarded_script_is_counted_once() {
     assert!(client.run("INFO commandstats").contains("cmdstat_eval:calls=1,"));
 }
 
+/// A cluster keeps the level of an old release until every member has registered again, which a dead member never does.
 #[test]
-fn cluster_with_an_older_node_starts_no_round() {
-    let ([a, b, c], cluster) = (keys(), Cluster::without_rounds(3));
+fn requests_do_not_depend_on_the_metadata_level() {
+    let metadata = Metadata { level: level_first(), ..fixture::metadata(3) };
+    let cluster = Cluster::of((0..3).map(|number| fixture::node(number, &metadata)).collect());
     let mut client = cluster.client(0, Gateway);
-    let lines = format!("MSET {a} 1 {b} 1|INCR {b}|INCR {c}|INCR {a}|MULTI|DEL {a}|INCR {b}|EXEC|RENAME {b} {c}");
-    assert_eq!(pipeline(&mut client, &lines), "+OK|:2|:1|:2|+OK|+QUEUED|+QUEUED|*2|:1|:3|+OK|");
-    assert!(cluster.nodes.iter().all(|node| node.rounds.ledger.0.read().is_empty()));
-    assert!(client.run(&format!("LMOVE {a} {b} LEFT LEFT")).contains("need all nodes upgraded"));
-    assert!(pipeline(&mut client, &format!("WATCH {a}|MULTI|INCR {b}|EXEC")).contains("need all nodes upgraded"));
+    let [a, b, c] = keys();
+
+    let transaction = format!("WATCH {a}|MULTI|RPUSH {a} x|RPUSH {b} y|EXEC");
+    assert_eq!(pipeline(&mut client, &transaction), "+OK|+OK|+QUEUED|+QUEUED|*2|:1|:1|");
+    assert_eq!(client.request(&format!("LMOVE {a} {b} LEFT LEFT")), "$1|x|");
+    assert_eq!(client.request(&format!("MSETEX 2 {a} 1 {c} 2")), ":1|");
+    assert_eq!(client.request(&format!("SET {c} 1 TAGS 1 t")), "+OK|");
 }

@@ -272,7 +272,7 @@ impl Restart {
                 |slot: &u16| Slot::new(*slot).is_some_and(|slot| crate::route::to_owner(cx.view, slot).is_ok());
             slots.extend((0..SLOTS).filter(is_served));
         }
-        let is_local = job.request().is_one_slot || !cx.view.has_rounds();
+        let is_local = job.request().is_one_slot;
         for slot in slots.iter().filter(|slot| !is_local || is_mine(cx, **slot)).filter_map(|slot| Slot::new(*slot)) {
             plan.work_for(cx.view, slot)?.add_slot(slot.number());
         }

@@ -54,7 +54,6 @@ impl<'a> Execution<'a> {
         if self.view.owns_everything() || self.job.request().is_one_slot {
             return Ok(Route::Local);
         }
-        crate::command::level::check(self.view.level(), command, args)?;
         let database = self.state.database;
         let first = command.first_key(args).map(|key| self.view.slot_in(database, key));
         route::route(self.view, ListenerKind::Gateway, command, args, (database, first), Duration::ZERO)
@@ -88,7 +87,6 @@ impl<'a> Execution<'a> {
                 Composed { node, view, command, args, database, version, wave }.run(out)
             }
             Route::Everywhere(_) if !flushes => self.run_unlocked(command, args, out),
-            _ if !self.view.has_rounds() => self.run_unlocked(command, args, out),
             _ => self
                 .run_all(database, &[args.encoded()])
                 .map(|replies| replies.iter().for_each(|reply| out.extend_from_slice(reply))),
@@ -212,7 +210,6 @@ impl<'a> Execution<'a> {
                 // A job that cannot restart keeps asking.
                 let insists = !can_undo && cx.now < deadline;
                 match claim.grant() {
-                    Grant::Denied(_) if insists && node.intents.admits_scripts(slot) => return Some(Grant::Granted),
                     Grant::Denied(_) if insists => _ = claim.acquire(&wanted, OnConflict::Overtake),
                     Grant::Waiting => claim.wait(deadline, false, cx.waker()),
                     grant => return Some(grant),
@@ -261,10 +258,6 @@ impl<'a> Execution<'a> {
         let (mut plan, mut replies) = (Plan::default(), Vec::new());
         for request in requests {
             let planned = with_request(request, |command, args| {
-                if !self.view.has_rounds() {
-                    let mut reply = Vec::new();
-                    return self.run(command, args, &mut reply).map(|()| replies.push(reply));
-                }
                 for key in keys_of(command, args) {
                     let slot = self.view.slot_in(database, key);
                     plan.work_for(self.view, slot)?.add_slot(slot.number());

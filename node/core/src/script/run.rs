@@ -19,7 +19,7 @@ use crate::monitoring::stages::Stages;
 use crate::node::Node;
 use crate::round::retry::Setback;
 use crate::round::tasks::Context;
-use crate::route::{self, Route};
+use crate::route;
 use crate::transaction::{self, LocalTransaction, QueuedRequest, with_args};
 use crate::view::View;
 use dcache_cluster::metadata::libraries::{self, FunctionFlag};
@@ -253,15 +253,7 @@ impl Machine {
                 let ran = self.host.execution(job, &mut state_of(request, request.database), |execution| {
                     execution.run(command, args, &mut out)
                 });
-                match ran {
-                    // Without rounds, an error cannot undo earlier calls.
-                    Err(error @ WireError::Other(_)) if !node.view().has_rounds() => {
-                        Reply::new(&mut out, request.version).error(&error)
-                    }
-                    Err(error) => return ScriptOutcome::Refused(error),
-                    Ok(()) => {}
-                }
-                ScriptOutcome::Replied(out)
+                ran.map_or_else(ScriptOutcome::Refused, |()| ScriptOutcome::Replied(out))
             }
             Err(error) => ScriptOutcome::Refused(error),
         }
@@ -303,7 +295,7 @@ impl Machine {
             watched: watched.collect(),
             requests: requests.collect(),
         };
-        if (request.is_one_slot || !view.has_rounds()) && !together.is_all_served() {
+        if request.is_one_slot && !together.is_all_served() {
             return Err(WireError::NotServing);
         }
         self.host.execution(job, &mut state_of(request, request.database), |execution| {
@@ -323,8 +315,6 @@ impl Machine {
         self.host.execution(job, &mut state_of(request, database), |execution| match command.gateway {
             Gateway::Script if command.internal_flags.has(InternalFlags::BY_DIGEST) => execution.fetch_script(&args[1]),
             Gateway::Script => Ok(()),
-            // Without rounds, the session sends a command such as `DBSIZE` to the other nodes afterwards.
-            _ if !execution.view.has_rounds() => execution.execute(Route::Local, command, args, out),
             _ => execution.run(command, args, out),
         })?;
         match (command.gateway == Gateway::Script).then(|| self.run_script(node, job, database, command, args)) {
@@ -372,7 +362,7 @@ impl Machine {
             let view = node.view_of_worker(self.host.worker);
             // A tracked script stays on its client's node, which records its reads.
             let follows_slot = job.script.is_some() && job.slots.len() == 1 && !request.tracks;
-            let is_local = request.is_one_slot || !view.has_rounds() || follows_slot;
+            let is_local = request.is_one_slot || follows_slot;
             if is_local && !view.owns_everything() && !route::is_all_mine(&view, command, args, database) {
                 return ScriptOutcome::Refused(WireError::NotServing);
             }

@@ -1,13 +1,11 @@
 //! Requests of a script that take no intents on other nodes, and are forwarded like those of a client.
 //!
-//! These are `KEYS`, `SCAN` and `DBSIZE`, the search for a script's source, and every remote call in a cluster that does
-//! not support rounds yet ([`crate::legacy`]).
+//! These are `KEYS`, `SCAN` and `DBSIZE`, and the search for a script's source.
 
 use super::cache::{self, Script};
 use super::execute::Execution;
-use crate::command::{Command, keys_of};
-use crate::commit::message::Timing;
-use crate::gateway::{self, Fanout, FanoutOutcome, Origin};
+use crate::command::Command;
+use crate::gateway::{self, FanoutOutcome, Origin};
 use crate::route::Route;
 use crate::sub_request::{ForwardError, SubRequest};
 use dcache_protocol::error::WireError;
@@ -28,10 +26,6 @@ impl Execution<'_> {
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
         let (node, start) = (&*self.host.node, out.len());
-        if !self.view.has_rounds() {
-            self.attempt.timing = Timing::Irreversible;
-            self.attempt.round.local.claim.admit_scripts();
-        }
         let deadline = node.now() + node.failure_timeout().gateway_retry();
         loop {
             let (view, Execution { host, job, attempt, state, .. }) = (&node.view(), &mut *self);
@@ -69,8 +63,6 @@ impl Execution<'_> {
 
     fn forward(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let (node, view, database) = (&*self.host.node, self.view, self.state.database);
-        let slots = keys_of(command, args).map(|key| view.slot_in(database, key));
-        slots.filter(|slot| view.is_mine(*slot)).try_for_each(|slot| self.hold(slot))?;
         let _turn = node.intents.act_for(self.host.worker, &self.attempt.round.local.claim);
         let origin = Origin {
             command,
@@ -90,9 +82,7 @@ impl Execution<'_> {
             is_shared: false,
         };
         let mut next = match self.route(command, args)? {
-            Route::Remote(to) => Some(Fanout::whole(origin, to, args)),
-            Route::Split(merge) => Some(gateway::split(node, view, origin, merge, args)?),
-            Route::Everywhere(gather) => gateway::everywhere(node, view, origin, gather, args, None, out)?,
+            Route::Everywhere(gather) => gateway::everywhere(node, view, origin, gather, args, out)?,
             route => return self.execute(route, command, args, out),
         };
         while let Some(fanout) = next.take() {

@@ -79,7 +79,6 @@ impl Request<'_> {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Executed, WireError> {
-        crate::command::level::check(self.view.level(), command, self.args)?;
         let node = match route {
             Route::Local if !moves_in_round(self.node, self.view, command, self.args, state.database) => {
                 return self.try_here(command, state, out, commit_waits);

@@ -2,16 +2,13 @@
 
 use super::Session;
 use super::request::{Executed, Request};
-use crate::command::Gateway;
-use crate::gateway::{self};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::session::batch::Ahead;
-use crate::transaction::steps::{ExecStep, FirstReply};
+use crate::transaction::steps::ExecStep;
 use crate::transaction::{self};
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
-use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Reply;
 use std::time::Duration;
 
@@ -27,7 +24,7 @@ impl Session {
     ) -> Executed {
         let Some(rest) = &mut self.state.unfinished_exec else { return Executed::Queued };
         let replies = rest.replies;
-        let (request, first) = match rest.next_step(self.state.version) {
+        let request = match rest.next_step(self.state.version) {
             None => {
                 self.state.unfinished_exec = None;
                 if let Some(mode) = &mut self.state.tracking {
@@ -46,27 +43,25 @@ impl Session {
                 }
                 return Executed::Queued;
             }
-            Some(ExecStep::Run(request, first)) => (request, first),
+            Some(ExecStep::Run(request)) => request,
         };
         let after = std::mem::replace(&mut self.state.replies, replies);
-        let executed = self.run_queued(node, view, &request, first.as_ref(), out, commit_waits);
+        let executed = self.run_queued(node, view, &request, out, commit_waits);
         self.state.replies = after;
         if let (Executed::NotServing(_) | Executed::BlockedByScript, Some(rest)) =
             (&executed, &mut self.state.unfinished_exec)
         {
-            rest.put_back(ExecStep::Run(request, first));
+            rest.put_back(ExecStep::Run(request));
         }
         executed
     }
 
-    /// Runs one of a transaction's requests on its own. For an all-node command, `first` is the reply of a node that
-    /// has already run it and is skipped.
+    /// Runs one of a transaction's requests on its own.
     fn run_queued(
         &mut self,
         node: &Node,
         view: &View,
         queued: &[u8],
-        first: Option<&FirstReply>,
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
@@ -98,19 +93,7 @@ impl Session {
                 return Executed::BlockedByScript;
             }
             let since = *self.paused_since.get_or_insert(started);
-            let executed = match (command.gateway, first) {
-                (Gateway::Everywhere(gather), Some(first)) => {
-                    let origin = request.origin(command, state);
-                    match gateway::everywhere(node, view, origin, gather, args, Some(first.clone()), out) {
-                        Ok(Some(fanout)) => Executed::Forwarded(fanout),
-                        Ok(None) => Executed::Queued,
-                        Err(why @ (WireError::NotServing | WireError::NoLease)) => Executed::NotServing(why),
-                        Err(error) => request.reject(command, &error, state, out),
-                    }
-                }
-                _ => request.execute(state, out, commit_waits),
-            };
-            match executed {
+            match request.execute(state, out, commit_waits) {
                 Executed::NotServing(why)
                     if started.saturating_sub(since) >= self.node.failure_timeout().gateway_retry() =>
                 {

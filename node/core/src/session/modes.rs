@@ -122,7 +122,7 @@ impl Request<'_> {
                 Err(WireError::Other("ERR Command not allowed inside a transaction".into()))
             }
             () if is_full => routed.and(Err(WireError::OutOfMemory)),
-            () => routed.and_then(|()| crate::command::level::check(self.view.level(), command, self.args)),
+            () => routed,
         };
         if let Err(error) = routed.and_then(|()| transaction.queue(self.args)) {
             return self.reject(command, &error, state, out);
@@ -175,7 +175,6 @@ impl Request<'_> {
         command.gateway == Gateway::Script
             && state.tracking.as_ref().is_some_and(|mode| !mode.opts_in && !mode.opts_out && mode.remembers())
             && self.listener_kind == ListenerKind::Gateway
-            && self.view.has_rounds()
             && state.database & dcache_protocol::namespace::PINNED == 0
             && !keys_of(command, self.args).any(|key| self.view.has_pinned_prefix(key))
     }

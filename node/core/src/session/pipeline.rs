@@ -21,7 +21,6 @@ use crate::round::plan::owner_of;
 use crate::script::job::{Job, JobState};
 use crate::sub_request::ForwardError;
 use dcache_protocol::NodeId;
-use dcache_protocol::level::REDIS_8_COMMANDS;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::Args;
@@ -185,10 +184,7 @@ impl Session {
     fn survey(&self, common: &Common<'_>, input: &[u8]) -> Run {
         let (Common { node, view, .. }, state, database) = (*common, &self.state, self.state.database);
         let (replication, permissions) = (node.replication(), state.access.permissions());
-        let has_special_cases = view.level() < REDIS_8_COMMANDS
-            || replication.has_strong()
-            || replication.allows_replica_reads()
-            || state.reads_replicas;
+        let has_special_cases = replication.has_strong() || replication.allows_replica_reads() || state.reads_replicas;
         let (mut run, mut bytes, mut grows) = (Run::default(), 0, false);
         if matches!(state.access.limits, AccessChecks::Login) {
             return run;
@@ -200,8 +196,7 @@ impl Session {
             let has_one_key = command.is_plain() || matches!(command.gateway, Gateway::Split(_)) && args.len() == 2;
             let is_special_case = || {
                 let namespace = view.namespace_of(database, &args[1]);
-                crate::command::level::check(view.level(), command, args).is_err()
-                    || replication.is_strong(namespace)
+                replication.is_strong(namespace)
                     || command.is_read() && replication.may_read_replicas(namespace, state.reads_replicas)
             };
             let is_denied = permissions

@@ -21,10 +21,9 @@ use crate::route::{self, Route};
 use crate::session::batch::Ahead;
 use crate::sub_request::{Broadcast, ReplyPolicy};
 use crate::view::{Owner, View};
-use dcache_keyspace::{KeyPlace, tag};
+use dcache_keyspace::KeyPlace;
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::{CLUSTER_WIDE_INFO, REDIS_8_COMMANDS};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::sync::atomic::Ordering::Relaxed;
@@ -192,20 +191,14 @@ impl Request<'_> {
             _ if self.is_tracked_script(command, state) => {
                 Ok(Some(self.job(command, state).with_barrier(Duration::ZERO)))
             }
-            _ if self.view.level() < REDIS_8_COMMANDS && self.check_level(command).is_err() => {
-                self.check_level(command).map(|()| None)
-            }
             Route::Remote(node) => Ok(Some(Fanout::whole(self.origin(command, state), node, self.args))),
-            Route::Split(_) if self.view.has_rounds() => Ok(Some(self.job(command, state))),
-            Route::Split(merge) => {
-                gateway::split(self.node, self.view, self.origin(command, state), merge, self.args).map(Some)
-            }
+            Route::Split(_) => Ok(Some(self.job(command, state))),
             Route::Everywhere(gather) => {
-                gateway::everywhere(self.node, self.view, self.origin(command, state), gather, self.args, None, out)
+                gateway::everywhere(self.node, self.view, self.origin(command, state), gather, self.args, out)
             }
             Route::Together => {
                 route::to_main_owner(self.view, command, self.args, state.database).map(|route| match route {
-                    Route::Remote(node) if self.view.has_rounds() => {
+                    Route::Remote(node) => {
                         Some(Fanout::whole(self.origin(command, state), node, self.args).may_take_long(true))
                     }
                     _ => Some(self.job(command, state)),
@@ -226,15 +219,6 @@ impl Request<'_> {
             return self.delay_login(executed, state, (out, start), (commit_waits, held));
         }
         executed
-    }
-
-    /// Fails if the request must not be forwarded, because an older node would not understand it.
-    #[cold]
-    fn check_level(&self, command: &'static Command) -> Result<(), WireError> {
-        if command::needs_tags(command, self.args) {
-            tag::check_level(self.view.level())?;
-        }
-        command::level::check(self.view.level(), command, self.args)
     }
 
     /// Handles an error from running the command: writes it as the reply, unless the request must be retried.
@@ -314,7 +298,7 @@ impl Request<'_> {
 
     /// Returns a broadcast of this request to all other live nodes, if the client should get cluster-wide statistics.
     fn request_cluster_stats(&self) -> Option<Box<Broadcast>> {
-        if self.listener_kind != ListenerKind::Gateway || self.view.level() < CLUSTER_WIDE_INFO {
+        if self.listener_kind != ListenerKind::Gateway {
             return None;
         }
         self.view.broadcast(&self.args.encoded(), ReplyPolicy::Stats)

@@ -45,15 +45,6 @@ impl Request<'_> {
         if footprint.is_inline(self.view) {
             return self.run_inline(transaction, state, out, commit_waits);
         }
-        let caching = state.tracking.as_ref().and_then(|mode| mode.caching);
-        if place == TransactionPlace::Split {
-            state.end_transaction();
-            state.unfinished_exec = Some(UnfinishedExec::of_requests(transaction.requests, state));
-            if let Some(mode) = &mut state.tracking {
-                mode.caching = caching;
-            }
-            return Ok(None);
-        }
         let shares = self.shares(&place, false, state, &transaction);
         let mut among = state.database;
         for queued in &transaction.requests {
@@ -70,7 +61,7 @@ impl Request<'_> {
         state.end_transaction();
         let together = || together_of(&transaction, &shares);
         let is_whole = shares.iter().all(|share| *share == RequestPlace::Together);
-        let (node, fanout) = match &place {
+        let fanout = match &place {
             TransactionPlace::Remote(there) => {
                 let args = transaction::to_args(&there.key, there.database, &transaction.watched, together());
                 let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
@@ -80,7 +71,7 @@ impl Request<'_> {
                     is_silent: is_whole && state.replies.is_silent(),
                     ..self.origin(command, state)
                 };
-                (there.node, Fanout::forward_args(origin, there.node, &args).may_take_long(footprint.needs_thread))
+                Fanout::forward_args(origin, there.node, &args).may_take_long(footprint.needs_thread)
             }
             _ => {
                 let mut bytes = Vec::new();
@@ -90,14 +81,14 @@ impl Request<'_> {
                 );
                 let job = Job::of_transaction(self.encoded_request(bytes, state), &footprint, self.started);
                 let origin = Origin { is_silent: is_whole && state.replies.is_silent(), ..self.origin(command, state) };
-                (self.view.me, Fanout::script(origin, job, true))
+                Fanout::script(origin, job, true)
             }
         };
         if is_whole {
             return Ok(Some(fanout));
         }
         let kept = PartialReply::default();
-        state.unfinished_exec = Some(UnfinishedExec::behind(&kept, node, transaction.requests, shares, state));
+        state.unfinished_exec = Some(UnfinishedExec::behind(&kept, transaction.requests, shares, state));
         Ok(Some(fanout.keeping(&kept)))
     }
 
@@ -184,8 +175,7 @@ impl Request<'_> {
             held.iter_mut().for_each(|wait| (wait.start, wait.end) = (wait.start - start, wait.end - start));
             let kept = PartialReply::default();
             *kept.lock() = Some((reply, held));
-            state.unfinished_exec =
-                Some(UnfinishedExec::behind(&kept, self.view.me, transaction.requests, shares, state));
+            state.unfinished_exec = Some(UnfinishedExec::behind(&kept, transaction.requests, shares, state));
         }
         Ok(None)
     }

@@ -190,12 +190,6 @@ impl Cluster {
         Cluster { nodes, ..Cluster::default() }
     }
 
-    /// Creates a cluster that still has the protocol level of the release before rounds.
-    pub fn without_rounds(count: usize) -> Cluster {
-        let metadata = Metadata { level: dcache_protocol::level::ROUNDS - 1, ..metadata(count) };
-        Cluster::of((0..count).map(|number| node(number, &metadata)).collect())
-    }
-
     pub fn publish(&self, metadata: &Metadata) {
         self.nodes.iter().for_each(|node| node.publish(Arc::new(metadata.clone()), None));
     }

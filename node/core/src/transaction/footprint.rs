@@ -51,7 +51,7 @@ impl Footprint {
             let route = || route::route(view, ListenerKind::Gateway, command, args, (database, None), Duration::ZERO);
             match command.gateway {
                 Gateway::Script => all.needs_thread = true,
-                _ if is_one_slot || !view.has_rounds() => {}
+                _ if is_one_slot => {}
                 Gateway::SameSlot | Gateway::InTurn => {
                     all.needs_thread |= matches!(route(), Ok(Route::Together | Route::InTurn))
                 }

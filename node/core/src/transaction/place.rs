@@ -25,8 +25,6 @@ pub(crate) enum TransactionPlace {
     Remote(RemoteTarget),
     /// The keys are on several nodes, and this node coordinates a round.
     Round,
-    /// The keys are on several nodes of a cluster without rounds, so the requests run one at a time.
-    Split,
 }
 
 /// The remote node that owns all of a transaction's keys.
@@ -38,15 +36,12 @@ pub(crate) struct RemoteTarget {
     pub database: u16,
 }
 
-/// How one queued request runs during `EXEC`: in the atomic part on the node that owns the keys, afterwards (in the
-/// client's session or on the other nodes), or both.
+/// How one queued request runs during `EXEC`: in the atomic part on the node that owns the keys, afterwards in the
+/// client's session, or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestPlace {
     /// The request runs in the atomic part, on the node that owns the keys.
     Together,
-    /// The request runs in the atomic part for that node's keys, and afterwards on all other nodes. Only
-    /// a cluster without rounds needs this.
-    Everywhere,
     /// The request is a `SELECT`, and the atomic part runs outside the client's session. It runs there for the sake of
     /// later requests, and again in the session to update the client.
     Select,
@@ -104,11 +99,7 @@ pub(crate) fn place_of(
     {
         return Ok(TransactionPlace::Remote(RemoteTarget { node: owner.id, key: key.clone(), database: *database }));
     }
-    match (view.has_rounds(), watched.is_empty()) {
-        (true, _) => Ok(TransactionPlace::Round),
-        (false, true) => Ok(TransactionPlace::Split),
-        (false, false) => Err(crate::legacy::exec_abort()),
-    }
+    Ok(TransactionPlace::Round)
 }
 
 /// Decides where each request of a transaction runs. `is_with_client` is `true` if the atomic part runs in the client's
@@ -130,8 +121,7 @@ pub(crate) fn shares_of(
                 if listener_kind != ListenerKind::Cluster && route::is_everywhere(view, command, of) =>
             {
                 match gather {
-                    Gather::Sum | Gather::Ok | Gather::Concat if view.has_rounds() => RequestPlace::Together,
-                    Gather::Sum | Gather::Ok | Gather::Concat => RequestPlace::Everywhere,
+                    Gather::Sum | Gather::Ok | Gather::Concat => RequestPlace::Together,
                     Gather::Cursor | Gather::Any | Gather::Most | Gather::AnyOk => RequestPlace::Apart,
                 }
             }

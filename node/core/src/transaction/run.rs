@@ -85,9 +85,9 @@ impl LocalTransaction<'_> {
             .then(footprint)
             .is_some_and(|all| all.writes && all.spread.strong.is_some());
         match is_strong {
-            true => self.node.all_or_nothing(self.view, out, commit_waits, |out, waits| {
-                self.run_requests(false, out, waits, run_one)
-            }),
+            true => {
+                self.node.all_or_nothing(out, commit_waits, |out, waits| self.run_requests(false, out, waits, run_one))
+            }
             false => self.run_requests(false, out, commit_waits, run_one),
         }
     }

@@ -1,12 +1,11 @@
 //! The steps of an `EXEC` that remain after its atomic part has run.
 //!
 //! The remaining requests run one at a time, and their replies are interleaved with those of the atomic part to form
-//! one array. In a cluster without rounds, a transaction on several nodes has no atomic part and consists of steps.
+//! one array.
 
 use super::RequestPlace;
 use crate::handlers::{ClientState, Replies};
 use crate::replication::commit_wait::CommitWait;
-use dcache_protocol::NodeId;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::skip_value;
 use parking_lot::Mutex;
@@ -16,14 +15,6 @@ use std::sync::Arc;
 /// A shared cell that receives a reply and the log entries that it waits for. The session later embeds that reply in a
 /// larger one.
 pub(crate) type PartialReply = Arc<Mutex<Option<(Vec<u8>, Vec<CommitWait>)>>>;
-
-/// The reply from the node that ran a cluster-wide request first, with its commit waits.
-#[derive(Clone, Debug)]
-pub(crate) struct FirstReply {
-    pub from: NodeId,
-    pub reply: Vec<u8>,
-    pub commit_waits: Vec<CommitWait>,
-}
 
 /// An `EXEC` that still has steps to run.
 #[derive(Debug)]
@@ -39,7 +30,6 @@ pub(crate) struct UnfinishedExec {
 #[derive(Debug)]
 struct AtomicRun {
     reply: PartialReply,
-    node: NodeId,
     requests: Vec<(Vec<u8>, RequestPlace)>,
 }
 
@@ -47,9 +37,8 @@ struct AtomicRun {
 pub(crate) enum ExecStep {
     /// A finished part of the reply, with its commit waits.
     Replied(Vec<u8>, Vec<CommitWait>),
-    /// A request to run on its own. For a cluster-wide request, this includes the reply of the node that has already
-    /// run it.
-    Run(Vec<u8>, Option<FirstReply>),
+    /// A request to run on its own.
+    Run(Vec<u8>),
 }
 
 impl UnfinishedExec {
@@ -66,23 +55,15 @@ impl UnfinishedExec {
         self.steps.push_front(step);
     }
 
-    /// Creates the steps for a transaction with no atomic part, in which every request runs on its own.
-    pub fn of_requests(requests: Vec<Vec<u8>>, state: &ClientState) -> Box<UnfinishedExec> {
-        let header = ExecStep::Replied(header(requests.len(), state.version), Vec::new());
-        let steps = std::iter::once(header).chain(requests.into_iter().map(|request| ExecStep::Run(request, None)));
-        Box::new(UnfinishedExec { together: None, steps: steps.collect(), replies: state.replies })
-    }
-
-    /// Creates the steps that follow an atomic part on `node`. The atomic part's reply must be stored in `reply`.
+    /// Creates the steps that follow an atomic part. The atomic part's reply must be stored in `reply`.
     pub fn behind(
         reply: &PartialReply,
-        node: NodeId,
         requests: Vec<Vec<u8>>,
         shares: Vec<RequestPlace>,
         state: &ClientState,
     ) -> Box<UnfinishedExec> {
         let requests = requests.into_iter().zip(shares).collect();
-        let together = Some(AtomicRun { reply: PartialReply::clone(reply), node, requests });
+        let together = Some(AtomicRun { reply: PartialReply::clone(reply), requests });
         Box::new(UnfinishedExec { together, steps: VecDeque::new(), replies: state.replies })
     }
 }
@@ -109,10 +90,7 @@ impl AtomicRun {
             let completed = if share == RequestPlace::Apart { None } else { elements.next() };
             steps.push_back(match (share, completed) {
                 (RequestPlace::Together, Some((reply, commit_waits))) => ExecStep::Replied(reply, commit_waits),
-                (RequestPlace::Everywhere, Some((reply, commit_waits))) => {
-                    ExecStep::Run(request, Some(FirstReply { from: self.node, reply, commit_waits }))
-                }
-                _ => ExecStep::Run(request, None),
+                _ => ExecStep::Run(request),
             });
         }
         steps

@@ -13,7 +13,6 @@ use crate::state::Shared;
 use crate::sys::{sockets, threads};
 use dcache_protocol::FailureTimeout;
 use dcache_protocol::NodeId;
-use dcache_protocol::level::ADDRESSED;
 use dcache_protocol::peer::{Addressee, Hello, LinkKind, WELCOME};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -138,11 +137,7 @@ impl Dialer {
 
 /// Opens a link for client data to node `to`. Fails if a different node accepts the connection.
 async fn open_link(shared: &Shared, to: NodeId, address: &str, kind: LinkKind) -> io::Result<(Stream, OpenLink)> {
-    let cluster = {
-        let view = shared.core.view();
-        // Nodes below protocol level `ADDRESSED` do not understand the addressee field.
-        view.cluster_id().filter(|_| view.level() >= ADDRESSED)
-    };
+    let cluster = shared.core.view().cluster_id();
 
     let opening = async {
         let (mut stream, link) = reach(shared, Some(to), address).await?;

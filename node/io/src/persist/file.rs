@@ -50,7 +50,7 @@ pub struct FileHead {
     /// The invalidation time up to which all records have been applied to the entries in the file.
     #[serde(rename = "era")]
     pub logical_time: u64,
-    /// The cluster's protocol level when the file was written. Determines which kinds of change record it may contain.
+    /// The protocol level in use when the file was written. Determines which kinds of change record it may contain.
     pub level: u16,
     /// Checksum of the persistence rules that selected the file's keys.
     pub rules: u32,

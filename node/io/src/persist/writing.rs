@@ -85,7 +85,7 @@ impl Store {
             written_unix_ms: self.unix_ms(),
             is_final,
             logical_time: self.core.file_invalidation_time(partition),
-            level: metadata.level,
+            level: metadata.level.max(dcache_protocol::LEVEL_OLDEST),
             rules,
             keys: 0,
             salt: None,

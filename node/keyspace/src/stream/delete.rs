@@ -1,9 +1,9 @@
 //! Deletion that takes consumer groups into account: `XDELEX`, `XACKDEL`, and trimming with `DELREF` or `ACKED`.
 
 use super::parse_id;
+use crate::Context;
 use crate::collection::{error, is, when};
 use crate::number::parse_integer;
-use crate::{Context, require_redis_8};
 use dcache_engine::{Edit, Keep, Kind, Precision, Stream, StreamId};
 use dcache_protocol::error::WireError;
 use std::ops::Range;
@@ -129,8 +129,6 @@ impl References {
 
 /// Deletes the request's entries. With a `group`, acknowledges them first and skips those that are not pending in it.
 fn delete(context: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), WireError> {
-    require_redis_8(context.level)?;
-
     let key = context.arg(1);
     let mut guard = context.lock(key);
     let exists = match group {

@@ -8,7 +8,7 @@ use super::groups::no_group;
 use super::{parse_count, parse_id, put_entries, put_entry, put_id_and_fields};
 use crate::collection::{error, is, when};
 use crate::number::parse_integer;
-use crate::{Context, WaitsFor, require_redis_8};
+use crate::{Context, WaitsFor};
 use dcache_engine::{Edit, Kind, StreamEntry, StreamId};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -76,7 +76,7 @@ impl<'a> ReadOptions<'a> {
                 at += 1;
                 options.count = parse_count(arg(at))?;
             } else if is(argument, "streams") && more > 0 {
-                if more % 2 != 0 {
+                if !more.is_multiple_of(2) {
                     let (name, ids) =
                         if of_group { ("xreadgroup", "an ID or '>'") } else { ("xread", "an ID, '+', or '$'") };
                     return Err(error(format!(
@@ -97,7 +97,6 @@ impl<'a> ReadOptions<'a> {
                 if !of_group {
                     return Err(only("CLAIM"));
                 }
-                require_redis_8(context.level)?;
                 at += 1;
                 let ms =
                     parse_integer(arg(at)).ok_or_else(|| error("min-idle-time is not an integer or out of range"))?;

@@ -2,7 +2,7 @@
 
 use crate::collection::{error, is};
 use crate::events::EventClass;
-use crate::{Context, key, require_redis_8, string_of};
+use crate::{Context, key, string_of};
 use dcache_engine::ValueRef;
 use dcache_protocol::error::WireError;
 use xxhash_rust::xxh3::xxh3_64;
@@ -12,8 +12,6 @@ const DIGEST_DIGITS: usize = 16;
 
 /// Implements `DIGEST key`.
 pub fn digest(context: &mut Context<'_>) -> Result<(), WireError> {
-    require_redis_8(context.level)?;
-
     let key = context.arg(1);
     let mut guard = context.lock(key);
     match context.read(&mut guard, key, context.namespace_of(key)) {
@@ -25,7 +23,6 @@ pub fn digest(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]`.
 pub fn delex(context: &mut Context<'_>) -> Result<(), WireError> {
-    require_redis_8(context.level)?;
     match context.args.len() {
         2 => return key::del(context),
         4 => {}

@@ -4,7 +4,7 @@ use super::{Expiry, FLOAT_BYTES, put};
 use crate::collection::{error, is};
 use crate::events::EventClass;
 use crate::number::{Extended, PRINTED_BYTES_MAX, parse_integer};
-use crate::{Context, require_redis_8, string_of};
+use crate::{Context, string_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
@@ -12,8 +12,6 @@ use dcache_protocol::resp::reply::Version;
 /// Implements `INCREX key [BYINT n | BYFLOAT n] [SATURATE] [LBOUND n] [UBOUND n] [expiry] [ENX]`. Replies with the new
 /// value and the increment that was applied.
 pub fn increx(context: &mut Context<'_>) -> Result<(), WireError> {
-    require_redis_8(context.level)?;
-
     let key = context.arg(1);
     let options = Options::parse(context.args)?;
     let requested_ms = options.expiry.at_ms(context, "increx")?;

@@ -4,7 +4,7 @@ use super::{Condition, Expiry, OptionsOf, SetOptions};
 use crate::collection::error;
 use crate::events::EventClass;
 use crate::number::parse_integer;
-use crate::{Context, Keyspace, require_redis_8};
+use crate::{Context, Keyspace};
 use dcache_engine::{ENTRY_OVERHEAD, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -43,8 +43,6 @@ impl Msetex {
 /// Implements `MSETEX numkeys key value [key value ...] [NX | XX] [expiry]`. This node must serve all the keys, and the
 /// caller must isolate them.
 pub fn msetex(context: &mut Context<'_>) -> Result<(), WireError> {
-    require_redis_8(context.level)?;
-
     let database = context.database;
     let now_ms = context.now_ms;
     let request = Msetex::parse(context.args, context.keyspace, now_ms)?;

@@ -62,10 +62,6 @@ impl NewTags {
             self.add_part(tags_of(context, part));
         }
 
-        if !self.hashes.is_empty() || self.logical_time.is_some() || self.lacks_part {
-            context.may_have_tags()?;
-        }
-
         if self.hashes.len() > TAGS_MAX {
             self.hashes.sort_unstable();
             self.hashes.dedup();

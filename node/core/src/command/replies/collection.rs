@@ -171,21 +171,6 @@ fn growing_collections_change_encoding() {
     assert_eq!(met.len(), 1000);
 }
 
-/// Collections cannot be replicated while the cluster contains a node on the previous release.
-#[test]
-fn collection_writes_require_all_nodes_upgraded() {
-    let cluster = Cluster::new(1);
-    let mut metadata = fixture::metadata(1);
-    metadata.epoch.0 += 1;
-    metadata.level = 1;
-    cluster.publish(&metadata);
-    let late = "-ERR cannot write collections until all nodes in the cluster run this release";
-    play(
-        &mut cluster.client(0, ListenerKind::Gateway),
-        &format!("SADD s a => {late}\n SET s a => +OK\n SUNIONSTORE t none => :0\n HGETALL h => *0\n HDEL h a => :0"),
-    );
-}
-
 #[test]
 fn multi_key_commands_work_across_nodes() {
     let cluster = Cluster::new(2);

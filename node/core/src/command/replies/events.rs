@@ -10,10 +10,7 @@ fn commands_publish_keyspace_events() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request("CONFIG SET notify-keyspace-events KEAmn"), "+OK|");
-    assert_eq!(
-        client.request("CONFIG GET notify-keyspace-events"),
-        "*2|$22|notify-keyspace-events|$5|AKEm|".replace("$5", "$4")
-    );
+    assert_eq!(client.request("CONFIG GET notify-keyspace-events"), "*2|$22|notify-keyspace-events|$4|AKEm|");
     listener.run("PSUBSCRIBE __keyspace@*");
     for (line, events) in [
         ("SET k 1", "new set"),

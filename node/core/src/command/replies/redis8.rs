@@ -4,7 +4,6 @@ use super::string::{namespace, with_namespace};
 use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::command::transcript::play;
 use crate::tests::fixture::{self, Cluster};
-use dcache_protocol::level::REDIS_8_COMMANDS;
 use dcache_protocol::{Eviction, NamespaceSpec};
 use std::time::Duration;
 
@@ -123,24 +122,4 @@ fn claim_delivers_longest_idle_entries_first() {
         fixture::pass(Duration::from_millis(100));
         assert!(client.received().contains("1-0"));
     }
-}
-
-#[test]
-fn older_cluster_refuses_without_effect() {
-    let (cluster, mut metadata) = (Cluster::new(3), fixture::metadata(3));
-    (metadata.level, metadata.epoch.0) = (REDIS_8_COMMANDS - 1, metadata.epoch.0 + 1);
-    cluster.publish(&metadata);
-    let (mut client, [here, there]) = (cluster.client(0, Gateway), [0, 1].map(|node| fixture::key_of(node, 3, 0)));
-    let requests = "MSETEX 1 _ 1;MSETEX 2 _ 1 x 2;DELEX _;DIGEST _;INCREX _;SET _ 1 IFNE 2;XDELEX _ IDS 1 1;\
-        XACKDEL _ g IDS 1 1;XADD _ ACKED * f v;XTRIM _ MAXLEN 0 KEEPREF;XREADGROUP GROUP g c CLAIM 1 STREAMS _ >";
-    let carried = cluster.carried.get();
-    for request in requests.split(';').flat_map(|request| [&here, &there].map(|key| request.replace('_', key))) {
-        let script = format!("EVAL \"return redis.call(unpack(ARGV))\" 0 {request}");
-        let replies = client.run(&format!("{request}\r\n{request}\r\nMULTI\r\nSET y 1\r\n{request}\r\nEXEC"));
-        assert_eq!(replies.matches("needs all nodes upgraded").count(), 3, "{request}: {replies}");
-        assert!(replies.contains("EXECABORT") && client.run(&script).contains("upgraded"), "{request}");
-    }
-    assert!(client.call(&[vec!["DEL"], vec![there.as_str(); 1 << 20]].concat()).contains("upgraded"));
-    assert_eq!(cluster.carried.get(), carried);
-    play(&mut client, &format!("DBSIZE => :0\nSET {there} 1 IFEQ ifne => $-1\nXADD {there} 1 acked 1 => $3 1-0"));
 }

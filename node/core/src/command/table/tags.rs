@@ -28,7 +28,6 @@ pub(super) const ROWS: &[Command] = &[
             "Adds tags to a key and returns how many were new.",
             &[KEY, TAG],
         ),
-        internal_flags: InternalFlags::OF_TAGS,
         ..command("tag|add", -4, Flags::WRITE.or(Flags::DENYOOM), Categories::KEYSPACE, Run::Keys(tag::add))
     },
     Command {
@@ -41,7 +40,6 @@ pub(super) const ROWS: &[Command] = &[
             "Serializes a key's tags for the TAGDUMP option of SET.",
             &[KEY],
         ),
-        internal_flags: InternalFlags::OF_TAGS,
         ..command("tag|dump", 3, Flags::READONLY, Categories::KEYSPACE, Run::Keys(tag::dump))
     },
     Command {
@@ -54,7 +52,6 @@ pub(super) const ROWS: &[Command] = &[
             "Counts how many of the given tags a key has.",
             &[KEY, TAG],
         ),
-        internal_flags: InternalFlags::OF_TAGS,
         ..command("tag|has", -4, Flags::READONLY, Categories::KEYSPACE, Run::Keys(tag::has))
     },
     Command {
@@ -67,7 +64,6 @@ pub(super) const ROWS: &[Command] = &[
             "Removes tags from a key and returns how many were removed.",
             &[KEY, TAG],
         ),
-        internal_flags: InternalFlags::OF_TAGS,
         ..command("tag|remove", -4, Flags::WRITE, Categories::KEYSPACE, Run::Keys(tag::remove))
     },
     Command {

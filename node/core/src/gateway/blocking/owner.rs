@@ -31,8 +31,7 @@ pub(crate) fn moves_in_round(
     args: Args<'_>,
     database: u16,
 ) -> bool {
-    let is_local_move =
-        command.gateway == Gateway::SameSlot && view.has_rounds() && view.is_mine(view.slot_in(database, &args[1]));
+    let is_local_move = command.gateway == Gateway::SameSlot && view.is_mine(view.slot_in(database, &args[1]));
     is_local_move
         && (!route::is_all_mine(view, command, args, database) || node.needs_round(view, command, args, database))
 }

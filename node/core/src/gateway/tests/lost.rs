@@ -83,7 +83,7 @@ fn cluster_wide_commands_name_the_down_node() {
 
 #[test]
 fn forwarding_errors_state_whether_request_ran() {
-    let cluster = Cluster::without_rounds(3);
+    let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let [mine, there, other] = [0, 1, 2].map(|n| key_of(n, 3, 0));
     let down = "-CLUSTERDOWN Hash slot not served: ";
@@ -193,7 +193,7 @@ fn retry_waits_until_local_node_serves_slot() {
         (vec!["MGET", &theirs, &mine], "*2\r\n$-1\r\n$-1\r\n"),
     ];
     for (line, reply) in lines {
-        let cluster = Cluster::without_rounds(3);
+        let cluster = Cluster::new(3);
         let client = gateway(&cluster);
         let mut out = Vec::new();
         let mut fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &line);
@@ -323,7 +323,7 @@ fn failover_retries_only_idempotent_requests() {
 #[test]
 fn split_request_retries_only_moved_keys() {
     for to in [0, 2] {
-        let cluster = Cluster::without_rounds(3);
+        let cluster = Cluster::new(3);
         let mut client = gateway(&cluster);
         let keys: Vec<String> = (0..6).map(|n| key_of(n % 3, 3, n)).collect();
         let mut request = vec!["MSET"];
@@ -350,7 +350,7 @@ fn split_request_retries_only_moved_keys() {
 
 #[test]
 fn peer_request_runs_only_if_all_keys_are_local() {
-    let cluster = Cluster::without_rounds(2);
+    let cluster = Cluster::new(2);
     let node = &cluster.nodes[0];
     let [mine, other] = [0, 1].map(|n| key_of(n, 2, 0));
     let serve = |args: &[&str]| {
@@ -397,7 +397,7 @@ fn malformed_frame_does_not_affect_next_request() {
 
 #[test]
 fn malformed_peer_reply_returns_error() {
-    let cluster = Cluster::without_rounds(3);
+    let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
     let [mine, there] = [0, 1].map(|n| key_of(n, 3, 0));
     for args in [vec!["MGET", &mine, &there], vec!["DEL", &mine, &there], vec!["DBSIZE"], vec!["KEYS", "*"]] {

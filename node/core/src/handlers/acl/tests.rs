@@ -86,7 +86,7 @@ fn acl_replies_match_redis_format() {
              $8|channels|$0||"
         )
     );
-    assert_eq!(client.request("ACL GETUSER nobody"), "*-1|".replace("*", "$"));
+    assert_eq!(client.request("ACL GETUSER nobody"), "$-1|");
     assert_eq!(client.request("ACL USERS"), "*2|$7|default|$1|u|");
     for (line, reply) in [
         ("ACL SETUSER u foo", "-ERR Error in ACL SETUSER modifier 'foo': Syntax error|"),
@@ -115,21 +115,18 @@ fn dryrun_reports_denials() {
     set(&mut client, "u +@all -flushall ~a &c");
     for (line, reply) in [
         ("u GET a", "+OK|"),
-        ("u GET b", "$55|User u has no permissions to access the 'b' key|"),
-        ("u PUBLISH d x", "$55|User u has no permissions to access the 'd' channel|"),
+        ("u GET b", "$47|User u has no permissions to access the 'b' key|"),
+        ("u PUBLISH d x", "$51|User u has no permissions to access the 'd' channel|"),
         ("u FLUSHALL", "$55|User u has no permissions to run the 'flushall' command|"),
         ("v GET a", "-ERR User 'v' not found|"),
         ("u nosuch a", "-ERR Command 'nosuch' not found|"),
         ("u SET a", "-ERR wrong number of arguments for 'set' command|"),
         ("u MIGRATE host 1 a 0 5", "+OK|"),
-        ("u MIGRATE host 1 b 0 5", "$55|User u has no permissions to access the 'b' key|"),
+        ("u MIGRATE host 1 b 0 5", "$47|User u has no permissions to access the 'b' key|"),
         ("u MIGRATE host 1 \"\" 0 5 COPY AUTH2 KEYS b KEYS a", "+OK|"),
-        ("u MIGRATE host 1 \"\" 0 5 AUTH KEYS KEYS a b", "$55|User u has no permissions to access the 'b' key|"),
+        ("u MIGRATE host 1 \"\" 0 5 AUTH KEYS KEYS a b", "$47|User u has no permissions to access the 'b' key|"),
     ] {
-        let text = client.request(&format!("ACL DRYRUN {line}"));
-        let shown =
-            |reply: &str| reply.split_once('|').filter(|_| reply.starts_with('$')).map(|(_, text)| text.to_string());
-        assert_eq!(shown(&text).unwrap_or(text), shown(reply).unwrap_or(reply.into()), "{line}");
+        assert_eq!(client.request(&format!("ACL DRYRUN {line}")), reply, "{line}");
     }
 }
 

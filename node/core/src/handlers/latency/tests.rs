@@ -16,16 +16,14 @@ fn slow_requests_are_logged_newest_first() {
     let long = "x".repeat(200);
     client.call(&["SET", "k", &long]);
     let log = client.request("SLOWLOG GET 1");
-    let shown = format!("$3|SET|$1|k|$147|{}... (72 more bytes)|$17|192.0.2.1:40000|$2|me|", &long[..128]);
-    assert!(log.starts_with("*1|*6|:") && log.contains(&shown.replace("$17", "$15")), "{log}");
+    let shown = format!("$3|SET|$1|k|$147|{}... (72 more bytes)|$15|192.0.2.1:40000|$2|me|", &long[..128]);
+    assert!(log.starts_with("*1|*6|:") && log.contains(&shown), "{log}");
     assert_eq!(client.request("SLOWLOG LEN"), ":3|", "bounded");
     let many: Vec<String> = (0..40).map(|n| n.to_string()).collect();
     let request: Vec<&str> = std::iter::once("MGET").chain(many.iter().map(String::as_str)).collect();
     client.call(&request);
-    assert!(
-        client.request("SLOWLOG GET 1").contains("$2|29|$25|... (10 more arguments)|".replace("$25", "$23").as_str())
-            || client.request("SLOWLOG GET 2").contains("... (10 more arguments)")
-    );
+    let log = client.request("SLOWLOG GET 1");
+    assert!(log.contains("$2|29|$23|... (10 more arguments)|"), "{log}");
     client.run("CONFIG SET slowlog-log-slower-than -1");
     client.run("SLOWLOG RESET");
     client.run("GET k");

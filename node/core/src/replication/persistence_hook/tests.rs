@@ -8,7 +8,6 @@ use crate::replication::wire;
 use crate::tests::fixture::{self, member};
 use dcache_cluster::replication::{Body, Entry, Message, Position};
 use dcache_protocol::PartitionId;
-use dcache_protocol::level::LEVEL;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -29,7 +28,7 @@ impl PersistenceHook for DiscardCounter {
 fn receive(replica: &Node, previous: Position, entries: Vec<Entry>) {
     let body = Body::Append { previous, entries, commit: previous.seq, term_start: 0 };
     let mut frame = Vec::new();
-    wire::encode(PARTITION, &Message { from: member(0), generation: 2, term: 2, body }, LEVEL, None, &mut frame);
+    wire::encode(PARTITION, &Message { from: member(0), generation: 2, term: 2, body }, None, &mut frame);
     assert!(replica.receive_replication_frames(member(0), &[&frame]));
 }
 

@@ -128,7 +128,7 @@ fn flush_from_any_source_waits_for_scripts() {
 
 #[test]
 fn locally_retried_fragment_waits_for_scripts() {
-    let cluster = Cluster::without_rounds(3);
+    let cluster = Cluster::new(3);
     let node = Arc::clone(&cluster.nodes[0]);
     let (here, there) = (key_of(0, 3, 0), key_of(1, 3, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);

@@ -7,7 +7,6 @@ use crate::replication::commit_wait::HeldReplies;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, id, key_of, pass};
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::level::ROUNDS;
 use dcache_protocol::namespace::{Consistency, NamespaceSpec};
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,12 +108,7 @@ fn cross_node_reply_waits_only_for_own_commits() {
 
 #[test]
 fn transaction_waits_for_commits_of_all_commands() {
-    for level in [ROUNDS - 1, ROUNDS] {
-        flush_in_transaction_waits(Metadata { level, ..fixture::metadata(2) });
-    }
-}
-
-fn flush_in_transaction_waits(mut metadata: Metadata) {
+    let mut metadata = fixture::metadata(2);
     let mine = metadata.table.iter_mut().filter(|partition| partition.holder() == Some(id(0)));
     mine.for_each(|partition| *partition = fixture::copied(0, 1));
     let (node, metadata) = serving(metadata);

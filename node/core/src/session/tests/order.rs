@@ -25,7 +25,7 @@ fn in_progress(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, Strin
 
 #[test]
 fn requests_overlap_only_if_reordering_is_unobservable() {
-    let cluster = Cluster::without_rounds(3);
+    let cluster = Cluster::new(3);
     let (here, one, two) = (key_of(0, 3, 0), key_of(1, 3, 0), key_of(2, 3, 0));
     let one_more = key_of(1, 3, 1);
     let lines = |requests: &[&str]| -> Vec<String> {
@@ -91,7 +91,7 @@ fn requests_behind_a_refused_one_run_after_it() {
             "STORED|VA 1|1|STORED|VA 1|2|",
         ),
     ] {
-        let cluster = Cluster::without_rounds(2);
+        let cluster = Cluster::new(2);
         let mut client = cluster.client(0, listener_kind);
         let requests = requests.map(|request| request.replace('K', &key_of(1, 2, 0)));
         let (fanouts, _) = in_progress(&mut client, &requests);
