@@ -63,7 +63,7 @@ fn cli_modules_import_downwards() {
 
 #[test]
 fn core_modules_import_downwards() {
-    let order = "session gateway memcached script round blocking handlers transaction isolation route legacy \
+    let order = "session gateway memcached script round blocking handlers transaction isolation route \
         invalidation notifications replication node monitoring view clients access command commit intent sub_request time";
     let known = [
         // Rows of the command table name their handlers.

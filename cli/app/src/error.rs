@@ -246,6 +246,7 @@ impl From<StartError> for CliError {
         match error {
             StartError::Config(error) => error.into(),
             StartError::Refused(error) => CliError { exit: Exit::Auth, ..error.into() },
+            StartError::OlderPeer(error) => CliError { exit: Exit::Version, ..error.into() },
             failed => CliError::failed(failed.to_string()),
         }
     }

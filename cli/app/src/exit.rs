@@ -30,7 +30,7 @@ pub enum Exit {
     Declined = 11,
     /// The node is out of memory, or the value is too large.
     Limit = 12,
-    /// The client and server versions are incompatible.
+    /// The versions of the client and a node, or of two nodes, are incompatible.
     Version = 13,
     /// An internal error, such as a panic.
     Bug = 70,
@@ -117,7 +117,7 @@ impl Exit {
             Exit::Changes => "--exit-code with --dry-run or --plan: there are changes to make",
             Exit::Declined => "the user declined a confirmation prompt",
             Exit::Limit => "out of memory, or the value is too large for the node",
-            Exit::Version => "the client and node versions are incompatible",
+            Exit::Version => "the versions of the client and a node, or of two nodes, are incompatible",
             Exit::Bug => "a bug in dcache; the message gives the path of a crash report",
             Exit::Interrupted => "interrupted by SIGINT (Ctrl-C), as reported by the shell",
             Exit::ClosedPipe => "the output pipe was closed; no error is printed",

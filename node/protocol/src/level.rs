@@ -6,12 +6,17 @@
 //!
 //! Consecutive releases can therefore run side by side, and a node can be downgraded as long as some node still runs
 //! the older release. A node whose level is below the cluster's is rejected with an explanation.
+//!
+//! No running node is below [`LEVEL_OLDEST`], so messages between nodes depend only on the levels above it. The
+//! cluster's level can still be lower: a cluster that starts from old data directories keeps its level until every
+//! member has registered again. The lower constants decide how its log replays and which commands its metadata accepts.
+//! Level numbers are stored on disk, and must never change.
 
 /// The highest protocol level that this build supports.
 pub const LEVEL: u16 = 10;
 
-/// The first level at which values may be collections, which have their own replication format.
-pub const COLLECTIONS: u16 = 2;
+/// The lowest protocol level of a node that may run beside this build: that of the previous release, 0.2.0.
+pub const LEVEL_OLDEST: u16 = 9;
 
 /// The first level at which a namespace can be pinned.
 pub const PLACEMENT: u16 = 2;
@@ -19,22 +24,7 @@ pub const PLACEMENT: u16 = 2;
 /// The first level that supports function libraries.
 pub const FUNCTIONS: u16 = 2;
 
-/// The first level at which peer connections that carry client data name their intended recipient.
-pub const ADDRESSED: u16 = 3;
-
-/// The first level at which a returning node can request failback of its partitions.
-pub const FAILBACK: u16 = 3;
-
-/// The first level at which a forwarded request can require a minimum metadata epoch.
-pub const EPOCHS: u16 = 3;
-
-/// The first level at which a partial update of a string is replicated as only the changed range.
-pub const SPLICES: u16 = 3;
-
-/// The first level at which a replica's acknowledgements include its configuration version.
-pub const ACKS_CONFIG_VERSION: u16 = 3;
-
-/// The first level that supports users. Forwarded scripts carry their user from this level on.
+/// The first level that supports users.
 pub const USERS: u16 = 3;
 
 /// The first level at which peer connections can be encrypted.
@@ -46,12 +36,6 @@ pub const TAGS: u16 = 3;
 /// The first level at which a namespace can have a stale-while-revalidate window.
 pub const GRACE: u16 = 3;
 
-/// The first level at which nodes can query each other's key usage statistics and logs.
-pub const USAGE: u16 = 3;
-
-/// The first level at which a reply to a forwarded request can include its processing times.
-pub const SERVED_TIMES: u16 = 3;
-
 /// The first level at which keys can be persisted and partitions recovered from disk.
 pub const PERSIST: u16 = 3;
 
@@ -61,20 +45,8 @@ pub const SETTINGS: u16 = 3;
 /// The first level that supports rolling restarts.
 pub const RESTARTS: u16 = 3;
 
-/// The first level at which nodes serve `INFO` for each other's clients.
-pub const CLUSTER_WIDE_INFO: u16 = 3;
-
 /// The first level that supports snapshots.
 pub const SNAPSHOTS: u16 = 3;
-
-/// The first level at which a replica loaded from disk is compared with its primary instead of being copied in full.
-pub const COMPARES: u16 = 3;
-
-/// The first level at which a forwarded request can identify the writing client, for `NOLOOP`.
-pub const WRITERS: u16 = 3;
-
-/// The first level at which a request ID says whether the request follows an unanswered one from the same client.
-pub const ORDERED_RETRIES: u16 = 5;
 
 /// The first level at which the failure timeout may differ from the default.
 pub const FAILURE_TIMEOUT: u16 = 4;
@@ -83,7 +55,7 @@ pub const FAILURE_TIMEOUT: u16 = 4;
 /// which a partition can be recovered from disk after its last in-sync node was replaced or removed.
 pub const RECORDED_FLUSHES: u16 = 5;
 
-/// The first level at which the metadata tracks the invalidation clock, and invalidated keys have records.
+/// The first level at which the metadata tracks the invalidation clock.
 pub const INVALIDATION_CLOCK: u16 = 5;
 
 /// The first level at which nodes can record incidents, such as lost keys, as cluster events.
@@ -98,18 +70,8 @@ pub const LAST_SNAPSHOT: u16 = 5;
 /// The first level at which a partition's configuration lists the members that have just left its in-sync set.
 pub const DEPARTURES: u16 = 5;
 
-/// The first level at which requests run as rounds across nodes, and partitions log undo data.
-pub const ROUNDS: u16 = 6;
-
-/// The first level at which nodes serve `CLIENT LIST` and `CLIENT KILL` for each other's clients.
-pub const CLUSTER_WIDE_CLIENTS: u16 = 6;
-
 /// The first level at which a prefix or database 0 can be pinned.
 pub const PINNED_PREFIXES: u16 = 6;
-
-/// The first level that supports `MSETEX`, `DELEX`, `DIGEST`, `INCREX`, `XACKDEL`, `XDELEX`, the related options of
-/// older commands, and requests with more than 2^20 arguments.
-pub const REDIS_8_COMMANDS: u16 = 7;
 
 /// The first level at which a namespace can restrict eviction to keys with a TTL.
 pub const EVICTION_SCOPE: u16 = 7;
@@ -120,13 +82,10 @@ pub const LAYOUT_CHANGES: u16 = 8;
 /// The first level that supports `dcache apply`.
 pub const APPLY: u16 = 8;
 
-/// The first level at which a node reports its recent metrics.
-pub const HISTORY: u16 = 8;
-
-/// The first level at which a namespace can be compressed, and nodes predict the effect.
+/// The first level at which a namespace can be compressed.
 pub const COMPRESSION: u16 = 9;
 
-/// The first level at which a replica serves reads that another node of its zone forwards.
+/// The first level at which a namespace can be read from a replica in the client's zone.
 pub const ZONE_READS: u16 = 9;
 
 /// The first level at which a full node asks primaries to reject the writes that it would have to replicate.
@@ -137,9 +96,6 @@ pub const BUSY_NOTICES: u16 = 10;
 
 /// The first level at which `CLIENT NO-TOUCH` applies to forwarded requests.
 pub const FORWARDED_NO_TOUCH: u16 = 10;
-
-/// The lowest protocol level that this build supports.
-pub const LEVEL_OLDEST: u16 = 1;
 
 /// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {

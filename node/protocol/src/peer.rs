@@ -122,7 +122,10 @@ pub enum HelloError {
     #[error("not a dcache peer: invalid magic bytes")]
     Magic,
     /// The peer's wire version is too old.
-    #[error("peer uses wire version {0}, but this node supports {WIRE_OLDEST} to {WIRE_VERSION}")]
+    #[error(
+        "the peer runs an older release with protocol level {0}, but this node needs at least {WIRE_OLDEST}; start \
+         that node with the same release as this one, or remove it from the cluster"
+    )]
     Version(u8),
     /// The link kind is unknown.
     #[error("unknown link kind {0}")]
@@ -174,16 +177,14 @@ pub struct DataHeader {
     /// The client's RESP version: 2 or 3.
     pub resp: u8,
     /// The number of the user whose permissions restrict a script or a database-wide request, or 0 for no restriction.
-    /// Sent from level [`crate::level::USERS`] on.
     pub user: u64,
-    /// The minimum metadata epoch that the receiver must have applied to run the request, or 0 for any. Sent from level
-    /// [`crate::level::EPOCHS`] on.
+    /// The minimum metadata epoch that the receiver must have applied to run the request, or 0 for any.
     pub epoch: u64,
     /// A hash of the client's address, used to match its writes to its earlier misses. 0 unless a namespace has a fill
     /// guard or a source lag window.
     pub host: u64,
     /// An ID that lets a client that tracks keys with `NOLOOP` recognise its own writes in change notifications. 0 for
-    /// other clients and below level [`crate::level::WRITERS`].
+    /// other clients.
     pub writer: u64,
     /// Whether the client has set `CLIENT NO-TOUCH`. Sent from level [`crate::level::FORWARDED_NO_TOUCH`] on.
     pub no_touch: bool,
@@ -355,17 +356,6 @@ impl PeerCommand {
         }
     }
 
-    /// Returns the first protocol level that supports the command.
-    pub const fn since(self) -> u16 {
-        match self {
-            PeerCommand::ReplicaAcks | PeerCommand::Exec | PeerCommand::Memcached => 1,
-            PeerCommand::PubSub | PeerCommand::Watch => 1,
-            PeerCommand::Acts | PeerCommand::Block | PeerCommand::Script => 2,
-            PeerCommand::Invalidate | PeerCommand::ListInvalidations | PeerCommand::InvalidateVia => 3,
-            PeerCommand::ReplicaRead => crate::level::ZONE_READS,
-        }
-    }
-
     /// Returns the peer command named `word`, or `None` if `word` is not one.
     #[inline]
     pub fn of(word: &[u8]) -> Option<PeerCommand> {
@@ -413,8 +403,7 @@ impl ServedTimes {
     }
 }
 
-/// The status byte of a data reply in which [`ServedTimes`] follow the RESP reply. Used for slow requests from level
-/// [`crate::level::SERVED_TIMES`] on.
+/// The status byte of a data reply in which [`ServedTimes`] follow the RESP reply. Used for slow requests.
 const REPLIED_WITH_TIMES: u8 = 2;
 
 /// The size of the ID and status that precede the RESP reply in a data reply.
@@ -491,9 +480,10 @@ mod tests {
         }
         let plain = Hello { kind: LinkKind::Control, is_addressed: false };
         assert_eq!(Hello::decode(*b"GET / HT"), Err(HelloError::Magic));
-        assert_eq!(Hello::decode(*b"DCPEER\x00\x01"), Err(HelloError::Version(0)), "too old");
-        assert_eq!(Hello::decode(*b"DCPEER\x09\x01"), Ok(plain), "newer versions are accepted");
-        assert_eq!(Hello::decode(*b"DCPEER\x01\x09"), Err(HelloError::Kind(9)));
+        assert_eq!(Hello::decode(*b"DCPEER\x08\x01"), Err(HelloError::Version(8)), "too old");
+        assert_eq!(Hello::decode(*b"DCPEER\x09\x01"), Ok(plain), "the previous release is accepted");
+        assert_eq!(Hello::decode(*b"DCPEER\xff\x01"), Ok(plain), "newer versions are accepted");
+        assert_eq!(Hello::decode(*b"DCPEER\x09\x09"), Err(HelloError::Kind(9)));
     }
 
     #[test]
@@ -510,16 +500,14 @@ mod tests {
 
     #[test]
     fn peer_command_names_match_earlier_releases() {
-        let of_level = |level: u16| {
-            let words = PeerCommand::ALL.into_iter().filter(|command| command.since() == level);
-            words.map(|command| String::from_utf8_lossy(command.word()).into_owned()).collect::<Vec<_>>().join(" ")
-        };
-        assert_eq!(of_level(1), "dcache.copies dcache.exec dcache.memcached dcache.talk dcache.watch");
-        assert_eq!(of_level(2), "dcache.acts dcache.block dcache.script");
-        assert_eq!(of_level(3), "dcache.mark dcache.marks dcache.markvia");
-        assert_eq!(of_level(9), "dcache.read");
+        let names = PeerCommand::ALL.map(|command| String::from_utf8_lossy(command.word()));
+        assert_eq!(
+            names.join(" "),
+            "dcache.acts dcache.block dcache.copies dcache.exec dcache.mark dcache.marks dcache.markvia \
+             dcache.memcached dcache.script dcache.talk dcache.watch dcache.read"
+        );
+
         for command in PeerCommand::ALL {
-            assert!(command.since() <= crate::LEVEL);
             assert_eq!(PeerCommand::of(command.word()), Some(command));
         }
         for word in ["get", "exec", "dcache.", "dcache.ex", "DCACHE.EXEC", "dcache.execute"] {

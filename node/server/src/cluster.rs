@@ -20,6 +20,7 @@ pub mod heartbeat;
 mod join_failures;
 pub mod listener;
 pub mod node_file;
+pub mod older_releases;
 pub mod operations;
 pub mod proposer;
 pub mod query;
@@ -36,6 +37,7 @@ use dcache_cluster::control::ControlInput;
 use dcache_cluster::heartbeat::AddressHints;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_core::PartitionStats;
+use dcache_node_io::error::ConfigError;
 use dcache_node_io::state::Shared;
 use dcache_node_io::sys::process;
 use dcache_node_io::sys::tasks;
@@ -114,6 +116,8 @@ pub(crate) enum ShutdownReason {
     Restart,
     /// The cluster's protocol level is higher than this build supports, so the metadata may be unreadable.
     Outdated { level: u16 },
+    /// The node has not registered, and a peer runs a release that it cannot run beside.
+    OlderPeer(ConfigError),
 }
 
 /// This node's view of the metadata log's leadership.

@@ -52,6 +52,9 @@ pub enum StartError {
     /// The cluster rejected this node's request to join.
     #[error(transparent)]
     Refused(ConfigError),
+    /// A peer runs an older release that this one cannot run beside.
+    #[error(transparent)]
+    OlderPeer(ConfigError),
     /// The node failed for any other reason.
     #[error("the node failed: {0:#}")]
     Failed(anyhow::Error),

@@ -107,6 +107,7 @@ pub async fn wait_and_stop(
         Some(ShutdownReason::Outdated { .. }) => {
             tracing::error!(clients, "this build is too old for its cluster: stopping")
         }
+        Some(ShutdownReason::OlderPeer(error)) => tracing::error!(clients, "{error}: stopping"),
         None | Some(ShutdownReason::Restart) => {
             tracing::info!(clients, "stopping (SIGTERM or Ctrl-C again to force)");
             tokio::select! {

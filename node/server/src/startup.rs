@@ -27,12 +27,13 @@ mod banner;
 mod listeners;
 mod redis;
 
+use crate::cluster::older_releases::ReleaseCheck;
 use crate::cluster::operations::snapshots;
 use crate::cluster::warnings::ConfigWarnings;
 use crate::cluster::{Cluster, ShutdownReason, node_file, self_report};
 use crate::cluster::{certificates, control_loop, enroll, heartbeat, listener, operations, proposer, rpc};
 use crate::config::Config;
-use crate::config::data_dir::Identity;
+use crate::config::data_dir::{Identity, IdentityFile};
 use crate::http::{self, otlp};
 use crate::shutdown::{StopSignals, wait_and_stop};
 use crate::{ExitAction, StartError, UNSAVED_KEYS, sentinel};
@@ -65,7 +66,7 @@ use dcache_node_io::telemetry::audit;
 use dcache_node_io::telemetry::audit::Audit;
 use dcache_node_io::{persist, telemetry};
 use dcache_protocol::peer::LinkKind;
-use dcache_protocol::{LEVEL, NodeId, NodeRecord, VERSION};
+use dcache_protocol::{LEVEL, LEVEL_OLDEST, NodeId, NodeRecord, VERSION};
 use listeners::{Listeners, OwnedFile};
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
@@ -108,8 +109,12 @@ pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
     process::keep_files_private();
     telemetry::start(config.log, log_file.transpose()?, config.redis.log_filter());
 
+    // This comes before the ports are bound, or nodes that start together would wait for each other's responses.
+    check_peer_releases(&config)?;
     let listeners = Listeners::bind(&config)?;
+    let newcomer = newcomer(&config)?;
 
+    // The data directory is unchanged up to here.
     if !config.join.is_empty()
         && let Some(retired) = Identity::retire(&config.data_dir)?
     {
@@ -118,7 +123,6 @@ pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
             retired.display()
         );
     }
-    let newcomer = newcomer(&config)?;
     let mut identity = Identity::open(&config.data_dir, newcomer.as_ref().map(|(node, _)| *node))?;
     identity.begin_with(config.password.as_deref())?;
     let links = LinkTls::open(&identity.dir, identity.state.id)?;
@@ -139,20 +143,45 @@ pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
         tracing::warn!("cannot remove the temporary data directory: {error}");
     }
     telemetry::finish();
-    served.map_err(StartError::Failed)
+    served.map_err(|error| error.downcast::<StartError>().unwrap_or_else(StartError::Failed))
+}
+
+/// Fails if a running peer has a release that this one cannot run beside. Writes nothing to disk.
+fn check_peer_releases(config: &Config) -> Result<(), StartError> {
+    // If the file is unusable, opening the directory reports the reason.
+    let Ok(state) = stored_identity(config) else { return Ok(()) };
+
+    match state.filter(|state| state.cluster.is_some()) {
+        Some(member) if member.level >= LEVEL_OLDEST => Ok(()),
+        Some(member) => ReleaseCheck::for_member(&config.data_dir, &member, &config.join)?.run_blocking(),
+        // The peers respond only after the node has enrolled, so `newcomer` checks them.
+        None if config.token_file.is_some() => Ok(()),
+        None => ReleaseCheck::for_joining(&config.join).run_blocking(),
+    }
+}
+
+/// Reads `node.json`. Returns `None` for a new node, including one that replaces a removed node in its directory.
+fn stored_identity(config: &Config) -> Result<Option<IdentityFile>, ConfigError> {
+    if !config.join.is_empty() && Identity::is_removed(&config.data_dir) {
+        return Ok(None);
+    }
+    Identity::peek(&config.data_dir)
 }
 
 /// Enrolls this node if it has a join token and is not in a cluster yet. Returns the node id and the enrollment data.
 /// Writes nothing to disk.
 fn newcomer(config: &Config) -> Result<Option<(NodeId, Enrollment)>, StartError> {
     let Some(path) = &config.token_file else { return Ok(None) };
-    let node = match Identity::peek(&config.data_dir)? {
+    let node = match stored_identity(config)? {
         Some(state) if state.cluster.is_some() => return Ok(None),
         Some(state) => state.id,
         None => NodeId(process::random_u64().map_err(|error| StartError::Failed(error.into()))?),
     };
+
     let token = JoinSecret::from_file(path.clone())?;
     let enrollment = enroll::enroll(&config.join, &token, node).map_err(StartError::Refused)?;
+
+    ReleaseCheck::for_enrolled(node, &enrollment).map_err(StartError::Failed)?.run_blocking()?;
     Ok(Some((node, enrollment)))
 }
 
@@ -317,6 +346,10 @@ fn serve(
         );
     }
 
+    if let Some(ShutdownReason::OlderPeer(error)) = &shutdown_reason {
+        return Err(StartError::OlderPeer(error.clone()).into());
+    }
+
     // A node that is started with `--join` after its removal is meant to join again, which takes a new identity.
     let rejoins = shutdown_reason == Some(ShutdownReason::Removed)
         && !config.join.is_empty()
@@ -453,6 +486,8 @@ async fn control_thread(
         // Without the log, the node's partition table could be arbitrarily stale, so it must not serve.
         tracing::error!("{}; this node will not serve requests until that is fixed", error.message);
     }
+
+    threads::spawn_task("the release check", cluster.clone().watch_for_older_releases(join.clone()));
     if !join.is_empty() {
         let cluster = cluster.clone();
         threads::spawn_task("the cluster discovery task", async move { cluster.find_cluster(join).await });

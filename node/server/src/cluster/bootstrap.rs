@@ -6,7 +6,7 @@
 //! happens before any node is changed.
 
 use crate::cluster::join_failures::JoinFailures;
-use crate::cluster::rpc::{Call, PeerIdentity, Response};
+use crate::cluster::rpc::{Call, CallError, PeerIdentity, Response};
 use crate::cluster::{Cluster, internal, unavailable};
 use crate::config::data_dir::KnownMembership;
 use dcache_cluster::control::ControlInput;
@@ -18,11 +18,10 @@ use dcache_node_io::data::dial;
 use dcache_node_io::sys::process::random_u64;
 use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, InitRequest, InitResult, InitShare};
-use dcache_protocol::level::FAILURE_TIMEOUT;
 use dcache_protocol::namespace::{ClusterShape, REPLICAS_MAX, is_name};
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::sort::ColdCollect;
-use dcache_protocol::{Addresses, FailureTimeout, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
+use dcache_protocol::{Addresses, FailureTimeout, LEVEL, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -97,7 +96,17 @@ impl Cluster {
     /// Identifies all nodes concurrently and checks that each can join. Returns their identities in `spec` order.
     async fn identify_all(&self, spec: &ClusterSpec, drop_keys: bool) -> Result<Vec<PeerIdentity>, ApiError> {
         let calls = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
-        let silent: Vec<String> = calls.iter().filter_map(|response| response.as_ref().err().cloned()).collect();
+
+        let mut nodes = Vec::new();
+        let mut silent = Vec::new();
+        for call in calls {
+            match call {
+                Ok(node) => nodes.push(node),
+                Err(error @ CallError::TooOld { .. }) => return Err(error.to_api()),
+                Err(error) => silent.push(error.to_string()),
+            }
+        }
+
         if !silent.is_empty() {
             return Err(ApiError {
                 code: ErrorCode::Unavailable,
@@ -109,16 +118,14 @@ impl Cluster {
             });
         }
 
-        let nodes: Vec<PeerIdentity> = calls.into_iter().flatten().collect();
         check_nodes(spec, &nodes, self.shared.id, drop_keys)?;
         Ok(nodes)
     }
 
-    async fn identify_at(&self, address: &str, timeout: FailureTimeout) -> Result<PeerIdentity, String> {
-        match self.peers.call(address, &Call::Identify, timeout.handshake()).await {
-            Ok(Response::Identity(identity)) => Ok(identity),
-            Ok(_) => Err(format!("{address} did not identify itself")),
-            Err(error) => Err(error.to_string()),
+    async fn identify_at(&self, address: &str, timeout: FailureTimeout) -> Result<PeerIdentity, CallError> {
+        match self.peers.call(address, &Call::Identify, timeout.handshake()).await? {
+            Response::Identity(identity) => Ok(identity),
+            _ => Err(CallError::Unreachable { address: address.into(), why: "it did not identify itself".into() }),
         }
     }
 
@@ -200,10 +207,6 @@ impl Cluster {
         {
             let mut identity = self.identity.lock();
             identity.state.cluster = Some(membership);
-            if !failure_timeout.is_default() {
-                // An older build would ignore the value and assume a shorter lease. The level stops it from starting.
-                identity.state.level = identity.state.level.max(FAILURE_TIMEOUT);
-            }
             identity.state.known = known.clone();
         }
         self.save_identity().await?;
@@ -316,7 +319,7 @@ impl Cluster {
 
     async fn try_join(self: &Arc<Cluster>, address: &str) -> Result<Contact, String> {
         let timeout = self.shared.failure_timeout();
-        let identity = self.identify_at(address, timeout).await?;
+        let identity = self.identify_at(address, timeout).await.map_err(|error| error.to_string())?;
         if identity.node.id == self.shared.id {
             return Ok(Contact::Myself);
         }
@@ -342,6 +345,11 @@ impl Cluster {
                 "{} at {address} is not in a cluster yet; run: dcache cluster init",
                 identity.node.name
             ));
+        }
+
+        // The cluster may have been unreachable when this node started.
+        if identity.node.level < LEVEL {
+            self.stop_beside_older_release(vec![address.to_owned()]).await.map_err(|error| error.message)?;
         }
 
         let node = self.me.read().clone();
@@ -552,13 +560,6 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
             return Err(error);
         }
 
-        if !spec.failure_timeout.is_default() && node.node.level < FAILURE_TIMEOUT {
-            return Err(conflict(format!(
-                "failure-timeout requires protocol level {FAILURE_TIMEOUT}, but {name} runs {} at level \
-                     {}. Upgrade that node first",
-                node.node.version, node.node.level
-            )));
-        }
         if node.node.version != VERSION {
             return Err(conflict(format!("{name} runs version {}, but this node runs {VERSION}", node.node.version)));
         }

@@ -13,7 +13,7 @@ use dcache_node_io::sys::tasks::join_all;
 use dcache_node_raft::MetadataLog;
 use dcache_protocol::NodeState;
 use dcache_protocol::control::{ApiError, ErrorCode};
-use dcache_protocol::level::{PERSIST, RECORDED_FLUSHES};
+use dcache_protocol::level::PERSIST;
 use dcache_protocol::sort::ColdCollect;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,9 +60,7 @@ impl Cluster {
         if node.id == self.shared.id {
             return self.discard_own_files().await;
         }
-        if node.level < RECORDED_FLUSHES {
-            return Err(unavailable(format!("{name} runs a release that cannot discard files; upgrade it first")));
-        }
+
         match self.call(node.id, &Call::DiscardFiles, self.shared.failure_timeout().proposal()).await {
             Ok(Response::FilesDiscarded) => Ok(()),
             Ok(Response::Failed(error)) => Err(error),

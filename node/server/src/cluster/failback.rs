@@ -12,7 +12,6 @@ use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
 use dcache_node_io::sys::tasks::join_all;
 use dcache_node_io::sys::timers;
-use dcache_protocol::level::FAILBACK;
 use dcache_protocol::{NodeId, NodeRecord, NodeState, PartitionId, Share};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -106,7 +105,6 @@ fn may_fail_back(metadata: &Metadata, node: &NodeRecord) -> bool {
         && !node.is_stopping
         && node.share == Share::Full
         && metadata.is_failback_enabled()
-        && metadata.level >= FAILBACK
 }
 
 /// Returns the partitions that are ready to fail back to `of`: it is their preferred primary and in sync, but does not

@@ -25,8 +25,9 @@ use dcache_node_io::state::protected_mode::is_remote;
 use dcache_node_io::sys::tasks;
 use dcache_node_io::sys::{sockets, threads};
 use dcache_protocol::control::{ApiError, ErrorCode};
-use dcache_protocol::peer::{Addressee, Hello, LinkKind, WELCOME};
+use dcache_protocol::peer::{Addressee, Hello, HelloError, LinkKind, WELCOME};
 use dcache_protocol::tls::TlsMode;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -79,6 +80,8 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
 
     let stop = cluster.shared.stop.clone();
     let mut refusals = sockets::Refusals::of("the peer port");
+    // An older node retries several times a second, so its rejections are logged at a limited rate.
+    let old_peers = Arc::new(Mutex::new(sockets::Refusals::of("the peer port")));
     let mut arriving = Unidentified::default();
     loop {
         match listener.accept().await {
@@ -87,6 +90,7 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
                 let pool = pool.clone();
                 let stop = stop.clone();
                 let handshakes = handshakes.clone();
+                let old_peers = Arc::clone(&old_peers);
                 let lost_place = arriving.take_place(pool.room());
                 tasks::spawn(async move {
                     let greeted = tokio::select! {
@@ -97,8 +101,13 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
                         Ok(greeted) => serve(greeted, cluster, pool, stop).await,
                         Err(error) => Err(error),
                     };
-                    if let Err(error) = served {
-                        tracing::debug!(peer = %remote, "peer connection failed: {error}");
+
+                    match served {
+                        Ok(()) => {}
+                        Err(error) if is_from_older_release(&error) => {
+                            old_peers.lock().note(&io::Error::other(format!("{}: {error}", remote.ip())));
+                        }
+                        Err(error) => tracing::debug!(peer = %remote, "peer connection failed: {error}"),
                     }
                 });
             }
@@ -108,6 +117,12 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
             }
         }
     }
+}
+
+/// Returns `true` if a connection failed because its [`Hello`] has an unsupported wire version.
+fn is_from_older_release(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<HelloError>());
+    matches!(cause, Some(HelloError::Version(_)))
 }
 
 /// Connections that have not identified themselves yet, oldest first. Dropping an entry closes its connection.

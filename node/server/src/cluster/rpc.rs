@@ -18,7 +18,7 @@ use dcache_node_io::state::Shared;
 use dcache_node_io::sys::tasks;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::{Hello, LinkKind};
-use dcache_protocol::{NodeId, NodeRecord};
+use dcache_protocol::{LEVEL_OLDEST, NodeId, NodeRecord, VERSION};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
@@ -41,16 +41,30 @@ pub enum CallError {
     Refused { address: String, why: String },
     #[error("{address} now belongs to a different node, {name}")]
     WrongNode { address: String, name: String },
+    #[error("{name} at {address} runs {version}, which is too old to share a cluster with {VERSION}")]
+    TooOld { address: String, name: String, version: String },
 }
+
+/// Instructions for an operator whose nodes run releases that cannot share a cluster.
+pub const UPGRADE_HINTS: [&str; 2] = [
+    "upgrade every node to 0.2.0 first, or stop all nodes and start them all with this release",
+    "remove members that will not return, because they hold back the upgrade: dcache cluster forget NODE",
+];
 
 impl CallError {
     pub fn to_api(&self) -> ApiError {
         let code = match self {
             CallError::TimedOut { .. } => ErrorCode::Timeout,
             CallError::Refused { .. } => ErrorCode::Forbidden,
+            CallError::TooOld { .. } => ErrorCode::Conflict,
             _ => ErrorCode::Unavailable,
         };
-        ApiError { code, message: self.to_string(), why: None, hints: Vec::new() }
+        let hints = match self {
+            CallError::TooOld { .. } => UPGRADE_HINTS.map(String::from).into(),
+            _ => Vec::new(),
+        };
+
+        ApiError { code, message: self.to_string(), why: None, hints }
     }
 }
 
@@ -182,18 +196,19 @@ async fn carry(
     let (mut stream, opened) = dial::reach(shared, None, address).await?;
     stream.write_all(&Hello { kind, is_addressed: false }.encode()).await?;
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let there =
-        match tokio::time::timeout(shared.failure_timeout().handshake(), identify(&mut reader, &mut writer)).await?? {
-            Ok(there) => there,
-            Err(why) => {
-                outgoing.close();
-                while let Some(OutgoingCall { responder, .. }) = outgoing.recv().await {
-                    // The caller may have timed out already.
-                    let _ = responder.send(Err(CallError::Refused { address: address.into(), why: why.clone() }));
-                }
-                return Err(io::Error::other(why));
+
+    let identified = identify(address, &mut reader, &mut writer);
+    let there = match tokio::time::timeout(shared.failure_timeout().handshake(), identified).await?? {
+        Ok(there) => there,
+        Err(error) => {
+            outgoing.close();
+            while let Some(OutgoingCall { responder, .. }) = outgoing.recv().await {
+                // The caller may have timed out already.
+                let _ = responder.send(Err(error.clone()));
             }
-        };
+            return Err(io::Error::other(error));
+        }
+    };
 
     let pending: PendingCalls = Arc::new(Mutex::new(Some(HashMap::new())));
     let reading = read_responses(reader, pending.clone());
@@ -251,16 +266,23 @@ async fn next_call(outgoing: &mut mpsc::Receiver<OutgoingCall>, opened: &OpenLin
     outgoing.recv().await
 }
 
-/// Asks the peer to identify itself. Returns its record, or its reason for rejecting this node.
+/// Asks the peer at `address` to identify itself. Returns its record, or the reason why it cannot be called.
 async fn identify(
+    address: &str,
     reader: &mut ReadHalf<Stream>,
     writer: &mut WriteHalf<Stream>,
-) -> io::Result<Result<NodeRecord, String>> {
+) -> io::Result<Result<NodeRecord, CallError>> {
     write_frame(writer, IDENTIFY_ID, &serde_json::to_vec(&Call::Identify)?).await?;
     let (_, body) = read_frame(reader, CONTROL_FRAME_BYTES_MAX).await?;
+
+    let address = address.to_owned();
     match serde_json::from_slice(&body)? {
+        // An old build accepts this node's handshake, and would otherwise vote for it and register it.
+        Response::Identity(PeerIdentity { node, .. }) if node.level < LEVEL_OLDEST => {
+            Ok(Err(CallError::TooOld { address, name: node.name, version: node.version }))
+        }
         Response::Identity(identity) => Ok(Ok(identity.node)),
-        Response::Failed(error) => Ok(Err(error.message)),
+        Response::Failed(error) => Ok(Err(CallError::Refused { address, why: error.message })),
         _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the peer did not identify itself")),
     }
 }

@@ -10,7 +10,9 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::level::level_first;
 use dcache_protocol::user::DEFAULT_USER;
-use dcache_protocol::{Addresses, Epoch, FailureTimeout, Incarnation, LEVEL, NodeId, NodeRecord, VERSION};
+use dcache_protocol::{
+    Addresses, Epoch, FailureTimeout, Incarnation, LEVEL, LEVEL_OLDEST, NodeId, NodeRecord, VERSION,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions, TryLockError};
@@ -55,8 +57,8 @@ pub struct IdentityFile {
     /// Whether the node was removed from its cluster. If so, its id can never be used again.
     #[serde(default)]
     pub is_removed: bool,
-    /// The highest protocol level that this node has seen in its cluster. An older build may be unable to read the
-    /// metadata committed at that level.
+    /// The protocol level that a build needs to open the directory: the highest that this node has seen in its cluster,
+    /// and at least [`LEVEL_OLDEST`] once this build has opened it.
     #[serde(default = "level_first")]
     pub level: u16,
     /// Incarnation of the last process that opened the directory.
@@ -177,7 +179,11 @@ impl Identity {
 
         let incarnation = Incarnation(random_u64().map_err(|e| failed("generate an incarnation id for", e))?);
         let before = state.incarnation;
-        let state = IdentityFile { incarnation: Some(incarnation), ..state };
+
+        // Keys are persisted in the formats of `LEVEL_OLDEST` even while the cluster's level is lower.
+        let level = state.level.max(LEVEL_OLDEST);
+        let state = IdentityFile { level, incarnation: Some(incarnation), ..state };
+
         let identity = Identity { dir: dir.to_path_buf(), incarnation, before, state, _lock: lock };
         identity.save().map_err(|e| failed("write node.json in", e))?;
         Ok(identity)
@@ -351,6 +357,21 @@ mod tests {
         let second = Identity::open(dir.path(), None).expect("second start");
         assert_eq!(second.state.id, id);
         assert_ne!(second.incarnation, incarnation);
+    }
+
+    #[test]
+    fn opening_raises_the_level_to_the_oldest_supported() {
+        let dir = tempfile::tempdir().expect("temporary directory");
+
+        for (stored, expected) in [(3, LEVEL_OLDEST), (LEVEL_OLDEST, LEVEL_OLDEST), (LEVEL, LEVEL)] {
+            let text = format!(r#"{{"format": 1, "id": "0000000000000001", "level": {stored}}}"#);
+            fs::write(dir.path().join("node.json"), text).expect("written");
+
+            drop(Identity::open(dir.path(), None).expect("opened"));
+
+            let state = Identity::peek(dir.path()).expect("readable").expect("saved");
+            assert_eq!(state.level, expected);
+        }
     }
 
     #[test]

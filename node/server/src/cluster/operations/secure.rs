@@ -29,8 +29,7 @@ use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_node_io::net::tls::authority::{ClusterKey, fingerprint, make_root};
 use dcache_node_io::net::tls::handover::seal_for;
 use dcache_node_io::sys::tasks::join_all;
-use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
-use dcache_protocol::level::SECURE_LINKS;
+use dcache_protocol::control::{ApiError, NodeReport};
 use dcache_protocol::operation::{Balance, Operation, OperationKind, OperationState, Plan, PlanRequest};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkStats, NEW_ROOT, TlsMode};
@@ -43,17 +42,6 @@ impl Cluster {
     pub(crate) fn plan_secure(&self, metadata: &Metadata, request: &PlanRequest) -> Result<Plan, ApiError> {
         if request.to.as_ref().is_some_and(|to| to != NEW_ROOT || metadata.links() != TlsMode::Required) {
             return Err(not_encrypted());
-        }
-
-        let old = |node: &&NodeRecord| node.level < SECURE_LINKS;
-        let old: Vec<String> = metadata.nodes.values().filter(old).map(version_label).collect();
-        if !old.is_empty() {
-            return Err(ApiError {
-                code: ErrorCode::Conflict,
-                message: format!("some nodes do not support encrypted peer connections: {}", old.join(", ")),
-                why: None,
-                hints: vec!["upgrade them first: dcache cluster upgrade start --to VERSION".into()],
-            });
         }
 
         let is_done = metadata.links() == TlsMode::Required && request.to.is_none();
@@ -79,10 +67,6 @@ impl Cluster {
             warnings,
         })
     }
-}
-
-fn version_label(node: &NodeRecord) -> String {
-    format!("{} runs {}", node.name, node.version)
 }
 
 /// Returns the completed and total number of stages of a `Secure` operation, or `None` for any other kind.

@@ -13,7 +13,6 @@ use dcache_cluster::metadata::Start;
 use dcache_node_io::sys::process;
 use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ErrorCode};
-use dcache_protocol::level::SNAPSHOTS;
 use dcache_protocol::operation::{Move, MoveState, OperationKind, OperationStatus, Pace};
 use dcache_protocol::snapshot::{SnapshotRequest, check_dir};
 use dcache_protocol::time::rfc3339_seconds;
@@ -31,13 +30,6 @@ impl Cluster {
         let dir = check_dir(&request.to).map_err(invalid)?.to_owned();
         let metadata = self.metadata();
         self.expect_none(&metadata)?;
-
-        let old = metadata.nodes.values().filter(|node| node.level < SNAPSHOTS);
-        let old: Vec<String> = old.map(|node| format!("{} runs {}", node.name, node.version)).collect();
-        if !old.is_empty() {
-            let message = format!("some nodes do not support snapshots: {}", old.join(", "));
-            return Err(conflict(message, "upgrade them first: dcache cluster upgrade start --to VERSION"));
-        }
 
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
         let tried = join_all(up.map(|node| self.probe_dir(node, &dir))).await;

@@ -11,7 +11,7 @@ use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::history::ClusterHistory;
-use dcache_protocol::level::{COMPRESSION, HISTORY, USAGE};
+use dcache_protocol::level::COMPRESSION;
 use dcache_protocol::misses::{Misses, NodeMisses};
 use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
@@ -108,10 +108,7 @@ impl Cluster {
         if node.id == self.shared.id {
             return Some(self.handle_call(call.clone()).await);
         }
-        // A node closes the control link when it receives a call that it does not know.
-        if node.level < if matches!(call, Call::History) { HISTORY } else { USAGE } {
-            return None;
-        }
+
         let deadline =
             if node.state == NodeState::Up { self.shared.failure_timeout().usage_query() } else { DEADLINE_WHEN_DOWN };
         self.call(node.id, call, deadline).await.ok()
@@ -228,6 +225,8 @@ impl Cluster {
             Response::CompressionForecasts(forecasts) => Some(forecasts),
             _ => None,
         };
+
+        // Do not recommend a setting that the metadata would refuse.
         let can_compress = self.metadata().level >= COMPRESSION;
         let forecasts = self.query_nodes(|_| can_compress, Call::CompressionForecasts, extract);
         let ((nodes, mut missing), (forecasts, others)) = join(self.counted_misses(), forecasts).await;
