@@ -33,13 +33,13 @@ pub fn database(text: &str) -> Result<u16, String> {
     text.parse().ok().filter(|number| *number < DATABASES).ok_or_else(|| format!("expected 0 to {}", DATABASES - 1))
 }
 
-/// Parses a version such as `0.2.0`, with an optional suffix. An upgrade to a mistyped version would wait forever.
+/// Parses a version such as `0.3.0`, with an optional suffix. An upgrade to a mistyped version would wait forever.
 pub fn version(text: &str) -> Result<String, String> {
     let numbers = text.split(['-', '+']).next().unwrap_or_default();
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     match numbers.split('.').count() == 3 && numbers.split('.').all(is_number) {
         true => Ok(text.to_string()),
-        false => Err("expected three numbers, as printed by `dcache --version`, such as 0.2.0".into()),
+        false => Err("expected three numbers, as printed by `dcache --version`, such as 0.3.0".into()),
     }
 }
 

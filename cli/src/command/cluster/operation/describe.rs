@@ -15,7 +15,7 @@ pub fn named(status: &OperationStatus) -> String {
     format!("{} {}{of}{to}", status.planned_kind(), status.id)
 }
 
-/// Describes an operation's progress, such as `338 of 512 moves done` or `2 of 3 nodes run 0.2.0`.
+/// Describes an operation's progress, such as `338 of 512 moves done` or `2 of 3 nodes run 0.3.0`.
 pub fn how_far(status: &OperationStatus) -> String {
     match &status.upgrade {
         Some(upgrade) if upgrade.to.is_empty() => {
