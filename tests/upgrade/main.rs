@@ -1,39 +1,79 @@
-//! The previous release and this build in one cluster: a rolling upgrade under load with a rollback on the way, and
-//! the features that must wait until every node is upgraded.
+//! Earlier releases and this build together: a rolling upgrade from the previous release under load, with a rollback on
+//! the way, and the refusal to run beside the release before it.
 //!
-//! The previous release is a real binary, so a renamed peer message or Raft command fails these tests. `cargo test
+//! The earlier releases are real binaries, so a renamed peer message or Raft command fails these tests. `cargo test
 //! --workspace` skips them; run them with:
 //!
 //! ```sh
-//! DCACHE_PREVIOUS=$(tests/upgrade/build-previous) cargo test --workspace --test upgrade
+//! DCACHE_PREVIOUS=$(tests/upgrade/build-previous) DCACHE_UNSUPPORTED=$(tests/upgrade/build-previous 0.1.0) \
+//!   cargo test --workspace --test upgrade
 //! ```
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod unsupported;
+
 use dcache_harness::history::{History, wait_until_healthy};
 use dcache_harness::transfers::Transfers;
 use dcache_harness::*;
-use dcache_protocol::level::{FAILURE_TIMEOUT, LEVEL};
+use dcache_protocol::LEVEL;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 
-const OLD: &str = "0.1.0";
-const OLD_LEVEL: u16 = 3;
 const NEW: &str = dcache_protocol::VERSION;
 
-/// Returns the binary of the previous release.
-fn old_build() -> PathBuf {
-    let how =
-        "set DCACHE_PREVIOUS to the absolute path of a 7b34f2c binary: DCACHE_PREVIOUS=$(tests/upgrade/build-previous)";
-    let path = std::env::var_os("DCACHE_PREVIOUS").map(PathBuf::from).expect(how);
-    assert!(path.is_absolute() && path.is_file(), "{how}; it is {path:?}");
-    let version = run(Command::new(&path).arg("--version"));
-    assert!(version.text().contains(OLD), "DCACHE_PREVIOUS is not version {OLD}: {version:?}");
-    path
+/// The release that this build can run beside.
+const PREVIOUS: Release = Release { version: "0.2.0", level: 9, variable: "DCACHE_PREVIOUS" };
+
+/// A release whose data directories this build opens, but that it cannot run beside.
+const UNSUPPORTED: Release = Release { version: "0.1.0", level: 3, variable: "DCACHE_UNSUPPORTED" };
+
+/// An earlier release.
+struct Release {
+    version: &'static str,
+    level: u16,
+    /// The environment variable that holds the path of its binary.
+    variable: &'static str,
+}
+
+impl Release {
+    fn binary(&self) -> PathBuf {
+        let Release { version, variable, .. } = self;
+        let how = format!("set {variable} to an absolute path: {variable}=$(tests/upgrade/build-previous {version})");
+        let path = std::env::var_os(variable).map(PathBuf::from).expect(&how);
+        assert!(path.is_absolute() && path.is_file(), "{how}; it is {path:?}");
+
+        let reported = run(Command::new(&path).arg("--version"));
+        assert!(reported.text().contains(*version), "{variable} is not version {version}: {reported:?}");
+        path
+    }
+
+    /// Returns a command that runs this release.
+    fn dcache(&self, home: &Home) -> Command {
+        home.program(&self.binary().to_string_lossy())
+    }
+
+    /// Starts a node of this release.
+    fn start(&self, home: &Home, name: &str, args: &[&str]) -> Node {
+        Node::start_at(home, name, self.dcache(home), [home.host(); 4], args)
+    }
+
+    /// Forms a cluster of three nodes with this release alone.
+    fn cluster(&self, home: &Home) -> Vec<Node> {
+        let nodes: Vec<Node> = (1..=3).map(|n| self.start(home, &format!("n{n}"), &[])).collect();
+        let file = cluster_file(home, &nodes);
+
+        let args = ["cluster", "init", "--yes", "-f", &file, "--endpoint", &nodes[0].control];
+        let init = run(self.dcache(home).args(args));
+        assert_eq!(init.code, 0, "{init:?}");
+
+        wait_until_healthy(home, &nodes[0]);
+        nodes
+    }
 }
 
 /// Returns the binary under test.
@@ -41,39 +81,20 @@ fn new_build(home: &Home) -> PathBuf {
     home.dcache().get_program().into()
 }
 
-/// Returns a command that runs the previous release.
-fn old_dcache(home: &Home) -> Command {
-    home.program(&old_build().to_string_lossy())
-}
-
-/// Starts a node of the previous release.
-fn start_old(home: &Home, name: &str, args: &[&str]) -> Node {
-    Node::start_at(home, name, old_dcache(home), ["127.0.0.1"; 4], args)
+/// Stops a node gracefully.
+fn stop(node: &mut Node) {
+    send("TERM", node.process.id());
+    assert_eq!(node.process.wait(), 0, "{}", node.log());
 }
 
 /// Writes a cluster file for `nodes` and returns its path.
 ///
-/// The previous release cannot raise its failure timeout, so few partitions keep unoptimised nodes within the default.
+/// With few partitions, unoptimised nodes stay within the default failure timeout.
 fn cluster_file(home: &Home, nodes: &[Node]) -> String {
     let peers: Vec<&str> = nodes.iter().map(|node| node.peers.as_str()).collect();
     let strong = "{name: strong, match: {prefix: \"s:\"}, consistency: strong}";
     let spec = format!("name: trio\npartitions: 64\nnodes: [{}]\nnamespaces: [{strong}]\n", peers.join(", "));
     home.file("cluster.yaml", spec).to_string_lossy().into_owned()
-}
-
-/// Forms a cluster of three nodes with the previous release alone.
-fn old_cluster(home: &Home) -> Vec<Node> {
-    let nodes: Vec<Node> = (1..=3).map(|n| start_old(home, &format!("n{n}"), &[])).collect();
-    let file = cluster_file(home, &nodes);
-    let init = run(old_dcache(home).args(["cluster", "init", "--yes", "-f", &file, "--endpoint", &nodes[0].control]));
-    assert_eq!(init.code, 0, "{init:?}");
-    wait_until_healthy(home, &nodes[0]);
-    nodes
-}
-
-/// Asks `node` to form a cluster of `nodes` with a failure timeout of 15 s.
-fn init_with_failure_timeout(home: &Home, node: &Node, nodes: &[Node]) -> Outcome {
-    node.run(home, &["cluster", "init", "--yes", "-f", &cluster_file(home, nodes), "--failure-timeout", "15s"])
 }
 
 fn version_of(status: &Value, name: &str) -> String {
@@ -107,8 +128,7 @@ impl Walk<'_> {
         for load in self.loads {
             load.lock().unwrap().retain(|address| *address != self.nodes[place].gateway);
         }
-        send("TERM", self.nodes[place].process.id());
-        assert_eq!(self.nodes[place].process.wait(), 0, "{}", self.nodes[place].log());
+        stop(&mut self.nodes[place]);
         self.nodes[place] = self.nodes[place].again(self.home, binary);
         self.wait_until_whole();
         for load in self.loads {
@@ -129,8 +149,8 @@ impl Walk<'_> {
         }
     }
 
-    /// Checks a cluster that still has an old node: it stays at the old level, any node can change a namespace, both
-    /// CLIs work with both servers, and a failure timeout is rejected with a reason.
+    /// Checks a cluster that still has an old node: it stays at the old level, any node can change a namespace, and
+    /// both CLIs work with both servers.
     fn is_mixed(&mut self) {
         self.stages += 1;
         let name = format!("stage{}", self.stages);
@@ -141,22 +161,10 @@ impl Walk<'_> {
                 (node.run(self.home, &["namespace", "show", &name, "-q"]).code == 0).then_some(())
             });
             let status = status(self.home, node);
-            assert_eq!(status["level"], OLD_LEVEL, "{} at stage {}: {status}", node.name, self.stages);
+            assert_eq!(status["level"], PREVIOUS.level, "{} at stage {}: {status}", node.name, self.stages);
             let by_old_cli =
-                run(old_dcache(self.home).args(["cluster", "status", "-o", "json", "--endpoint", &node.control]));
+                run(PREVIOUS.dcache(self.home).args(["cluster", "status", "-o", "json", "--endpoint", &node.control]));
             assert_eq!(by_old_cli.json()["id"], status["id"], "{by_old_cli:?}");
-            let file = self.home.file("apply.yaml", "{apiVersion: dcache/v1, kind: Settings, settings: {timeout: 9}}");
-            let apply = ["apply", "-f", file.to_str().unwrap()];
-            for args in [&apply[..], &["cluster", "replicas", "2"], &["cluster", "zone", &node.name, "z"]] {
-                let refused = node.run(self.home, args);
-                assert!(refused.code == 7 && refused.stderr.contains("until all nodes are upgraded"), "{refused:?}");
-            }
-            let refused = init_with_failure_timeout(self.home, node, &self.nodes);
-            let why = match version_of(&status, &node.name).as_str() {
-                NEW => "failure-timeout: 1500ms -> 15s",
-                _ => "unknown field `failure-timeout-ms`",
-            };
-            assert!(refused.code != 0 && refused.stderr.contains(why), "{}: {refused:?}", node.name);
         }
         let versions: BTreeSet<String> = {
             let status = status(self.home, &self.nodes[0]);
@@ -199,15 +207,15 @@ impl Walk<'_> {
         self.turn(&first);
         self.is_mixed();
 
-        let joined = start_old(self.home, "n4", &["--join", &self.nodes[0].peers.clone()]);
+        let joined = PREVIOUS.start(self.home, "n4", &["--join", &self.nodes[0].peers.clone()]);
         self.nodes.push(joined);
         self.wait_until_whole();
         self.is_mixed();
 
         let pause = self.nodes[1].ok(self.home, &["cluster", "upgrade", "pause"]);
         assert!(pause.stderr.contains("nodes may be rolled back to the previous version"), "{pause:?}");
-        self.restart(self.place(&first), &old_build());
-        assert_eq!(version_of(&status(self.home, &self.nodes[0]), &first), OLD);
+        self.restart(self.place(&first), &PREVIOUS.binary());
+        assert_eq!(version_of(&status(self.home, &self.nodes[0]), &first), PREVIOUS.version);
         self.is_mixed();
         let paused = self.nodes[0].ok(self.home, &["cluster", "upgrade", "status"]);
         assert!(paused.text().contains("now: paused; to resume: dcache cluster upgrade resume"), "{paused:?}");
@@ -218,7 +226,7 @@ impl Walk<'_> {
             self.turn(&name);
             turns.push(name);
             let status = status(self.home, &self.nodes[0]);
-            if self.nodes.iter().any(|node| version_of(&status, &node.name) == OLD) {
+            if self.nodes.iter().any(|node| version_of(&status, &node.name) == PREVIOUS.version) {
                 self.is_mixed();
             }
         }
@@ -235,8 +243,11 @@ impl Walk<'_> {
 #[test]
 fn rolling_upgrade_under_load_loses_nothing() {
     let home = Home::for_busy_failover();
-    let (nodes, new) = (old_cluster(&home), new_build(&home));
-    let (strong, eventual) = (History::new("s:", &nodes), History::new("e:", &nodes));
+    let nodes = PREVIOUS.cluster(&home);
+    let new = new_build(&home);
+    let strong = History::new("s:", &nodes);
+    let eventual = History::new("e:", &nodes);
+
     let plan = nodes[0].run(&home, &["cluster", "upgrade", "plan", "--to", NEW, "--exit-code", "-o", "json"]);
     assert_eq!((plan.code, plan.json()["nodes"].as_array().unwrap().len()), (10, 3), "{plan:?}");
     let begun = nodes[1].ok(&home, &["cluster", "upgrade", "start", "--to", NEW, "--yes", "--no-wait"]);
@@ -274,21 +285,19 @@ fn rolling_upgrade_under_load_loses_nothing() {
     assert!(!watched.contains("moves") && !watched.contains("moved"), "{watched}");
 
     the_next_release_is_everywhere(&home, &nodes);
-    transfers.must_have_lost_nothing(&nodes[0].gateway);
+    transfers.must_be_atomic(&nodes[0].gateway);
+
     let after = Transfers::new("after:", &nodes);
     after.run(|| after.wait_for(30));
     after.must_be_atomic(&nodes[0].gateway);
-    nodes[0].ok(&home, &["cluster", "zone", &nodes[0].name, "z", "--yes", "--guard-p99", "off"]);
-    let by_old_cli = run(old_dcache(&home).args(["op", "list", "--endpoint", &nodes[0].control]));
-    assert!(by_old_cli.code == 0 && by_old_cli.text().contains("rebalance"), "{by_old_cli:?}");
+
     old_builds_are_refused(&home, &mut nodes);
 }
 
-/// Checks that the level rose and that every node keeps the default failure timeout.
+/// Checks that the level rose and that the upgrade is reported as complete.
 fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
     for node in nodes {
         wait_until("the level is known", || (status(home, node)["level"] == LEVEL).then_some(()));
-        assert_eq!(node.ok(home, &["config", "get", "failure-timeout"]).text(), "1500ms\n", "{}", node.name);
     }
     let again = nodes[0].ok(home, &["cluster", "upgrade", "start", "--to", NEW]);
     assert!(again.stderr.contains(&format!("all 4 nodes already run {NEW}")), "{again:?}");
@@ -298,65 +307,35 @@ fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
 
 /// Checks that the previous release can neither join the upgraded cluster nor restart one of its members.
 fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
-    let outsider = start_old(home, "n5", &["--join", &nodes[0].peers]);
+    let Release { version, level, .. } = PREVIOUS;
+
+    let outsider = PREVIOUS.start(home, "n5", &["--join", &nodes[0].peers]);
     let why = format!(
-        "node n5 runs {OLD} with protocol level {OLD_LEVEL}, but the cluster is at level {LEVEL}; start it \
-             with a newer release"
+        "node n5 runs {version} with protocol level {level}, but the cluster is at level {LEVEL}; start it with a \
+         newer release"
     );
     wait_until("the old node logs why it cannot join", || outsider.log().contains(&why).then_some(()));
     assert!(status(home, &nodes[0])["nodes"].as_array().unwrap().iter().all(|node| node["name"] != "n5"));
     drop(outsider);
 
-    let mut gone = nodes.pop().unwrap();
-    send("TERM", gone.process.id());
-    assert_eq!(gone.process.wait(), 0);
-    let mut command = old_dcache(home);
-    command.args(["node", "start", "--name", &gone.name, "--gateway", &gone.gateway, "--listen", &gone.cluster]);
-    command.args(["--control", &gone.control, "--peers", &gone.peers, "--memory", "256MiB"]);
-    let mut back = Process(command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap());
-    let output = back.0.stderr.take().unwrap();
-    assert_ne!(back.wait(), 0);
-    let output = read_all(output);
-    assert!(
-        output.contains(&format!("is of a cluster at level {LEVEL}")) && output.contains("there is no way back"),
-        "{output}"
-    );
-}
+    let mut member = nodes.pop().unwrap();
+    stop(&mut member);
 
-#[test]
-fn failure_timeout_requires_every_node_upgraded() {
-    let home = Home::for_failover();
-    let mut nodes = vec![Node::start(&home, "n1", &[]), Node::start(&home, "n2", &[]), start_old(&home, "n3", &[])];
-    let refused = init_with_failure_timeout(&home, &nodes[0], &nodes);
-    let why =
-        format!("failure-timeout requires protocol level {FAILURE_TIMEOUT}, but n3 runs {OLD} at level {OLD_LEVEL}");
-    assert!(refused.code != 0 && refused.stderr.contains(&why), "{refused:?}");
-    for node in &nodes {
-        assert_eq!(status(&home, node)["formed"], false, "{}", node.name);
-    }
-
-    send("TERM", nodes[2].process.id());
-    assert_eq!(nodes[2].process.wait(), 0);
-    nodes[2] = nodes[2].again(&home, &new_build(&home));
-    let formed = init_with_failure_timeout(&home, &nodes[0], &nodes);
-    assert_eq!(formed.code, 0, "{formed:?}");
-    for node in &nodes {
-        assert_eq!(status(&home, node)["failureTimeoutMs"], 15_000, "{}", node.name);
-    }
-    old_builds_are_refused(&home, &mut nodes);
+    let (code, error) = unsupported::failed_start(home, &PREVIOUS.binary(), &member.name, &[]);
+    assert_ne!(code, 0, "{error}");
+    assert!(error.contains(&format!("belongs to a cluster at protocol level {LEVEL}")), "{error}");
 }
 
 #[test]
 fn peer_tls_can_be_enabled_with_mixed_versions() {
     let home = Home::for_busy_failover();
-    let mut nodes = old_cluster(&home);
-    send("TERM", nodes[1].process.id());
-    assert_eq!(nodes[1].process.wait(), 0);
+    let mut nodes = PREVIOUS.cluster(&home);
+    stop(&mut nodes[1]);
     nodes[1] = nodes[1].again(&home, &new_build(&home));
     wait_until("two releases serve", || {
         let status = status(&home, &nodes[0]);
         let is_whole = status["partitionsInSync"] == status["partitions"];
-        (is_whole && version_of(&status, "n1") == OLD && version_of(&status, "n2") == NEW).then_some(())
+        (is_whole && version_of(&status, "n1") == PREVIOUS.version && version_of(&status, "n2") == NEW).then_some(())
     });
     let history = History::new("s:", &nodes);
     // Retry, because failback to the restarted node makes the plan stale.

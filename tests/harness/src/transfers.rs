@@ -107,7 +107,7 @@ impl Transfers {
                 let reply = self.attempt(kind, &mut client, &mut rng).unwrap_or_else(|why| format!("-TIMEOUT {why}"));
                 let is_error = |line: &str| line.starts_with('-') && line.parse::<i64>().is_err();
                 if reply.lines().any(is_error) {
-                    // Without rounds, a script or transaction can fail halfway, and its reply then shows that.
+                    // If a script or transaction has failed halfway, its reply shows that.
                     let is_partial =
                         reply.contains("part of the") || reply.contains("@user_script") || reply.starts_with('*');
                     self.unknown.fetch_add((is_partial || reply.contains("TIMEOUT")).into(), SeqCst);
