@@ -44,7 +44,8 @@ use dcache_engine::Kind;
 use dcache_keyspace::WaitsFor;
 use dcache_keyspace::stream::read::claim_idle_time;
 use dcache_protocol::error::WireError;
-use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::peer::RequestContext;
+use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::{NodeId, Slot, slot_of};
 use parking_lot::Mutex;
 use peers::Registration;
@@ -77,8 +78,7 @@ pub(crate) struct Waiter {
     me: NodeId,
     client: Arc<Client>,
     listener_kind: ListenerKind,
-    database: u16,
-    version: Version,
+    context: RequestContext,
     /// All the keys of the request.
     keys: Vec<Box<[u8]>>,
     /// The keys whose local queues contain this waiter.
@@ -304,8 +304,7 @@ impl Waiters {
             me: request.me,
             client: Arc::clone(request.client),
             listener_kind: request.listener_kind,
-            database: origin.database,
-            version: origin.version,
+            context: origin.context,
             keys,
             placed: Mutex::default(),
             known_at: Mutex::default(),
@@ -330,7 +329,7 @@ impl Waiters {
                 kind: waits_for.kind,
                 when_gone: waits_for.when_gone,
             };
-            queues.put(self, (waiter.database, key), waiter.token, place)?;
+            queues.put(self, (waiter.context.database, key), waiter.token, place)?;
             placed.push(key.clone());
         }
         Ok(())
@@ -340,7 +339,7 @@ impl Waiters {
     fn unplace(&self, waiter: &Waiter) {
         let mut queues = self.queues.lock();
         for key in waiter.placed.lock().drain(..) {
-            queues.take_out(self, (waiter.database, &key), waiter.token);
+            queues.take_out(self, (waiter.context.database, &key), waiter.token);
         }
     }
 
@@ -382,7 +381,9 @@ impl Waiters {
             let Some(user) = waiter.client.user.lock().clone() else { continue };
             let request = Arc::clone(&waiter.request.lock());
             transaction::with_request(&request, |command, args| {
-                let Err(denied) = user.check(command, args, Scope::new(view.by_key(), waiter.database)) else { return };
+                let Err(denied) = user.check(command, args, Scope::new(view.by_key(), waiter.context.database)) else {
+                    return;
+                };
                 node.note_denied(denied, DenialContext::TopLevel, &user, command, args, Some(&waiter.client));
                 let text = format!("NOPERM {}", denied_text(denied, &user, command));
                 waiter.end(WaitEnd::Refused(WireError::Other(text)));
@@ -405,7 +406,7 @@ impl Waiters {
 
 impl Waiter {
     fn slots(&self, view: &View) -> impl Iterator<Item = Slot> {
-        self.keys.iter().map(|key| view.slot_in(self.database, key))
+        self.keys.iter().map(|key| view.slot_in(self.context.database, key))
     }
 
     /// Retries or redirects the request, because some of its keys may have moved to another node.
@@ -576,10 +577,10 @@ impl Blocked {
         match end {
             WaitEnd::Served(bytes, held) => (reply, commit_waits) = (bytes, held),
             // Every blocking command replies with a null array on timeout, as in Redis.
-            WaitEnd::TimedOut => Reply::new(&mut reply, origin.version).null_array(),
-            WaitEnd::Failed(error) => Reply::new(&mut reply, origin.version).error(&error),
+            WaitEnd::TimedOut => Reply::new(&mut reply, origin.context.version).null_array(),
+            WaitEnd::Failed(error) => Reply::new(&mut reply, origin.context.version).error(&error),
             WaitEnd::Refused(error) => {
-                Reply::new(&mut reply, origin.version).error(&error);
+                Reply::new(&mut reply, origin.context.version).error(&error);
                 is_refused = true;
             }
         }

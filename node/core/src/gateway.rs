@@ -71,9 +71,9 @@ use crate::transaction::WatchedKeys;
 use crate::view::{View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
-use dcache_protocol::peer::{DataHeader, DataStatus, ServedTimes};
+use dcache_protocol::peer::{DataHeader, DataStatus, RequestContext, ServedTimes};
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
-use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, NodeId};
 use retry::CompletedFanout;
@@ -140,18 +140,8 @@ pub enum FanoutOutcome {
 pub(crate) struct Origin {
     pub command: &'static Command,
     pub worker: usize,
-    pub database: u16,
-    pub version: Version,
-    /// The client ID.
-    pub client: u64,
-    /// The number of the client's user, or 0 if the user is unrestricted.
-    pub user: u64,
-    /// A hash of the client's address, used to match its writes to its earlier misses. See [`DataHeader::host`].
-    pub host: u64,
-    /// The ID by which a `NOLOOP` tracking client recognizes its own writes. See [`DataHeader::writer`].
-    pub writer: u64,
-    /// Whether reads leave the eviction order unchanged. See [`DataHeader::no_touch`].
-    pub no_touch: bool,
+    /// The client's context, as far as it may be forwarded ([`View::forwardable`]).
+    pub context: RequestContext,
     /// Whether the client has suppressed the reply to this request.
     pub is_silent: bool,
     /// Start time on the monotonic clock.
@@ -388,14 +378,14 @@ impl Fanout {
             Err(error) => {
                 stats.forward_errors.add(errors);
                 out.truncate(start);
-                if origin.database & PINNED != 0 && matches!(error, WireError::NotConfirmed { .. }) {
+                if origin.context.database & PINNED != 0 && matches!(error, WireError::NotConfirmed { .. }) {
                     // Clients of a pinned database treat it as a single server. They can recover from a lost
                     // connection, but an error reply would abort their work.
                     return FanoutOutcome::HangUp;
                 }
                 match origin.is_memcached {
                     true => out.extend_from_slice(memcached::error_line(&error).as_bytes()),
-                    false => Reply::new(out, origin.version).error(&error),
+                    false => Reply::new(out, origin.context.version).error(&error),
                 }
             }
         }
@@ -430,13 +420,13 @@ impl Fanout {
         let first = self.sub_requests.first().map(|sub_request| &sub_request.request).or(own);
         let args = first
             .filter(|request| !request.is_empty())
-            .map(|request| (self.origin.database, own_request(&mut parser, request)));
+            .map(|request| (self.origin.context.database, own_request(&mut parser, request)));
         let key = args.and_then(|(database, args)| match self.origin.is_memcached {
             true => Some((database, args.get(1)?)),
             false => Some((database, command::find(args)?.first_key(args)?)),
         });
         let bytes_in = self.sub_requests.iter().map(|sub_request| &sub_request.request).chain(own).map(Vec::len).sum();
-        node.sampled(&node.view(), weight, key, self.origin.client, bytes_in)
+        node.sampled(&node.view(), weight, key, self.origin.context.client, bytes_in)
     }
 
     /// Like `settle`, but for a blocking command: processes the replies to the sub-requests and returns the command's
@@ -542,7 +532,7 @@ fn wait_for_all(reply: Range<usize>, fragments: Vec<CommitWait>, commit_waits: &
 impl Origin {
     /// Returns the client, or `None` if it has disconnected or is unknown.
     pub(crate) fn client(&self, node: &Node) -> Option<Arc<Client>> {
-        node.clients().find(self.client)
+        node.clients().find(self.context.client)
     }
 
     fn sub_request(&self, to: NodeId, args: &[&[u8]]) -> SubRequest {
@@ -552,8 +542,7 @@ impl Origin {
     }
 
     fn encoded_sub_request(&self, to: NodeId, request: Vec<u8>) -> SubRequest {
-        let DataHeader { database, resp, user, host, writer, no_touch, .. } = self.header();
-        SubRequest { user, host, writer, no_touch, ..SubRequest::new(to, database, resp, request) }
+        SubRequest::new(to, self.header().context, request)
     }
 
     /// Builds a sub-request that covers all of a node's slots. The receiver runs it only if its view is at least as new
@@ -564,18 +553,12 @@ impl Origin {
 
     /// Returns the header for a part of the request, whether it runs here or on another node. The header names the user
     /// only for scripts, all-node commands and `EXEC`, where permissions affect more than access to the request's keys.
-    fn header(&self) -> DataHeader {
-        let command::Command { gateway, internal_flags: invalidations, .. } = self.command;
-        let is_of_keys = !matches!(gateway, command::Gateway::Script | command::Gateway::Everywhere(_));
-        let names_user = !is_of_keys || invalidations.has(command::InternalFlags::EXEC);
-        let user = if names_user { self.user } else { 0 };
-        DataHeader {
-            user,
-            host: self.host,
-            writer: self.writer,
-            no_touch: self.no_touch,
-            ..DataHeader::new(self.database, self.version.number())
-        }
+    pub(crate) fn header(&self) -> DataHeader {
+        let Command { gateway, internal_flags, .. } = self.command;
+        let names_user = matches!(gateway, command::Gateway::Script | command::Gateway::Everywhere(_))
+            || internal_flags.has(command::InternalFlags::EXEC);
+        let user = if names_user { self.context.user } else { 0 };
+        DataHeader::new(RequestContext { user, ..self.context })
     }
 
     /// Runs the part of a request whose keys this node owns.

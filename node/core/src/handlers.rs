@@ -76,9 +76,9 @@ impl<'a> Context<'a> {
             database: self.database,
             now_ms: self.now_ms,
             // Writer IDs are greater than all client IDs, so this picks the writer ID if there is one.
-            client: self.client.id.max(self.client.writer),
-            host: self.client.host,
-            no_touch: self.client.no_touch,
+            client: self.client.context.client.max(self.client.context.writer),
+            host: self.client.context.host,
+            no_touch: self.client.context.no_touch,
             only_reads: self.only_reads,
             is_cluster_port: self.listener_kind == ListenerKind::Cluster,
             args: self.args,

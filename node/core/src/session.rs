@@ -56,7 +56,8 @@ use crate::session::batch::{Batch, NextInBatch};
 use crate::view::View;
 use dcache_engine::TagHash;
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::peer::RequestContext;
+use dcache_protocol::resp::reply::Reply;
 use parking_lot::MappedMutexGuard;
 use pipeline::{Pipelined, Pipelining};
 use plain::Common;
@@ -154,9 +155,10 @@ impl Session {
         let host = remote.rsplit_once(':').map_or(&*remote, |(host, _port)| host);
         let host = u64::from(TagHash::of(host.as_bytes()).0);
         let client = node.clients().register(remote, local, listener_kind, node.now(), wake);
-        let mut state = ClientState::of_peer(0, Version::Resp2);
-        (state.id, state.client, state.may_wait) = (client.id, Some(Arc::clone(&client)), true);
-        (state.host, state.order) = (host, Some(Arc::default()));
+        let mut state = ClientState::new(RequestContext { client: client.id, host, ..RequestContext::default() });
+        state.client = Some(Arc::clone(&client));
+        state.may_wait = true;
+        state.order = Some(Arc::default());
         state.log_out(&node.view());
         Session {
             node: Arc::clone(node),
@@ -189,7 +191,7 @@ impl Session {
         if self.listener_kind == ListenerKind::Memcached {
             return None;
         }
-        self.batch.read_early(node, self.state.database, input)
+        self.batch.read_early(node, self.state.context.database, input)
     }
 
     /// Runs the complete requests in `input` until one cannot be answered immediately. `input` must start at the first
@@ -255,14 +257,14 @@ impl Session {
                 }
             }
             let rest = &input[consumed..];
-            match self.batch.next(node, self.state.database, rest) {
+            match self.batch.next(node, self.state.context.database, rest) {
                 NextInBatch::Request => {}
                 NextInBatch::Incomplete { consumed: bytes, wanted } => {
                     consumed += bytes;
                     break Step::NeedInput { wanted };
                 }
                 NextInBatch::Broken(error) => {
-                    Reply::new(out, self.state.version).error(&format_args!("ERR {error}"));
+                    Reply::new(out, self.state.context.version).error(&format_args!("ERR {error}"));
                     node.record_error(self.worker, b"ERR", None, Some(&self.client));
                     break Step::Close;
                 }
@@ -426,7 +428,7 @@ impl Session {
     #[inline(always)]
     fn current_view<'a>(&mut self, node: &'a Node) -> MappedMutexGuard<'a, Arc<View>> {
         let view = node.view_of_worker(self.worker);
-        self.state.database = view.database(self.state.database % DATABASES);
+        self.state.context.database = view.database(self.state.context.database % DATABASES);
         self.look_up(&view);
         view
     }
@@ -447,7 +449,7 @@ impl Session {
             self.state.topology_pushes = Some(node.topology_pushes().after(sent, out));
         }
         if self.client.pushes.is_waiting() {
-            self.client.pushes.take(self.state.version, OUTPUT_BYTES_MAX, out);
+            self.client.pushes.take(self.state.context.version, OUTPUT_BYTES_MAX, out);
         }
         node.stats().worker(self.worker).bytes_out.add((out.len() - written) as u64);
     }

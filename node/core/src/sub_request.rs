@@ -2,7 +2,7 @@
 //! can fail.
 
 use dcache_protocol::NodeId;
-use dcache_protocol::peer::DataHeader;
+use dcache_protocol::peer::{DataHeader, RequestContext};
 use std::time::Duration;
 
 /// A request addressed to a single node.
@@ -10,56 +10,25 @@ use std::time::Duration;
 pub struct SubRequest {
     /// The destination node.
     pub to: NodeId,
-    /// The database in which the request runs.
-    pub database: u16,
-    /// The client's RESP version, 2 or 3. The reply must use the same version.
-    pub resp: u8,
+    /// The context in which the request runs.
+    pub context: RequestContext,
     /// The encoded request.
     pub request: Vec<u8>,
-    /// The number of the user whose permissions apply to the request, such as to a script that it runs. 0 means
-    /// unrestricted.
-    pub user: u64,
     /// The minimum metadata epoch that the receiver must have applied. 0 means any epoch.
     pub epoch: u64,
-    /// A hash of the client's address, used to match its writes to its earlier misses. See [`DataHeader::host`].
-    pub host: u64,
-    /// The ID by which a `NOLOOP` tracking client recognizes its own writes. See [`DataHeader::writer`].
-    pub writer: u64,
-    /// Whether reads leave the eviction order unchanged. See [`DataHeader::no_touch`].
-    pub no_touch: bool,
     /// Time allowed in addition to the normal forwarding timeout.
     pub extra_timeout: Duration,
 }
 
 impl SubRequest {
-    /// Creates a sub-request with no user restriction, no minimum epoch and the normal timeout.
-    pub fn new(to: NodeId, database: u16, resp: u8, request: Vec<u8>) -> SubRequest {
-        SubRequest {
-            to,
-            database,
-            resp,
-            request,
-            user: 0,
-            epoch: 0,
-            host: 0,
-            writer: 0,
-            no_touch: false,
-            extra_timeout: Duration::ZERO,
-        }
+    /// Creates a sub-request with no minimum epoch and the normal timeout.
+    pub fn new(to: NodeId, context: RequestContext, request: Vec<u8>) -> SubRequest {
+        SubRequest { to, context, request, epoch: 0, extra_timeout: Duration::ZERO }
     }
 
     /// Returns the header that precedes this request on a peer connection.
     pub fn header(&self, id: u64) -> DataHeader {
-        DataHeader {
-            id,
-            database: self.database,
-            resp: self.resp,
-            user: self.user,
-            epoch: self.epoch,
-            host: self.host,
-            writer: self.writer,
-            no_touch: self.no_touch,
-        }
+        DataHeader { id, epoch: self.epoch, context: RequestContext { client: 0, ..self.context } }
     }
 }
 

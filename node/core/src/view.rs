@@ -23,7 +23,9 @@ use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;
 use dcache_keyspace::Slots;
 use dcache_keyspace::namespaces::Namespaces;
+use dcache_protocol::level::FORWARDED_NO_TOUCH;
 use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins};
+use dcache_protocol::peer::RequestContext;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{
     Epoch, Incarnation, NamespaceSpec, NodeId, NodeState, PartitionId, SLOTS, Slot, SlotRange, slot_in,
@@ -340,6 +342,15 @@ impl View {
     /// Returns the protocol level that all nodes of the cluster support ([`dcache_protocol::level`]).
     pub fn level(&self) -> u16 {
         self.level
+    }
+
+    /// Returns the part of a client's context that other nodes need and can parse.
+    #[inline]
+    pub(crate) fn forwardable(&self, context: RequestContext) -> RequestContext {
+        // Only a fill guard uses the host, so other requests are shorter without it.
+        let host = if self.namespaces.has_fills() { context.host } else { 0 };
+        let no_touch = context.no_touch && self.level >= FORWARDED_NO_TOUCH;
+        RequestContext { host, no_touch, ..context }
     }
 
     /// Returns this node, or `None` if it is not in the metadata.

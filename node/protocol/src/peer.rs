@@ -167,27 +167,46 @@ impl Hello {
     }
 }
 
+/// The client state that a request takes along to wherever it runs: another node, a round or a script thread.
+///
+/// A per-client option that affects commands belongs here and in the encoding of [`DataHeader`], and nowhere else.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RequestContext {
+    /// The selected database.
+    pub database: u16,
+    /// The RESP version of the replies.
+    pub version: Version,
+    /// The client's ID, or 0 if the client is not connected to this node. It is not sent to other nodes.
+    pub client: u64,
+    /// The number of the user whose permissions restrict a script or a database-wide request, or 0 for no restriction.
+    pub user: u64,
+    /// A hash of the client's address without the port, used to match its writes to its earlier misses. 0 if unknown.
+    pub host: u64,
+    /// The cluster-wide ID by which a client that tracks keys with `NOLOOP` recognises its own writes. 0 for other
+    /// clients.
+    pub writer: u64,
+    /// Whether reads leave the eviction order unchanged (`CLIENT NO-TOUCH`). Sent from level
+    /// [`crate::level::FORWARDED_NO_TOUCH`] on.
+    pub no_touch: bool,
+}
+
+impl RequestContext {
+    /// Returns this context with `database` selected.
+    #[must_use]
+    pub fn with_database(self, database: u16) -> RequestContext {
+        RequestContext { database, ..self }
+    }
+}
+
 /// The header of a forwarded client request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DataHeader {
     /// The request ID, which the reply echoes.
     pub id: u64,
-    /// The client's selected database.
-    pub database: u16,
-    /// The client's RESP version: 2 or 3.
-    pub resp: u8,
-    /// The number of the user whose permissions restrict a script or a database-wide request, or 0 for no restriction.
-    pub user: u64,
     /// The minimum metadata epoch that the receiver must have applied to run the request, or 0 for any.
     pub epoch: u64,
-    /// A hash of the client's address, used to match its writes to its earlier misses. 0 unless a namespace has a fill
-    /// guard or a source lag window.
-    pub host: u64,
-    /// An ID that lets a client that tracks keys with `NOLOOP` recognise its own writes in change notifications. 0 for
-    /// other clients.
-    pub writer: u64,
-    /// Whether the client has set `CLIENT NO-TOUCH`. Sent from level [`crate::level::FORWARDED_NO_TOUCH`] on.
-    pub no_touch: bool,
+    /// The context in which the request runs.
+    pub context: RequestContext,
 }
 
 impl DataHeader {
@@ -214,32 +233,28 @@ impl DataHeader {
     /// The bits of the RESP version byte that are not flags.
     const VERSION_MASK: u8 = 0x07;
 
-    /// Creates a header with no user restriction and no minimum epoch.
-    pub fn new(database: u16, resp: u8) -> DataHeader {
-        DataHeader { id: 0, database, resp, user: 0, epoch: 0, host: 0, writer: 0, no_touch: false }
-    }
-
-    /// Returns the RESP version in which to encode the reply.
-    pub fn version(self) -> Version {
-        if self.resp == 3 { Version::Resp3 } else { Version::Resp2 }
+    /// Creates a header with no minimum epoch.
+    pub fn new(context: RequestContext) -> DataHeader {
+        DataHeader { id: 0, epoch: 0, context }
     }
 
     /// Appends a complete frame to `out`: length, header and request.
     pub fn encode_frame(self, request: &[u8], out: &mut Vec<u8>) {
+        let RequestContext { database, version, client: _, user, host, writer, no_touch } = self.context;
         let further = [
-            (DataHeader::HAS_USER, self.user),
+            (DataHeader::HAS_USER, user),
             (DataHeader::HAS_EPOCH, self.epoch),
-            (DataHeader::HAS_HOST, self.host),
-            (DataHeader::HAS_WRITER, self.writer),
+            (DataHeader::HAS_HOST, host),
+            (DataHeader::HAS_WRITER, writer),
         ];
         let further = further.into_iter().filter(|(_, number)| *number != 0);
         let bytes = DataHeader::BYTES_MIN + further.clone().count() * size_of::<u64>();
 
         out.extend_from_slice(&((bytes + request.len()) as u32).to_le_bytes());
         out.extend_from_slice(&self.id.to_le_bytes());
-        out.extend_from_slice(&self.database.to_le_bytes());
+        out.extend_from_slice(&database.to_le_bytes());
 
-        let resp = if self.no_touch { self.resp | DataHeader::NO_TOUCH } else { self.resp };
+        let resp = if no_touch { version.number() | DataHeader::NO_TOUCH } else { version.number() };
         out.push(further.clone().fold(resp, |byte, (flag, _)| byte | flag));
         for (_, number) in further {
             out.extend_from_slice(&number.to_le_bytes());
@@ -268,12 +283,16 @@ impl DataHeader {
         let writer = further(DataHeader::HAS_WRITER)?;
 
         let no_touch = resp & DataHeader::NO_TOUCH != 0;
-        let resp = resp & DataHeader::VERSION_MASK;
+        let version = match resp & DataHeader::VERSION_MASK {
+            2 => Version::Resp2,
+            3 => Version::Resp3,
+            _ => return None,
+        };
 
         let id = u64::from_le_bytes(*id);
         let database = u16::from_le_bytes(*database);
-        let header = DataHeader { id, database, resp, user, epoch, host, writer, no_touch };
-        matches!(resp, 2 | 3).then_some((header, request))
+        let context = RequestContext { database, version, client: 0, user, host, writer, no_touch };
+        Some((DataHeader { id, epoch, context }, request))
     }
 }
 
@@ -521,7 +540,9 @@ mod tests {
             [[0; 4], [1 << 40, 0, 0, 0], [0, 9, 0, 0], [0, 0, 5, 0], [0, 0, 0, 8], [1, 1 << 50, u64::MAX, 1 << 63]]
         {
             let mut out = Vec::new();
-            let header = DataHeader { id: 7, database: 3, resp: 3, user, epoch, host, writer, no_touch: user != 0 };
+            let version = Version::Resp3;
+            let context = RequestContext { database: 3, version, client: 0, user, host, writer, no_touch: user != 0 };
+            let header = DataHeader { id: 7, epoch, context };
             header.encode_frame(b"PING\r\n", &mut out);
             assert_eq!(u32::from_le_bytes([out[0], out[1], out[2], out[3]]) as usize, out.len() - 4);
             assert_eq!(DataHeader::decode(&out[4..]), Some((header, &b"PING\r\n"[..])));

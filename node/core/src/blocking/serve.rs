@@ -200,20 +200,19 @@ impl Node {
         let (mut out, mut commit_waits, mut changed) = (Vec::new(), Vec::new(), Vec::new());
         let request = Arc::clone(&waiter.request.lock());
         let ran = transaction::with_request(&request, |command, args| {
-            let Some(_turn) = self.enter(view, worker, command, args, waiter.database) else {
+            let Some(_turn) = self.enter(view, worker, command, args, waiter.context.database) else {
                 // LOCK: release `placed` before `schedule_check` locks `queues`.
                 let key = waiter.placed.lock().first().cloned();
                 if let Some(key) = key {
-                    self.blocking.schedule_check((waiter.database, key));
+                    self.blocking.schedule_check((waiter.context.database, key));
                 }
                 return Err(WireError::NotServing);
             };
-            if !route::is_all_mine(view, command, args, waiter.database) {
+            if !route::is_all_mine(view, command, args, waiter.context.database) {
                 return Err(WireError::NotServing);
             }
-            let mut state = ClientState::of_peer(waiter.database, waiter.version);
-            state.id = waiter.client.id;
-            state.promised = self.promised(waiter.database, command, args, waiter.token);
+            let mut state = ClientState::new(waiter.context);
+            state.promised = self.promised(waiter.context.database, command, args, waiter.token);
             gateway::run_served(self, view, worker, command, args, &mut state, &mut out, &mut commit_waits)?;
             if state.waits_for.is_some() {
                 return Err(WireError::NotServing);
@@ -230,7 +229,7 @@ impl Node {
             Err(error) => {
                 out.clear();
                 commit_waits.clear();
-                Reply::new(&mut out, waiter.version).error(&error);
+                Reply::new(&mut out, waiter.context.version).error(&error);
             }
         }
         self.blocking.unplace(waiter);

@@ -57,14 +57,14 @@ pub(super) fn serve_in_turn(
                 return Served::Later(job);
             }
             Way::Admitted(Admission::Denied(Denial::Busy(text))) => {
-                Reply::new(out, header.version()).error(&text);
+                Reply::new(out, header.context.version).error(&text);
                 return Served::Now(DataStatus::Replied);
             }
             Way::Admitted(Admission::Denied(_)) => return Served::Now(DataStatus::NotOwner),
             Way::Move(job) => return Served::Later(job),
             Way::Job(command) => {
-                let permissions = view.users.numbered(header.user).cloned();
-                if header.user != 0 && permissions.is_none() {
+                let permissions = view.users.numbered(header.context.user).cloned();
+                if header.context.user != 0 && permissions.is_none() {
                     // This node has not learned of the user yet.
                     return Served::Now(DataStatus::NotOwner);
                 }
@@ -78,7 +78,7 @@ pub(super) fn serve_in_turn(
 }
 
 fn way_of<'a>(cx: &Context<'a>, header: DataHeader, is_own: bool, args: Args<'_>) -> Way<'a> {
-    let (Context { node, view, thread, .. }, database) = (*cx, header.database);
+    let (Context { node, view, thread, .. }, database) = (*cx, header.context.database);
     let admit = |command, args| Way::Admitted(node.admit(view, thread, command, args, database));
     // Any owner of one of the keys can coordinate a round.
     let may_coordinate = |has_key: bool| is_own || has_key;

@@ -19,7 +19,7 @@ mod owner;
 pub(crate) use owner::{handle_block, move_job, moves_in_round, parts_of};
 
 use super::merge::{malformed, read_length};
-use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, SubRequest, wait_for_all};
+use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, wait_for_all};
 use crate::blocking::{Blocked, Requester, WaitEnd, Waited};
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::wire_format::WireFormat;
@@ -96,7 +96,7 @@ pub(crate) fn begin(
     let argv: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
     encode_request(&argv, &mut request);
-    let fragments = fragments_of(view, origin.database, origin.command, args)?;
+    let fragments = fragments_of(view, origin.context.database, origin.command, args)?;
     let trying = BlockingAttempt { blocked, request, fragments, found: Vec::new(), job: None };
     let (start, mut held) = (out.len(), Vec::new());
     let next = trying.resume(node, view, origin, out, &mut held)?;
@@ -114,13 +114,20 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let planned = with_request(&request, |command, args| {
         let routed = match blocked.listener_kind() {
             ListenerKind::Cluster => {
-                let first = command.first_key(args).map(|key| view.slot_in(origin.database, key));
-                route::route(&view, ListenerKind::Cluster, command, args, (origin.database, first), origin.started)
-                    .map(|_| ())
+                let first = command.first_key(args).map(|key| view.slot_in(origin.context.database, key));
+                route::route(
+                    &view,
+                    ListenerKind::Cluster,
+                    command,
+                    args,
+                    (origin.context.database, first),
+                    origin.started,
+                )
+                .map(|_| ())
             }
             _ => Ok(()),
         };
-        routed.and_then(|()| fragments_of(&view, origin.database, command, args))
+        routed.and_then(|()| fragments_of(&view, origin.context.database, command, args))
     });
     let (mut out, mut commit_waits) = (Vec::new(), Vec::new());
     let fragments = match planned.unwrap_or(Err(WireError::Syntax)) {
@@ -137,7 +144,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
         Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
         Ok(NextAttempt::Done) => finished(node, origin, out, commit_waits),
         Err(error) => {
-            Reply::new(&mut out, origin.version).error(&error);
+            Reply::new(&mut out, origin.context.version).error(&error);
             finished(node, origin, out, Vec::new())
         }
     }
@@ -284,13 +291,13 @@ impl BlockingAttempt {
                 if self.found.is_empty() {
                     return Ok(self.nothing(origin, out));
                 }
-                join_streams(&self.found, origin.version, out)?;
+                join_streams(&self.found, origin.context.version, out)?;
                 return Ok(NextAttempt::Done);
             };
             let requester = self.requester(node);
             if let Some(owner) = fragment.owner {
                 let request = peer_request(requester, &fragment.request);
-                let sub_request = SubRequest::new(owner, origin.database, origin.version.number(), request);
+                let sub_request = origin.encoded_sub_request(owner, request);
                 let (plan, commit_waits) = (FanoutPlan::Blocking(Box::new(self)), std::mem::take(commit_waits));
                 return Ok(NextAttempt::Forward(
                     Fanout {
@@ -303,7 +310,7 @@ impl BlockingAttempt {
                 ));
             }
             let job = |command, args: Args<'_>| {
-                moves_in_round(node, view, command, args, origin.database)
+                moves_in_round(node, view, command, args, origin.context.database)
                     .then(|| move_job(node, view, origin.header(), requester, command, args))?
             };
             if let Some(job) = with_request(&fragment.request, job).flatten() {
@@ -312,17 +319,7 @@ impl BlockingAttempt {
             }
             let start = out.len();
             let ran = with_request(&fragment.request, |command, args| {
-                try_or_wait(
-                    node,
-                    view,
-                    origin.worker,
-                    origin.database,
-                    origin.version,
-                    requester,
-                    (command, args),
-                    out,
-                    commit_waits,
-                )
+                try_or_wait(node, view, origin.worker, origin.context, requester, (command, args), out, commit_waits)
             });
             match ran.unwrap_or(Err(WireError::Syntax)) {
                 Ok(()) => {}
@@ -396,7 +393,7 @@ impl BlockingAttempt {
     fn nothing(self, origin: Origin, out: &mut Vec<u8>) -> NextAttempt {
         match self.blocked {
             None => {
-                Reply::new(out, origin.version).null_array();
+                Reply::new(out, origin.context.version).null_array();
                 NextAttempt::Done
             }
             Some(mut blocked) => {
@@ -464,7 +461,7 @@ impl BlockingAttempt {
             None => {
                 let request = std::mem::take(&mut self.request);
                 let fragments =
-                    with_request(&request, |command, args| fragments_of(&view, origin.database, command, args));
+                    with_request(&request, |command, args| fragments_of(&view, origin.context.database, command, args));
                 self.fragments = fragments.unwrap_or(Err(WireError::Syntax))?;
                 self.request = request;
             }

@@ -6,8 +6,9 @@ use crate::handlers::info::joined;
 use crate::replication::commit_wait::CommitWait;
 use crate::sub_request::{Broadcast, ReplyPolicy};
 use dcache_protocol::error::WireError;
+use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Limits;
-use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::{Value, parse_value};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,8 +29,9 @@ impl Fanout {
 
     pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> Fanout {
         // Some statistics depend on the client's selected database.
-        let database = if broadcast.policy == ReplyPolicy::Stats { origin.database } else { 0 };
-        let sub_request = |(to, request)| super::SubRequest::new(to, database, Version::Resp2.number(), request);
+        let database = if broadcast.policy == ReplyPolicy::Stats { origin.context.database } else { 0 };
+        let context = RequestContext::default().with_database(database);
+        let sub_request = |(to, request)| super::SubRequest::new(to, context, request);
         let sub_requests = broadcast.requests.into_iter().map(sub_request);
         let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: broadcast.policy });
         let barrier = !matches!(broadcast.policy, ReplyPolicy::Added | ReplyPolicy::Ignored);
@@ -75,7 +77,7 @@ impl BroadcastReply {
         match self.policy {
             ReplyPolicy::Names | ReplyPolicy::NamesCounted => {
                 let names: BTreeSet<Vec<u8>> = arrays().flatten().filter_map(name_of).collect();
-                let mut reply = Reply::new(out, origin.version);
+                let mut reply = Reply::new(out, origin.context.version);
                 if self.policy == ReplyPolicy::NamesCounted {
                     reply.integer(names.len() as i64);
                     return Ok(());
@@ -86,7 +88,7 @@ impl BroadcastReply {
             ReplyPolicy::Counts => {
                 let arrays: Vec<Vec<Value>> = arrays().collect();
                 let names: Vec<&Value> = arrays.first().into_iter().flatten().step_by(2).collect();
-                let mut reply = Reply::new(out, origin.version);
+                let mut reply = Reply::new(out, origin.context.version);
                 reply.array(names.len() * 2);
                 for (index, name) in names.into_iter().enumerate() {
                     reply.bulk(name_of(name.clone()).unwrap_or_default());
@@ -99,7 +101,7 @@ impl BroadcastReply {
                 match text_of(&self.reply) {
                     Some(own) => {
                         let texts: Vec<String> = std::iter::once(own).chain(others).collect();
-                        Reply::new(out, origin.version).verbatim("txt", &joined::join(&texts));
+                        Reply::new(out, origin.context.version).verbatim("txt", &joined::join(&texts));
                     }
                     // The local reply is an acknowledgement with no statistics to merge.
                     None => out.extend_from_slice(&self.reply),
@@ -107,7 +109,7 @@ impl BroadcastReply {
             }
             ReplyPolicy::Lines => {
                 let texts = std::iter::once(&self.reply).chain(replies.iter().flatten()).filter_map(|it| text_of(it));
-                Reply::new(out, origin.version).verbatim("txt", &texts.collect::<String>());
+                Reply::new(out, origin.context.version).verbatim("txt", &texts.collect::<String>());
             }
             ReplyPolicy::AnyOk => {
                 let is_ok = |reply: &&Vec<u8>| reply.starts_with(b"+");
@@ -122,7 +124,7 @@ impl BroadcastReply {
             ReplyPolicy::Added | ReplyPolicy::AddedOfAll => {
                 let others: i64 = replies.iter().flatten().filter_map(|reply| integer(reply)).sum();
                 let here = integer(&self.reply).unwrap_or(0);
-                Reply::new(out, origin.version).integer(here + others);
+                Reply::new(out, origin.context.version).integer(here + others);
             }
             ReplyPolicy::Ignored | ReplyPolicy::Awaited | ReplyPolicy::Needed => out.extend_from_slice(&self.reply),
         }

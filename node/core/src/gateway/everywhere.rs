@@ -149,7 +149,7 @@ impl CompletedFanout<'_> {
             }
             out.extend_from_slice(b"OK\r\n");
         } else {
-            merge::gathered(self.node, all.gather, &responses, self.origin.version, out)?;
+            merge::gathered(self.node, all.gather, &responses, self.origin.context.version, out)?;
         }
         match all.unreached {
             Some(reason) => Err(WireError::ClusterDown { reason }),
@@ -168,8 +168,9 @@ impl CompletedFanout<'_> {
         commit_waits.clear();
         let origin = self.retried();
         let run_here = |argv: &[&[u8]], commit_waits: &mut Vec<CommitWait>| {
-            let enter =
-                |args: Args<'_>| self.node.enter(self.view, origin.worker, origin.command, args, origin.database);
+            let enter = |args: Args<'_>| {
+                self.node.enter(self.view, origin.worker, origin.command, args, origin.context.database)
+            };
             let Some(_turn) = crate::transaction::with_args(&all.request, enter).flatten() else { return Ok(None) };
             match origin.run_here(self.node, self.view, argv, commit_waits) {
                 Err(WireError::NotServing | WireError::NoLease) => Ok(None),

@@ -14,7 +14,7 @@ impl Node {
         let view = self.view_of_worker(worker);
         let Some(_turn) = self.enter_all(worker) else { return };
         let (mut reply, mut commit_waits) = (Vec::new(), Vec::new());
-        let header = DataHeader::new(0, 2);
+        let header = DataHeader::default();
         let status = serve(self, &view, worker, header, &flush_request(), &mut reply, &mut commit_waits);
         if status == DataStatus::Replied {
             self.delayed_flush.cancel();

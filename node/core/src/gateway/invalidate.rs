@@ -117,7 +117,7 @@ impl Fanout {
                 Ok(fanout.map(|fanout| Fanout { barrier: false, ..fanout }))
             }
             Invalidates::Keys(request) => {
-                let (named, targets) = NamedKeys::new(node, view, origin.database, &request);
+                let (named, targets) = NamedKeys::new(node, view, origin.context.database, &request);
                 let rounds = rounds(targets, None, Some(named))?;
                 Ok(Some(rounds.deleting(keys::delete(node, view, origin, &request)?)))
             }
@@ -405,7 +405,7 @@ impl CompletedFanout<'_> {
         let next = if is_complete { None } else { rounds.advance(self.node, self.view, self.retried())? };
         if next.is_none() {
             let start = out.len();
-            Reply::new(out, self.origin.version).ok();
+            Reply::new(out, self.origin.context.version).ok();
             commit_waits.extend(self.node.replication().disk_writes.wait(until, start..out.len()));
         }
         Ok(next.map(|fanout| Fanout { commit_waits: std::mem::take(commit_waits), ..fanout }))

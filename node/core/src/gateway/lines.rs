@@ -115,7 +115,7 @@ impl Fanout {
 
     /// Returns the line that this client's requests use.
     pub fn client(&self) -> u64 {
-        self.origin.client % SCRIPTS
+        self.origin.context.client % SCRIPTS
     }
 
     /// Returns `true` if the sub-request at `index` must not run if an earlier request on its line was refused.

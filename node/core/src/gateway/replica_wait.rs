@@ -123,7 +123,7 @@ impl AwaitedReplicas {
         let least = least.unwrap_or(0);
         let now = node.now();
         if least >= self.least || now >= self.until {
-            Reply::new(out, origin.version).integer(i64::try_from(least).unwrap_or(i64::MAX));
+            Reply::new(out, origin.context.version).integer(i64::try_from(least).unwrap_or(i64::MAX));
             return None;
         }
         let delay = self.again_after.min(self.until - now);

@@ -22,7 +22,7 @@ use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::peer::{DataHeader, DataStatus};
+use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::parse::{Limits, Parser};
 use std::time::Duration;
 
@@ -65,7 +65,8 @@ impl CompletedFanout<'_> {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
         let origin = self.retried();
-        let Origin { command, worker, database, .. } = origin;
+        let Origin { command, worker, context, .. } = origin;
+        let database = context.database;
         let among = (database, command.first_key(args).map(|key| self.view.slot_in(database, key)));
         match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
             Route::Remote(to) => {
@@ -73,8 +74,8 @@ impl CompletedFanout<'_> {
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }
             _ => {
-                let (cx, header) =
-                    (Context::new(self.node, self.view, worker), DataHeader { database, ..self.origin.header() });
+                let cx = Context::new(self.node, self.view, worker);
+                let header = origin.header();
                 Ok(match serve_in_turn(&cx, (header, true), request, out, commit_waits) {
                     Served::Later(job) => Some(Fanout::script(origin, job, true)),
                     Served::Now(DataStatus::Replied) => None,
@@ -134,7 +135,7 @@ impl CompletedFanout<'_> {
         if again.sub_requests.is_empty() {
             let fragments: Vec<(&[usize], &[u8])> =
                 again.fragments.iter().filter_map(Fragment::completed_reply).collect();
-            merge::merged(merge, &fragments, self.origin.version, out)?;
+            merge::merged(merge, &fragments, self.origin.context.version, out)?;
             *commit_waits = again.commit_waits;
             return Ok(None);
         }
@@ -144,20 +145,9 @@ impl CompletedFanout<'_> {
     /// Converts the fan-out's only sub-request to an `EncodedRequest`, so that it can run as a job on a local script
     /// thread.
     fn script_request(&self) -> EncodedRequest {
-        EncodedRequest {
-            bytes: self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default(),
-            database: self.origin.database,
-            version: self.origin.version,
-            is_of_peer: false,
-            is_one_slot: false,
-            client: 0,
-            host: self.origin.host,
-            writer: self.origin.writer,
-            no_touch: self.origin.no_touch,
-            permissions: self.view.users.of_scripts(self.origin.user),
-            tracks: false,
-            remote: None,
-        }
+        let bytes = self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default();
+        let context = self.origin.context;
+        EncodedRequest { permissions: self.view.users.of_scripts(context.user), ..EncodedRequest::new(context, bytes) }
     }
 
     /// Returns whether a sub-request that failed with `error` can be retried.
@@ -194,7 +184,7 @@ impl CompletedFanout<'_> {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &sub_request.request);
         let is_eventual =
-            |key: &[u8]| !self.node.replication().is_strong(self.view.namespace_of(self.origin.database, key));
+            |key: &[u8]| !self.node.replication().is_strong(self.view.namespace_of(self.origin.context.database, key));
         self.origin.command.is_absolute(args) && command::keys_of(self.origin.command, args).all(is_eventual)
     }
 
@@ -202,7 +192,7 @@ impl CompletedFanout<'_> {
     fn is_replicated(&self, sub_request: &SubRequest) -> bool {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &sub_request.request);
-        let first = self.origin.command.first_key(args).map(|key| self.view.slot_in(self.origin.database, key));
+        let first = self.origin.command.first_key(args).map(|key| self.view.slot_in(self.origin.context.database, key));
         first.is_some_and(|slot| self.view.metadata.of_slot(slot).is_replicated())
     }
 
@@ -213,8 +203,9 @@ impl CompletedFanout<'_> {
 
     pub(super) fn retried(&self) -> Origin {
         // The database may have been pinned or unpinned since the last attempt.
-        let database = self.view.database(self.origin.database % DATABASES);
-        Origin { database, epoch: self.view.epoch(), is_shared: self.is_shared(), ..self.origin }
+        let database = self.view.database(self.origin.context.database % DATABASES);
+        let context = self.origin.context.with_database(database);
+        Origin { context, epoch: self.view.epoch(), is_shared: self.is_shared(), ..self.origin }
     }
 
     fn is_shared(&self) -> bool {

@@ -71,12 +71,12 @@ impl Page {
             let (tag, own_cursor) = (cursor >> CURSOR_BITS, cursor & ((1 << CURSOR_BITS) - 1));
             // If the tag's node has left the cluster, its keys have moved to other nodes. Continue with the next tag.
             let Some(owner) = owners.iter().find(|owner| u64::from(owner.tag) >= tag) else {
-                self.write(0, origin.version, out);
+                self.write(0, origin.context.version, out);
                 return Ok(None);
             };
             if !view.is_reachable(owner) || owner.is_waited_for {
                 if self.found > 0 {
-                    self.write(cursor, origin.version, out);
+                    self.write(cursor, origin.context.version, out);
                     return Ok(None);
                 }
                 return Err(unreached(&owners, owner));
@@ -97,7 +97,7 @@ impl Page {
             match self.add(&reply, &owners)? {
                 Some(next) if self.continues_at(next) => cursor = next,
                 next => {
-                    self.end(next, &reply, origin.version, out);
+                    self.end(next, &reply, origin.context.version, out);
                     return Ok(None);
                 }
             }
@@ -162,7 +162,7 @@ impl CompletedFanout<'_> {
         match page.add(&reply, &self.view.owners_by_tag())? {
             Some(next) if page.continues_at(next) => page.resume(self.node, self.view, self.origin, next, out),
             next => {
-                page.end(next, &reply, self.origin.version, out);
+                page.end(next, &reply, self.origin.context.version, out);
                 Ok(None)
             }
         }

@@ -148,8 +148,8 @@ impl CompletedFanout<'_> {
 
     fn replan(&self, request: EncodedRequest) -> Result<Fanout, WireError> {
         let origin = self.retried();
-        let database = origin.database;
-        let request = EncodedRequest { database, ..request };
+        let database = origin.context.database;
+        let request = EncodedRequest { context: request.context.with_database(database), ..request };
         let replanned = with_args(&request.bytes, |args| {
             let is_exec = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
             let command = if is_exec { &*transaction::ROW } else { command::resolve(args)? };
@@ -208,7 +208,7 @@ impl CompletedFanout<'_> {
         };
         let here = self.node.scripts.cache.lock().find(&search.sum).map(|script| script.text.to_vec());
         let Some(text) = here.or_else(|| replies.iter().flatten().find_map(text_of)) else {
-            Reply::new(out, self.origin.version).error(&NOSCRIPT);
+            Reply::new(out, self.origin.context.version).error(&NOSCRIPT);
             return Ok(None);
         };
         let mut parser = Parser::new(Limits::default());

@@ -3,7 +3,6 @@
 
 use super::admit::serve_in_turn;
 use super::{apply_barrier, blocking, replica_wait, scripts, watched, zone};
-use crate::access::Access;
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command};
 use crate::commit::message::Message;
@@ -19,7 +18,7 @@ use crate::{memcached, route, transaction};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{DATABASES, Pins};
-use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand};
+use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::Reply;
 use std::sync::Arc;
@@ -95,7 +94,7 @@ pub(super) fn with_forwarded<T>(
 ) -> Option<T> {
     let result = with_args(request, |args| run(args, out));
     if result.is_none() {
-        let mut reply = Reply::new(out, header.version());
+        let mut reply = Reply::new(out, header.context.version);
         match Parser::new(Limits::default()).parse(request) {
             Err(error) => reply.error(&format_args!("ERR {error}")),
             Ok(_) => reply.error(&"ERR Protocol error: a forwarded frame must contain exactly one request"),
@@ -114,7 +113,7 @@ pub(super) fn dispatch(
     out: &mut Vec<u8>,
     commit_waits: &mut Vec<CommitWait>,
 ) -> DataStatus {
-    let (database, version) = (header.database, header.version());
+    let RequestContext { database, version, .. } = header.context;
     if view.database(database % DATABASES) != database {
         // The database has been pinned or unpinned, and one of the two nodes has not learned of it yet.
         return DataStatus::NotOwner;
@@ -122,16 +121,7 @@ pub(super) fn dispatch(
     if view.epoch().0 < header.epoch {
         return DataStatus::NotOwner;
     }
-    let mut state = ClientState::of_peer(database, version);
-    (state.host, state.writer) = (header.host, header.writer);
-    state.no_touch = header.no_touch;
-    if header.user != 0 {
-        match view.users.numbered(header.user) {
-            Some(permissions) => state.access = Access::checked(Some(permissions)),
-            // This node has not learned of the user yet.
-            None => return DataStatus::NotOwner,
-        }
-    }
+    let Some(mut state) = ClientState::for_peer(header.context, view) else { return DataStatus::NotOwner };
     let (start, held) = (out.len(), commit_waits.len());
     let result = match args.get(0).and_then(PeerCommand::of) {
         Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
@@ -155,9 +145,7 @@ pub(super) fn dispatch(
         }
         Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),
         Some(PeerCommand::PubSub) => node.handle_pubsub(version, args, out),
-        Some(PeerCommand::Block) => {
-            blocking::handle_block(node, view, worker, database, version, args, out, commit_waits)
-        }
+        Some(PeerCommand::Block) => blocking::handle_block(node, view, worker, header.context, args, out, commit_waits),
         Some(PeerCommand::Memcached) if args.len() >= 3 => {
             let command = memcached::row_of(&args[2], args.iter().skip(3));
             if !route::is_all_mine(view, command, args, database) {
@@ -204,13 +192,13 @@ fn serve_transaction(
     out: &mut Vec<u8>,
     commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
-    let (watched, requests) = transaction::parts_of(state.database, args);
+    let (watched, requests) = transaction::parts_of(state.context.database, args);
     let together = LocalTransaction {
         node,
         view,
         worker,
-        version: state.version,
-        database: state.database,
+        version: state.context.version,
+        database: state.context.database,
         client: None,
         watched: watched.collect(),
         requests: requests.collect(),
@@ -242,7 +230,7 @@ pub(crate) fn run_served(
         let text = format!("ERR '{}' runs on the node that receives it and cannot be forwarded", command.name);
         return Err(WireError::Other(text));
     }
-    let database = state.database;
+    let database = state.context.database;
     let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), view.pins(), database, key));
     if let Some(place) = &place {
         node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());

@@ -57,7 +57,7 @@ impl Split {
         let mut groups: Vec<(Destination, Vec<usize>)> = Vec::new();
         for index in 0..places.len() {
             let key = args.get(1 + index * width).unwrap_or_default();
-            let target = match view.owner(view.slot_in(self.origin.database, key)) {
+            let target = match view.owner(view.slot_in(self.origin.context.database, key)) {
                 Owner::Me => Destination::Local,
                 Owner::Other(owner) => Destination::Remote(owner.id),
                 Owner::Down(owner) => return Err(route::down(owner)),
@@ -77,7 +77,7 @@ impl Split {
                     let is_first = self.fragments.iter().all(|fragment| fragment.completed_reply().is_none());
                     let keys: Vec<&[u8]> = request[1..].iter().step_by(width).copied().collect();
                     let turn = node
-                        .enter_keys(view, self.origin.worker, self.origin.database, &keys)
+                        .enter_keys(view, self.origin.worker, self.origin.context.database, &keys)
                         .ok_or(WireError::NotServing);
                     match turn.and_then(|_turn| self.origin.run_here(node, view, &request, &mut self.commit_waits)) {
                         Ok(reply) => FragmentReply::Have(reply),

@@ -13,7 +13,7 @@ use dcache_protocol::resp::parse::Args;
 
 impl Fanout {
     pub(crate) fn watched(view: &View, origin: Origin, watched: WatchedKeys) -> Result<Fanout, WireError> {
-        let sub_request = |key: &[u8]| match view.owner(view.slot_in(origin.database, key)) {
+        let sub_request = |key: &[u8]| match view.owner(view.slot_in(origin.context.database, key)) {
             Owner::Other(owner) => Ok(origin.sub_request(owner.id, &[PeerCommand::Watch.word(), key])),
             Owner::Down(owner) => Err(route::down(owner)),
             // A sub-request to this node is refused, which causes another retry.
@@ -44,7 +44,9 @@ impl CompletedFanout<'_> {
                 Err(_) => return Err(failed()),
             };
             match fingerprint {
-                Some(fingerprint) => _ = watched.into.lock().entry((self.origin.database, key)).or_insert(fingerprint),
+                Some(fingerprint) => {
+                    _ = watched.into.lock().entry((self.origin.context.database, key)).or_insert(fingerprint)
+                }
                 None => watched.keys.push(key),
             }
         }
@@ -57,7 +59,7 @@ impl CompletedFanout<'_> {
 
     /// Returns the fingerprint of a key that has moved to this node, unless another request holds the key.
     fn local_fingerprint(&self, key: &[u8]) -> Option<u64> {
-        let (node, view, database) = (self.node, self.view, self.origin.database);
+        let (node, view, database) = (self.node, self.view, self.origin.context.database);
         let _turn = node.enter_keys(view, self.origin.worker, database, &[key])?;
         view.is_mine(view.slot_in(database, key)).then(|| number_of(node, view, database, key))
     }

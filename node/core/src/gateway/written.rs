@@ -59,12 +59,14 @@ impl Fanout {
             Err(error) => *error == ForwardError::NotOwner,
         };
         let sent = self.sub_requests.iter().zip(replies).filter(|(_, reply)| !is_rejected(reply));
-        let sent = sent.map(|(sub_request, _)| (sub_request.database, &sub_request.request));
-        for (database, request) in sent.chain(self.job().map(|job| (job.request().database, &job.request().bytes))) {
+        let sent = sent.map(|(sub_request, _)| (sub_request.context.database, &sub_request.request));
+        for (database, request) in
+            sent.chain(self.job().map(|job| (job.request().context.database, &job.request().bytes)))
+        {
             let note = |database, args: Args<'_>| {
-                command::find(args)
-                    .into_iter()
-                    .for_each(|command| node.note_remote_write(&view, command, args, database, self.origin.client));
+                command::find(args).into_iter().for_each(|command| {
+                    node.note_remote_write(&view, command, args, database, self.origin.context.client)
+                });
             };
             with_args(request, |args| match args.get(0).and_then(PeerCommand::of) {
                 Some(PeerCommand::Exec) => {

@@ -140,7 +140,7 @@ const LIST_FIRST: usize = 2;
 /// Handles `CLIENT LIST`, with the optional filters `ID`, `TYPE`, `USER`, `ADDR`, `LADDR`, `MAXAGE` and `SKIPME`.
 pub fn client_list(context: &mut Context<'_>) -> Result<(), WireError> {
     let filter = Filter::parse(context, LIST_FIRST)?;
-    let (now, me) = (context.node.now(), context.client.id);
+    let (now, me) = (context.node.now(), context.client.context.client);
     let clients = context.node.clients().list();
     let listed = clients.iter().filter(|client| filter.fits(client, now));
     let listed = listed.filter(|client| client.id != me || filter.skips_me != Some(true));
@@ -179,7 +179,7 @@ pub fn client_kill(context: &mut Context<'_>) -> Result<(), WireError> {
         WireError::Other(text) if text.contains("Invalid client ID") => other("ERR client-id should be greater than 0"),
         error => error,
     })?;
-    let (now, me) = (context.node.now(), context.client.id);
+    let (now, me) = (context.node.now(), context.client.context.client);
     let mut doomed = context.node.clients().list();
     doomed.retain(|client| filter.fits(client, now) && (client.id != me || filter.skips_me == Some(false)));
     doomed.iter().for_each(|client| kill(context, client));
@@ -190,7 +190,7 @@ pub fn client_kill(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Closes a client's connection. The calling client is closed only after it has received its reply.
 fn kill(context: &mut Context<'_>, client: &Arc<Client>) {
-    if client.id == context.client.id {
+    if client.id == context.client.context.client {
         context.client.closing = true;
     } else {
         client.kill();

@@ -33,7 +33,7 @@ fn is(arg: &[u8], argument: &str) -> bool {
 /// Handles `HELLO [protover [AUTH username password] [SETNAME name]]`. Nothing changes unless the whole request is
 /// valid.
 pub fn hello(context: &mut Context<'_>) -> Result<(), WireError> {
-    let mut version = context.client.version;
+    let mut version = context.client.context.version;
     if context.args.len() > 1 {
         let requested = number::parse_integer(context.arg(1))
             .ok_or_else(|| other("ERR Protocol version is not an integer or out of range"))?;
@@ -68,7 +68,7 @@ pub fn hello(context: &mut Context<'_>) -> Result<(), WireError> {
     context.client.set_version(version);
     context.reply.set_version(version);
     let mode = if context.listener_kind == ListenerKind::Gateway { "standalone" } else { "cluster" };
-    let id = i64::try_from(context.client.id).unwrap_or(i64::MAX);
+    let id = i64::try_from(context.client.context.client).unwrap_or(i64::MAX);
     let reply = &mut context.reply;
     reply.map(7);
     for (field, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
@@ -130,7 +130,7 @@ pub fn echo(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn quit(context: &mut Context<'_>) -> Result<(), WireError> {
     context.client.closing = true;
     // Unregister now, so that other clients see this one as gone before its connection has actually closed.
-    context.node.clients().unregister(context.client.id);
+    context.node.clients().unregister(context.client.context.client);
     context.reply.ok();
     Ok(())
 }
@@ -148,7 +148,7 @@ pub fn reset(context: &mut Context<'_>) -> Result<(), WireError> {
     context.client.parent = None;
     context.client.end_transaction();
     context.client.is_special = false;
-    context.client.no_touch = false;
+    context.client.context.no_touch = false;
     context.client.reads_replicas = false;
     context.client.replies = Replies::All;
     context.client.set_database(0);
@@ -169,7 +169,7 @@ pub fn select(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn client_id(context: &mut Context<'_>) -> Result<(), WireError> {
-    context.reply.integer(i64::try_from(context.client.id).unwrap_or(i64::MAX));
+    context.reply.integer(i64::try_from(context.client.context.client).unwrap_or(i64::MAX));
     Ok(())
 }
 
@@ -244,7 +244,7 @@ pub fn client_no_evict(context: &mut Context<'_>) -> Result<(), WireError> {
 /// Handles `CLIENT NO-TOUCH`.
 pub fn client_no_touch(context: &mut Context<'_>) -> Result<(), WireError> {
     let on = switch(context.arg(2))?;
-    context.client.no_touch = on;
+    context.client.context.no_touch = on;
     if let Some(client) = &context.client.client {
         client.no_touch.store(on, Relaxed);
     }
@@ -263,7 +263,7 @@ pub fn client_maint_notifications(context: &mut Context<'_>) -> Result<(), WireE
         return Err(other(format!("ERR unknown subcommand '{name}'. Try CLIENT HELP.")));
     }
     let on = switch(context.arg(2))?;
-    if on && context.client.version == Version::Resp2 {
+    if on && context.client.context.version == Version::Resp2 {
         return Err(other("ERR CLIENT MAINT_NOTIFICATIONS needs RESP3: HELLO 3 first"));
     }
     context.client.topology_pushes = on.then(|| context.node.topology_pushes().count());

@@ -228,7 +228,7 @@ pub(crate) fn is_for_subscribers(command: &Command) -> bool {
 
 /// Returns `true` if the client uses RESP2 and has subscriptions, which changes the format of some replies.
 pub(super) fn is_in_subscriber_mode(context: &Context<'_>) -> bool {
-    let is_resp2 = context.client.version == dcache_protocol::resp::reply::Version::Resp2;
+    let is_resp2 = context.client.context.version == dcache_protocol::resp::reply::Version::Resp2;
     is_resp2 && context.client.is_special && context.client.client.as_ref().is_some_and(|c: &Arc<_>| c.is_subscriber())
 }
 

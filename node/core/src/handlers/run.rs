@@ -104,7 +104,7 @@ impl Invocation<'_> {
 
     #[inline]
     fn context<'c>(&'c self, client: &'c mut ClientState, out: &'c mut Vec<u8>) -> Context<'c> {
-        let reply = Reply::new(out, client.version);
+        let reply = Reply::new(out, client.context.version);
         Context {
             node: self.node,
             view: self.view,

@@ -22,8 +22,8 @@ use crate::transaction::WatchedKeys;
 use crate::transaction::steps::UnfinishedExec;
 use crate::view::View;
 use dcache_keyspace::WaitsFor;
-use dcache_protocol::level::FORWARDED_NO_TOUCH;
 use dcache_protocol::namespace::DATABASES;
+use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::token;
 use std::net::SocketAddr;
@@ -33,19 +33,9 @@ use std::sync::atomic::Ordering::Relaxed;
 /// The state of a client that its commands can read and modify.
 #[derive(Debug)]
 pub struct ClientState {
-    /// The client ID, or 0 for a request from another node.
-    pub id: u64,
-    /// A hash of the client's address without the port, or 0 if it is unknown.
-    pub(crate) host: u64,
-    /// The cluster-wide ID that identifies this client's writes for `NOLOOP` tracking. See
-    /// [`dcache_protocol::peer::DataHeader::writer`].
-    pub(crate) writer: u64,
-    /// The RESP version of the client's replies.
-    pub version: Version,
-    /// The selected database.
-    pub database: u16,
-    /// Whether the client's reads leave the eviction order unchanged (`CLIENT NO-TOUCH`).
-    pub no_touch: bool,
+    /// The state that the client's requests take along. Use [`ClientState::request_context`] to pass it on, which adds the
+    /// current user.
+    pub context: RequestContext,
     pub(crate) access: Access,
     /// Whether sufficiently up-to-date replicas may serve the client's reads (`READONLY`).
     pub reads_replicas: bool,
@@ -119,15 +109,10 @@ impl Replies {
 }
 
 impl ClientState {
-    /// Creates the state for a request that has no local connection, such as one forwarded by another node.
-    pub(crate) fn of_peer(database: u16, version: Version) -> ClientState {
+    /// Creates the state for a request that has no local connection and no restrictions.
+    pub(crate) fn new(context: RequestContext) -> ClientState {
         ClientState {
-            id: 0,
-            host: 0,
-            writer: 0,
-            version,
-            database,
-            no_touch: false,
+            context,
             access: Access::default(),
             reads_replicas: false,
             replies: Replies::All,
@@ -152,15 +137,20 @@ impl ClientState {
         }
     }
 
-    /// Returns the hash of the client's address to send with a forwarded request. It is 0 unless a namespace needs it
-    /// to match writes to earlier misses (the fill guard), because nodes on the previous release cannot parse it.
-    pub(crate) fn forwarded_host(&self, view: &View) -> u64 {
-        if view.by_key().has_fills() { self.host } else { 0 }
+    /// Creates the state for a forwarded request. Returns `None` if this node has not learned of its user yet.
+    #[inline]
+    pub(crate) fn for_peer(context: RequestContext, view: &View) -> Option<ClientState> {
+        let mut state = ClientState::new(context);
+        if context.user != 0 {
+            state.access = Access::checked(Some(view.users.numbered(context.user)?));
+        }
+        Some(state)
     }
 
-    /// Returns whether to forward `CLIENT NO-TOUCH` with a request. Nodes of earlier releases cannot parse the flag.
-    pub(crate) fn forwarded_no_touch(&self, view: &View) -> bool {
-        self.no_touch && view.level() >= FORWARDED_NO_TOUCH
+    /// Returns the context for a request that continues outside the client's session.
+    #[inline]
+    pub(crate) fn request_context(&self) -> RequestContext {
+        RequestContext { user: self.access.number(), ..self.context }
     }
 
     /// Returns `true` if any of the client's requests is still waiting for its reply.
@@ -176,7 +166,7 @@ impl ClientState {
     }
 
     pub(crate) fn set_tracking(&mut self, mode: Option<Mode>) {
-        self.writer = mode.as_ref().map_or(0, |mode| mode.writer);
+        self.context.writer = mode.as_ref().map_or(0, |mode| mode.writer);
         self.tracking = mode.map(Box::new);
     }
 
@@ -203,14 +193,14 @@ impl ClientState {
     }
 
     pub(crate) fn set_version(&mut self, version: Version) {
-        self.version = version;
+        self.context.version = version;
         if let Some(client) = &self.client {
             client.resp.store(version.number(), Relaxed);
         }
     }
 
     pub(crate) fn set_database(&mut self, database: u16) {
-        self.database = database;
+        self.context.database = database;
         if let Some(client) = &self.client {
             client.database.store(database % DATABASES, Relaxed);
         }

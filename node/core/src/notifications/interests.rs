@@ -41,6 +41,7 @@ use dcache_keyspace::events::{EventFilter, WatchReason};
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
+use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
@@ -280,7 +281,7 @@ impl Node {
                 continue;
             };
             let epoch = if matches!(peer.sending, Some(Sending::Flush)) { view.epoch_named() } else { 0 };
-            parts.push(SubRequest { epoch, ..SubRequest::new(id, 0, Version::Resp2.number(), request) });
+            parts.push(SubRequest { epoch, ..SubRequest::new(id, RequestContext::default(), request) });
         }
         parts
     }

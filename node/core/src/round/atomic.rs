@@ -110,7 +110,7 @@ impl AtomicRequest {
 
     fn survey(&mut self, cx: &Context<'_>) -> Result<Survey, WireError> {
         let (view, request, mut survey) = (cx.view, self.job.request(), Survey::default());
-        let database = view.database(request.database % DATABASES);
+        let database = view.database(request.context.database % DATABASES);
         let surveyed = with_args(&request.bytes, |args| {
             self.is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
             if !self.is_transaction {
@@ -186,7 +186,7 @@ impl AtomicRequest {
             self.attempt.take().and_then(|attempt| attempt.round).into_iter().for_each(|round| round.detach(cx));
             let setback = match result {
                 Ok(reply) => return Ok(Some(reply)),
-                Err(Setback::Changed) => return Ok(Some(ScriptReply::null_array(self.job.request().version))),
+                Err(Setback::Changed) => return Ok(Some(ScriptReply::null_array(self.job.request().context.version))),
                 Err(Setback::Failed(WireError::Other(text))) if self.is_transaction => {
                     return Err(WireError::Other(format!("EXECABORT Transaction discarded because of: {text}")));
                 }
@@ -215,7 +215,7 @@ impl Attempt {
         is_transaction: bool,
         doubt: &mut Option<WireError>,
     ) -> Option<Result<ScriptReply, Setback>> {
-        let (version, is_tentative) = (self.header.version(), self.mode.1 == Timing::Tentative);
+        let (version, is_tentative) = (self.header.context.version, self.mode.1 == Timing::Tentative);
         let Some(round) = &mut self.round else {
             return poll_batches(cx, self.header, &mut self.plan.parts).then(|| self.unlocked_result(cx));
         };
@@ -277,7 +277,7 @@ impl Attempt {
             return Err(Setback::Conflict);
         }
         let mut reply = ScriptReply::default();
-        self.plan.merge(cx, self.header.version(), &mut reply.bytes, |_, _| {}).ok_or(Setback::Conflict)?;
+        self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {}).ok_or(Setback::Conflict)?;
         Ok(reply)
     }
 }

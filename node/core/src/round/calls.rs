@@ -1,7 +1,6 @@
 //! Parses and runs the calls that a coordinator sends to their owner, and serves batches, which need no round.
 
 use super::tasks::Context;
-use crate::access::Access;
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Categories, Command, Flags, Gateway};
 use crate::commit::message::{Status, calls_in};
@@ -188,14 +187,10 @@ fn is_forwardable(command: &Command) -> bool {
 
 /// Returns the state in which a client's calls run, or `None` if this node's metadata is too old for them.
 pub(super) fn state_of(cx: &Context<'_>, header: DataHeader) -> Option<ClientState> {
-    let mut state = ClientState::of_peer(0, header.version());
-    // Only for a local client is the header's ID that of the client.
-    (state.id, state.host, state.writer) = (header.id, header.host, header.writer);
-    state.no_touch = header.no_touch;
-    if header.user != 0 {
-        state.access = Access::checked(Some(cx.view.users.numbered(header.user)?));
+    if cx.view.epoch().0 < header.epoch {
+        return None;
     }
-    (cx.view.epoch().0 >= header.epoch).then_some(state)
+    ClientState::for_peer(header.context, cx.view)
 }
 
 /// Appends the length-prefixed reply or error of `run`. Returns `false`, and appends nothing, if the node was not
@@ -214,7 +209,7 @@ pub(super) fn put_reply(
             out.truncate(start);
             return false;
         }
-        Err(error) => Reply::new(out, state.version).error(&error),
+        Err(error) => Reply::new(out, state.context.version).error(&error),
     }
     let length = (out.len() - start - 4) as u32;
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());

@@ -288,7 +288,7 @@ impl Round {
             cx.count_round_trip();
             for remote in self.remotes.iter_mut().filter(|remote| inquiry.tally.waiting.contains(&remote.node)) {
                 let commit = Message::Commit(id, None, cut);
-                remote.call = Some(cx.send_as(DataHeader::new(0, 2), remote.node, &commit, self.allowance));
+                remote.call = Some(cx.send_as(DataHeader::default(), remote.node, &commit, self.allowance));
             }
         }
         self.stage = Stage::Deciding(inquiry);
@@ -353,7 +353,7 @@ impl Round {
             let knows = matches!(&remote.answer, Some(Ok(response)) if response.status.outcome().is_some());
             if let Some(id) = self.id.filter(|_| !knows) {
                 // A node that misses this message asks for the outcome.
-                let call = cx.send_as(DataHeader::new(0, 2), remote.node, &Message::Finish(id, cut), self.allowance);
+                let call = cx.send_as(DataHeader::default(), remote.node, &Message::Finish(id, cut), self.allowance);
                 remote.call = Some(call).filter(|_| cut != Cut::ABORT);
             }
         }

@@ -58,7 +58,7 @@ pub(crate) fn serve(
     out: &mut Vec<u8>,
     commit_waits: &mut Vec<CommitWait>,
 ) -> Option<Arc<Job>> {
-    let (rounds, header) = (&cx.node.rounds, DataHeader { id: 0, ..header });
+    let rounds = &cx.node.rounds;
     let in_lane = |id: RoundId, act: &mut dyn FnMut(&mut Lane) -> Status| {
         let lane = rounds.ledger.lane(id.lane);
         let mut lane = lane.lock();

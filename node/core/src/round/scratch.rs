@@ -9,6 +9,7 @@ use crate::node::{Config, Node, ScratchNode};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
+use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::Value;
@@ -125,7 +126,7 @@ impl Cleared<'_> {
 
     fn request_as(&self, request: &[u8], version: Version) -> Vec<u8> {
         let mut reply = Vec::new();
-        let header = DataHeader::new(0, version.number());
+        let header = DataHeader::new(RequestContext { version, ..RequestContext::default() });
         serve(self.0, &self.0.view(), 0, header, request, &mut reply, &mut Vec::new());
         reply
     }

@@ -52,7 +52,7 @@ impl<'a> Context<'a> {
 
     /// Sends a message that runs no commands.
     pub fn send(&self, to: NodeId, message: &Message<'_>) -> Arc<RemoteCall> {
-        self.send_as(DataHeader::new(0, 2), to, message, Duration::ZERO)
+        self.send_as(DataHeader::default(), to, message, Duration::ZERO)
     }
 
     /// Sends a message whose commands run for the client that `header` describes.
@@ -63,16 +63,9 @@ impl<'a> Context<'a> {
         message: &Message<'_>,
         extra_timeout: Duration,
     ) -> Arc<RemoteCall> {
-        let DataHeader { user, host, writer, no_touch, epoch, resp, .. } = header;
-        self.call(SubRequest {
-            user,
-            host,
-            writer,
-            no_touch,
-            epoch,
-            extra_timeout,
-            ..SubRequest::new(to, 0, resp, message.encode())
-        })
+        // Each call names its own database.
+        let context = header.context.with_database(0);
+        self.call(SubRequest { epoch: header.epoch, extra_timeout, ..SubRequest::new(to, context, message.encode()) })
     }
 
     pub fn call(&self, sub_request: SubRequest) -> Arc<RemoteCall> {

@@ -71,7 +71,7 @@ impl Attempt {
         let held: Vec<u16> = job.slots.iter().copied().filter(|slot| is_mine(cx, *slot)).collect();
         // Such a job meets no conflict after its first write, so it needs no undo data. A worker, which never queues, must
         // also be able to stop a loop.
-        let is_pinned = job.request().database & PINNED != 0 && on_conflict == OnConflict::Queue;
+        let is_pinned = job.request().context.database & PINNED != 0 && on_conflict == OnConflict::Queue;
         let is_contained = job.script.as_ref().is_some_and(|script| script.is_straight || is_pinned);
         let needs_undo = !is_contained || held.len() < job.slots.len() || job.spread.strong.is_some();
         let history = History { strong: job.spread.strong, ..History::default() };
@@ -244,7 +244,7 @@ fn restart(cx: &Context<'_>, job: &Arc<Job>, mut history: History, setback: Setb
     history.is_exclusive |= setback == Setback::CannotUndo;
     let noted = match setback {
         Setback::Changed => {
-            return job.reply.settle(JobState::Finished(super::ScriptReply::null_array(job.request().version)));
+            return job.reply.settle(JobState::Finished(super::ScriptReply::null_array(job.request().context.version)));
         }
         // The gateway routes the request again.
         Setback::NotServing(node) if node == cx.view.me => Err(WireError::NotServing),

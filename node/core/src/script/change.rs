@@ -24,6 +24,7 @@ use dcache_cluster::metadata::libraries::{
 use dcache_protocol::Epoch;
 use dcache_protocol::FailureTimeout;
 use dcache_protocol::error::WireError;
+use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::sort::ColdCollect;
@@ -77,7 +78,7 @@ impl Scripts {
     }
 
     pub(super) fn propose(&self, job: &Arc<Job>, change: Change, reply: Vec<u8>, now: Duration) {
-        let version = job.request().version;
+        let version = job.request().context.version;
         let proposal = Proposal { change, job: Arc::clone(job), reply, version, at: now, epoch: Epoch(0) };
         let open = self.proposals.open.fetch_add(1, Relaxed);
         if open >= PROPOSALS_MAX {
@@ -92,20 +93,7 @@ impl Scripts {
 
     /// Proposes a change that no client waits for.
     pub(crate) fn propose_detached(&self, change: Change, now: Duration) {
-        let request = EncodedRequest {
-            bytes: Vec::new(),
-            database: 0,
-            version: Version::Resp2,
-            is_of_peer: false,
-            is_one_slot: false,
-            client: 0,
-            host: 0,
-            writer: 0,
-            no_touch: false,
-            permissions: None,
-            tracks: false,
-            remote: None,
-        };
+        let request = EncodedRequest::new(RequestContext::default(), Vec::new());
         let job = Arc::new(Job::new(Kind::Thread, request, now));
         self.propose(&job, change, Vec::new(), now);
     }
@@ -184,7 +172,7 @@ impl Machine {
         command: &'static Command,
         args: Args<'_>,
     ) -> ScriptOutcome {
-        if node.is_out_of_memory_for(&node.view(), command, args, request.database) {
+        if node.is_out_of_memory_for(&node.view(), command, args, request.context.database) {
             return ScriptOutcome::Refused(WireError::OutOfMemory);
         }
         let mut reply = Vec::new();
@@ -193,12 +181,12 @@ impl Machine {
 
         let change = match command.name {
             "function|load" => self.change_to_load(node, repeats, args).map(|(name, change)| {
-                Reply::new(&mut reply, request.version).bulk(&name);
+                Reply::new(&mut reply, request.context.version).bulk(&name);
                 change
             }),
             "acl|setuser" => crate::handlers::acl::change_of_user(&node.view(), args).map(Some),
             "acl|deluser" => crate::handlers::acl::change_to_delete(&node.view(), args).map(|(count, change)| {
-                Reply::new(&mut reply, request.version).integer(count as i64);
+                Reply::new(&mut reply, request.context.version).integer(count as i64);
                 Some(change)
             }),
             "acl|load" => crate::handlers::acl::change_from_file(node, acl_store).map(Some),
@@ -206,15 +194,16 @@ impl Machine {
             "function|delete" => change_to_delete(node, repeats, args),
             "function|flush" => change_to_flush(node, repeats, args).map(Some),
             "config|set" => {
-                let by = node.clients().find(request.client).map(|client| client.user_name()).unwrap_or_default();
-                crate::handlers::config::proposed_change(node, request.database, args, &by)
+                let by =
+                    node.clients().find(request.context.client).map(|client| client.user_name()).unwrap_or_default();
+                crate::handlers::config::proposed_change(node, request.context.database, args, &by)
             }
             _ => self.change_to_restore(node, repeats, args),
         };
         match change {
             Ok(change) => {
                 if reply.is_empty() {
-                    Reply::new(&mut reply, request.version).ok();
+                    Reply::new(&mut reply, request.context.version).ok();
                 }
                 match change {
                     Some(change) => ScriptOutcome::Proposed(Box::new(change), reply),
@@ -222,7 +211,7 @@ impl Machine {
                 }
             }
             Err(text) => {
-                Reply::new(&mut reply, request.version).error(&format!("ERR {text}").as_str());
+                Reply::new(&mut reply, request.context.version).error(&format!("ERR {text}").as_str());
                 ScriptOutcome::Replied(reply)
             }
         }

@@ -27,7 +27,6 @@ use crate::view::View;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
-use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::Args;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -54,7 +53,7 @@ impl<'a> Execution<'a> {
         if self.view.owns_everything() || self.job.request().is_one_slot {
             return Ok(Route::Local);
         }
-        let database = self.state.database;
+        let database = self.state.context.database;
         let first = command.first_key(args).map(|key| self.view.slot_in(database, key));
         route::route(self.view, ListenerKind::Gateway, command, args, (database, first), Duration::ZERO)
     }
@@ -68,7 +67,7 @@ impl<'a> Execution<'a> {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
-        let (node, database) = (&*self.host.node, self.state.database);
+        let (node, database) = (&*self.host.node, self.state.context.database);
         let flushes = command.internal_flags.has(InternalFlags::FLUSHES);
         let is_contained =
             || self.attempt.timing == Timing::Irreversible && route::implied_slot(command, database).is_some();
@@ -82,7 +81,7 @@ impl<'a> Execution<'a> {
             }
             _ if self.host.is_worker() => self.fail(Setback::Conflict),
             Route::Together | Route::InTurn => {
-                let (view, version) = (self.view, self.state.version);
+                let (view, version) = (self.view, self.state.context.version);
                 let wave = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
                 Composed { node, view, command, args, database, version, wave }.run(out)
             }
@@ -229,7 +228,7 @@ impl<'a> Execution<'a> {
 
     #[inline]
     fn run_here(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let (node, view, database) = (&*self.host.node, self.view, self.state.database);
+        let (node, view, database) = (&*self.host.node, self.view, self.state.context.database);
         let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), self.view.pins(), database, key));
         for (index, key) in keys_of(command, args).enumerate() {
             self.use_key(database, key)?;
@@ -271,7 +270,8 @@ impl<'a> Execution<'a> {
         self.attempt.remote_calls += 1;
         self.run_plan(&mut plan)?;
         let cx = Context::new(&self.host.node, self.view, self.host.worker);
-        let merged = plan.merge(&cx, self.state.version, &mut Vec::new(), |_, reply| replies.push(reply.to_vec()));
+        let merged =
+            plan.merge(&cx, self.state.context.version, &mut Vec::new(), |_, reply| replies.push(reply.to_vec()));
         merged.map_or_else(|| self.fail(Setback::Abandoned), |()| Ok(replies))
     }
 
@@ -291,8 +291,8 @@ impl<'a> Execution<'a> {
             self.keep_undo_data();
         }
         job.set_written(job.has_written() || plan.writes());
-        let header =
-            DataHeader { resp: self.state.version.number(), ..job.request().header(view, plan.covers_nodes()) };
+        let mut header = job.request().header(view, plan.covers_nodes());
+        header.context.version = self.state.context.version;
         self.block_on(|attempt, cx| {
             attempt.round.poll_wave(cx, header, (Locking::Overtake, attempt.timing), &mut plan.parts).then_some(())
         })?;

@@ -18,10 +18,8 @@ use crate::route;
 use crate::transaction::{self, Footprint};
 use crate::view::View;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::FORWARDED_NO_TOUCH;
-use dcache_protocol::peer::{DataHeader, PeerCommand};
+use dcache_protocol::peer::{DataHeader, PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::resp::reply::Version;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
@@ -45,19 +43,11 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug)]
 pub(crate) struct EncodedRequest {
     pub bytes: Vec<u8>,
-    pub database: u16,
-    pub version: Version,
+    pub context: RequestContext,
     /// Whether another node forwarded the request.
     pub is_of_peer: bool,
     /// Whether all of the script's keys must be in one slot, as on the cluster port.
     pub is_one_slot: bool,
-    pub client: u64,
-    /// A hash of the client's address, or 0 if unknown.
-    pub host: u64,
-    /// The ID by which a `NOLOOP` tracking client recognizes its own writes. See
-    /// [`dcache_protocol::peer::DataHeader::writer`].
-    pub writer: u64,
-    pub no_touch: bool,
     /// The permissions that the script's calls are checked against, or `None` if unrestricted.
     pub permissions: Option<Arc<Permissions>>,
     /// Whether the keys that the script reads are tracked for client-side caching.
@@ -67,40 +57,28 @@ pub(crate) struct EncodedRequest {
 }
 
 impl EncodedRequest {
-    /// Describes a forwarded request without restrictions.
-    pub fn of_peer(header: DataHeader, bytes: &[u8]) -> EncodedRequest {
+    /// Describes a request without restrictions.
+    pub fn new(context: RequestContext, bytes: Vec<u8>) -> EncodedRequest {
         EncodedRequest {
-            bytes: bytes.to_vec(),
-            database: header.database,
-            version: header.version(),
-            is_of_peer: true,
+            bytes,
+            context,
+            is_of_peer: false,
             is_one_slot: false,
-            client: 0,
-            host: header.host,
-            writer: header.writer,
-            no_touch: header.no_touch,
             permissions: None,
             tracks: false,
             remote: None,
         }
     }
 
-    /// Returns the header for the request's calls. Calls that cover whole nodes need the current epoch.
-    pub fn header(&self, view: &View, covers_nodes: bool) -> DataHeader {
-        DataHeader {
-            id: self.client,
-            user: self.user(),
-            epoch: if covers_nodes { view.epoch_named() } else { 0 },
-            host: if view.by_key().has_fills() { self.host } else { 0 },
-            writer: self.writer,
-            no_touch: self.no_touch && view.level() >= FORWARDED_NO_TOUCH,
-            ..DataHeader::new(self.database, self.version.number())
-        }
+    /// Describes a forwarded request without restrictions.
+    pub fn of_peer(header: DataHeader, bytes: &[u8]) -> EncodedRequest {
+        EncodedRequest { is_of_peer: true, ..EncodedRequest::new(header.context, bytes.to_vec()) }
     }
 
-    /// Returns the user number to send to other nodes, or 0 if the request is unrestricted.
-    pub fn user(&self) -> u64 {
-        self.permissions.as_ref().map_or(0, |permissions| permissions.account.number)
+    /// Returns the header for the request's calls. Calls that cover whole nodes need the current epoch.
+    pub fn header(&self, view: &View, covers_nodes: bool) -> DataHeader {
+        let epoch = if covers_nodes { view.epoch_named() } else { 0 };
+        DataHeader { epoch, ..DataHeader::new(view.forwardable(self.context)) }
     }
 }
 
@@ -244,7 +222,7 @@ impl Job {
         command: &'static Command,
         args: Args<'_>,
     ) -> Arc<Job> {
-        let database = request.database;
+        let database = request.context.database;
         if args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec) {
             let (watched, requests) = transaction::parts_of(database, args);
             let footprint = Footprint::of(node, view, (database, request.is_one_slot), watched, requests);
@@ -277,7 +255,7 @@ impl Job {
     }
 
     pub(crate) fn signal(now: Duration) -> Arc<Job> {
-        Arc::new(Job::new(Kind::Signal, EncodedRequest::of_peer(DataHeader::new(0, 2), &[]), now))
+        Arc::new(Job::new(Kind::Signal, EncodedRequest::of_peer(DataHeader::default(), &[]), now))
     }
 
     pub(crate) fn has_started(&self) -> bool {

@@ -176,7 +176,7 @@ impl Machine {
         }
         let (thread, now) = (self.host.worker, if in_batch.is_some() { job.submitted } else { node.now() });
         node.scripts.begin(self.thread, job, now);
-        let (view, database) = (node.view_of_worker(thread), job.request().database);
+        let (view, database) = (node.view_of_worker(thread), job.request().context.database);
         attempt.begin(&Context { node, view: &view, thread, now, wake: None });
         // The database may have been pinned or unpinned since the request was planned.
         let is_outdated = view.database(database % DATABASES) != database;
@@ -242,7 +242,7 @@ impl Machine {
         match command::resolve(args) {
             Ok(command) if command.gateway == Gateway::Script => {
                 let started = job.began();
-                let came = self.run_script(node, job, request.database, command, args);
+                let came = self.run_script(node, job, request.context.database, command, args);
                 Machine::note_duration(node, job, command, args, started);
                 came
             }
@@ -250,7 +250,7 @@ impl Machine {
                 self.run_change(node, request, command, args)
             }
             Ok(command) => {
-                let ran = self.host.execution(job, &mut state_of(request, request.database), |execution| {
+                let ran = self.host.execution(job, &mut state_of(request, request.context.database), |execution| {
                     execution.run(command, args, &mut out)
                 });
                 ran.map_or_else(ScriptOutcome::Refused, |()| ScriptOutcome::Replied(out))
@@ -267,7 +267,7 @@ impl Machine {
             let stages = Stages::run(took);
             node.note_spike(command, took);
             // The client of a forwarded script is identified in the slow log of its own node.
-            let client = request.remote.as_ref().and_then(|_| node.clients().find(request.client));
+            let client = request.remote.as_ref().and_then(|_| node.clients().find(request.context.client));
             match client {
                 Some(client) => node.note_slow(&client, command, args, stages),
                 None => _ = node.slow.note(Measurement::Took(stages), node.wall_ms(), args.iter(), "", ""),
@@ -284,21 +284,21 @@ impl Machine {
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
         let (request, view) = (job.request(), node.view());
-        let (watched, requests) = transaction::parts_of(request.database, args);
+        let (watched, requests) = transaction::parts_of(request.context.database, args);
         let together = LocalTransaction {
             node,
             view: &view,
             worker: self.host.worker,
-            version: request.version,
-            database: request.database,
-            client: request.remote.as_ref().and_then(|_| node.clients().find(request.client)),
+            version: request.context.version,
+            database: request.context.database,
+            client: request.remote.as_ref().and_then(|_| node.clients().find(request.context.client)),
             watched: watched.collect(),
             requests: requests.collect(),
         };
         if request.is_one_slot && !together.is_all_served() {
             return Err(WireError::NotServing);
         }
-        self.host.execution(job, &mut state_of(request, request.database), |execution| {
+        self.host.execution(job, &mut state_of(request, request.context.database), |execution| {
             execution.check_watched(&together.watched)
         })?;
         together.run_requests(true, out, &mut Vec::new(), &mut |queued, out, _| self.run_queued(node, job, queued, out))
@@ -337,7 +337,7 @@ impl Machine {
         let request = job.request();
         let fails = |text: &str| {
             let mut out = Vec::new();
-            Reply::new(&mut out, request.version).error(&text);
+            Reply::new(&mut out, request.context.version).error(&text);
             ScriptOutcome::Replied(out)
         };
         let is_function = command.internal_flags.has(InternalFlags::FUNCTION);
@@ -386,7 +386,8 @@ impl Machine {
         let (state, is_one_slot, first_slot) =
             (state_of(request, database), request.is_one_slot, job.slots.first().copied());
         let running = RunningScript { job: Arc::clone(job), state, rules, is_one_slot, first_slot };
-        let reply = self.run(&target, name.as_deref(), running, ScriptArgs { request: args, keys }, request.version);
+        let reply =
+            self.run(&target, name.as_deref(), running, ScriptArgs { request: args, keys }, request.context.version);
         reply.map_or(ScriptOutcome::Refused(WireError::NotServing), ScriptOutcome::Replied)
     }
 
@@ -416,9 +417,7 @@ pub(super) fn count_of_keys(args: Args<'_>, otherwise: &'static str) -> Result<u
 
 /// Returns the client state for commands that a script calls or that share its transaction.
 fn state_of(request: &EncodedRequest, database: u16) -> ClientState {
-    let mut state = ClientState::of_peer(database, request.version);
-    (state.id, state.host, state.no_touch) = (request.client, request.host, request.no_touch);
-    state.writer = request.writer;
+    let mut state = ClientState::new(request.context.with_database(database));
     state.access = Access::checked(request.permissions.as_ref());
     state
 }

@@ -10,6 +10,7 @@ use crate::route::Route;
 use crate::sub_request::{ForwardError, SubRequest};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
+use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use std::time::Duration;
@@ -51,7 +52,8 @@ impl Execution<'_> {
         let mut request = Vec::new();
         encode_request(&[PeerCommand::Script.word(), &sum], &mut request);
         let nodes = self.view.nodes().iter().filter(|node| node.is_up);
-        let sub_requests: Vec<_> = nodes.map(|node| SubRequest::new(node.id, 0, 2, request.clone())).collect();
+        let sub_requests: Vec<_> =
+            nodes.map(|node| SubRequest::new(node.id, RequestContext::default(), request.clone())).collect();
         for reply in self.carry(&sub_requests)?.iter().flatten() {
             if let Ok(Some((Value::Bulk(text), _))) = parse_value(reply, &Limits::default()) {
                 cache.lock().add_evaluated(&Script::new(cache::sum_of(&text), &text));
@@ -62,18 +64,13 @@ impl Execution<'_> {
     }
 
     fn forward(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let (node, view, database) = (&*self.host.node, self.view, self.state.database);
+        let node = &*self.host.node;
+        let view = self.view;
         let _turn = node.intents.act_for(self.host.worker, &self.attempt.round.local.claim);
         let origin = Origin {
             command,
             worker: self.host.worker,
-            database,
-            version: self.state.version,
-            client: self.state.id,
-            user: self.job.request().user(),
-            host: self.state.forwarded_host(view),
-            writer: self.state.writer,
-            no_touch: self.state.forwarded_no_touch(view),
+            context: view.forwardable(self.state.context),
             is_silent: false,
             is_memcached: false,
             started: node.now(),

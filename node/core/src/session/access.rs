@@ -46,7 +46,7 @@ impl Request<'_> {
     /// commands queued after it.
     fn among(&self, state: &ClientState) -> (&View, u16) {
         let selected = state.transaction.as_ref().and_then(|transaction| transaction.selected);
-        (self.view, selected.unwrap_or(state.database))
+        (self.view, selected.unwrap_or(state.context.database))
     }
 
     /// Records an auditable request and its outcome in the audit log.

@@ -72,7 +72,7 @@ impl Request<'_> {
             && !self.is_refused(state)
         {
             let is_last = self.ahead.command.is_some_and(|command| command.name == "reset");
-            self.node.show_request(client, state.database, self.args, is_last);
+            self.node.show_request(client, state.context.database, self.args, is_last);
         }
     }
 

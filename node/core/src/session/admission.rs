@@ -58,7 +58,7 @@ impl<'a> Request<'a> {
     /// Returns `None` if the request uses no local key on this thread.
     fn admit(&self, state: &ClientState) -> Option<Admission<'a>> {
         let (Request { node, view, worker, args, .. }, command, database) =
-            (*self, self.ahead.command?, state.database);
+            (*self, self.ahead.command?, state.context.database);
         if let Some(transaction) = state.transaction.as_ref().filter(|transaction| transaction.is_open) {
             let footprint =
                 command.internal_flags.has(InternalFlags::EXEC).then(|| self.footprint(state, transaction))?;
@@ -83,7 +83,7 @@ impl<'a> Request<'a> {
         Footprint::of(
             self.node,
             self.view,
-            (state.database, self.listener_kind == ListenerKind::Cluster),
+            (state.context.database, self.listener_kind == ListenerKind::Cluster),
             watched,
             requests,
         )
@@ -99,14 +99,9 @@ impl<'a> Request<'a> {
     pub(super) fn encoded_request(&self, bytes: Vec<u8>, state: &ClientState) -> EncodedRequest {
         EncodedRequest {
             bytes,
-            database: state.database,
-            version: state.version,
+            context: state.request_context(),
             is_of_peer: false,
             is_one_slot: self.listener_kind == ListenerKind::Cluster,
-            client: state.id,
-            host: state.host,
-            writer: state.writer,
-            no_touch: state.no_touch,
             permissions: state.access.permissions(),
             tracks: state.tracking.as_ref().is_some_and(|mode| mode.remembers()),
             remote: state.client.as_ref().map(|client| client.remote.clone()),

@@ -80,7 +80,7 @@ impl Request<'_> {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Executed, WireError> {
         let node = match route {
-            Route::Local if !moves_in_round(self.node, self.view, command, self.args, state.database) => {
+            Route::Local if !moves_in_round(self.node, self.view, command, self.args, state.context.database) => {
                 return self.try_here(command, state, out, commit_waits);
             }
             Route::Remote(node) => Some(node),
@@ -121,7 +121,7 @@ impl Request<'_> {
         let (start, held) = (out.len(), commit_waits.len());
         state.waits_for = None;
         if state.may_wait {
-            state.promised = self.node.promised(state.database, command, self.args, u64::MAX);
+            state.promised = self.node.promised(state.context.database, command, self.args, u64::MAX);
         }
         let ran = self.run_here(command, state, out, commit_waits);
         state.promised = Vec::new();
@@ -137,7 +137,7 @@ impl Request<'_> {
         };
         out.truncate(start);
         commit_waits.truncate(held);
-        let keys = waits_for.keys.iter().map(|key| (state.database, key.clone())).collect();
+        let keys = waits_for.keys.iter().map(|key| (state.context.database, key.clone())).collect();
         // A non-empty stream may have nothing new for its existing waiters, so check only this client.
         let from = if waits_for.kind == Kind::Stream { blocked.token() } else { 0 };
         blocked.wait_here(*waits_for)?;

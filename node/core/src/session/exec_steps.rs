@@ -24,14 +24,14 @@ impl Session {
     ) -> Executed {
         let Some(rest) = &mut self.state.unfinished_exec else { return Executed::Queued };
         let replies = rest.replies;
-        let request = match rest.next_step(self.state.version) {
+        let request = match rest.next_step(self.state.context.version) {
             None => {
                 self.state.unfinished_exec = None;
                 if let Some(mode) = &mut self.state.tracking {
                     mode.caching = None;
                 }
                 // The next transaction of a pipeline would delay these again.
-                self.client.pushes.take(self.state.version, super::OUTPUT_BYTES_MAX, out);
+                self.client.pushes.take(self.state.context.version, super::OUTPUT_BYTES_MAX, out);
                 return Executed::Queued;
             }
             Some(ExecStep::Replied(reply, held)) => {
@@ -66,7 +66,7 @@ impl Session {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
         let stats = node.stats().worker(self.worker);
-        let (listener_kind, worker, database) = (self.listener_kind, self.worker, self.state.database);
+        let (listener_kind, worker, database) = (self.listener_kind, self.worker, self.state.context.database);
         let state = &mut self.state;
         // Commands in a transaction never block.
         state.may_wait = false;
@@ -114,7 +114,7 @@ impl Session {
         });
         self.state.may_wait = true;
         ran.unwrap_or_else(|| {
-            Reply::new(out, self.state.version).error(&transaction::NOT_A_REQUEST);
+            Reply::new(out, self.state.context.version).error(&transaction::NOT_A_REQUEST);
             Executed::Refused
         })
     }

@@ -31,7 +31,6 @@ use crate::view::View;
 use dcache_protocol::encoding::from_base64;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
-use dcache_protocol::resp::reply::Version;
 use read::{MemcachedRequest, NextInInput, is_silent};
 use shown::CompletedRequest;
 use std::sync::atomic::Ordering::Relaxed;
@@ -391,13 +390,7 @@ impl Session {
         Origin {
             command,
             worker: self.worker,
-            database: 0,
-            version: Version::Resp2,
-            client: self.client.id,
-            user: 0,
-            host: self.state.forwarded_host(view),
-            writer: 0,
-            no_touch: false,
+            context: view.forwardable(self.state.context),
             is_silent,
             started,
             queue: self.paused_since.map_or(Duration::ZERO, |since| started.saturating_sub(since)),

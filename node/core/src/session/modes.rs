@@ -40,7 +40,7 @@ impl Request<'_> {
         {
             return Some(self.run_traced(parent, command, &client, state, out, commit_waits));
         }
-        let is_restricted = state.version == Version::Resp2 && client.is_subscriber();
+        let is_restricted = state.context.version == Version::Resp2 && client.is_subscriber();
         if is_restricted && !crate::handlers::pubsub::is_for_subscribers(command) {
             let text = format!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
@@ -100,7 +100,7 @@ impl Request<'_> {
     /// Queues a request for `EXEC`, or rejects it if it could not run now.
     fn queue(&self, command: &'static Command, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
         let first = self.place(command, state).map(|place| place.slot);
-        let among = (state.database, first);
+        let among = (state.context.database, first);
         let routed = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
             Ok(Route::Remote(node)) if self.listener_kind == ListenerKind::Cluster => match first {
                 _ if keys_of(command, self.args).any(|key| self.view.has_pinned_prefix(key)) => Ok(()),
@@ -111,11 +111,13 @@ impl Request<'_> {
         };
         // A remote owner reports at `EXEC` that it is out of memory, unless the limit leaves no room on any node.
         let is_known = || {
-            let namespace = self.view.namespace_of(state.database, command.first_key(self.args).unwrap_or_default());
+            let namespace =
+                self.view.namespace_of(state.context.database, command.first_key(self.args).unwrap_or_default());
             first.is_none_or(|slot| self.view.is_mine(slot))
                 || self.view.namespace(namespace).memory_max_bytes.is_some_and(|bytes| bytes < PAGE_BYTES_MIN)
         };
-        let is_full = self.node.is_out_of_memory_for(self.view, command, self.args, state.database) && is_known();
+        let is_full =
+            self.node.is_out_of_memory_for(self.view, command, self.args, state.context.database) && is_known();
         let Some(transaction) = &mut state.transaction else { return Executed::Refused };
         let routed = match () {
             () if command.internal_flags.has(InternalFlags::NOT_QUEUED) => {
@@ -131,7 +133,7 @@ impl Request<'_> {
         if let Some(client) = &state.client {
             client.queued.store(transaction.requests.len() as u32 + 1, Relaxed);
         }
-        Reply::new(out, state.version).simple("QUEUED");
+        Reply::new(out, state.context.version).simple("QUEUED");
         Executed::Queued
     }
 
@@ -158,8 +160,9 @@ impl Request<'_> {
     /// Records the keys that the request reads, if the client is tracking them.
     pub(super) fn remember(&self, command: &'static Command, state: &ClientState, client: &Arc<Client>) {
         // A local script reports its own reads. For a remote script, assume that it reads its declared keys.
-        let runs_elsewhere =
-            || keys_of(command, self.args).any(|key| !self.view.is_mine(self.view.slot_in(state.database, key)));
+        let runs_elsewhere = || {
+            keys_of(command, self.args).any(|key| !self.view.is_mine(self.view.slot_in(state.context.database, key)))
+        };
         let may_read = match command.gateway {
             Gateway::Script => runs_elsewhere(),
             _ => command.is_read(),
@@ -175,7 +178,7 @@ impl Request<'_> {
         command.gateway == Gateway::Script
             && state.tracking.as_ref().is_some_and(|mode| !mode.opts_in && !mode.opts_out && mode.remembers())
             && self.listener_kind == ListenerKind::Gateway
-            && state.database & dcache_protocol::namespace::PINNED == 0
+            && state.context.database & dcache_protocol::namespace::PINNED == 0
             && !keys_of(command, self.args).any(|key| self.view.has_pinned_prefix(key))
     }
 }

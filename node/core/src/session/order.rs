@@ -38,7 +38,7 @@ impl Request<'_> {
         if let Some(transaction) =
             state.transaction.as_ref().filter(|_| command.internal_flags.has(InternalFlags::EXEC))
         {
-            return match transaction::place_of(self.view, self.listener_kind, state.database, transaction) {
+            return match transaction::place_of(self.view, self.listener_kind, state.context.database, transaction) {
                 Ok(transaction::TransactionPlace::Remote(there)) => OrderedTarget::Node(there.node),
                 _ => OrderedTarget::Several,
             };
@@ -55,7 +55,7 @@ impl Request<'_> {
                 _ => OrderedTarget::Several,
             };
         }
-        let slots = route::slots_of(self.view, command, self.args, state.database);
+        let slots = route::slots_of(self.view, command, self.args, state.context.database);
         let owner = |slot: &u16| Slot::new(*slot).map(|slot| self.view.owner(slot));
         match (&slots[..], slots.first().and_then(owner)) {
             ([slot, others @ ..], Some(Owner::Me))

@@ -22,7 +22,6 @@ use crate::script::job::{Job, JobState};
 use crate::sub_request::ForwardError;
 use dcache_protocol::NodeId;
 use dcache_protocol::namespace::PINNED;
-use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::ops::Range;
@@ -121,10 +120,10 @@ impl Session {
             match &sent.results[next] {
                 Forwarded::Replied(part, at) => out.extend_from_slice(&sent.parts[*part].replies()[at.clone()]),
                 // Clients of a pinned database expect a lost connection, as `Fanout::finish` explains.
-                _ if self.state.database & PINNED != 0 => return Pipelined::Stop(Step::Close),
+                _ if self.state.context.database & PINNED != 0 => return Pipelined::Stop(Step::Close),
                 Forwarded::Unknown(node) => {
                     let error = gateway::explain(common.view, Some(*node), ForwardError::LinkLost, true, false);
-                    Reply::new(out, self.state.version).error(&error);
+                    Reply::new(out, self.state.context.version).error(&error);
                 }
                 Forwarded::NotRun => break,
             }
@@ -138,7 +137,7 @@ impl Session {
 
     fn forward_run(&mut self, common: &Common<'_>, input: &[u8]) -> Pipelined {
         let (Common { node, view, bounds, .. }, state, first) = (*common, &self.state, self.batch.position());
-        let is_usual = !state.is_special && state.replies == Replies::All && state.ticket.is_none() && !state.no_touch;
+        let is_usual = !state.is_special && state.replies == Replies::All && state.ticket.is_none();
         // These need every request on its own.
         let is_observed = node.keyspace.events.are_requests_watched() || bounds.are_exact() || node.tracer.is_on();
         if first < self.batch.forwards_from || !is_usual || is_observed || self.paused_since.is_some() {
@@ -161,7 +160,7 @@ impl Session {
             self.batch.put_back();
             return Pipelined::Stop(Step::BlockedByScript);
         }
-        let (mut parts, database) = (Vec::with_capacity(4), state.database);
+        let (mut parts, database) = (Vec::with_capacity(4), state.context.database);
         for ((owner, (_, _, request)), index) in owners.iter().zip(self.batch.remaining(input)).zip(0..) {
             if needs_round || *owner != view.me {
                 Call { index, database, request }.encode(&mut Part::work_of(&mut parts, *owner).calls);
@@ -170,8 +169,7 @@ impl Session {
         let (ahead, args) = self.batch.request(input);
         let Some(command) = ahead.command else { return Pipelined::No };
         let origin = self.request_of(common, ahead, args).origin(command, state);
-        let header =
-            DataHeader { id: state.id, host: origin.host, ..DataHeader::new(database, state.version.number()) };
+        let header = origin.header();
         let (job, results) = (Job::signal(origin.started), vec![Forwarded::NotRun; owners.len()]);
         node.rounds.spawn(self.worker, Pipeline::new(Arc::clone(&job), header, parts, needs_round));
         let sent =
@@ -182,7 +180,7 @@ impl Session {
     }
 
     fn survey(&self, common: &Common<'_>, input: &[u8]) -> Run {
-        let (Common { node, view, .. }, state, database) = (*common, &self.state, self.state.database);
+        let (Common { node, view, .. }, state, database) = (*common, &self.state, self.state.context.database);
         let (replication, permissions) = (node.replication(), state.access.permissions());
         let has_special_cases = replication.has_strong() || replication.allows_replica_reads() || state.reads_replicas;
         let (mut run, mut bytes, mut grows) = (Run::default(), 0, false);
@@ -261,7 +259,7 @@ impl Session {
             }
             if command.is_write() {
                 self.state.written.note(view.partition_of(place.slot));
-                node.note_remote_write(view, command, args, self.state.database, self.state.id);
+                node.note_remote_write(view, command, args, self.state.context.database, self.state.context.client);
             }
             // The requests were slow together, so the first stands for all.
             if alike.is_none() && stages.total() >= bounds.took {

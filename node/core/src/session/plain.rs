@@ -70,7 +70,7 @@ impl Session {
         commit_waits: &mut Vec<CommitWait>,
     ) -> bool {
         let Common { node, view, stats, sampler, bounds } = *common;
-        let (database, client, state) = (self.state.database, &*self.client, &mut self.state);
+        let (database, client, state) = (self.state.context.database, &*self.client, &mut self.state);
         let (intents, announcement) = (&*node.intents, node.intents.announcement(self.worker));
         let (first, _) = self.batch.request(&input[*consumed..]);
         let Some(command) = first.command.filter(|command| command.is_plain()) else { return false };
@@ -90,7 +90,7 @@ impl Session {
         }
         let key_rules = permissions.as_deref().map(|permissions| (permissions, permissions.key_rules(command)));
         client.command.store(u32::from(command.id) + 1, Relaxed);
-        let (version, is_guarded) = (state.version, view.has_replicas() || node.is_isolated());
+        let (version, is_guarded) = (state.context.version, view.has_replicas() || node.is_isolated());
         loop {
             let (ahead, args) = self.batch.request(&input[*consumed..]);
             let Some(place) = &ahead.place else { return true };

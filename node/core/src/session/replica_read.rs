@@ -37,13 +37,19 @@ impl Request<'_> {
         };
         if executed.is_none() {
             let keys = command::keys_of(command, self.args);
-            self.node.count_cross_zone_reads(self.view, self.worker, (state.database, keys));
+            self.node.count_cross_zone_reads(self.view, self.worker, (state.context.database, keys));
         }
         executed
     }
 
     fn zone_reader(&self, command: &'static Command, state: &ClientState) -> Option<ZoneReader<'_>> {
-        ZoneReader::new(self.node, self.view, state, command, (state.database, command::keys_of(command, self.args)))
+        ZoneReader::new(
+            self.node,
+            self.view,
+            state,
+            command,
+            (state.context.database, command::keys_of(command, self.args)),
+        )
     }
 
     fn read_in_zone(
@@ -77,8 +83,8 @@ impl Request<'_> {
         let partition = self.view.partition_of(place.slot);
         let is_zone_read = LazyCell::new(|| self.zone_reader(command, state).is_some());
         let may_be = |key: &[u8]| {
-            let namespace = self.view.namespace_of(state.database, key);
-            self.view.partition_of(self.view.slot_in(state.database, key)) == partition
+            let namespace = self.view.namespace_of(state.context.database, key);
+            self.view.partition_of(self.view.slot_in(state.context.database, key)) == partition
                 && replication.may_read_replicas(namespace, state.reads_replicas)
                 && (!replication.reads_in_zone(namespace) || *is_zone_read)
         };
@@ -94,13 +100,15 @@ impl Request<'_> {
         partition: PartitionId,
         out: &mut Vec<u8>,
     ) -> bool {
-        let bound = |key: &[u8]| self.view.namespace(self.view.namespace_of(state.database, key)).max_staleness();
+        let bound =
+            |key: &[u8]| self.view.namespace(self.view.namespace_of(state.context.database, key)).max_staleness();
         let max_lag = command::keys_of(command, self.args).map(bound).min().unwrap_or_default();
         let is_fresh = || self.node.is_fresh(partition, max_lag, self.started);
         let written_until = state.order.as_ref().map_or(Some(Duration::ZERO), |order| order.written_until());
         let has_writes = |until| {
-            command::keys_of(command, self.args)
-                .all(|key| self.node.has_forwarded_writes(partition, self.view.slot_in(state.database, key), until))
+            command::keys_of(command, self.args).all(|key| {
+                self.node.has_forwarded_writes(partition, self.view.slot_in(state.context.database, key), until)
+            })
         };
         // Check freshness first, because that keeps the polling active.
         if !is_fresh() || state.needs_primary() || !written_until.is_some_and(has_writes) {

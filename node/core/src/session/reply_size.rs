@@ -68,7 +68,7 @@ impl Session {
             return ReplySize::Small;
         }
 
-        let database = self.state.database;
+        let database = self.state.context.database;
         let mut size = ReplySize::Small;
         let mut total = 0;
 

@@ -134,7 +134,7 @@ impl Request<'_> {
             client.command.store(u32::from(command.id) + 1, Relaxed);
         }
         let first = self.place(command, state).map(|place| place.slot);
-        let among = (state.database, first);
+        let among = (state.context.database, first);
         let route = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
             Ok(route @ (Route::Remote(_) | Route::Split(_) | Route::Together))
                 if state.reads_replicas || self.node.replication().allows_replica_reads() =>
@@ -161,7 +161,7 @@ impl Request<'_> {
                 _ => return self.reject(command, &error, state, out),
             },
         };
-        self.note_written(command, (state.database, first), &mut state.written);
+        self.note_written(command, (state.context.database, first), &mut state.written);
         if blocking::may_wait(command) {
             return self.run_or_wait(command, route, state, out, commit_waits);
         }
@@ -179,7 +179,7 @@ impl Request<'_> {
             Route::Local if matches!(command.gateway, Gateway::Script | Gateway::Proposed | Gateway::Broadcast) => {
                 Ok(Some(self.job(command, state)))
             }
-            Route::Local if self.node.needs_round(self.view, command, self.args, state.database) => {
+            Route::Local if self.node.needs_round(self.view, command, self.args, state.context.database) => {
                 Ok(Some(self.job(command, state)))
             }
             Route::Local => {
@@ -197,7 +197,7 @@ impl Request<'_> {
                 gateway::everywhere(self.node, self.view, self.origin(command, state), gather, self.args, out)
             }
             Route::Together => {
-                route::to_main_owner(self.view, command, self.args, state.database).map(|route| match route {
+                route::to_main_owner(self.view, command, self.args, state.context.database).map(|route| match route {
                     Route::Remote(node) => {
                         Some(Fanout::whole(self.origin(command, state), node, self.args).may_take_long(true))
                     }
@@ -332,8 +332,8 @@ impl Request<'_> {
     #[cold]
     pub(super) fn keep_sampled(&self, state: &ClientState, weight: u32, reply: &[u8]) {
         let Some(command) = self.ahead.command else { return };
-        let key = command.first_key(self.args).map(|key| (state.database, key));
-        let sampled = self.node.sampled(self.view, weight, key, state.id, self.ahead.bytes());
+        let key = command.first_key(self.args).map(|key| (state.context.database, key));
+        let sampled = self.node.sampled(self.view, weight, key, state.context.client, self.ahead.bytes());
         self.node.sampler.worker(self.worker).keep(sampled.on_reply(command, reply));
     }
 
@@ -348,7 +348,7 @@ impl Request<'_> {
     ) -> Result<(), WireError> {
         // Only the commands of a transaction defer their events, and `EXEC` has checked them all.
         if !self.defers_events {
-            self.node.check_replica_memory(self.view, command, self.args, state.database)?;
+            self.node.check_replica_memory(self.view, command, self.args, state.context.database)?;
         }
 
         self.invocation(command, state).run(state, out, commit_waits)
@@ -362,7 +362,7 @@ impl Request<'_> {
             listener_kind: self.listener_kind,
             command,
             args: self.args,
-            database: state.database,
+            database: state.context.database,
             place: self.place(command, state),
             now: self.started,
             now_ms: self.now_ms,
@@ -402,15 +402,17 @@ impl Request<'_> {
     #[inline]
     pub(super) fn place(&self, command: &'static Command, state: &ClientState) -> Option<KeyPlace> {
         let place = self.ahead.place?;
-        if place.database == state.database {
+        if place.database == state.context.database {
             return Some(place);
         }
-        command.first_key(self.args).map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), state.database, key))
+        command
+            .first_key(self.args)
+            .map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), state.context.database, key))
     }
 
     pub(super) fn fail(&self, error: &WireError, state: &ClientState, out: &mut Vec<u8>) {
         let start = out.len();
-        Reply::new(out, state.version).error(error);
+        Reply::new(out, state.context.version).error(error);
         self.node.record_error(self.worker, &out[start..], self.ahead.command, state.client.as_deref());
     }
 
@@ -418,13 +420,7 @@ impl Request<'_> {
         Origin {
             command,
             worker: self.worker,
-            database: state.database,
-            version: state.version,
-            client: state.id,
-            user: state.access.number(),
-            host: state.forwarded_host(self.view),
-            writer: state.writer,
-            no_touch: state.forwarded_no_touch(self.view),
+            context: self.view.forwardable(state.request_context()),
             is_silent: self.is_silent(state),
             started: self.started,
             queue: self.queue,

@@ -43,7 +43,7 @@ impl Session {
             now_ms,
             defers_events: false,
         };
-        let among = (state.database, request.place(command, state).map(|place| place.slot));
+        let among = (state.context.database, request.place(command, state).map(|place| place.slot));
         let is_usual = !state.is_special
             && state.replies == Replies::All
             && !state.has_open_requests()
@@ -91,7 +91,7 @@ impl Session {
         // The slot can move, and the client must then still read its own writes.
         if node.replication().allows_replica_reads() && !command.is_read() {
             state.order.iter().for_each(|order| order.note_script(span.since));
-            node.note_remote_write(view, command, args, state.database, state.id);
+            node.note_remote_write(view, command, args, state.context.database, state.context.client);
         }
         None
     }

@@ -34,7 +34,7 @@ impl Request<'_> {
             state.end_transaction();
             return Err(WireError::Other("EXECABORT Transaction discarded because of previous errors.".into()));
         }
-        let place = match transaction::place_of(self.view, self.listener_kind, state.database, &transaction) {
+        let place = match transaction::place_of(self.view, self.listener_kind, state.context.database, &transaction) {
             Ok(place) => place,
             Err(error) => {
                 state.end_transaction();
@@ -46,7 +46,7 @@ impl Request<'_> {
             return self.run_inline(transaction, state, out, commit_waits);
         }
         let shares = self.shares(&place, false, state, &transaction);
-        let mut among = state.database;
+        let mut among = state.context.database;
         for queued in &transaction.requests {
             transaction::with_request(queued, |command, args| {
                 let request = Request { args, ..*self };
@@ -65,18 +65,15 @@ impl Request<'_> {
             TransactionPlace::Remote(there) => {
                 let args = transaction::to_args(&there.key, there.database, &transaction.watched, together());
                 let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
-                let origin = Origin {
-                    command: &transaction::ROW,
-                    database: there.database,
-                    is_silent: is_whole && state.replies.is_silent(),
-                    ..self.origin(command, state)
-                };
+                let mut origin = self.origin(&transaction::ROW, state);
+                origin.context.database = there.database;
+                origin.is_silent &= is_whole;
                 Fanout::forward_args(origin, there.node, &args).may_take_long(footprint.needs_thread)
             }
             _ => {
                 let mut bytes = Vec::new();
                 encode_request(
-                    &transaction::to_args(b"", state.database, &transaction.watched, together()),
+                    &transaction::to_args(b"", state.context.database, &transaction.watched, together()),
                     &mut bytes,
                 );
                 let job = Job::of_transaction(self.encoded_request(bytes, state), &footprint, self.started);
@@ -100,9 +97,15 @@ impl Request<'_> {
         transaction: &Transaction,
     ) -> Vec<RequestPlace> {
         let requests = &transaction.requests;
-        let mut shares =
-            transaction::shares_of(self.view, self.listener_kind, place, is_with_client, state.database, requests);
-        let mut database = state.database;
+        let mut shares = transaction::shares_of(
+            self.view,
+            self.listener_kind,
+            place,
+            is_with_client,
+            state.context.database,
+            requests,
+        );
+        let mut database = state.context.database;
         for (share, request) in shares.iter_mut().zip(requests) {
             // If the user may no longer run this request, run it outside the atomic part, so that its permission error
             // appears at its position in the reply.
@@ -131,8 +134,8 @@ impl Request<'_> {
                 node: self.node,
                 view: self.view,
                 worker: self.worker,
-                version: state.version,
-                database: state.database,
+                version: state.context.version,
+                database: state.context.database,
                 client: state.client.clone(),
                 watched: watched.iter().map(|((database, key), number)| (*database, &key[..], *number)).collect(),
                 requests: together_of(&transaction, &shares).collect(),
@@ -141,14 +144,14 @@ impl Request<'_> {
                 let (command, args) = (queued.command, queued.args);
                 let place = command
                     .first_key(args)
-                    .map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), state.database, key));
+                    .map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), state.context.database, key));
                 let ahead = Ahead::apart(command, place);
                 let request = Request { args, ahead: &ahead, defers_events: true, ..*self };
                 if let Some(client) = state.client.clone() {
                     request.remember(command, state, &client);
                 }
                 let first = place.map(|place| place.slot);
-                request.note_written(command, (state.database, first), &mut state.written);
+                request.note_written(command, (state.context.database, first), &mut state.written);
                 let ran = match command.gateway {
                     Gateway::Broadcast | Gateway::Stats | Gateway::Clients => {
                         request.invocation(command, state).run_unguarded(state, out)

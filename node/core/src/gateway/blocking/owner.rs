@@ -18,9 +18,8 @@ use crate::transaction::with_request;
 use crate::view::View;
 use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
-use dcache_protocol::peer::DataHeader;
+use dcache_protocol::peer::{DataHeader, RequestContext};
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::resp::reply::Version;
 use std::sync::Arc;
 
 /// Returns whether a blocking command moves an element from a local key, and needs a round to do so.
@@ -46,9 +45,9 @@ pub(crate) fn move_job(
     command: &'static Command,
     args: Args<'_>,
 ) -> Option<Arc<Job>> {
-    let source = (header.database, Box::from(&args[1]));
+    let source = (header.context.database, Box::from(&args[1]));
     command::blocking::timeout_of(args.iter().next_back()?).ok().and(node.inspect_key(&source))?;
-    if node.promised(header.database, command, args, node.blocking.age_of(requester)).contains(&source.1) {
+    if node.promised(header.context.database, command, args, node.blocking.age_of(requester)).contains(&source.1) {
         return None;
     }
     node.blocking.withdraw(requester.node, requester.token);
@@ -73,19 +72,17 @@ pub(crate) fn parts_of(args: Args<'_>) -> Result<(Requester, &'static Command, A
 }
 
 /// Runs a blocking command for another node's client.
-#[allow(clippy::too_many_arguments)]
 pub(crate) fn handle_block(
     node: &Node,
     view: &View,
     worker: usize,
-    database: u16,
-    version: Version,
+    context: RequestContext,
     args: Args<'_>,
     out: &mut Vec<u8>,
     commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
     let (requester, command, args) = parts_of(args)?;
-    try_or_wait(node, view, worker, database, version, requester, (command, args), out, commit_waits)
+    try_or_wait(node, view, worker, context, requester, (command, args), out, commit_waits)
 }
 
 /// Runs a blocking command locally. If there is no data, registers the client as a waiter.
@@ -94,13 +91,13 @@ pub(super) fn try_or_wait(
     node: &Node,
     view: &View,
     worker: usize,
-    database: u16,
-    version: Version,
+    context: RequestContext,
     requester: Requester,
     (command, args): (&'static Command, Args<'_>),
     out: &mut Vec<u8>,
     commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
+    let database = context.database;
     // Such a move is only validated and registered here.
     let only_waits = moves_in_round(node, view, command, args, database);
     let enter = || {
@@ -108,7 +105,7 @@ pub(super) fn try_or_wait(
     };
     let _turn = if only_waits { None } else { Some(enter().ok_or(WireError::NotServing)?) };
     let may_wait = requester.token != 0;
-    let mut state = ClientState::of_peer(database, version);
+    let mut state = ClientState::new(context);
     if may_wait {
         state.promised = node.promised(database, command, args, node.blocking.age_of(requester));
     }

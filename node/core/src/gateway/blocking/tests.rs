@@ -472,7 +472,7 @@ fn block_peer_command_rejects_clients_and_malformed_requests() {
     ] {
         let mut request = Vec::new();
         encode_request(&args, &mut request);
-        let sub_request = SubRequest::new(id(1), 0, 2, request);
+        let sub_request = crate::sub_request::SubRequest::new(id(1), Default::default(), request);
         let reply = cluster.carry(&sub_request).expect("a reply");
         assert_eq!(reply.first(), Some(&b'-'), "{args:?}");
     }

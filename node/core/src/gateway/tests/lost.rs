@@ -357,7 +357,7 @@ fn peer_request_runs_only_if_all_keys_are_local() {
         let mut request = Vec::new();
         encode_request(args, &mut request);
         let mut out = Vec::new();
-        let header = DataHeader::new(0, 2);
+        let header = DataHeader::default();
         let Served::Now(status) = node.serve_peer(0, header, &request, &mut out, &mut Vec::new()) else {
             panic!("only scripts are deferred");
         };
@@ -378,7 +378,7 @@ fn malformed_frame_does_not_affect_next_request() {
     let node = &cluster.nodes[0];
     let serve = |request: &[u8]| {
         let mut out = Vec::new();
-        let header = DataHeader::new(0, 2);
+        let header = DataHeader::default();
         let served = node.serve_peer(0, header, request, &mut out, &mut Vec::new());
         assert!(matches!(served, Served::Now(DataStatus::Replied)), "{served:?}");
         String::from_utf8(out).expect("text")

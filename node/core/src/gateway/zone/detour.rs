@@ -126,9 +126,8 @@ impl DetourTask {
         match stage {
             Stage::Planned(None) => {}
             Stage::Planned(Some(source)) if source.node == cx.view.me => {
-                let (mut state, mut reply) =
-                    (ClientState::of_peer(request.database, request.header(0).version()), Vec::new());
-                state.no_touch = request.no_touch;
+                let mut state = ClientState::new(request.context);
+                let mut reply = Vec::new();
 
                 let has_run =
                     with_args(&request.request, |args| replica::run(cx, args, source.max_lag, &mut state, &mut reply));
@@ -154,7 +153,7 @@ impl DetourTask {
         }
         stats.forwarded.add(1);
         with_args(&request.request, |args| {
-            cx.node.count_cross_zone_reads(cx.view, cx.thread, (request.database, keys_of(self.command, args)));
+            cx.node.count_cross_zone_reads(cx.view, cx.thread, (request.context.database, keys_of(self.command, args)));
         });
         Some(Stage::AtPrimary(cx.call(request.clone())))
     }

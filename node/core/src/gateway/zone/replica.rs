@@ -65,7 +65,7 @@ pub(super) fn run(
         _ => command::find(args),
     };
     let Some(command) = command.filter(|command| runs_on_replicas(command)) else { return false };
-    let (Context { node, view, now, thread, .. }, database) = (*cx, state.database);
+    let (Context { node, view, now, thread, .. }, database) = (*cx, state.context.database);
     let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), view.pins(), database, key));
     let (listener_kind, now_ms) = (ListenerKind::Peer, node.time.entry_ms(now));
     let read =

@@ -190,6 +190,9 @@ fn replica_refuses_anything_but_reads() {
     for inner in ["DEL a\r\n", "GET\r\n", "dcache.memcached a delete\r\n", "dcache.memcached\r\n", "*"] {
         let mut request = Vec::new();
         encode_request(&["dcache.read", "200000", inner], &mut request);
-        assert_eq!(cluster.carry(&SubRequest::new(id(REPLICA), 0, 2, request)), Err(ForwardError::NotOwner));
+        assert_eq!(
+            cluster.carry(&SubRequest::new(id(REPLICA), Default::default(), request)),
+            Err(ForwardError::NotOwner)
+        );
     }
 }

@@ -88,7 +88,7 @@ fn run_and_undo(client: &mut Caller<'_>, lines: &[&str], dump: &[u8]) -> bool {
         Call { index: 0, database: 0, request: &request }.encode(&mut work.calls);
     }
     let (cx, mut share) = (Context::new(node, &view, 0), Share::new(node, Holder::Brief));
-    let status = share.step(&cx, DataHeader::new(0, 2), (Locking::Try, Timing::Tentative), work.borrow(), &mut vec![]);
+    let status = share.step(&cx, DataHeader::default(), (Locking::Try, Timing::Tentative), work.borrow(), &mut vec![]);
     assert!(matches!(status, Some(Status::Ready(_))), "{lines:?}: {status:?}");
     let has_changes = share.has_changes();
     share.abort(&cx);

@@ -45,7 +45,7 @@ impl ScriptHost {
             return Err(why.into());
         }
         let RunningScript { job, state, rules, .. } = running;
-        state.version = self.version.get();
+        state.context.version = self.version.get();
         match self.execution(job, state, |execution| self.run(execution, *rules, command, args, reply)) {
             Ok(refusal) => refusal.map_or(Ok(()), Err),
             Err(WireError::NotServing | WireError::NoLease) => {
@@ -68,7 +68,7 @@ impl ScriptHost {
         args: Args<'_>,
         reply: &mut Vec<u8>,
     ) -> Result<Option<String>, WireError> {
-        let (node, job, database) = (&*self.node, execution.job, execution.state.database);
+        let (node, job, database) = (&*self.node, execution.job, execution.state.context.database);
         let count =
             |outcome| node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, outcome, 1);
         let route = execution.route(command, args).map_err(|error| execution.stop_if_down(error))?;
@@ -82,7 +82,7 @@ impl ScriptHost {
             return Ok(Some(WireError::OutOfMemory.to_string()));
         }
         if command.is_read() && job.request().tracks {
-            node.remember(job.request().client, command, args);
+            node.remember(job.request().context.client, command, args);
         }
         if node.keyspace.events.are_requests_watched() {
             node.show_script_request(database, args);
@@ -107,7 +107,7 @@ impl ScriptHost {
             (Err(_), _) => count(CommandOutcome::Failed),
         }
         if let Some(begun) = begun
-            && let Some(client) = node.clients().find(job.request().client)
+            && let Some(client) = node.clients().find(job.request().context.client)
         {
             node.note_slow(&client, command, args, Stages::run(node.now().saturating_sub(begun)));
         }
@@ -122,7 +122,7 @@ impl ScriptHost {
         running: &mut RunningScript,
     ) -> Option<&'static str> {
         let (view, rules) = (self.node.view_of_worker(self.worker), running.rules);
-        for slot in command::keys_of(command, args).map(|key| view.slot_in(running.state.database, key)) {
+        for slot in command::keys_of(command, args).map(|key| view.slot_in(running.state.context.database, key)) {
             if !view.is_mine(slot) && !running.job.slots.contains(&slot.number()) {
                 return Some("ERR Script attempted to access a non local key in a cluster node");
             }

@@ -13,11 +13,11 @@ impl ScriptHost {
         let request = running.job.request();
         let permissions = request.permissions.as_ref()?;
         let view = self.node.view_of_worker(self.worker);
-        let scope = Scope::new(view.by_key(), running.state.database);
+        let scope = Scope::new(view.by_key(), running.state.context.database);
         let Err(denied) = permissions.check(command, args, scope) else {
             return permissions.refused_sort_option(command, args, scope).map(sort_text);
         };
-        let client = self.node.clients().find(request.client);
+        let client = self.node.clients().find(request.context.client);
         self.node.note_denied(denied, DenialContext::Script, permissions, command, args, client.as_deref());
         Some(format!("ERR ACL failure in script: {}", denied_text(denied, permissions, command)))
     }
@@ -30,7 +30,7 @@ impl ScriptHost {
         let running = self.running.borrow();
         let Some(running) = running.as_ref() else { return Some(true) };
         let view = self.node.view_of_worker(self.worker);
-        let scope = Scope::new(view.by_key(), running.state.database);
+        let scope = Scope::new(view.by_key(), running.state.context.database);
         let permissions = running.job.request().permissions.as_ref();
         Some(permissions.is_none_or(|permissions| permissions.check(command, args, scope).is_ok()))
     }

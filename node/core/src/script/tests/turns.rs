@@ -74,7 +74,7 @@ fn keyless_script_follows_pinned_database() {
     assert_eq!(cluster.nodes[next].engine().count(inside), 2);
     // The old owner rejects a request from a node that has not learned of the move.
     let request = |database| {
-        let header = DataHeader::new(database, 2);
+        let header = DataHeader::new(dcache_protocol::peer::RequestContext::default().with_database(database));
         let request = encoded(&["EVAL", "return redis.call('incr', 'k')", "0"]);
         let node = &cluster.nodes[owner];
         match node.serve_peer(0, header, &request, &mut Vec::new(), &mut Vec::new()) {
@@ -114,7 +114,7 @@ fn flush_from_any_source_waits_for_scripts() {
     assert!(matches!(advance.step, Step::Pause), "{:?}", advance.step);
     let (rest, step, _) = begin(&mut two, &["FLUSHALL"]);
     assert!(matches!(step, Step::BlockedByScript), "{step:?}");
-    let header = DataHeader::new(0, 2);
+    let header = DataHeader::default();
     let served = node.serve_peer(0, header, &encoded(&["FLUSHDB"]), &mut Vec::new(), &mut Vec::new());
     assert!(matches!(served, Served::Later(_)), "{served:?}");
     drop(served);

@@ -13,7 +13,6 @@ use crate::view::View;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
-use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::encode_request;
 use std::time::Duration;
 
@@ -173,20 +172,7 @@ impl Session {
         );
         let args = parser.args(&bytes);
         let row = command::find(args).expect("CONFIG SET is a command");
-        let request = EncodedRequest {
-            bytes: bytes.clone(),
-            database: 0,
-            version: Version::Resp2,
-            is_of_peer: false,
-            is_one_slot: false,
-            client: 0,
-            host: 0,
-            writer: 0,
-            no_touch: false,
-            permissions: None,
-            tracks: false,
-            remote: None,
-        };
+        let request = EncodedRequest::new(self.state.context, bytes.clone());
         Fanout::script(self.origin(row, view, begun, is_silent), Job::of(node, view, request, row, args), true)
     }
 }

@@ -142,7 +142,7 @@ impl Responder<'_> {
         for frames in frames.chunks(PREFETCHED_MAX) {
             if frames.len() > 1 {
                 let requests = frames.iter().filter_map(|frame| DataHeader::decode(frame));
-                core.prefetch_for_peer(requests.map(|(header, request)| (header.database, request)));
+                core.prefetch_for_peer(requests.map(|(header, request)| (header.context.database, request)));
             }
             for frame in frames {
                 let (header, request) = DataHeader::decode(frame).ok_or_else(malformed)?;
