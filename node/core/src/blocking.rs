@@ -37,7 +37,7 @@ use crate::gateway::{Fanout, Origin};
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::{Owner, View};
 use crate::{gateway, route, transaction};
 use dcache_engine::Kind;
@@ -102,7 +102,7 @@ struct WaiterState {
 /// The way in which a blocked client's wait ended.
 #[derive(Debug)]
 pub(crate) enum WaitEnd {
-    Served(Vec<u8>, Vec<CommitWait>),
+    Served(ReplyBuffer),
     TimedOut,
     Failed(WireError),
     /// The client's user has lost access to the keys.
@@ -144,8 +144,8 @@ impl Waiter {
 
     /// Delivers the reply. It overrides any other pending outcome, because the element has already been popped for this
     /// client.
-    fn serve(&self, reply: Vec<u8>, commit_waits: Vec<CommitWait>) {
-        *self.state.lock() = WaiterState { end: Some(WaitEnd::Served(reply, commit_waits)), ..WaiterState::default() };
+    fn serve(&self, reply: ReplyBuffer) {
+        *self.state.lock() = WaiterState { end: Some(WaitEnd::Served(reply)), ..WaiterState::default() };
         self.client.wake();
     }
 
@@ -457,7 +457,7 @@ pub enum Waited {
     /// The client is still blocked.
     Pending(Blocked),
     /// The wait is over. Holds the reply and the log entries that must be committed before it is sent.
-    Done(Vec<u8>, Vec<CommitWait>),
+    Done(ReplyBuffer),
     /// The request must be forwarded to other nodes.
     Forward(Fanout),
 }
@@ -573,9 +573,10 @@ impl Blocked {
     /// Builds the reply for the outcome `end` and records the request's stats.
     pub(crate) fn over(self, node: &Node, end: WaitEnd) -> Waited {
         let origin = self.origin;
-        let (mut reply, mut commit_waits, mut is_refused) = (Vec::new(), Vec::new(), false);
+        let mut reply = ReplyBuffer::default();
+        let mut is_refused = false;
         match end {
-            WaitEnd::Served(bytes, held) => (reply, commit_waits) = (bytes, held),
+            WaitEnd::Served(served) => reply = served,
             // Every blocking command replies with a null array on timeout, as in Redis.
             WaitEnd::TimedOut => Reply::new(&mut reply, origin.context.version).null_array(),
             WaitEnd::Failed(error) => Reply::new(&mut reply, origin.context.version).error(&error),
@@ -604,11 +605,10 @@ impl Blocked {
             origin.note_slow(node, &self.waiter.request.lock(), Stages::default(), false);
         }
         if origin.is_silent {
-            reply.clear();
-            commit_waits.clear();
+            reply = ReplyBuffer::default();
         }
         stats.bytes_out.add(reply.len() as u64);
-        Waited::Done(reply, commit_waits)
+        Waited::Done(reply)
     }
 }
 

@@ -42,12 +42,13 @@ pub(crate) mod watched;
 mod written;
 pub(crate) mod zone;
 
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::transaction::steps::PartialReply;
 pub(crate) use everywhere::{everywhere, flush};
 pub use lines::{LINE_SHIFT, RefusedLines, SCRIPTS, request_id};
 pub(crate) use retry::explain;
 pub use serve::Served;
-pub(crate) use serve::{run_served, serve};
+pub(crate) use serve::serve;
 pub(crate) use split::split;
 
 use crate::blocking::Blocked;
@@ -77,7 +78,6 @@ use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, NodeId};
 use retry::CompletedFanout;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -313,7 +313,13 @@ impl Fanout {
         let is_follower = self.is_follower;
         let (underway, kept, mut reply) = (self.underway.take(), self.kept.take(), Vec::new());
         let (audited, mut traced, start) = (self.audited.take(), self.traced.take(), out.len());
-        let outcome = self.conclude(node, replies, if kept.is_some() { &mut reply } else { out }, &mut traced);
+
+        // The buffer holds the commit waits of this request alone, and the outcome takes them.
+        let bytes = if kept.is_some() { &mut reply } else { &mut *out };
+        let mut buffer = ReplyBuffer::from(std::mem::take(bytes));
+        let outcome = self.conclude(node, replies, &mut buffer, &mut traced);
+        *bytes = buffer.bytes;
+
         let outcome = match outcome {
             FanoutOutcome::Again(again) => {
                 underway.iter().for_each(InProgress::leave_line);
@@ -336,7 +342,7 @@ impl Fanout {
         match (outcome, kept) {
             (FanoutOutcome::Done(commit_waits, held), Some(kept)) => {
                 node.on_requests_completed(held);
-                *kept.lock() = Some((reply, commit_waits));
+                *kept.lock() = Some(ReplyBuffer { bytes: reply, commit_waits });
                 FanoutOutcome::Done(Vec::new(), Vec::new())
             }
             (outcome, _) => outcome,
@@ -347,27 +353,26 @@ impl Fanout {
         mut self,
         node: &Node,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut Vec<u8>,
+        out: &mut ReplyBuffer,
         traced: &mut Option<Box<TracedRequest>>,
     ) -> FanoutOutcome {
         let (origin, binary) = (self.origin, self.binary.take());
         let stats = node.stats().worker(origin.worker);
         let errors = replies.iter().filter(|reply| reply.is_err()).count() as u64;
         let start = out.len();
-        let mut commit_waits = Vec::new();
         let stages = self.stages(node);
         let slow = self.slow(node, &stages);
         let args = node.tracer.is_on().then(|| self.args());
         let sampler = node.sampler.worker(origin.worker);
         let sampled = sampler.sample().map(|weight| self.sampled(node, weight));
         let result = match self.plan {
-            FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out, &mut commit_waits) {
+            FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out) {
                 Ok(blocking::NextAttempt::Wait(blocked)) => return FanoutOutcome::Wait(blocked),
                 Ok(blocking::NextAttempt::Forward(fanout)) => Ok(Some(fanout)),
                 Ok(blocking::NextAttempt::Done) => Ok(None),
                 Err(error) => Err(error),
             },
-            _ => self.settle(node, replies, out, &mut commit_waits),
+            _ => self.settle(node, replies, out),
         };
         match result {
             Ok(Some(again)) => {
@@ -392,7 +397,7 @@ impl Fanout {
         if let Some(request) = slow {
             origin.note_slow(node, &request, stages, traced.is_some());
         }
-        if let Some(args) = args.filter(|_| commit_waits.is_empty()) {
+        if let Some(args) = args.filter(|_| out.commit_waits.is_empty()) {
             origin.trace(node, &args, stages);
         }
         if let Some(sampled) = sampled {
@@ -409,7 +414,7 @@ impl Fanout {
             None if origin.is_memcached => WireFormat::MemcachedText,
             None => WireFormat::Resp,
         };
-        done(node, origin, format, stages, start, out, &mut commit_waits, traced.take())
+        done(node, origin, format, stages, start, out, traced.take())
     }
 
     /// Builds a sample of the request. A split request is attributed to the first key of its first sub-request.
@@ -435,17 +440,16 @@ impl Fanout {
         self,
         node: &Node,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<blocking::NextAttempt, WireError> {
         let Fanout { sub_requests, plan: FanoutPlan::Blocking(trying), origin, commit_waits: held, .. } = self else {
             return Err(WireError::Syntax);
         };
-        *commit_waits = held;
+        out.commit_waits = held;
         let view = node.view();
         let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin, is_follower: false };
         let reply = replies.into_iter().next();
-        trying.settle(node, origin, reply, |error| completed.explain(0, error), out, commit_waits)
+        trying.settle(node, origin, reply, |error| completed.explain(0, error), out)
     }
 
     /// Writes the reply, or returns the fan-out for the next attempt.
@@ -453,30 +457,27 @@ impl Fanout {
         self,
         node: &Node,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         let view = node.view();
         let Fanout { sub_requests, plan, origin, commit_waits: held, is_follower, .. } = self;
         let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin, is_follower };
-        *commit_waits = held;
+        out.commit_waits = held;
         match plan {
-            FanoutPlan::Whole => completed.settle_whole(replies, out, commit_waits),
-            FanoutPlan::Split { merge, fragments } => {
-                completed.settle_split(merge, fragments, replies, out, commit_waits)
-            }
-            FanoutPlan::Everywhere(all) => completed.settle_everywhere(*all, replies, out, commit_waits),
+            FanoutPlan::Whole => completed.settle_whole(replies, out),
+            FanoutPlan::Split { merge, fragments } => completed.settle_split(merge, fragments, replies, out),
+            FanoutPlan::Everywhere(all) => completed.settle_everywhere(*all, replies, out),
             FanoutPlan::Cursor(page) => {
                 let reply = replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable));
                 completed.settle_page(page, reply, out)
             }
             FanoutPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
-            FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out, commit_waits)),
-            FanoutPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out, commit_waits)),
-            FanoutPlan::Script(running) => completed.settle_script(running, out, commit_waits),
+            FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out)),
+            FanoutPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out)),
+            FanoutPlan::Script(running) => completed.settle_script(running, out),
             FanoutPlan::Search(search) => completed.settle_search(*search, replies, out),
             FanoutPlan::Watched(watched) => completed.settle_watched(watched, replies, out),
-            FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out, commit_waits),
+            FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out),
             FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
             FanoutPlan::Blocking(_) | FanoutPlan::Pipeline(_) | FanoutPlan::Detour(_) => Ok(None),
         }
@@ -484,15 +485,13 @@ impl Fanout {
 }
 
 /// Records statistics for the reply at `out[start..]`, and discards the reply if the client has suppressed it.
-#[allow(clippy::too_many_arguments)]
 fn done(
     node: &Node,
     origin: Origin,
     format: WireFormat,
     stages: Stages,
     start: usize,
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
+    out: &mut ReplyBuffer,
     traced: Option<Box<TracedRequest>>,
 ) -> FanoutOutcome {
     let stats = node.stats().worker(origin.worker);
@@ -507,26 +506,20 @@ fn done(
     stats.count(usize::from(origin.command.id), counted, 1);
     if origin.is_silent {
         out.truncate(start);
-        commit_waits.clear();
+        out.commit_waits.clear();
     }
-    let held = std::mem::take(commit_waits);
-    wait_for_all(start..out.len(), held, commit_waits);
+    let waits = std::mem::take(&mut out.commit_waits);
+    out.hold_until(start, waits);
     stats.bytes_out.add((out.len() - start) as u64);
-    if commit_waits.is_empty() {
+    if out.commit_waits.is_empty() {
         stats.time(usize::from(origin.command.id), &stages, 1);
         traced.iter().for_each(|traced| node.end_span(traced, stages));
         return FanoutOutcome::Done(Vec::new(), Vec::new());
     }
     FanoutOutcome::Done(
-        std::mem::take(commit_waits),
+        std::mem::take(&mut out.commit_waits),
         vec![HeldRequest { traced, format, ..origin.held(node, stages, start..out.len()) }],
     )
-}
-
-/// Makes the whole merged reply wait for the log entries that each node's part of it depends on. The reply can be sent
-/// only when all of them are committed.
-fn wait_for_all(reply: Range<usize>, fragments: Vec<CommitWait>, commit_waits: &mut Vec<CommitWait>) {
-    commit_waits.extend(fragments.into_iter().map(|wait| CommitWait { start: reply.start, end: reply.end, ..wait }));
 }
 
 impl Origin {
@@ -572,7 +565,8 @@ impl Origin {
         let mut request = Vec::new();
         encode_request(args, &mut request);
         let mut reply = Vec::new();
-        match serve(node, view, self.worker, self.header(), &request, &mut reply, commit_waits) {
+        let run = |out: &mut ReplyBuffer| serve(node, view, self.worker, self.header(), &request, out);
+        match ReplyBuffer::with_parts(&mut reply, commit_waits, run) {
             DataStatus::Replied => Ok(reply),
             DataStatus::NotOwner => Err(WireError::NotServing),
         }

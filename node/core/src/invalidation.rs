@@ -35,8 +35,8 @@ mod wire;
 pub(crate) use wire::to_args;
 
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
 use crate::replication::disk_writes::Until;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::ForwardError;
 use crate::view::View;
 use catch_up::CatchUp;
@@ -192,8 +192,7 @@ impl Node {
         view: &View,
         version: Version,
         args: Args<'_>,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<(), WireError> {
         let number = |index| args.get(index).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax);
         let (logical_time, is_last) = (number(1)?, number(2)? == 1);
@@ -212,8 +211,9 @@ impl Node {
         // Read the membership after storing the record, so that any node that comes up later fetches the record from
         // this node.
         Reply::new(out, version).simple(&format!("{own} {}{suffix}", self.members()));
-        commit_waits.extend(waits.into_iter().map(|wait| CommitWait { start, end: out.len(), ..wait }));
-        commit_waits.extend(disk_writes.wait(until, start..out.len()));
+        out.hold_until(start, waits);
+        let written = disk_writes.wait(until, start..out.len());
+        out.commit_waits.extend(written);
         Ok(())
     }
 

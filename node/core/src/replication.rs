@@ -41,6 +41,7 @@ mod pacing;
 pub mod persistence_hook;
 mod prefetch;
 pub mod queue;
+pub mod reply_buffer;
 pub(crate) mod round_records;
 pub mod saving;
 mod staging;

@@ -44,10 +44,8 @@ pub use machine::{Machine, Outside};
 use crate::clients::Wake;
 use crate::clients::memory::ClientMemory;
 use crate::intent::{Denial, Holder};
-use crate::replication::commit_wait::CommitWait;
 use cache::Cache;
 use dcache_protocol::error::WireError;
-use dcache_protocol::resp::reply::{Reply, Version};
 use parking_lot::Mutex;
 use queue::ScriptQueue;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -320,24 +318,6 @@ impl Scripts {
 
     pub(crate) fn lua_bytes(&self) -> u64 {
         self.memory_bytes.iter().map(|bytes| bytes.load(Relaxed)).sum()
-    }
-}
-
-/// The reply to a job.
-#[derive(Debug, Default)]
-pub struct ScriptReply {
-    /// The encoded reply.
-    pub bytes: Vec<u8>,
-    /// The commits that must complete before the reply is sent.
-    pub commit_waits: Vec<CommitWait>,
-}
-
-impl ScriptReply {
-    /// Returns the reply to an `EXEC` whose watched keys have changed.
-    pub(crate) fn null_array(version: Version) -> ScriptReply {
-        let mut reply = ScriptReply::default();
-        Reply::new(&mut reply.bytes, version).null_array();
-        reply
     }
 }
 

@@ -51,6 +51,7 @@ use crate::handlers::{ClientState, Replies};
 use crate::monitoring::held::HeldRequest;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::script::Machine;
 use crate::session::batch::{Batch, NextInBatch};
 use crate::view::View;
@@ -204,13 +205,28 @@ impl Session {
     pub fn advance_with(
         &mut self,
         node: &Node,
-        mut machine: Option<&mut Machine>,
+        machine: Option<&mut Machine>,
         input: &[u8],
         out: &mut Vec<u8>,
     ) -> Advance {
         if self.listener_kind == ListenerKind::Memcached {
             return self.advance_memcached(node, input, out);
         }
+
+        let mut buffer = ReplyBuffer::from(std::mem::take(out));
+        let advance = self.advance_resp(node, machine, input, &mut buffer);
+        *out = buffer.bytes;
+        advance
+    }
+
+    #[inline]
+    fn advance_resp(
+        &mut self,
+        node: &Node,
+        mut machine: Option<&mut Machine>,
+        input: &[u8],
+        out: &mut ReplyBuffer,
+    ) -> Advance {
         node.mark_active();
         let mut view = self.current_view(node);
         let stats = node.stats().worker(self.worker);
@@ -221,7 +237,6 @@ impl Session {
         self.client.active_ms.store(millis(span.since), Relaxed);
         node.check_lease(span.since);
         let mut consumed = 0;
-        let mut commit_waits = Vec::new();
         let is_watched = node.keyspace.events.are_requests_watched();
         let mut stalled = self.stalled.take();
         if let Some(stalled) = &stalled {
@@ -245,7 +260,7 @@ impl Session {
                 break Step::OutputFull;
             }
             if self.state.unfinished_exec.is_some() {
-                match self.resume_exec(node, &view, out, &mut commit_waits) {
+                match self.resume_exec(node, &view, out) {
                     Executed::NotServing(_) => break Step::Pause,
                     Executed::BlockedByScript => break Step::BlockedByScript,
                     Executed::Forwarded(fanout) => break Step::Forward(fanout.followed(&self.state.order)),
@@ -279,7 +294,7 @@ impl Session {
             }
             span.before(self.batch.request(rest).0.command);
             let may_be_plain = !is_watched && stalled.is_none();
-            if may_be_plain && self.run_plain(&common, &mut span, input, &mut consumed, out, &mut commit_waits) {
+            if may_be_plain && self.run_plain(&common, &mut span, input, &mut consumed, out) {
                 span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input));
                 continue;
             }
@@ -294,14 +309,7 @@ impl Session {
                 view = self.current_view(node);
                 let common = Common { node, view: &view, stats, sampler, bounds };
 
-                match self.finish_script(
-                    &common,
-                    &mut span,
-                    (script, reply),
-                    (input, &mut consumed),
-                    out,
-                    &mut commit_waits,
-                ) {
+                match self.finish_script(&common, &mut span, (script, reply), (input, &mut consumed), out) {
                     Some(fanout) => break Step::Forward(fanout),
                     None => span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input)),
                 }
@@ -320,7 +328,6 @@ impl Session {
                 started: span.since,
                 queue: span.queue,
                 now_ms: span.now_ms(),
-                defers_events: false,
             };
             if self.state.has_open_requests() && request.is_out_of_order(&self.state) {
                 // Release this client's place in the queues, because the earlier request that it must wait
@@ -346,7 +353,7 @@ impl Session {
                 request.show(&self.state);
             }
             let reply_at = out.len();
-            let executed = request.execute(&mut self.state, out, &mut commit_waits);
+            let executed = request.execute(&mut self.state, out);
             if !matches!(executed, Executed::NotServing(_)) {
                 // Reset the pause timer on forwarding too, so that a later request gets its own full timeout.
                 self.paused_since = None;
@@ -388,14 +395,14 @@ impl Session {
                     }
                     match executed {
                         Executed::Replied { command, outcome } => {
-                            span.after(command, outcome, consumed - ahead.bytes()..consumed, commit_waits.len());
+                            span.after(command, outcome, consumed - ahead.bytes()..consumed, out.commit_waits.len());
                         }
                         Executed::Traced { command, outcome, request } => {
                             span.after_traced(
                                 command,
                                 outcome,
                                 consumed - ahead.bytes()..consumed,
-                                commit_waits.len(),
+                                out.commit_waits.len(),
                                 request,
                             );
                         }
@@ -409,6 +416,7 @@ impl Session {
         };
         span.end();
         span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input));
+        let commit_waits = std::mem::take(&mut out.commit_waits);
         let held = std::mem::take(&mut span.held);
         let held = held.into_iter().map(|held| held.keep(self.worker, &self.client, input, &commit_waits)).collect();
         self.stalled = match stalled {

@@ -7,9 +7,12 @@
 use super::{QueuePlace, Waiter, WaiterRef, Waiters};
 use crate::command::Command;
 use crate::handlers::ClientState;
+use crate::handlers::run::{CallSite, RunMode};
 use crate::node::Node;
+use crate::replication::reply_buffer::Checkpoint;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
-use crate::{command, gateway, route, transaction};
+use crate::{command, route, transaction};
 use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -24,9 +27,17 @@ use std::time::Duration;
 pub(crate) type WaitedKey = (u16, Box<[u8]>);
 
 impl Waiters {
+    /// Appends to `ready` the keys with waiters that a command may have changed, for [`Node::wake_blocked`].
+    #[inline]
+    pub fn queue_wakeups(&self, command: &'static Command, args: Args<'_>, ready: &mut Vec<WaitedKey>) {
+        if self.has_waiters() && command.is_write() {
+            self.waited(command, args, ready);
+        }
+    }
+
     /// Appends to `ready` the request's keys that have waiters, in any database. A request without keys may have
     /// deleted any key, so in that case all keys with waiters that wake on deletion are appended.
-    pub fn waited(&self, command: &'static Command, args: Args<'_>, ready: &mut Vec<WaitedKey>) {
+    fn waited(&self, command: &'static Command, args: Args<'_>, ready: &mut Vec<WaitedKey>) {
         if command.keys.is_empty() {
             let queues = self.queues.lock();
             ready.extend(queues.keys.iter().filter(|(_, queue)| queue.when_gone > 0).map(|(key, _)| key.clone()));
@@ -79,30 +90,13 @@ impl Waiters {
 }
 
 impl Node {
-    /// Serves the waiters on the keys of a command that has just run, if it was a write.
+    /// Serves the waiters on the keys that commands have queued in `ready`, and empties it. Call this once the enclosing
+    /// command, transaction, script or round has ended.
     #[inline]
-    pub(crate) fn after_write(&self, view: &View, worker: usize, command: &'static Command, args: Args<'_>) {
-        if self.blocking.has_waiters() && command.is_write() {
-            let mut ready = Vec::new();
-            self.blocking.waited(command, args, &mut ready);
-            self.serve_waiters(view, worker, ready);
+    pub(crate) fn wake_blocked(&self, view: &View, worker: usize, ready: &mut Vec<WaitedKey>) {
+        if !ready.is_empty() {
+            self.serve_waiters(view, worker, std::mem::take(ready));
         }
-    }
-
-    /// Serves the waiters on the keys written by a group of requests that ran atomically.
-    pub(crate) fn after_writes(&self, view: &View, worker: usize, requests: &[impl AsRef<[u8]>]) {
-        if !self.blocking.has_waiters() {
-            return;
-        }
-        let mut ready = Vec::new();
-        for request in requests {
-            transaction::with_request(request.as_ref(), |command, args| {
-                if command.is_write() {
-                    self.blocking.waited(command, args, &mut ready);
-                }
-            });
-        }
-        self.serve_waiters(view, worker, ready);
     }
 
     /// Serves the waiters on the keys in `ready`.
@@ -197,7 +191,8 @@ impl Node {
 
     /// Runs a waiter's request and delivers the reply. The caller must have claimed the waiter.
     fn serve_one(&self, view: &View, worker: usize, waiter: &Arc<Waiter>, ready: &mut VecDeque<WaitedKey>) {
-        let (mut out, mut commit_waits, mut changed) = (Vec::new(), Vec::new(), Vec::new());
+        let mut out = ReplyBuffer::default();
+        let mut state = ClientState::new(waiter.context);
         let request = Arc::clone(&waiter.request.lock());
         let ran = transaction::with_request(&request, |command, args| {
             let Some(_turn) = self.enter(view, worker, command, args, waiter.context.database) else {
@@ -211,29 +206,26 @@ impl Node {
             if !route::is_all_mine(view, command, args, waiter.context.database) {
                 return Err(WireError::NotServing);
             }
-            let mut state = ClientState::new(waiter.context);
             state.promised = self.promised(waiter.context.database, command, args, waiter.token);
-            gateway::run_served(self, view, worker, command, args, &mut state, &mut out, &mut commit_waits)?;
+            CallSite::for_peer(self, view, worker)
+                .invocation(command, args, waiter.context.database, RunMode::Standalone)
+                .run(&mut state, &mut out)?;
             if state.waits_for.is_some() {
                 return Err(WireError::NotServing);
-            }
-            if command.is_write() {
-                self.blocking.waited(command, args, &mut changed);
             }
             Ok(())
         });
         match ran.unwrap_or(Err(WireError::Syntax)) {
-            Ok(()) => commit_waits.iter_mut().for_each(|wait| (wait.start, wait.end) = (0, out.len())),
+            Ok(()) => out.hold_as_one(Checkpoint::default()),
             // The waiter keeps its place, because its request found no data after all or cannot run right now.
             Err(WireError::NotServing | WireError::NoLease) => return waiter.release(),
             Err(error) => {
-                out.clear();
-                commit_waits.clear();
+                out.rollback(Checkpoint::default());
                 Reply::new(&mut out, waiter.context.version).error(&error);
             }
         }
         self.blocking.unplace(waiter);
-        waiter.serve(out, commit_waits);
-        ready.extend(changed);
+        waiter.serve(out);
+        ready.extend(state.ready);
     }
 }

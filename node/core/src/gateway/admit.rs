@@ -11,10 +11,11 @@ use crate::intent::Denial;
 use crate::isolation::Admission;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::participant;
 use crate::round::tasks::Context;
+use crate::script::PEER_WAITS;
 use crate::script::job::{EncodedRequest, Job, JobState, Kind};
-use crate::script::{PEER_WAITS, ScriptReply};
 use crate::transaction::{self, Footprint};
 use crate::{memcached, route};
 use dcache_protocol::error::WireError;
@@ -37,12 +38,10 @@ pub(super) fn serve_in_turn(
     cx: &Context<'_>,
     (header, is_own): (DataHeader, bool),
     request: &[u8],
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
+    out: &mut ReplyBuffer,
 ) -> Served {
     if Message::is_one(request) {
-        return participant::serve(cx, header, request, out, commit_waits)
-            .map_or(Served::Now(DataStatus::Replied), Served::Later);
+        return participant::serve(cx, header, request, out).map_or(Served::Now(DataStatus::Replied), Served::Later);
     }
     let Context { node, view, thread, .. } = *cx;
     node.stats().worker(thread).served_for_peers.add(u64::from(!is_own));
@@ -72,7 +71,7 @@ pub(super) fn serve_in_turn(
                 return Served::Later(Job::of(node, view, request, command, args));
             }
         };
-        Served::Now(dispatch(node, view, thread, header, args, out, commit_waits))
+        Served::Now(dispatch(node, view, thread, header, args, out))
     });
     served.unwrap_or(Served::Now(DataStatus::Replied))
 }
@@ -154,18 +153,15 @@ impl Node {
     /// Takes a job's result. A parked request runs now; if it must wait again, its next job is returned as the error.
     pub(super) fn result_of(&self, worker: usize, job: &Job) -> Result<JobState, Arc<Job>> {
         let Kind::Parked(header) = job.kind else { return Ok(job.reply.take()) };
-        let (view, request, mut reply) = (self.view(), &job.request().bytes, ScriptReply::default());
+        let (view, request, mut reply) = (self.view(), &job.request().bytes, ReplyBuffer::default());
         let cx = Context::new(self, &view, worker);
         self.check_lease(cx.now);
         job.begin(cx.now);
-        let ScriptReply { bytes, commit_waits } = &mut reply;
         let ticket = job.ticket.lock().take();
         let status = match ticket.map(|claim| self.resume(worker, claim)) {
             // The claim of a step belongs to its share.
-            None => {
-                participant::serve(&cx, header, request, bytes, commit_waits).map_or(Ok(DataStatus::Replied), Err)?
-            }
-            Some(Admission::Now(_turn)) => super::serve(self, &view, worker, header, request, bytes, commit_waits),
+            None => participant::serve(&cx, header, request, &mut reply).map_or(Ok(DataStatus::Replied), Err)?,
+            Some(Admission::Now(_turn)) => super::serve(self, &view, worker, header, request, &mut reply),
             Some(Admission::Denied(busy @ Denial::Busy(_))) => return Ok(JobState::Refused(busy.into())),
             Some(_) => DataStatus::NotOwner,
         };

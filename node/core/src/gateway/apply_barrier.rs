@@ -12,7 +12,7 @@
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError};
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
@@ -52,10 +52,9 @@ impl CompletedFanout<'_> {
         &self,
         mut spread: Spread,
         replies: &[Result<Vec<u8>, ForwardError>],
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Option<Fanout> {
-        commit_waits.clear();
+        out.commit_waits.clear();
         let is_late = replies.iter().flatten().any(|reply| reply.starts_with(b":0"));
         if is_late && self.node.now() < spread.until {
             let delay = spread.again_after;

@@ -19,14 +19,14 @@ mod owner;
 pub(crate) use owner::{handle_block, move_job, moves_in_round, parts_of};
 
 use super::merge::{malformed, read_length};
-use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, wait_for_all};
+use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
 use crate::blocking::{Blocked, Requester, WaitEnd, Waited};
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::wire_format::WireFormat;
 use crate::command::{Command, Find, Gateway, key_indexes};
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::script::job::{Job, JobState};
 use crate::transaction::with_request;
@@ -90,18 +90,20 @@ pub(crate) fn begin(
     origin: Origin,
     blocked: Option<Blocked>,
     args: Args<'_>,
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
+    out: &mut ReplyBuffer,
 ) -> Result<NextAttempt, WireError> {
     let argv: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
     encode_request(&argv, &mut request);
     let fragments = fragments_of(view, origin.context.database, origin.command, args)?;
     let trying = BlockingAttempt { blocked, request, fragments, found: Vec::new(), job: None };
-    let (start, mut held) = (out.len(), Vec::new());
-    let next = trying.resume(node, view, origin, out, &mut held)?;
+
+    // An attempt takes the buffer's commit waits along if it is forwarded, so hide those of earlier replies.
+    let start = out.len();
+    let mut waits = Vec::new();
+    let next = ReplyBuffer::with_parts(out, &mut waits, |out| trying.resume(node, view, origin, out))?;
     if matches!(next, NextAttempt::Done) {
-        wait_for_all(start..out.len(), held, commit_waits);
+        out.hold_until(start, waits);
     }
     Ok(next)
 }
@@ -129,7 +131,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
         };
         routed.and_then(|()| fragments_of(&view, origin.context.database, command, args))
     });
-    let (mut out, mut commit_waits) = (Vec::new(), Vec::new());
+    let mut out = ReplyBuffer::default();
     let fragments = match planned.unwrap_or(Err(WireError::Syntax)) {
         Ok(fragments) => fragments,
         Err(WireError::ClusterDown { .. }) if blocked.listener_kind() != ListenerKind::Cluster => {
@@ -139,24 +141,25 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     };
     let trying =
         BlockingAttempt { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new(), job: None };
-    match trying.resume(node, &view, origin, &mut out, &mut commit_waits) {
+    match trying.resume(node, &view, origin, &mut out) {
         Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
         Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
-        Ok(NextAttempt::Done) => finished(node, origin, out, commit_waits),
+        Ok(NextAttempt::Done) => finished(node, origin, out),
         Err(error) => {
             Reply::new(&mut out, origin.context.version).error(&error);
-            finished(node, origin, out, Vec::new())
+            out.commit_waits.clear();
+            finished(node, origin, out)
         }
     }
 }
 
-fn finished(node: &Node, origin: Origin, mut out: Vec<u8>, mut commit_waits: Vec<CommitWait>) -> Waited {
-    match super::done(node, origin, WireFormat::Resp, Stages::default(), 0, &mut out, &mut commit_waits, None) {
+fn finished(node: &Node, origin: Origin, mut out: ReplyBuffer) -> Waited {
+    match super::done(node, origin, WireFormat::Resp, Stages::default(), 0, &mut out, None) {
         FanoutOutcome::Done(commit_waits, held) => {
             node.on_requests_completed(held);
-            Waited::Done(out, commit_waits)
+            Waited::Done(ReplyBuffer { commit_waits, ..out })
         }
-        FanoutOutcome::Again(_) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => Waited::Done(out, Vec::new()),
+        FanoutOutcome::Again(_) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => Waited::Done(out),
     }
 }
 
@@ -283,8 +286,7 @@ impl BlockingAttempt {
         node: &Node,
         view: &View,
         origin: Origin,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<NextAttempt, WireError> {
         loop {
             let Some(fragment) = self.fragments.front() else {
@@ -298,7 +300,8 @@ impl BlockingAttempt {
             if let Some(owner) = fragment.owner {
                 let request = peer_request(requester, &fragment.request);
                 let sub_request = origin.encoded_sub_request(owner, request);
-                let (plan, commit_waits) = (FanoutPlan::Blocking(Box::new(self)), std::mem::take(commit_waits));
+                let (plan, commit_waits) =
+                    (FanoutPlan::Blocking(Box::new(self)), std::mem::take(&mut out.commit_waits));
                 return Ok(NextAttempt::Forward(
                     Fanout {
                         sub_requests: vec![sub_request],
@@ -319,7 +322,7 @@ impl BlockingAttempt {
             }
             let start = out.len();
             let ran = with_request(&fragment.request, |command, args| {
-                try_or_wait(node, view, origin.worker, origin.context, requester, (command, args), out, commit_waits)
+                try_or_wait(node, view, origin.worker, origin.context, requester, (command, args), out)
             });
             match ran.unwrap_or(Err(WireError::Syntax)) {
                 Ok(()) => {}
@@ -435,15 +438,14 @@ impl BlockingAttempt {
         origin: Origin,
         reply: Option<Result<Vec<u8>, ForwardError>>,
         explain: impl Fn(ForwardError) -> WireError,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<NextAttempt, WireError> {
         let view = node.view_of_worker(origin.worker);
         let owner = self.fragments.front().and_then(|fragment| fragment.owner);
         let reply = match self.job.take().map(|job| job.reply.take()) {
             None => reply,
             Some(JobState::Finished(made)) => {
-                commit_waits.extend(made.commit_waits);
+                out.commit_waits.extend(made.commit_waits);
                 Some(Ok(made.bytes))
             }
             Some(JobState::Refused(error)) if !matches!(error, WireError::NotServing | WireError::NoLease) => {
@@ -492,7 +494,7 @@ impl BlockingAttempt {
             }
             Some(Err(error)) => return self.not_now(node, origin, explain(error)),
         }
-        self.resume(node, &view, origin, out, commit_waits)
+        self.resume(node, &view, origin, out)
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::info::joined;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::{Broadcast, ReplyPolicy};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::RequestContext;
@@ -22,7 +22,8 @@ pub(super) struct BroadcastReply {
 
 impl Fanout {
     /// Creates a fan-out that only delays `reply`, which depends on `commit_waits`, by `delay`.
-    pub(crate) fn late(origin: Origin, reply: Vec<u8>, commit_waits: Vec<CommitWait>, delay: Duration) -> Fanout {
+    pub(crate) fn late(origin: Origin, reply: ReplyBuffer, delay: Duration) -> Fanout {
+        let ReplyBuffer { bytes: reply, commit_waits } = reply;
         let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: ReplyPolicy::Awaited });
         Fanout { barrier: true, delay, commit_waits, ..Fanout::new(origin, plan) }
     }

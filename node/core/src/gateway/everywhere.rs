@@ -8,6 +8,7 @@ use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INT
 use crate::command::Gather;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::{View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
@@ -65,7 +66,7 @@ fn begin(
         |args: &[&[u8]], commit_waits: &mut Vec<CommitWait>| origin.run_here(node, view, args, commit_waits).map(Some);
     let fanout = plan(view, origin, gather, request, run_here)?;
     if fanout.sub_requests.is_empty() && fanout.commit_waits.is_empty() {
-        return fanout.settle(node, Vec::new(), out, &mut Vec::new());
+        return ReplyBuffer::with_parts(out, &mut Vec::new(), |out| fanout.settle(node, Vec::new(), out));
     }
     Ok(Some(fanout))
 }
@@ -129,17 +130,16 @@ impl CompletedFanout<'_> {
         &self,
         all: Everywhere,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         let is_of_slots = is_of_slots(&self.origin, all.gather);
         let elapsed = self.node.now().saturating_sub(self.origin.started);
         let is_old = is_of_slots && self.origin.epoch != self.view.epoch() && elapsed < STABLE_EPOCH_TIMEOUT;
         let failed = replies.iter().enumerate().find_map(|(index, reply)| Some((index, *reply.as_ref().err()?)));
         match failed {
-            Some((_, error)) if self.may_retry_all(error, is_of_slots) => return self.retry_all(all, commit_waits),
+            Some((_, error)) if self.may_retry_all(error, is_of_slots) => return self.retry_all(all, out),
             Some((index, error)) => return Err(self.explain(index, error)),
-            None if is_old && !replies.is_empty() => return self.retry_all(all, commit_waits),
+            None if is_old && !replies.is_empty() => return self.retry_all(all, out),
             None => {}
         }
         let responses: Vec<Vec<u8>> = all.here.into_iter().chain(replies.into_iter().flatten()).collect();
@@ -164,8 +164,8 @@ impl CompletedFanout<'_> {
         self.has_time() && (error == ForwardError::NotOwner || error != ForwardError::Overloaded && may_fail_over)
     }
 
-    fn retry_all(&self, all: Everywhere, commit_waits: &mut Vec<CommitWait>) -> Result<Option<Fanout>, WireError> {
-        commit_waits.clear();
+    fn retry_all(&self, all: Everywhere, out: &mut ReplyBuffer) -> Result<Option<Fanout>, WireError> {
+        out.commit_waits.clear();
         let origin = self.retried();
         let run_here = |argv: &[&[u8]], commit_waits: &mut Vec<CommitWait>| {
             let enter = |args: Args<'_>| {

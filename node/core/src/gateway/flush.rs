@@ -2,6 +2,7 @@
 
 use super::serve;
 use crate::node::Node;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::flush_request;
 use dcache_protocol::peer::{DataHeader, DataStatus};
 
@@ -13,9 +14,8 @@ impl Node {
         }
         let view = self.view_of_worker(worker);
         let Some(_turn) = self.enter_all(worker) else { return };
-        let (mut reply, mut commit_waits) = (Vec::new(), Vec::new());
         let header = DataHeader::default();
-        let status = serve(self, &view, worker, header, &flush_request(), &mut reply, &mut commit_waits);
+        let status = serve(self, &view, worker, header, &flush_request(), &mut ReplyBuffer::default());
         if status == DataStatus::Replied {
             self.delayed_flush.cancel();
             self.have_others_flush(&view);

@@ -3,7 +3,7 @@
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
 use crate::memcached;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
@@ -113,11 +113,10 @@ impl CompletedFanout<'_> {
         &self,
         responses: InOrder,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Option<Fanout> {
         let InOrder { fragments, tail } = responses;
-        let held = std::mem::take(commit_waits);
+        let held = std::mem::take(&mut out.commit_waits);
         let mut again = Fanout {
             barrier: true,
             delay: RETRY_INTERVAL,
@@ -173,7 +172,7 @@ impl CompletedFanout<'_> {
         if again.sub_requests.is_empty() {
             responses.iter().for_each(|fragment| out.extend_from_slice(fragment.bytes()));
             out.extend_from_slice(tail.as_bytes());
-            *commit_waits = again.commit_waits;
+            out.commit_waits = again.commit_waits;
             return None;
         }
         Some(Fanout { plan: FanoutPlan::InOrder(InOrder { fragments: responses, tail }), ..again })

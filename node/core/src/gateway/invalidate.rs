@@ -17,6 +17,7 @@ use crate::invalidation::{AWAIT_REPLICAS, UNSAVED, members_of, to_args};
 use crate::node::Node;
 use crate::replication::commit_wait::{CommitState, CommitWait};
 use crate::replication::disk_writes::{NOT_ON_DISK, Until};
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::SubRequest;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -378,22 +379,23 @@ impl CompletedFanout<'_> {
         &self,
         mut rounds: InvalidationRounds,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         let is_complete = matches!(rounds.stage, Stage::SendingId);
         match std::mem::replace(&mut rounds.stage, Stage::Starting { is_last: false }) {
             Stage::SendingId => {}
             Stage::Deleting(plan) => {
                 let FanoutPlan::Split { merge, fragments } = *plan else { return Err(WireError::Syntax) };
-                let mut reply = Vec::new();
-                if let Some(again) = self.settle_split(merge, fragments, replies, &mut reply, commit_waits)? {
+                let start = out.len();
+                if let Some(again) = self.settle_split(merge, fragments, replies, out)? {
                     return Ok(Some(rounds.deleting(again)));
                 }
-                if reply.starts_with(b"-") {
-                    out.extend_from_slice(&reply);
+                if out[start..].starts_with(b"-") {
                     return Ok(None);
                 }
+
+                // The count of deleted keys is not part of the reply, but its commit waits still apply.
+                out.truncate(start);
                 rounds.until = self.node.now() + self.node.failure_timeout().invalidation();
             }
             stage => {
@@ -406,8 +408,9 @@ impl CompletedFanout<'_> {
         if next.is_none() {
             let start = out.len();
             Reply::new(out, self.origin.context.version).ok();
-            commit_waits.extend(self.node.replication().disk_writes.wait(until, start..out.len()));
+            let written = self.node.replication().disk_writes.wait(until, start..out.len());
+            out.commit_waits.extend(written);
         }
-        Ok(next.map(|fanout| Fanout { commit_waits: std::mem::take(commit_waits), ..fanout }))
+        Ok(next.map(|fanout| Fanout { commit_waits: std::mem::take(&mut out.commit_waits), ..fanout }))
     }
 }

@@ -11,9 +11,9 @@ use super::{
     scripts,
 };
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{self, Merge};
+use crate::command::Merge;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::Context;
 use crate::route::{self, Route};
 use crate::script::job::EncodedRequest;
@@ -40,12 +40,11 @@ impl CompletedFanout<'_> {
     pub(super) fn settle_whole(
         &self,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         match replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable)) {
             // The other node has not yet applied a function library that was committed before this request.
-            Ok(reply) if self.knows_function(&reply) => self.retry_whole(out, commit_waits),
+            Ok(reply) if self.knows_function(&reply) => self.retry_whole(out),
             Ok(reply) => {
                 if scripts::is_unknown(&reply)
                     && let Some(search) = self.search_for(self.script_request())
@@ -55,12 +54,12 @@ impl CompletedFanout<'_> {
                 out.extend_from_slice(&reply);
                 Ok(None)
             }
-            Err(error) if self.may_retry(0, error) => self.retry_whole(out, commit_waits),
+            Err(error) if self.may_retry(0, error) => self.retry_whole(out),
             Err(error) => Err(self.explain(0, error)),
         }
     }
 
-    fn retry_whole(&self, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>) -> Result<Option<Fanout>, WireError> {
+    fn retry_whole(&self, out: &mut ReplyBuffer) -> Result<Option<Fanout>, WireError> {
         let request = &self.sub_requests[0].request;
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
@@ -76,7 +75,7 @@ impl CompletedFanout<'_> {
             _ => {
                 let cx = Context::new(self.node, self.view, worker);
                 let header = origin.header();
-                Ok(match serve_in_turn(&cx, (header, true), request, out, commit_waits) {
+                Ok(match serve_in_turn(&cx, (header, true), request, out) {
                     Served::Later(job) => Some(Fanout::script(origin, job, true)),
                     Served::Now(DataStatus::Replied) => None,
                     Served::Now(DataStatus::NotOwner) => Some(self.whole_in_a_moment()),
@@ -100,11 +99,10 @@ impl CompletedFanout<'_> {
         merge: Merge,
         fragments: Vec<Fragment>,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         let mut replies: Vec<Option<Result<Vec<u8>, ForwardError>>> = replies.into_iter().map(Some).collect();
-        let held = std::mem::take(commit_waits);
+        let held = std::mem::take(&mut out.commit_waits);
         let origin = self.retried();
         let mut again =
             Split { origin, is_again: true, sub_requests: Vec::new(), fragments: Vec::new(), commit_waits: held };
@@ -136,7 +134,7 @@ impl CompletedFanout<'_> {
             let fragments: Vec<(&[usize], &[u8])> =
                 again.fragments.iter().filter_map(Fragment::completed_reply).collect();
             merge::merged(merge, &fragments, self.origin.context.version, out)?;
-            *commit_waits = again.commit_waits;
+            out.commit_waits = again.commit_waits;
             return Ok(None);
         }
         Ok(Some(again.into_fanout(merge).with_barrier(delay)))
@@ -164,8 +162,7 @@ impl CompletedFanout<'_> {
             ForwardError::NotOwner => true,
             ForwardError::Unreachable => self.is_replicated(sub_request),
             ForwardError::LinkLost | ForwardError::TimedOut => {
-                let is_safe = !self.origin.command.may_write() || is_broken(Rule::WritesRunOnce);
-                (is_safe || self.may_run_twice(sub_request)) && self.is_replicated(sub_request)
+                (self.may_repeat(sub_request) || is_broken(Rule::WritesRunOnce)) && self.is_replicated(sub_request)
             }
             ForwardError::Overloaded => false,
         }
@@ -177,15 +174,10 @@ impl CompletedFanout<'_> {
         !self.node.has_timed_out(None, waited, self.node.failure_timeout().gateway_retry())
     }
 
-    /// Returns whether a write is safe to repeat: its effect and reply must be the same each time, and all its keys
-    /// must be in eventual namespaces. Those namespaces already allow an older value to reappear briefly during a
-    /// change of primary.
-    fn may_run_twice(&self, sub_request: &SubRequest) -> bool {
+    fn may_repeat(&self, sub_request: &SubRequest) -> bool {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &sub_request.request);
-        let is_eventual =
-            |key: &[u8]| !self.node.replication().is_strong(self.view.namespace_of(self.origin.context.database, key));
-        self.origin.command.is_absolute(args) && command::keys_of(self.origin.command, args).all(is_eventual)
+        route::may_repeat(self.node, self.view, self.origin.command, args, self.origin.context.database)
     }
 
     /// Returns whether the sub-request's partition has a replica that could be promoted.

@@ -10,7 +10,7 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Gateway, InternalFlags};
 use crate::memcached;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
 use crate::script::cache::{self, Sum};
 use crate::script::functions::NOT_FOUND;
@@ -76,12 +76,7 @@ impl Fanout {
 pub(super) const EXTRA_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl CompletedFanout<'_> {
-    pub(super) fn settle_script(
-        &self,
-        running: Running,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Result<Option<Fanout>, WireError> {
+    pub(super) fn settle_script(&self, running: Running, out: &mut ReplyBuffer) -> Result<Option<Fanout>, WireError> {
         let Running { job } = running;
         let result = match self.node.result_of(self.origin.worker, &job) {
             Ok(result) => result,
@@ -106,7 +101,7 @@ impl CompletedFanout<'_> {
                     return Ok(Some(spread));
                 }
                 out.extend_from_slice(&reply);
-                *commit_waits = made.commit_waits;
+                out.commit_waits = made.commit_waits;
                 Ok(None)
             }
             JobState::Refused(why @ (WireError::NotServing | WireError::NoLease)) => {

@@ -3,13 +3,13 @@
 
 use super::admit::serve_in_turn;
 use super::{apply_barrier, blocking, replica_wait, scripts, watched, zone};
-use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command};
 use crate::commit::message::Message;
 use crate::handlers::ClientState;
-use crate::handlers::run::Invocation;
+use crate::handlers::run::{CallSite, RunMode};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::Context;
 use crate::script;
 use crate::transaction::{LocalTransaction, with_args};
@@ -65,7 +65,7 @@ impl Node {
         let view = self.view_of_worker(worker);
         let cx = Context::new(self, &view, worker);
         self.check_lease(cx.now);
-        serve_in_turn(&cx, (header, false), request, out, commit_waits)
+        ReplyBuffer::with_parts(out, commit_waits, |out| serve_in_turn(&cx, (header, false), request, out))
     }
 }
 
@@ -77,11 +77,9 @@ pub(crate) fn serve(
     worker: usize,
     header: DataHeader,
     request: &[u8],
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
+    out: &mut ReplyBuffer,
 ) -> DataStatus {
-    let status =
-        with_forwarded(header, request, out, |args, out| dispatch(node, view, worker, header, args, out, commit_waits));
+    let status = with_forwarded(header, request, out, |args, out| dispatch(node, view, worker, header, args, out));
     status.unwrap_or(DataStatus::Replied)
 }
 
@@ -89,8 +87,8 @@ pub(crate) fn serve(
 pub(super) fn with_forwarded<T>(
     header: DataHeader,
     request: &[u8],
-    out: &mut Vec<u8>,
-    run: impl FnOnce(Args<'_>, &mut Vec<u8>) -> T,
+    out: &mut ReplyBuffer,
+    run: impl FnOnce(Args<'_>, &mut ReplyBuffer) -> T,
 ) -> Option<T> {
     let result = with_args(request, |args| run(args, out));
     if result.is_none() {
@@ -110,8 +108,7 @@ pub(super) fn dispatch(
     worker: usize,
     header: DataHeader,
     args: Args<'_>,
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
+    out: &mut ReplyBuffer,
 ) -> DataStatus {
     let RequestContext { database, version, .. } = header.context;
     if view.database(database % DATABASES) != database {
@@ -122,7 +119,7 @@ pub(super) fn dispatch(
         return DataStatus::NotOwner;
     }
     let Some(mut state) = ClientState::for_peer(header.context, view) else { return DataStatus::NotOwner };
-    let (start, held) = (out.len(), commit_waits.len());
+    let start = out.checkpoint();
     let result = match args.get(0).and_then(PeerCommand::of) {
         Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
         Some(PeerCommand::ReplicaRead) => {
@@ -137,45 +134,45 @@ pub(super) fn dispatch(
             }
             None => return DataStatus::NotOwner,
         },
-        Some(PeerCommand::Exec) => serve_transaction(node, view, worker, args, &mut state, out, commit_waits),
-        Some(PeerCommand::Invalidate) => node.handle_invalidate(view, version, args, out, commit_waits),
+        Some(PeerCommand::Exec) => serve_transaction(node, view, worker, args, &mut state, out),
+        Some(PeerCommand::Invalidate) => node.handle_invalidate(view, version, args, out),
         Some(PeerCommand::ListInvalidations) => {
             node.write_invalidations(version, out);
             Ok(())
         }
         Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),
         Some(PeerCommand::PubSub) => node.handle_pubsub(version, args, out),
-        Some(PeerCommand::Block) => blocking::handle_block(node, view, worker, header.context, args, out, commit_waits),
+        Some(PeerCommand::Block) => blocking::handle_block(node, view, worker, header.context, args, out),
         Some(PeerCommand::Memcached) if args.len() >= 3 => {
             let command = memcached::row_of(&args[2], args.iter().skip(3));
             if !route::is_all_mine(view, command, args, database) {
                 return DataStatus::NotOwner;
             }
-            node.check_replica_memory(view, command, args, database)
-                .and_then(|()| run_served(node, view, worker, command, args, &mut state, out, commit_waits))
+            CallSite::for_peer(node, view, worker)
+                .invocation(command, args, database, RunMode::Standalone)
+                .run(&mut state, out)
         }
         Some(PeerCommand::Memcached) | None => match command::resolve(args) {
             Ok(command) if !route::is_all_mine(view, command, args, database) => return DataStatus::NotOwner,
             Ok(_) if view.has_lost_since(header.epoch) => return DataStatus::NotOwner,
-            Ok(command) => {
-                let ran = node
-                    .check_replica_memory(view, command, args, database)
-                    .and_then(|()| run_served(node, view, worker, command, args, &mut state, out, commit_waits));
-                node.after_write(view, worker, command, args);
-                ran
-            }
+            Ok(command) => check_forwardable(command).and_then(|()| {
+                CallSite::for_peer(node, view, worker)
+                    .invocation(command, args, database, RunMode::Standalone)
+                    .run(&mut state, out)
+            }),
             Err(error) => Err(error),
         },
     };
+    node.wake_blocked(view, worker, &mut state.ready);
+
     match result {
         Ok(()) => {}
         Err(WireError::NotServing | WireError::NoLease) => {
-            out.truncate(start);
-            commit_waits.truncate(held);
+            out.rollback(start);
             return DataStatus::NotOwner;
         }
         Err(error) => {
-            out.truncate(start);
+            out.truncate(start.offset);
             Reply::new(out, version).error(&error);
         }
     }
@@ -189,8 +186,7 @@ fn serve_transaction(
     worker: usize,
     args: Args<'_>,
     state: &mut ClientState,
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
+    out: &mut ReplyBuffer,
 ) -> Result<(), WireError> {
     let (watched, requests) = transaction::parts_of(state.context.database, args);
     let together = LocalTransaction {
@@ -203,43 +199,25 @@ fn serve_transaction(
         watched: watched.collect(),
         requests: requests.collect(),
     };
-    together.run(out, commit_waits, &mut |queued, out, commit_waits| {
-        let ran = run_served(node, view, worker, queued.command, queued.args, state, out, commit_waits);
+    together.run(out, &mut |queued, out| {
+        check_forwardable(queued.command)?;
+        let site = CallSite::for_peer(node, view, worker);
+        let ran =
+            site.invocation(queued.command, queued.args, state.context.database, RunMode::Admitted).run(state, out);
         // Blocking commands do not block in a transaction.
         state.waits_for = None;
         ran
-    })?;
-    node.after_writes(view, worker, &together.requests);
-    Ok(())
+    })
 }
 
-/// Runs one command outside its client's session, using `state` in place of the session's state.
-#[allow(clippy::too_many_arguments)]
-pub(crate) fn run_served(
-    node: &Node,
-    view: &View,
-    worker: usize,
-    command: &'static Command,
-    args: Args<'_>,
-    state: &mut ClientState,
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
-) -> Result<(), WireError> {
+/// Fails if the command needs its client's session.
+#[inline]
+fn check_forwardable(command: &Command) -> Result<(), WireError> {
     use command::Gateway::{Broadcast, Local, Proposed, WaitForReplicas};
+
     if matches!(command.gateway, Local | WaitForReplicas | Broadcast | Proposed) {
         let text = format!("ERR '{}' runs on the node that receives it and cannot be forwarded", command.name);
         return Err(WireError::Other(text));
     }
-    let database = state.context.database;
-    let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), view.pins(), database, key));
-    if let Some(place) = &place {
-        node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
-    }
-    let (now, defers_events, listener_kind) = (node.now(), false, ListenerKind::Peer);
-    let now_ms = node.time.entry_ms(now);
-    Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, defers_events }.run(
-        state,
-        out,
-        commit_waits,
-    )
+    Ok(())
 }

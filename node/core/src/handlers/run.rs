@@ -1,57 +1,137 @@
 //! Executes a command on this node, on behalf of a local client, another node or a script.
 //!
 //! ```text
-//! check that it may run (replication::guard) ─► call the handler ─► publish key events ─► record the reply's commit waits
+//! check ─► count the partition ─► call the handler ─► publish key events ─► record commit waits ─► queue wake-ups
 //! ```
+//!
+//! Every path goes through [`Invocation::run`], and [`RunMode`] names the ways in which they differ. The one exception
+//! is the fast path of a node without replicas (`session/plain.rs`). Permissions are checked, and reads are tracked, on
+//! the client's node before a request is routed, because it may run elsewhere.
 
 use super::Context;
 use crate::clients::listener_kind::ListenerKind;
+use crate::command::keys_of;
 use crate::command::{Command, InternalFlags, Run};
 use crate::handlers::ClientState;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
 use crate::replication::disk_writes::Until;
 use crate::replication::guard;
+use crate::replication::reply_buffer::ReplyBuffer;
+use crate::replication::written::WrittenPartitions;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
+use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::time::Duration;
 
-/// A command that is about to run on this node, with all its inputs except the client state and the reply buffer.
+/// The place and time at which a command runs.
 #[derive(Clone, Copy)]
-pub(crate) struct Invocation<'a> {
+pub(crate) struct CallSite<'a> {
     pub node: &'a Node,
     pub view: &'a View,
+    pub worker: usize,
     pub listener_kind: ListenerKind,
-    pub command: &'static Command,
-    pub args: Args<'a>,
-    pub database: u16,
-    /// The database, slot and hash of the request's first key.
-    pub place: Option<KeyPlace>,
     /// A monotonic time between the request's arrival and the start of its execution. Only used for replicated
     /// partitions.
     pub now: Duration,
     pub now_ms: u64,
-    /// Whether key events are held back, to be delivered together with those of later commands.
-    pub defers_events: bool,
 }
 
-impl Invocation<'_> {
-    /// Runs the command and appends its reply to `out`. On error, nothing is appended and the caller must send the
-    /// error as the reply.
+/// The checks that a command needs before it runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RunMode {
+    /// A request of its own, which needs every check.
+    Standalone,
+    /// Part of a transaction, script or round, which has checked the replicas' memory for all of its commands.
+    Admitted,
+    /// A deferred call of a committed round. Nothing is checked, because refusing it would split the round.
+    Committed,
+    /// A command that does not use its keys as their primary, such as `WATCH` or a read from a replica. Nothing is
+    /// checked, and it does not count towards a partition's load.
+    Unowned,
+}
+
+/// A command that is about to run on this node, with all its inputs except the client state and the reply buffer.
+#[derive(Clone, Copy)]
+pub(crate) struct Invocation<'a> {
+    pub site: CallSite<'a>,
+    pub command: &'static Command,
+    pub args: Args<'a>,
+    pub database: u16,
+    /// The database, slot and hash of the request's first key.
+    place: Option<KeyPlace>,
+    mode: RunMode,
+    defers_events: bool,
+}
+
+impl<'a> CallSite<'a> {
+    /// Returns the site for a command that runs now, outside its client's session.
     #[inline]
-    pub fn run(
-        &self,
-        client: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Result<(), WireError> {
-        match self.view.has_replicas() || self.node.is_isolated() || self.flushes() {
-            false => self.run_unguarded(client, out),
-            true => self.run_guarded(client, out, commit_waits),
+    pub fn for_peer(node: &'a Node, view: &'a View, worker: usize) -> CallSite<'a> {
+        let now = node.now();
+        CallSite { node, view, worker, listener_kind: ListenerKind::Peer, now, now_ms: node.time.entry_ms(now) }
+    }
+
+    /// Like [`Invocation::new`], for a command whose first key has not been hashed yet.
+    #[inline]
+    pub fn invocation(self, command: &'static Command, args: Args<'a>, database: u16, mode: RunMode) -> Invocation<'a> {
+        let place =
+            command.first_key(args).map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), database, key));
+        Invocation::new(self, command, args, database, place, mode)
+    }
+}
+
+impl<'a> Invocation<'a> {
+    /// Prepares to run a command whose first key is at `place`.
+    #[inline]
+    pub fn new(
+        site: CallSite<'a>,
+        command: &'static Command,
+        args: Args<'a>,
+        database: u16,
+        place: Option<KeyPlace>,
+        mode: RunMode,
+    ) -> Invocation<'a> {
+        Invocation { site, command, args, database, place, mode, defers_events: false }
+    }
+
+    /// Holds the command's key events back, to be delivered together with those of later commands.
+    pub fn deferring_events(self) -> Invocation<'a> {
+        Invocation { defers_events: true, ..self }
+    }
+
+    /// Runs the command and appends its reply to `out`. On error, no bytes are appended and the caller must send the
+    /// error as the reply.
+    ///
+    /// Blocked clients are only queued, in [`ClientState::ready`], because they must not see a transaction half done.
+    #[inline]
+    pub fn run(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        let CallSite { node, view, worker, .. } = self.site;
+
+        if self.mode == RunMode::Standalone {
+            node.check_replica_memory(view, self.command, self.args, self.database)?;
         }
+        if self.mode != RunMode::Unowned
+            && let Some(place) = &self.place
+        {
+            node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
+            if client.client.is_some() {
+                note_written(view, self.command, self.args, (self.database, Some(place.slot)), &mut client.written);
+            }
+        }
+
+        let result = if self.needs_guard() { self.run_guarded(client, out) } else { self.call_handler(client, out) };
+
+        node.blocking.queue_wakeups(self.command, self.args, &mut client.ready);
+        result
+    }
+
+    #[inline]
+    fn needs_guard(&self) -> bool {
+        let may_refuse = matches!(self.mode, RunMode::Standalone | RunMode::Admitted);
+        may_refuse && (self.site.view.has_replicas() || self.site.node.is_isolated() || self.flushes())
     }
 
     #[inline]
@@ -59,40 +139,37 @@ impl Invocation<'_> {
         self.command.internal_flags.has(InternalFlags::FLUSHES)
     }
 
-    fn run_guarded(
-        &self,
-        client: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Result<(), WireError> {
-        let Invocation { node, view, command, args, database, place, now, .. } = *self;
+    fn run_guarded(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        let Invocation { site: CallSite { node, view, now, .. }, command, args, database, place, .. } = *self;
         let guarded = guard::GuardedRequest { node, view, now, command, args, database, place };
         let begun = guarded.begin()?;
         if begun.count() > 1 && command.is_write() && !dcache_engine::saves_undo() {
-            return node.all_or_nothing(out, commit_waits, |out, waits| self.run_guarded(client, out, waits));
+            return node.all_or_nothing(out, |out| self.run_guarded(client, out));
         }
+
         let start = out.len();
-        let result = self.run_unguarded(client, out);
-        let ended = guarded.end(&begun, result, start..out.len(), commit_waits);
+        let result = self.call_handler(client, out);
+
+        let reply = start..out.len();
+        let ended = guarded.end(&begun, result, reply.clone(), &mut out.commit_waits);
         if ended.is_err() {
             out.truncate(start);
         } else if self.flushes() {
-            commit_waits.extend(node.replication().disk_writes.wait(Until::Written, start..out.len()));
+            out.commit_waits.extend(node.replication().disk_writes.wait(Until::Written, reply));
         }
         ended
     }
 
-    /// Runs the command like [`Self::run`], but without the replication guard. Used when nothing is replicated, and for
-    /// reads served by a replica.
     #[inline]
-    pub fn run_unguarded(&self, client: &mut ClientState, out: &mut Vec<u8>) -> Result<(), WireError> {
+    fn call_handler(&self, client: &mut ClientState, out: &mut Vec<u8>) -> Result<(), WireError> {
         let start = out.len();
         let result = match self.command.run {
             Run::Keys(run) => run(&mut self.context(client, out).keys()),
             Run::Node(run) => run(&mut self.context(client, out)),
         };
-        if self.node.keyspace.events.has_subscribers() {
-            self.node.after_command(self.command, self.args, !self.defers_events);
+
+        if self.site.node.keyspace.events.has_subscribers() {
+            self.site.node.after_command(self.command, self.args, !self.defers_events);
         }
         if result.is_err() {
             // A write can fail after it has written the old value to the reply, if another thread took the memory that
@@ -106,16 +183,39 @@ impl Invocation<'_> {
     fn context<'c>(&'c self, client: &'c mut ClientState, out: &'c mut Vec<u8>) -> Context<'c> {
         let reply = Reply::new(out, client.context.version);
         Context {
-            node: self.node,
-            view: self.view,
+            node: self.site.node,
+            view: self.site.view,
             client,
-            listener_kind: self.listener_kind,
+            listener_kind: self.site.listener_kind,
             database: self.database,
-            now_ms: self.now_ms,
+            now_ms: self.site.now_ms,
             only_reads: self.command.is_read(),
             args: self.args,
             first_key: self.place.as_ref().and_then(|place| Some((self.command.first_key(self.args)?, place))),
             reply,
+        }
+    }
+}
+
+/// Records the partitions that a command may write to, for `WAIT`. `first` is the slot of its first key.
+#[inline]
+pub(crate) fn note_written(
+    view: &View,
+    command: &'static Command,
+    args: Args<'_>,
+    (database, first): (u16, Option<Slot>),
+    written: &mut WrittenPartitions,
+) {
+    if !view.has_replicas() || !command.may_write() {
+        return;
+    }
+
+    if let Some(slot) = first {
+        written.note(view.partition_of(slot));
+    }
+    if !matches!(command.keys, [spec] if spec.is_first_argument()) {
+        for key in keys_of(command, args).skip(1) {
+            written.note(view.partition_of(view.slot_in(database, key)));
         }
     }
 }

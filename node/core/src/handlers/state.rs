@@ -64,6 +64,8 @@ pub struct ClientState {
     /// Keys whose elements the next request must not take, because they are reserved for clients that have waited
     /// longer.
     pub(crate) promised: Vec<Box<[u8]>>,
+    /// The keys with blocked clients that commands have changed, until [`Node::wake_blocked`] serves them.
+    pub(crate) ready: Vec<(u16, Box<[u8]>)>,
     /// The keys and deadline that the last request would block on.
     pub(crate) waits_for: Option<Box<WaitsFor>>,
     /// Whether a blocking command that finds no data may block the client.
@@ -127,6 +129,7 @@ impl ClientState {
             transaction: None,
             watch_request: None,
             promised: Vec::new(),
+            ready: Vec::new(),
             waits_for: None,
             may_wait: false,
             unfinished_exec: None,

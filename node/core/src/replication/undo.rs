@@ -11,6 +11,7 @@ use crate::clients::memory::{Charge, ClientMemory};
 use crate::commit::message::take_bytes;
 use crate::commit::{Anchor, LaneId, RoundId};
 use crate::node::Node;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
 use dcache_engine::{EntryChange, ValueRef, saves_undo, set_saves_undo};
 use dcache_protocol::control::LossCause;
@@ -197,34 +198,36 @@ impl Node {
     /// Runs changes to one partition so that a failover keeps all of them or none. The caller holds their intents.
     pub(crate) fn all_or_nothing(
         &self,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-        run: impl FnOnce(&mut Vec<u8>, &mut Vec<CommitWait>) -> Result<(), WireError>,
+        out: &mut ReplyBuffer,
+        run: impl FnOnce(&mut ReplyBuffer) -> Result<(), WireError>,
     ) -> Result<(), WireError> {
         if saves_undo() {
-            return run(out, commit_waits);
+            return run(out);
         }
         let lane = LaneId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };
         let id = RoundId { lane, seq: self.replication.local_rounds.fetch_add(1, Relaxed) };
         let mut log =
             Some(Box::new(UndoLog { logged_as: Some((id, None)), is_best_effort: true, ..UndoLog::default() }));
-        let (start, held) = (out.len(), commit_waits.len());
-        let mut result = UndoLog::record(self, &mut log, || run(out, commit_waits));
+        let start = out.checkpoint();
+        let mut result = UndoLog::record(self, &mut log, || run(out));
         for (&number, begun) in log.iter().flat_map(|log| &log.logged) {
             let is_same_term = begun.is_none_or(|begun| begun.term == self.replication.serving(number));
             match is_same_term.then(|| self.replication.log_end(number, id, true)) {
-                Some(Ok(wait)) => commit_waits.extend(wait),
+                Some(Ok(wait)) => out.commit_waits.extend(wait),
                 _ => {
                     self.replication.abandon(number, id);
-                    out.truncate(start);
-                    commit_waits.truncate(held);
+                    out.rollback(start);
                     result = Err(WireError::NotConfirmed { reason: "the partition's primary changed".into() });
                 }
             }
         }
         // No part of the reply is valid unless all of it is.
-        let is_read = commit_waits[held..].iter().all(|wait| wait.is_read);
-        commit_waits[held..].iter_mut().for_each(|wait| *wait = CommitWait { start, end: out.len(), is_read, ..*wait });
+        out.hold_as_one(start);
+        let waits = out.waits_since(start);
+        let is_read = waits.iter().all(|wait| wait.is_read);
+        for wait in waits {
+            wait.is_read = is_read;
+        }
         result
     }
 

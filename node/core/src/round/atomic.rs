@@ -17,8 +17,10 @@ use crate::commit::message::{Locking, Response, Status, Timing};
 use crate::intent::Holder;
 use crate::isolation::Spread;
 use crate::monitoring::stats::CommandOutcome;
+use crate::replication::reply_buffer::ReplyBuffer;
+use crate::route;
+use crate::script::Job;
 use crate::script::job::JobState;
-use crate::script::{Job, ScriptReply};
 use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::error::WireError;
@@ -68,7 +70,7 @@ struct Survey {
     spread: Spread,
     writes: bool,
     flushes: bool,
-    is_absolute: bool,
+    is_repeatable: bool,
     /// Whether a node could reject its part for lack of memory.
     may_not_fit: bool,
 }
@@ -116,7 +118,7 @@ impl AtomicRequest {
             if !self.is_transaction {
                 let command = command::resolve(args)?;
                 let can_fill_up = |key| view.namespace(view.namespace_of(database, key)).can_fill_up();
-                survey.is_absolute = command.is_absolute(args);
+                survey.is_repeatable = route::may_repeat(cx.node, view, command, args, database);
                 survey.may_not_fit = command.may_allocate()
                     && (request.bytes.len() > LARGE_BYTES || keys_of(command, args).any(can_fill_up));
                 return survey.add(cx, database, command, args, &request.bytes);
@@ -138,7 +140,7 @@ impl AtomicRequest {
         if !self.retries.is_due(cx) || (self.only_reads && lacks_buffer_space(cx)) {
             return Ok(None);
         }
-        let Survey { plan, spread, writes, flushes, is_absolute, may_not_fit } = self.survey(cx)?;
+        let Survey { plan, spread, writes, flushes, is_repeatable, may_not_fit } = self.survey(cx)?;
         self.only_reads = !writes;
         if self.only_reads && lacks_buffer_space(cx) {
             return Ok(None);
@@ -159,7 +161,6 @@ impl AtomicRequest {
             round.anchor_in(cx, partition);
         }
         let header = self.job.request().header(cx.view, plan.covers_nodes());
-        let is_repeatable = is_absolute && spread.strong.is_none() && cx.view.has_replicas();
         Ok(Some(Attempt {
             plan,
             header,
@@ -172,7 +173,7 @@ impl AtomicRequest {
     }
 
     /// Returns the reply, or `None` while the request is in progress.
-    fn advance(&mut self, cx: &Context<'_>) -> Result<Option<ScriptReply>, WireError> {
+    fn advance(&mut self, cx: &Context<'_>) -> Result<Option<ReplyBuffer>, WireError> {
         loop {
             if self.attempt.is_none() {
                 self.attempt = self.begin(cx)?;
@@ -186,7 +187,7 @@ impl AtomicRequest {
             self.attempt.take().and_then(|attempt| attempt.round).into_iter().for_each(|round| round.detach(cx));
             let setback = match result {
                 Ok(reply) => return Ok(Some(reply)),
-                Err(Setback::Changed) => return Ok(Some(ScriptReply::null_array(self.job.request().context.version))),
+                Err(Setback::Changed) => return Ok(Some(ReplyBuffer::null_array(self.job.request().context.version))),
                 Err(Setback::Failed(WireError::Other(text))) if self.is_transaction => {
                     return Err(WireError::Other(format!("EXECABORT Transaction discarded because of: {text}")));
                 }
@@ -214,7 +215,7 @@ impl Attempt {
         cx: &Context<'_>,
         is_transaction: bool,
         doubt: &mut Option<WireError>,
-    ) -> Option<Result<ScriptReply, Setback>> {
+    ) -> Option<Result<ReplyBuffer, Setback>> {
         let (version, is_tentative) = (self.header.context.version, self.mode.1 == Timing::Tentative);
         let Some(round) = &mut self.round else {
             return poll_batches(cx, self.header, &mut self.plan.parts).then(|| self.unlocked_result(cx));
@@ -241,7 +242,7 @@ impl Attempt {
             }
             let count = |command, reply: &[u8]| _ = is_transaction.then(|| count(cx, command, reply));
             if self.plan.merge(cx, version, &mut bytes, count).is_some() {
-                return Some(Ok(ScriptReply { bytes, commit_waits: std::mem::take(&mut round.local.commit_waits) }));
+                return Some(Ok(ReplyBuffer { bytes, commit_waits: std::mem::take(&mut round.local.commit_waits) }));
             }
         }
         Some(Err(match ended {
@@ -268,7 +269,7 @@ impl Attempt {
         self.large_replies = Some((charge, Arc::clone(&cx.node.rounds.large_reads)));
     }
 
-    fn unlocked_result(&self, cx: &Context<'_>) -> Result<ScriptReply, Setback> {
+    fn unlocked_result(&self, cx: &Context<'_>) -> Result<ReplyBuffer, Setback> {
         self.plan.parts.iter().find_map(Part::setback).map_or(Ok(()), Err)?;
         // The margin covers a difference in the rates of the nodes' clocks.
         let took = cx.since(self.began).as_micros() * 17 / 16 + 2;
@@ -276,7 +277,7 @@ impl Attempt {
         if self.plan.parts.iter().any(is_recent) && !is_broken(Rule::ReadsCheckStamps) {
             return Err(Setback::Conflict);
         }
-        let mut reply = ScriptReply::default();
+        let mut reply = ReplyBuffer::default();
         self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {}).ok_or(Setback::Conflict)?;
         Ok(reply)
     }

@@ -1,12 +1,11 @@
 //! Parses and runs the calls that a coordinator sends to their owner, and serves batches, which need no round.
 
 use super::tasks::Context;
-use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Categories, Command, Flags, Gateway};
 use crate::commit::message::{Status, calls_in};
 use crate::handlers::ClientState;
-use crate::handlers::run::Invocation;
-use crate::replication::commit_wait::CommitWait;
+use crate::handlers::run::{CallSite, Invocation, RunMode};
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use dcache_engine::ValueRef;
 use dcache_keyspace::KeyPlace;
@@ -144,15 +143,10 @@ impl Calls {
         is_mine && cx.view.database(call.database % DATABASES) == call.database
     }
 
-    /// Prepares to run a call, and counts it for its partition.
+    /// Prepares to run a call.
     #[inline]
-    pub fn invocation<'a>(&'a self, cx: &Context<'a>, call: &ParsedCall, now_ms: u64) -> Invocation<'a> {
-        let (Context { node, view, now, .. }, ParsedCall { command, database, place, .. }) = (*cx, *call);
-        if let Some(place) = place {
-            node.stats().worker(cx.thread).record_partition(view.partition_of(place.slot).index());
-        }
-        let (args, listener_kind) = (self.args(call), ListenerKind::Peer);
-        Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, defers_events: false }
+    pub fn invocation<'a>(&'a self, site: CallSite<'a>, call: &ParsedCall, mode: RunMode) -> Invocation<'a> {
+        Invocation::new(site, call.command, self.args(call), call.database, call.place, mode)
     }
 
     /// Estimates the size of the reply to a single-key call, or returns `None` if the reply is always short.
@@ -196,14 +190,17 @@ pub(super) fn state_of(cx: &Context<'_>, header: DataHeader) -> Option<ClientSta
 /// Appends the length-prefixed reply or error of `run`. Returns `false`, and appends nothing, if the node was not
 /// serving the keys.
 #[inline]
-pub(super) fn put_reply(
+pub(super) fn put_reply<B: AsMut<Vec<u8>>>(
     state: &mut ClientState,
-    out: &mut Vec<u8>,
-    run: impl FnOnce(&mut ClientState, &mut Vec<u8>) -> Result<(), WireError>,
+    out: &mut B,
+    run: impl FnOnce(&mut ClientState, &mut B) -> Result<(), WireError>,
 ) -> bool {
-    let start = out.len();
-    out.extend_from_slice(&[0; 4]);
-    match run(state, out) {
+    let start = out.as_mut().len();
+    out.as_mut().extend_from_slice(&[0; 4]);
+    let result = run(state, out);
+
+    let out = out.as_mut();
+    match result {
         Ok(()) => {}
         Err(WireError::NotServing | WireError::NoLease) => {
             out.truncate(start);
@@ -217,13 +214,7 @@ pub(super) fn put_reply(
 }
 
 /// Runs calls in order until one would have to wait. Returns the status and the number of calls that ran.
-pub(super) fn run_batch(
-    cx: &Context<'_>,
-    header: DataHeader,
-    encoded: &[u8],
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
-) -> (Status, u64) {
+pub(super) fn run_batch(cx: &Context<'_>, header: DataHeader, encoded: &[u8], out: &mut ReplyBuffer) -> (Status, u64) {
     let (Some(calls), Some(mut state)) = (Calls::parse(cx, encoded), state_of(cx, header)) else {
         return (Status::NotServing, 0);
     };
@@ -236,13 +227,12 @@ pub(super) fn run_batch(
         let Some(_turn) = node.intents.enter(cx.thread, only_slot, intents) else { break };
 
         let has_replied = put_reply(&mut state, out, |state, out| {
-            node.check_replica_memory(cx.view, command, args, database)?;
-            calls.invocation(cx, call, now_ms).run(state, out, commit_waits)
+            calls.invocation(cx.call_site(now_ms), call, RunMode::Standalone).run(state, out)
         });
         if !has_replied {
             break;
         }
-        node.after_write(cx.view, cx.thread, command, args);
+        node.wake_blocked(cx.view, cx.thread, &mut state.ready);
         if only_slot.is_none() {
             // The successor of a parked primary may be committing rounds right now.
             let stamp = |slot| match node.replication().accepts_changes(cx.view.partition_of(slot)) {

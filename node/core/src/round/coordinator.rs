@@ -16,6 +16,7 @@ use crate::commit::message::{Locking, Message, Response, Status, Step, Timing, W
 use crate::commit::{Anchor, Cut, Deciders, LaneId, RoundId};
 use crate::intent::Holder;
 use crate::node::Node;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::ForwardError;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
@@ -80,9 +81,9 @@ pub(super) fn poll_batches(cx: &Context<'_>, header: DataHeader, parts: &mut [Pa
     }
     for part in parts.iter_mut().filter(|part| part.result.is_none()) {
         if part.node == cx.view.me {
-            let mut replies = Vec::with_capacity(1024);
-            let (status, _) = super::calls::run_batch(cx, header, &part.work.calls, &mut replies, &mut Vec::new());
-            part.result = Some(Ok(Response { status, replies }));
+            let mut replies = ReplyBuffer::from(Vec::with_capacity(1024));
+            let (status, _) = super::calls::run_batch(cx, header, &part.work.calls, &mut replies);
+            part.result = Some(Ok(Response { status, replies: replies.bytes }));
         } else if part.sent.is_none() {
             part.send(cx, cx.send_as(header, part.node, &Message::Batch(&part.work.calls), Duration::ZERO));
         } else {

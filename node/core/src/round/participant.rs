@@ -6,7 +6,7 @@ use super::tasks::Context;
 use crate::commit::message::{Locking, Message, Status, Step, Timing, calls_in};
 use crate::commit::{Anchor, Ballot, Cut, Deciders, LaneId, RoundId, Stance};
 use crate::intent::Holder;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::script::Job;
 use dcache_protocol::peer::DataHeader;
 use parking_lot::{Mutex, RwLock};
@@ -32,7 +32,7 @@ pub(super) struct Lane {
     pub ballot: Ballot,
     pub held: Option<Box<HeldShare>>,
     /// The response to the share's end, if that happened before the coordinator asked for it.
-    pub unclaimed: Option<(Status, Vec<u8>, Vec<CommitWait>)>,
+    pub unclaimed: Option<(Status, ReplyBuffer)>,
     /// Time of the last message about the round.
     pub heard: Duration,
 }
@@ -51,13 +51,7 @@ pub(super) struct HeldShare {
 
 /// Handles a message and appends the response. If the message must wait for intents, appends nothing and returns a job
 /// that repeats it.
-pub(crate) fn serve(
-    cx: &Context<'_>,
-    header: DataHeader,
-    bytes: &[u8],
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
-) -> Option<Arc<Job>> {
+pub(crate) fn serve(cx: &Context<'_>, header: DataHeader, bytes: &[u8], out: &mut ReplyBuffer) -> Option<Arc<Job>> {
     let rounds = &cx.node.rounds;
     let in_lane = |id: RoundId, act: &mut dyn FnMut(&mut Lane) -> Status| {
         let lane = rounds.ledger.lane(id.lane);
@@ -67,12 +61,12 @@ pub(crate) fn serve(
     let (served, mut parked) = (&cx.node.stats().worker(cx.thread).served_for_peers, None);
     let status = match Message::decode(bytes) {
         Some(Message::Batch(calls)) => {
-            let (status, count) = run_batch(cx, header, calls, out, commit_waits);
+            let (status, count) = run_batch(cx, header, calls, out);
             served.add(count);
             status
         }
         Some(Message::Step(step)) => in_lane(step.id, &mut |lane| {
-            let status = lane.step(cx, header, &step, out, commit_waits);
+            let status = lane.step(cx, header, &step, out);
             match (status, &lane.held) {
                 (None, Some(held)) => {
                     let (job, wake) = Job::parked(header, bytes, cx.now);
@@ -83,13 +77,11 @@ pub(crate) fn serve(
             }
             status.unwrap_or(Status::Open)
         }),
-        Some(Message::Commit(id, None, cut)) => in_lane(id, &mut |lane| lane.commit(cx, cut, out, commit_waits)),
-        Some(Message::Commit(id, Some(anchor), _)) => {
-            in_lane(id, &mut |lane| lane.record(cx, id, anchor, commit_waits))
-        }
+        Some(Message::Commit(id, None, cut)) => in_lane(id, &mut |lane| lane.commit(cx, cut, out)),
+        Some(Message::Commit(id, Some(anchor), _)) => in_lane(id, &mut |lane| lane.record(cx, id, anchor, out)),
         Some(Message::Finish(id, cut)) => in_lane(id, &mut |lane| {
             lane.ballot.learn(cut);
-            lane.end(cx, out, commit_waits)
+            lane.end(cx, out)
         }),
         Some(Message::Query(id, anchor)) => in_lane(id, &mut |lane| {
             lane.ballot.promise();
@@ -97,7 +89,7 @@ pub(crate) fn serve(
             let Ok((is_committed, wait)) = cx.node.replication().is_committed(anchor, id) else {
                 return Status::NotServing;
             };
-            commit_waits.extend(wait);
+            out.commit_waits.extend(wait);
             Status::Decided(if is_committed { Cut::COMMIT } else { Cut::ABORT })
         }),
         Some(Message::Probe(id)) if id.lane.incarnation == cx.node.config().incarnation => {
@@ -133,14 +125,7 @@ impl Lane {
         }
     }
 
-    fn step(
-        &mut self,
-        cx: &Context<'_>,
-        header: DataHeader,
-        step: &Step<'_>,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Option<Status> {
+    fn step(&mut self, cx: &Context<'_>, header: DataHeader, step: &Step<'_>, out: &mut ReplyBuffer) -> Option<Status> {
         // A decider that is down in this node's view would count as having promised.
         let knows_deciders = match &step.deciders {
             Deciders::Nodes(nodes) => nodes.iter().all(|node| cx.view.process_of(*node).is_some()),
@@ -157,8 +142,8 @@ impl Lane {
             }
             if let Status::Ready(cut) = status {
                 held.is_ready = true;
-                commit_waits.append(&mut held.share.commit_waits);
-                return Some(if step.commits { self.commit(cx, cut, out, commit_waits) } else { status });
+                out.commit_waits.append(&mut held.share.commit_waits);
+                return Some(if step.commits { self.commit(cx, cut, out) } else { status });
             }
         }
         self.ballot.promise();
@@ -166,7 +151,7 @@ impl Lane {
         Some(status)
     }
 
-    fn commit(&mut self, cx: &Context<'_>, cut: Cut, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>) -> Status {
+    fn commit(&mut self, cx: &Context<'_>, cut: Cut, out: &mut ReplyBuffer) -> Status {
         // Once its lease has expired, this node may have been marked down and counted as having promised.
         let may_commit =
             |held: &HeldShare| held.share.is_intact(cx.node) && (!held.had_lease || cx.node.has_lease(cx.now));
@@ -175,11 +160,11 @@ impl Lane {
         } else {
             self.ballot.promise()
         }
-        self.end(cx, out, commit_waits)
+        self.end(cx, out)
     }
 
     /// Writes the commit record of a strong round. The share ends later, once the record is known to be committed.
-    fn record(&mut self, cx: &Context<'_>, id: RoundId, anchor: Anchor, commit_waits: &mut Vec<CommitWait>) -> Status {
+    fn record(&mut self, cx: &Context<'_>, id: RoundId, anchor: Anchor, out: &mut ReplyBuffer) -> Status {
         let mut trial = self.ballot;
         trial.commit(Cut::COMMIT);
         if trial.stance != Stance::Decided(Cut::COMMIT) || self.held.is_none() && id.lane.node != cx.view.me {
@@ -187,21 +172,20 @@ impl Lane {
         }
         // The coordinator asks only once, so a round whose record is not written now has aborted.
         let Ok(wait) = cx.node.replication().log_commit(anchor, id) else { return Status::Decided(Cut::ABORT) };
-        commit_waits.extend(wait);
+        out.commit_waits.extend(wait);
         Status::Decided(Cut::COMMIT)
     }
 
     /// Ends the share if the outcome is known, and appends the replies of its deferred calls.
-    pub fn end(&mut self, cx: &Context<'_>, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>) -> Status {
-        if let Some((status, replies, waits)) = self.unclaimed.take() {
-            out.extend(replies);
-            commit_waits.extend(waits);
+    pub fn end(&mut self, cx: &Context<'_>, out: &mut ReplyBuffer) -> Status {
+        if let Some((status, replies)) = self.unclaimed.take() {
+            out.append_reply(&replies);
             return status;
         }
         if let Stance::Decided(cut) = self.ballot.stance
             && let Some(held) = self.held.take_if(|held| held.share.end(cx, cut, true, out))
         {
-            commit_waits.extend(&held.share.commit_waits);
+            out.commit_waits.extend(&held.share.commit_waits);
             if held.share.is_intact(cx.node) {
                 return Status::Ended(cut);
             }

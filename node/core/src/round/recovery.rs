@@ -7,6 +7,7 @@ use super::tasks::{Context, RemoteCall, Task};
 use crate::commit::message::{Message, Status};
 use crate::commit::{Anchor, Cut, Deciders, RoundId, Stance};
 use crate::node::Node;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::round_records::CommitCleanup;
 use crate::replication::undo::Ending;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -116,9 +117,9 @@ impl Task for Watch {
             let inquiry = self.inquiry.get_or_insert_with(|| Inquiry::new(cx, self.id, &held.deciders));
             inquiry.poll(cx, |_| false).into_iter().for_each(|cut| ballot.learn(cut));
         }
-        let (mut replies, mut waits) = (Vec::new(), Vec::new());
-        let status = lane.end(cx, &mut replies, &mut waits);
-        lane.unclaimed = lane.held.is_none().then_some((status, replies, waits));
+        let mut replies = ReplyBuffer::default();
+        let status = lane.end(cx, &mut replies);
+        lane.unclaimed = lane.held.is_none().then_some((status, replies));
         lane.held.is_none()
     }
 }

@@ -103,7 +103,9 @@ impl Retries {
             _ if cx.view.has_replicas() && !cx.node.has_lease(cx.now) => {
                 WireError::Other(WireError::NoLease.to_string())
             }
-            Setback::NotServing(node) => explain(node, ForwardError::NotOwner),
+            Setback::NotServing(node) | Setback::Unanswered(node, ForwardError::NotOwner) => {
+                explain(node, ForwardError::NotOwner)
+            }
             Setback::Unanswered(node, _) => explain(node, ForwardError::Unreachable),
             _ => Denial::TimedOut.into(),
         })

@@ -6,6 +6,7 @@ use super::compose::{decoded, encoded};
 use crate::command::{Command, InternalFlags, sort, written_keys};
 use crate::gateway::serve;
 use crate::node::{Config, Node, ScratchNode};
+use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
@@ -127,7 +128,9 @@ impl Cleared<'_> {
     fn request_as(&self, request: &[u8], version: Version) -> Vec<u8> {
         let mut reply = Vec::new();
         let header = DataHeader::new(RequestContext { version, ..RequestContext::default() });
-        serve(self.0, &self.0.view(), 0, header, request, &mut reply, &mut Vec::new());
+        ReplyBuffer::with_parts(&mut reply, &mut Vec::new(), |out| {
+            serve(self.0, &self.0.view(), 0, header, request, out)
+        });
         reply
     }
 }

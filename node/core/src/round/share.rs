@@ -7,11 +7,12 @@ use crate::command::keys_of;
 use crate::commit::message::{Locking, Status, Timing, Work, put_bytes};
 use crate::commit::{Anchor, Cut, RoundId};
 use crate::handlers::ClientState;
-use crate::handlers::run::Invocation;
+use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::guard::GuardedRequest;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::undo::{Ending, UndoLog};
 use crate::transaction::number_of;
 use crate::view::View;
@@ -196,7 +197,7 @@ impl Share {
         }
         let now_ms = *self.now_ms.get_or_insert(now_ms);
         for call in calls.prefetched(cx) {
-            let invocation = calls.invocation(cx, call, now_ms);
+            let invocation = calls.invocation(cx.call_site(now_ms), call, RunMode::Admitted);
             if !put_reply(&mut state, out, |state, out| self.run(&invocation, timing, state, out)) {
                 return Err(WireError::NotServing);
             }
@@ -241,8 +242,8 @@ impl Share {
         state: &mut ClientState,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
-        let Invocation { node, command, args, .. } = *invocation;
-        let mut run = || invocation.run(state, out, &mut self.commit_waits);
+        let Invocation { site: CallSite { node, .. }, command, .. } = *invocation;
+        let mut run = || ReplyBuffer::with_parts(out, &mut self.commit_waits, |out| invocation.run(state, out));
         let result = match timing == Timing::Tentative && command.is_write() {
             true if node.keyspace.events.has_subscribers() => {
                 hold_back(&mut self.events, || UndoLog::record(node, &mut self.undo, run))
@@ -250,9 +251,7 @@ impl Share {
             true => UndoLog::record(node, &mut self.undo, run),
             false => run(),
         };
-        if command.is_write() && node.blocking.has_waiters() {
-            node.blocking.waited(command, args, &mut self.ready);
-        }
+        self.ready.append(&mut state.ready);
         match result {
             // The command ran in part, which the undo will reverse.
             Err(WireError::TryAgain { .. }) if timing == Timing::Tentative => Err(WireError::NotServing),
@@ -287,7 +286,10 @@ impl Share {
             }
         }
         if cut != Cut::ABORT {
-            self.run_deferred(cx, cut, out);
+            let mut waits = std::mem::take(&mut self.commit_waits);
+            ReplyBuffer::with_parts(out, &mut waits, |out| self.run_deferred(cx, cut, out));
+            self.commit_waits = waits;
+
             if has_deciders && !self.stamped.is_empty() {
                 node.rounds.stamps.set(&self.stamped, node.now());
             }
@@ -295,7 +297,7 @@ impl Share {
         }
         if !self.ready.is_empty() {
             let _turn = node.intents.act_for(cx.thread, &self.claim);
-            node.serve_waiters(cx.view, cx.thread, std::mem::take(&mut self.ready));
+            node.wake_blocked(cx.view, cx.thread, &mut self.ready);
         }
         self.claim.release();
         true
@@ -308,29 +310,28 @@ impl Share {
         }
     }
 
-    fn run_deferred(&mut self, cx: &Context<'_>, cut: Cut, out: &mut Vec<u8>) {
+    fn run_deferred(&mut self, cx: &Context<'_>, cut: Cut, out: &mut ReplyBuffer) {
         let Some((calls, header)) = self.deferred.take() else { return };
         let Some(mut state) = state_of(cx, header) else { return };
         let (node, now_ms, is_intact) = (cx.node, cx.node.time.entry_ms(cx.now), self.is_intact(cx.node));
         let _turn = node.intents.act_for(cx.thread, &self.claim);
         for call in calls.prefetched(cx).take_while(|call| call.index < cut.0) {
-            let invocation = calls.invocation(cx, call, now_ms);
-            let Invocation { command, args, database, .. } = invocation;
+            let ParsedCall { command, database, .. } = *call;
+            let args = calls.args(call);
             let holds = |key| Share::holds(&self.tenures, node, cx.view.partition_of(cx.view.slot_in(database, key)));
             // The lease was checked when the intents were taken. Losing it since must not split the round.
             let is_guarded = call.place.is_none() || node.spread_of(cx.view, command, args, database).strong.is_some();
-            let run = |state: &mut ClientState, out: &mut Vec<u8>| match is_guarded {
-                true => invocation.run(state, out, &mut self.commit_waits),
-                false => invocation.run_unguarded(state, out),
-            };
+            let mode = if is_guarded { RunMode::Admitted } else { RunMode::Committed };
+            let invocation = calls.invocation(cx.call_site(now_ms), call, mode);
+            let run = |state: &mut ClientState, out: &mut ReplyBuffer| invocation.run(state, out);
             if !((is_intact || keys_of(command, args).all(holds)) && put_reply(&mut state, out, run)) {
                 put_bytes(&[], out);
             }
             // Only a pipeline, which stamps nothing, serves blocked clients between its commands.
             if self.stamped.is_empty() {
-                node.after_write(cx.view, cx.thread, command, args);
-            } else if command.is_write() && node.blocking.has_waiters() {
-                node.blocking.waited(command, args, &mut self.ready);
+                node.wake_blocked(cx.view, cx.thread, &mut state.ready);
+            } else {
+                self.ready.append(&mut state.ready);
             }
         }
         calls.recycle();

@@ -5,9 +5,12 @@
 
 use super::Rounds;
 use crate::clients::Wake;
+use crate::clients::listener_kind::ListenerKind;
 use crate::commit::message::{Message, Response};
+use crate::handlers::run::CallSite;
 use crate::node::Node;
 use crate::replication::commit_wait::{CommitWait, HeldReplies};
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::{ForwardError, SubRequest};
 use crate::view::View;
 use dcache_protocol::NodeId;
@@ -81,6 +84,13 @@ impl<'a> Context<'a> {
     pub fn count_round_trip(&self) {
         self.node.stats().worker(self.thread).round_trips.add(1);
     }
+
+    /// Returns the site for running another node's commands, which see the wall-clock time `now_ms`.
+    #[inline]
+    pub fn call_site(&self, now_ms: u64) -> CallSite<'a> {
+        let Context { node, view, thread, now, .. } = *self;
+        CallSite { node, view, worker: thread, listener_kind: ListenerKind::Peer, now, now_ms }
+    }
 }
 
 /// A request from a round or a script to another node. The I/O layer sends it and stores the reply.
@@ -148,9 +158,10 @@ struct Loopback {
 impl Task for Loopback {
     fn poll(&mut self, cx: &Context<'_>) -> bool {
         let (response, confirmation) = self.response.get_or_insert_with(|| {
-            let (request, mut out, mut waits) = (&self.call.sub_request, Vec::new(), Vec::new());
-            super::participant::serve(cx, request.header(0), &request.request, &mut out, &mut waits);
-            (out, Confirmation::new(cx, waits))
+            let request = &self.call.sub_request;
+            let mut out = ReplyBuffer::default();
+            super::participant::serve(cx, request.header(0), &request.request, &mut out);
+            (out.bytes, Confirmation::new(cx, out.commit_waits))
         });
         let Some(is_confirmed) = confirmation.poll(cx) else { return false };
         self.call.settle(if is_confirmed { Ok(std::mem::take(response)) } else { Err(ForwardError::TimedOut) });

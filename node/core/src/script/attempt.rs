@@ -19,6 +19,7 @@ use crate::commit::Cut;
 use crate::commit::message::{Locking, Timing};
 use crate::intent::{Denial, Grant, Intent, OnConflict};
 use crate::node::Node;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::coordinator::{Part, Round};
 use crate::round::plan::Plan;
 use crate::round::retry::{Retries, Setback};
@@ -244,7 +245,7 @@ fn restart(cx: &Context<'_>, job: &Arc<Job>, mut history: History, setback: Setb
     history.is_exclusive |= setback == Setback::CannotUndo;
     let noted = match setback {
         Setback::Changed => {
-            return job.reply.settle(JobState::Finished(super::ScriptReply::null_array(job.request().context.version)));
+            return job.reply.settle(JobState::Finished(ReplyBuffer::null_array(job.request().context.version)));
         }
         // The gateway routes the request again.
         Setback::NotServing(node) if node == cx.view.me => Err(WireError::NotServing),

@@ -12,11 +12,12 @@ use super::job::{EncodedRequest, Job, JobState, Kind};
 use super::machine::Machine;
 use super::repeats::Repeats;
 use super::run::ScriptOutcome;
-use super::{ScriptReply, Scripts, WakeCell};
+use super::{Scripts, WakeCell};
 use crate::access::AclStore;
 use crate::clients::Wake;
 use crate::command::Command;
 use crate::node::Node;
+use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_cluster::metadata::Command as Change;
 use dcache_cluster::metadata::libraries::{
     LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_BYTES_MAX, Libraries, Library, Restore, exists,
@@ -115,7 +116,7 @@ impl Scripts {
 
     fn respond(&self, proposal: Proposal) {
         self.proposals.open.fetch_sub(1, Relaxed);
-        proposal.job.reply.settle(JobState::Finished(ScriptReply { bytes: proposal.reply, commit_waits: Vec::new() }));
+        proposal.job.reply.settle(JobState::Finished(ReplyBuffer::from(proposal.reply)));
         proposal.job.wake();
     }
 

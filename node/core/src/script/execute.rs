@@ -14,7 +14,7 @@ use crate::command::{Command, InternalFlags, keys_of};
 use crate::commit::Deciders;
 use crate::commit::message::{Locking, Timing};
 use crate::handlers::ClientState;
-use crate::handlers::run::Invocation;
+use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::intent::{Denial, Grant, Intent, OnConflict};
 use crate::isolation::Spread;
 use crate::round::compose::Composed;
@@ -239,8 +239,8 @@ impl<'a> Execution<'a> {
         route::implied_slot(command, database).map_or(Ok(()), |slot| self.hold(slot))?;
         let listener_kind = if self.job.request().is_one_slot { ListenerKind::Cluster } else { ListenerKind::Gateway };
         let (now, now_ms) = (if view.has_replicas() { node.now() } else { Duration::ZERO }, self.host.now_ms.get());
-        let invocation =
-            Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, defers_events: false };
+        let site = CallSite { node, view, worker: self.host.worker, listener_kind, now, now_ms };
+        let invocation = Invocation::new(site, command, args, database, place, RunMode::Admitted);
         let had_written = self.job.set_written(self.job.has_written() || command.is_write());
         match self.attempt.round.local.run(&invocation, self.attempt.timing, self.state, out) {
             Err(_) if self.attempt.round.local.is_undo_full() => self.fail(Setback::CannotUndo),

@@ -1,6 +1,5 @@
 //! Jobs: requests that complete after the call that received them has returned, and their results.
 
-use super::ScriptReply;
 use super::attempt::Attempt;
 use super::cache::Script;
 use crate::access::permissions::Permissions;
@@ -12,6 +11,7 @@ use crate::intent::{Claim, Holder};
 use crate::isolation::Spread;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::atomic::AtomicRequest;
 use crate::round::pipeline::PipelineReplies;
 use crate::route;
@@ -124,7 +124,7 @@ pub(crate) enum AbortReason {
 pub(crate) enum JobState {
     #[default]
     Waiting,
-    Finished(ScriptReply),
+    Finished(ReplyBuffer),
     Pipelined(PipelineReplies),
     /// The job has failed. After `NotServing` or `NoLease`, it has not run and can be routed again.
     Refused(WireError),

@@ -3,7 +3,6 @@
 //! A job is one encoded request: a script, a command that carries data between nodes, a transaction that contains
 //! either, or a change to the cluster's metadata.
 
-use super::ScriptReply;
 use super::attempt::Attempt;
 use super::cache::{self, Script};
 use super::job::{EncodedRequest, Job, JobState};
@@ -17,6 +16,7 @@ use crate::intent::{Grant, OnConflict};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::retry::Setback;
 use crate::round::tasks::Context;
 use crate::route;
@@ -142,7 +142,7 @@ impl Machine {
         job: &Arc<Job>,
         command: &'static Command,
         args: Args<'_>,
-    ) -> Option<ScriptReply> {
+    ) -> Option<ReplyBuffer> {
         let attempt = self.attempt_here(node, job)?;
         match self.run_attempt(node, job, attempt, Some((command, args))).then(|| job.reply.take())? {
             JobState::Finished(reply) => return Some(reply),
@@ -211,7 +211,7 @@ impl Machine {
                 if bytes.len() >= COUNTED_REPLY_BYTES {
                     job.reply.charge.get_or_init(|| BufferCharge::new(node.clients().memory(), bytes.len()));
                 }
-                JobState::Finished(ScriptReply { bytes, commit_waits: Vec::new() })
+                JobState::Finished(ReplyBuffer::from(bytes))
             }
             ScriptOutcome::Proposed(change, reply) => {
                 node.scripts.propose(job, *change, reply, cx.now);
@@ -301,7 +301,11 @@ impl Machine {
         self.host.execution(job, &mut state_of(request, request.context.database), |execution| {
             execution.check_watched(&together.watched)
         })?;
-        together.run_requests(true, out, &mut Vec::new(), &mut |queued, out, _| self.run_queued(node, job, queued, out))
+
+        // The attempt's share collects the commit waits.
+        ReplyBuffer::with_parts(out, &mut Vec::new(), |out| {
+            together.run_requests(true, out, &mut |queued, out| self.run_queued(node, job, queued, out))
+        })
     }
 
     fn run_queued(
@@ -374,10 +378,6 @@ impl Machine {
                 return fails(
                     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
                 );
-            }
-            if let Some(key) = first_key {
-                let partition = view.partition_of(view.slot_in(database, key)).index();
-                node.stats().worker(self.host.worker).record_partition(partition);
             }
         }
         if let Some(name) = &name {

@@ -16,7 +16,8 @@ use crate::gateway::Fanout;
 use crate::handlers::ClientState;
 use crate::monitoring::audited::AuditedRequest;
 use crate::monitoring::stats::CommandOutcome;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::Checkpoint;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::transaction;
 use crate::view::View;
 use dcache_protocol::error::WireError;
@@ -74,13 +75,13 @@ impl Request<'_> {
         &self,
         executed: Executed,
         state: &mut ClientState,
-        (out, start): (&mut Vec<u8>, usize),
-        (commit_waits, held): (&mut Vec<CommitWait>, usize),
+        out: &mut ReplyBuffer,
+        start: Checkpoint,
     ) -> Executed {
         let Executed::Replied { command, .. } = executed else { return executed };
         let Some(delay) = state.access.login_delay.take() else { return executed };
         let origin = self.origin(command, state);
-        Executed::Forwarded(Fanout::late(origin, out.split_off(start), commit_waits.split_off(held), delay.duration))
+        Executed::Forwarded(Fanout::late(origin, out.split_off_reply(start), delay.duration))
     }
 
     /// Returns whether the client lacks permission for this request, without logging or replying.

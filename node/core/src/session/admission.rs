@@ -6,7 +6,7 @@ use crate::command::{Command, Gateway, InternalFlags};
 use crate::gateway::Fanout;
 use crate::intent::Denial;
 use crate::isolation::Admission;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::script::job::{EncodedRequest, Job};
 use crate::transaction::{Footprint, Transaction};
@@ -16,12 +16,7 @@ use std::sync::Arc;
 impl<'a> Request<'a> {
     /// Runs the request once no other holds its keys, and discards the reply if the client has suppressed it.
     #[inline]
-    pub(super) fn execute(
-        &self,
-        state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Executed {
+    pub(super) fn execute(&self, state: &mut ClientState, out: &mut ReplyBuffer) -> Executed {
         let admission = match state.ticket.take() {
             Some(claim) => Some(self.node.resume(self.worker, claim)),
             None => self.admit(state),
@@ -38,7 +33,7 @@ impl<'a> Request<'a> {
             }
             Some(Admission::Denied(denial)) => return self.deny(denial, state, out),
         };
-        self.execute_now(state, out, commit_waits)
+        self.execute_now(state, out)
     }
 
     #[cold]

@@ -8,8 +8,9 @@ use crate::command::{Command, Flags, Gateway};
 use crate::gateway::Fanout;
 use crate::gateway::blocking::{NextAttempt, begin, moves_in_round};
 use crate::handlers::ClientState;
+use crate::handlers::run::RunMode;
 use crate::monitoring::stats::CommandOutcome;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::Route;
 use crate::transaction::with_request;
 use dcache_engine::Kind;
@@ -30,14 +31,12 @@ impl Request<'_> {
         command: &'static Command,
         route: Route<'_>,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Executed {
-        let (start, held) = (out.len(), commit_waits.len());
-        let tried = self.try_or_wait(command, route, state, out, commit_waits);
+        let start = out.checkpoint();
+        let tried = self.try_or_wait(command, route, state, out);
         if tried.is_err() {
-            out.truncate(start);
-            commit_waits.truncate(held);
+            out.rollback(start);
         }
         match tried {
             Ok(executed) => executed,
@@ -55,15 +54,14 @@ impl Request<'_> {
         &self,
         command: &'static Command,
         state: &ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         let name: &[u8] = if command.name == "lmpop" { b"BLMPOP" } else { b"BZMPOP" };
         let argv: Vec<&[u8]> = [name, b"0"].into_iter().chain(self.args.iter().skip(1)).collect();
         let mut request = Vec::new();
         encode_request(&argv, &mut request);
         let begun = with_request(&request, |waiting, args| {
-            begin(self.node, self.view, self.origin(waiting, state), None, args, out, commit_waits)
+            begin(self.node, self.view, self.origin(waiting, state), None, args, out)
         });
         match begun.unwrap_or(Err(WireError::Syntax))? {
             NextAttempt::Forward(fanout) => Ok(Some(fanout)),
@@ -76,12 +74,11 @@ impl Request<'_> {
         command: &'static Command,
         route: Route<'_>,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Executed, WireError> {
         let node = match route {
             Route::Local if !moves_in_round(self.node, self.view, command, self.args, state.context.database) => {
-                return self.try_here(command, state, out, commit_waits);
+                return self.try_here(command, state, out);
             }
             Route::Remote(node) => Some(node),
             _ => None,
@@ -98,7 +95,7 @@ impl Request<'_> {
             return Ok(Executed::Forwarded(Fanout::whole(origin, node, self.args)));
         }
         let blocked = if state.may_wait { self.blocked(command, state)? } else { None };
-        match begin(self.node, self.view, origin, blocked, self.args, out, commit_waits)? {
+        match begin(self.node, self.view, origin, blocked, self.args, out)? {
             NextAttempt::Forward(fanout) => {
                 self.stats.forwarded.add(fanout.sub_requests.len() as u64);
                 Ok(Executed::Forwarded(fanout))
@@ -112,19 +109,21 @@ impl Request<'_> {
         &self,
         command: &'static Command,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Executed, WireError> {
-        if let Some(place) = self.place(command, state) {
-            self.stats.record_partition(self.view.partition_of(place.slot).index());
-        }
-        let (start, held) = (out.len(), commit_waits.len());
+        let start = out.checkpoint();
         state.waits_for = None;
         if state.may_wait {
             state.promised = self.node.promised(state.context.database, command, self.args, u64::MAX);
         }
-        let ran = self.run_here(command, state, out, commit_waits);
+        let ran = self.invocation(command, state, RunMode::Standalone).run(state, out);
         state.promised = Vec::new();
+
+        if state.waits_for.is_some() {
+            // The command found no data, so it changed nothing.
+            state.ready.clear();
+        }
+        self.node.wake_blocked(self.view, self.worker, &mut state.ready);
         ran?;
         let waits_for = state.waits_for.take();
         let blocked = match waits_for.is_some() && state.may_wait {
@@ -132,11 +131,9 @@ impl Request<'_> {
             false => None,
         };
         let (Some(waits_for), Some(mut blocked)) = (waits_for, blocked) else {
-            self.node.after_write(self.view, self.worker, command, self.args);
             return Ok(Executed::Replied { command, outcome: CommandOutcome::Replied });
         };
-        out.truncate(start);
-        commit_waits.truncate(held);
+        out.rollback(start);
         let keys = waits_for.keys.iter().map(|key| (state.context.database, key.clone())).collect();
         // A non-empty stream may have nothing new for its existing waiters, so check only this client.
         let from = if waits_for.kind == Kind::Stream { blocked.token() } else { 0 };

@@ -3,7 +3,7 @@
 use super::Session;
 use super::request::{Executed, Request};
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::session::batch::Ahead;
 use crate::transaction::steps::ExecStep;
 use crate::transaction::{self};
@@ -15,13 +15,7 @@ use std::time::Duration;
 impl Session {
     /// Runs the next step of an unfinished `EXEC`.
     #[cold]
-    pub(super) fn resume_exec(
-        &mut self,
-        node: &Node,
-        view: &View,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Executed {
+    pub(super) fn resume_exec(&mut self, node: &Node, view: &View, out: &mut ReplyBuffer) -> Executed {
         let Some(rest) = &mut self.state.unfinished_exec else { return Executed::Queued };
         let replies = rest.replies;
         let request = match rest.next_step(self.state.context.version) {
@@ -34,19 +28,16 @@ impl Session {
                 self.client.pushes.take(self.state.context.version, super::OUTPUT_BYTES_MAX, out);
                 return Executed::Queued;
             }
-            Some(ExecStep::Replied(reply, held)) => {
+            Some(ExecStep::Replied(reply)) => {
                 if !replies.is_silent() {
-                    let at = out.len();
-                    out.extend_from_slice(&reply);
-                    let moved = |wait: CommitWait| CommitWait { start: wait.start + at, end: wait.end + at, ..wait };
-                    commit_waits.extend(held.into_iter().map(moved));
+                    out.append_reply(&reply);
                 }
                 return Executed::Queued;
             }
             Some(ExecStep::Run(request)) => request,
         };
         let after = std::mem::replace(&mut self.state.replies, replies);
-        let executed = self.run_queued(node, view, &request, out, commit_waits);
+        let executed = self.run_queued(node, view, &request, out);
         self.state.replies = after;
         if let (Executed::NotServing(_) | Executed::BlockedByScript, Some(rest)) =
             (&executed, &mut self.state.unfinished_exec)
@@ -57,14 +48,7 @@ impl Session {
     }
 
     /// Runs one of a transaction's requests on its own.
-    fn run_queued(
-        &mut self,
-        node: &Node,
-        view: &View,
-        queued: &[u8],
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Executed {
+    fn run_queued(&mut self, node: &Node, view: &View, queued: &[u8], out: &mut ReplyBuffer) -> Executed {
         let stats = node.stats().worker(self.worker);
         let (listener_kind, worker, database) = (self.listener_kind, self.worker, self.state.context.database);
         let state = &mut self.state;
@@ -74,26 +58,14 @@ impl Session {
             let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), view.pins(), database, key));
             let ahead = Ahead::apart(command, place);
             let (started, now_ms) = (node.now(), node.unix_ms());
-            let (queue, defers_events) = (Duration::ZERO, false);
+            let queue = Duration::ZERO;
             let ahead = &ahead;
-            let request = Request {
-                node,
-                view,
-                stats,
-                listener_kind,
-                worker,
-                args,
-                ahead,
-                started,
-                queue,
-                now_ms,
-                defers_events,
-            };
+            let request = Request { node, view, stats, listener_kind, worker, args, ahead, started, queue, now_ms };
             if state.has_open_requests() && request.is_out_of_order(state) {
                 return Executed::BlockedByScript;
             }
             let since = *self.paused_since.get_or_insert(started);
-            match request.execute(state, out, commit_waits) {
+            match request.execute(state, out) {
                 Executed::NotServing(why)
                     if started.saturating_sub(since) >= self.node.failure_timeout().gateway_retry() =>
                 {

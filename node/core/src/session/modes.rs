@@ -8,7 +8,7 @@ use crate::clients::traced::{TraceParent, TracedRequest};
 use crate::command::{Command, Gateway, InternalFlags, keys_of};
 use crate::handlers::ClientState;
 use crate::monitoring::stats::CommandOutcome;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
 use crate::transaction::selected_by;
 use dcache_protocol::error::WireError;
@@ -27,8 +27,7 @@ impl Request<'_> {
         &self,
         command: &'static Command,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Option<Executed> {
         let client = state.client.clone()?;
         let is_in_transaction = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
@@ -38,7 +37,7 @@ impl Request<'_> {
             && is_in_transaction == ends_it
             && let Some(parent) = state.parent.take()
         {
-            return Some(self.run_traced(parent, command, &client, state, out, commit_waits));
+            return Some(self.run_traced(parent, command, &client, state, out));
         }
         let is_restricted = state.context.version == Version::Resp2 && client.is_subscriber();
         if is_restricted && !crate::handlers::pubsub::is_for_subscribers(command) {
@@ -65,18 +64,15 @@ impl Request<'_> {
         command: &'static Command,
         client: &Client,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Executed {
-        let (start, held) = (out.len(), commit_waits.len());
+        let start = out.checkpoint();
         let mut request = Box::new(TracedRequest::new(*parent, command, client, self.started));
-        match self.run(state, out, commit_waits) {
+        match self.run(state, out) {
             Executed::Replied { command, outcome } => {
-                request.on_reply(out.get(start..).unwrap_or_default());
+                request.on_reply(out.get(start.offset..).unwrap_or_default());
                 if outcome == CommandOutcome::Failed {
-                    // The error replaces the reply, so point the reply's commit waits at the error's bytes, which are
-                    // then held until the same log entries are committed.
-                    commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (start, out.len()));
+                    out.hold_as_one(start);
                 }
                 Executed::Traced { command, outcome, request }
             }

@@ -18,6 +18,7 @@ use crate::monitoring::stats::CommandOutcome;
 use crate::round::coordinator::Part;
 use crate::round::pipeline::{Pipeline, PipelineReplies};
 use crate::round::plan::owner_of;
+use crate::route;
 use crate::script::job::{Job, JobState};
 use crate::sub_request::ForwardError;
 use dcache_protocol::NodeId;
@@ -251,8 +252,7 @@ impl Session {
         let mut alike: Option<(&Command, u64)> = None;
         for (result, (ahead, args, _)) in sent.results.iter_mut().zip(self.batch.remaining(input)) {
             let (Some(command), Some(place)) = (ahead.command, ahead.place) else { continue };
-            let is_repeatable =
-                || command.is_read() || command.is_absolute(args) && view.is_replicated_slot(place.slot);
+            let is_repeatable = || route::may_repeat(node, view, command, args, place.database);
             if *result == Forwarded::NotRun || matches!(result, Forwarded::Unknown(_)) && is_repeatable() {
                 *result = Forwarded::NotRun;
                 continue;
@@ -307,7 +307,7 @@ impl Session {
         let (Common { node, view, stats, .. }, Session { listener_kind, worker, .. }) = (*common, self);
         let (started, queue, listener_kind, worker) = (node.now(), Duration::ZERO, *listener_kind, *worker);
         let now_ms = node.time.entry_ms(started);
-        Request { node, view, stats, listener_kind, worker, args, ahead, started, queue, now_ms, defers_events: false }
+        Request { node, view, stats, listener_kind, worker, args, ahead, started, queue, now_ms }
     }
 }
 

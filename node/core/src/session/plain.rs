@@ -11,11 +11,12 @@ use crate::access::AccessChecks;
 use crate::access::permissions::Scope;
 use crate::command::{Command, Flags, Gateway, InternalFlags, Run};
 use crate::handlers::Context;
+use crate::handlers::run::RunMode;
 use crate::monitoring::slow::Bounds;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::monitoring::usage::sampler::WorkerSampler;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::session::batch::Ahead;
 use crate::view::View;
 use dcache_protocol::resp::reply::Reply;
@@ -66,8 +67,7 @@ impl Session {
         span: &mut Span<'_>,
         input: &[u8],
         consumed: &mut usize,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> bool {
         let Common { node, view, stats, sampler, bounds } = *common;
         let (database, client, state) = (self.state.context.database, &*self.client, &mut self.state);
@@ -104,8 +104,7 @@ impl Session {
                 announcement.leave();
                 return false;
             }
-            let (reply_at, held) = (out.len(), commit_waits.len());
-            let partition = view.partition_of(place.slot);
+            let start = out.checkpoint();
             let request = || Request {
                 node,
                 view,
@@ -117,13 +116,9 @@ impl Session {
                 started: span.since,
                 queue: Duration::ZERO,
                 now_ms: span.now_ms(),
-                defers_events: false,
             };
             let result = if is_guarded {
-                if command.is_write() {
-                    state.written.note(partition);
-                }
-                request().run_here(command, state, out, commit_waits)
+                request().invocation(command, state, RunMode::Standalone).run(state, out)
             } else {
                 let mut context = Context {
                     node,
@@ -141,28 +136,27 @@ impl Session {
                 if node.keyspace.events.has_subscribers() {
                     node.after_command(command, args, true);
                 }
+                stats.record_partition(view.partition_of(place.slot).index());
+                node.blocking.queue_wakeups(command, args, &mut state.ready);
                 result
             };
             announcement.leave();
-            node.after_write(view, self.worker, command, args);
+            node.wake_blocked(view, self.worker, &mut state.ready);
             let outcome = match result {
                 Ok(()) => CommandOutcome::Replied,
                 Err(error) => {
-                    out.truncate(reply_at);
+                    out.truncate(start.offset);
                     let Executed::Replied { outcome, .. } = request().reply_error(command, error, state, out) else {
                         // Nothing ran. The general path handles retries and their timeout.
-                        commit_waits.truncate(held);
+                        out.rollback(start);
                         return false;
                     };
-                    // The error replaces the reply, so point the reply's commit waits at the error's bytes, which are
-                    // then held until the same log entries are committed.
-                    commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (reply_at, out.len()));
+                    out.hold_as_one(start);
                     outcome
                 }
             };
-            stats.record_partition(partition.index());
             let at = *consumed..*consumed + ahead.bytes();
-            let reply = out.get(reply_at..).unwrap_or_default();
+            let reply = out.get(start.offset..).unwrap_or_default();
             if at.len() >= bounds.request_bytes || reply.len() >= bounds.reply_bytes {
                 request().note_large(client, at.len(), reply.len());
             }
@@ -170,7 +164,7 @@ impl Session {
                 request().keep_sampled(state, weight, reply);
             }
             *consumed = at.end;
-            span.after(command, outcome, at, commit_waits.len());
+            span.after(command, outcome, at, out.commit_waits.len());
             let is_over = out.len() >= OUTPUT_BYTES_MAX || client.is_killed() || client.is_ending();
             if is_over
                 || !span.slow.is_empty()

@@ -8,7 +8,9 @@ use crate::command::{self, Command, Gateway};
 use crate::gateway::Fanout;
 use crate::gateway::zone::ZoneReader;
 use crate::handlers::ClientState;
+use crate::handlers::run::RunMode;
 use crate::monitoring::stats::CommandOutcome;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::Route;
 use dcache_protocol::PartitionId;
 use std::cell::LazyCell;
@@ -22,7 +24,7 @@ impl Request<'_> {
         command: &'static Command,
         route: Route<'_>,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
+        out: &mut ReplyBuffer,
     ) -> Option<Executed> {
         if !command.is_read() {
             return None;
@@ -58,12 +60,12 @@ impl Request<'_> {
         command: &'static Command,
         route: Route<'_>,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
+        out: &mut ReplyBuffer,
     ) -> Option<Executed> {
         let fanout = match (reader.source(command, self.args), route, command.gateway) {
             (Some(source), ..) if source.node == self.view.me => {
-                let read = self.invocation(command, state);
-                let has_run = self.node.read_replicas(self.worker, &read, source.max_lag, state, out);
+                let read = self.invocation(command, state, RunMode::Unowned);
+                let has_run = self.node.read_replicas(&read, source.max_lag, state, out);
                 return has_run.then_some(Executed::Replied { command, outcome: CommandOutcome::Replied });
             }
             (Some(_), Route::Remote(primary), _) => Fanout::whole(self.origin(command, state), primary, self.args),
@@ -98,7 +100,7 @@ impl Request<'_> {
         command: &'static Command,
         state: &mut ClientState,
         partition: PartitionId,
-        out: &mut Vec<u8>,
+        out: &mut ReplyBuffer,
     ) -> bool {
         let bound =
             |key: &[u8]| self.view.namespace(self.view.namespace_of(state.context.database, key)).max_staleness();
@@ -116,7 +118,7 @@ impl Request<'_> {
         }
         let start = out.len();
         // Check freshness again afterwards, because the replica may have been cleared during the read.
-        if self.invocation(command, state).run_unguarded(state, out).is_ok() && is_fresh() {
+        if self.invocation(command, state, RunMode::Unowned).run(state, out).is_ok() && is_fresh() {
             self.stats.replica_reads.add(1);
             return true;
         }

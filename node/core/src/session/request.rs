@@ -11,11 +11,11 @@ use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::gateway::replica_wait;
 use crate::gateway::{self, Fanout, Origin};
 use crate::handlers::ClientState;
-use crate::handlers::run::Invocation;
+use crate::handlers::run::{CallSite, Invocation, RunMode, note_written};
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
 use crate::replication::disk_writes::Until;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::written::WrittenPartitions;
 use crate::route::{self, Route};
 use crate::session::batch::Ahead;
@@ -43,8 +43,6 @@ pub(super) struct Request<'a> {
     /// Time the request was queued before `started`.
     pub(super) queue: Duration,
     pub(super) now_ms: u64,
-    /// Whether keyspace events are deferred, to be published with those of the following commands.
-    pub(super) defers_events: bool,
 }
 
 pub(super) enum Executed {
@@ -74,30 +72,21 @@ pub(super) enum Executed {
 impl Request<'_> {
     /// Runs an admitted request. Inlining is forced because a call costs 15 instructions per request.
     #[inline(always)]
-    pub(super) fn execute_now(
-        &self,
-        state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Executed {
-        let (start, held) = (out.len(), commit_waits.len());
-        let mut executed = self.run(state, out, commit_waits);
+    pub(super) fn execute_now(&self, state: &mut ClientState, out: &mut ReplyBuffer) -> Executed {
+        let start = out.checkpoint();
+        let mut executed = self.run(state, out);
         if let Some(command) = self.ahead.command.filter(|command| command.internal_flags.has(InternalFlags::AUDITED)) {
             self.audit(command, state, &mut executed);
         }
         if matches!(executed, Executed::NotServing(_)) {
-            out.truncate(start);
-            commit_waits.truncate(held);
+            out.rollback(start);
             return executed;
         }
         if matches!(executed, Executed::Replied { outcome: CommandOutcome::Failed, .. }) {
-            // The error replaces the reply, so point the reply's commit waits at the error's bytes, which are then held
-            // until the same log entries are committed.
-            commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (start, out.len()));
+            out.hold_as_one(start);
         }
         if self.is_silent(state) && !matches!(executed, Executed::Forwarded(_)) {
-            out.truncate(start);
-            commit_waits.truncate(held);
+            out.rollback(start);
         }
         state.replies = state.replies.after_request();
         executed
@@ -108,12 +97,7 @@ impl Request<'_> {
         state.replies.is_silent() && !self.ahead.command.is_some_and(|command| command.name.ends_with("subscribe"))
     }
 
-    pub(super) fn run(
-        &self,
-        state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Executed {
+    pub(super) fn run(&self, state: &mut ClientState, out: &mut ReplyBuffer) -> Executed {
         let Some(command) = self.ahead.command else {
             if let Some(transaction) = state.transaction.as_mut().filter(|transaction| transaction.is_open) {
                 transaction.has_failed = true;
@@ -126,7 +110,7 @@ impl Request<'_> {
             return executed;
         }
         if state.is_special
-            && let Some(executed) = self.before_special(command, state, out, commit_waits)
+            && let Some(executed) = self.before_special(command, state, out)
         {
             return executed;
         }
@@ -161,16 +145,16 @@ impl Request<'_> {
                 _ => return self.reject(command, &error, state, out),
             },
         };
-        self.note_written(command, (state.context.database, first), &mut state.written);
         if blocking::may_wait(command) {
-            return self.run_or_wait(command, route, state, out, commit_waits);
+            self.note_written(command, among, &mut state.written);
+            return self.run_or_wait(command, route, state, out);
         }
-        let (start, held) = (out.len(), commit_waits.len());
+        let start = out.checkpoint();
         let result = match route {
             _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats | Gateway::Clients)
                 && !command.needs_consensus(self.args, self.view.metadata.level) =>
             {
-                self.run_and_broadcast(command, state, out, commit_waits)
+                self.run_and_broadcast(command, state, out)
             }
             _ if command.gateway == Gateway::WaitForReplicas && self.view.has_replicas() => {
                 replica_wait::wait(self.node, self.view, self.origin(command, state), &state.written, self.args)
@@ -182,12 +166,7 @@ impl Request<'_> {
             Route::Local if self.node.needs_round(self.view, command, self.args, state.context.database) => {
                 Ok(Some(self.job(command, state)))
             }
-            Route::Local => {
-                if let Some(slot) = first {
-                    self.stats.record_partition(self.view.partition_of(slot).index());
-                }
-                self.run_here(command, state, out, commit_waits).map(|()| None)
-            }
+            Route::Local => self.invocation(command, state, RunMode::Standalone).run(state, out).map(|()| None),
             _ if self.is_tracked_script(command, state) => {
                 Ok(Some(self.job(command, state).with_barrier(Duration::ZERO)))
             }
@@ -204,19 +183,23 @@ impl Request<'_> {
                     _ => Some(self.job(command, state)),
                 })
             }
-            Route::InTurn => self.pop_in_turn(command, state, out, commit_waits),
+            Route::InTurn => {
+                self.note_written(command, among, &mut state.written);
+                self.pop_in_turn(command, state, out)
+            }
         };
-        self.node.after_write(self.view, self.worker, command, self.args);
+        self.node.wake_blocked(self.view, self.worker, &mut state.ready);
         let executed = match result {
             Ok(None) => Executed::Replied { command, outcome: CommandOutcome::Replied },
             Ok(Some(fanout)) => {
+                self.note_written(command, among, &mut state.written);
                 self.stats.forwarded.add(fanout.sub_requests.len() as u64);
                 Executed::Forwarded(fanout)
             }
             Err(error) => self.reply_error(command, error, state, out),
         };
         if state.access.login_delay.is_some() {
-            return self.delay_login(executed, state, (out, start), (commit_waits, held));
+            return self.delay_login(executed, state, out, start);
         }
         executed
     }
@@ -237,7 +220,8 @@ impl Request<'_> {
         Executed::Replied { command, outcome: CommandOutcome::Failed }
     }
 
-    /// Records the partitions that the command writes to, for `WAIT`. `among` is the database and the first key's slot.
+    /// Records the partitions of a write that will run outside the session, for `WAIT`. `among` is the database and the
+    /// first key's slot.
     #[inline]
     pub(super) fn note_written(
         &self,
@@ -245,10 +229,7 @@ impl Request<'_> {
         among: (u16, Option<Slot>),
         written: &mut WrittenPartitions,
     ) {
-        if command.may_write() && self.view.has_replicas() {
-            let slots = command::keys_of(command, self.args).skip(1).map(|key| self.view.slot_in(among.0, key));
-            among.1.into_iter().chain(slots).for_each(|slot| written.note(self.view.partition_of(slot)));
-        }
+        note_written(self.view, command, self.args, among, written);
     }
 
     /// Runs a command locally, and returns a fan-out if other nodes must be contacted before the reply.
@@ -256,13 +237,12 @@ impl Request<'_> {
         &self,
         command: &'static Command,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         if command.internal_flags.has(InternalFlags::EXEC)
             && state.transaction.as_ref().is_some_and(|transaction| transaction.is_open)
         {
-            return self.run_transaction(command, state, out, commit_waits);
+            return self.run_transaction(command, state, out);
         }
         if self.listener_kind == ListenerKind::Cluster
             && let Some(key) = command.first_key(self.args)
@@ -274,7 +254,7 @@ impl Request<'_> {
             return Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) });
         }
         let start = out.len();
-        self.invocation(command, state).run_unguarded(state, out)?;
+        self.invocation(command, state, RunMode::Unowned).run(state, out)?;
         if let Some(watch_request) = state.watch_request.take() {
             out.truncate(start);
             return Fanout::watched(self.view, self.origin(command, state), *watch_request).map(Some);
@@ -284,7 +264,8 @@ impl Request<'_> {
             let fanout = Fanout::invalidate(self.node, self.view, self.origin(command, state), invalidates)?;
             if fanout.is_none() {
                 out.extend_from_slice(&reply);
-                commit_waits.extend(self.node.replication().disk_writes.wait(Until::Written, start..out.len()));
+                let written = self.node.replication().disk_writes.wait(Until::Written, start..out.len());
+                out.commit_waits.extend(written);
             }
             return Ok(fanout);
         }
@@ -337,37 +318,12 @@ impl Request<'_> {
         self.node.sampler.worker(self.worker).keep(sampled.on_reply(command, reply));
     }
 
-    /// Runs the request on this node.
+    /// Prepares to run the request on this node.
     #[inline]
-    pub(super) fn run_here(
-        &self,
-        command: &'static Command,
-        state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Result<(), WireError> {
-        // Only the commands of a transaction defer their events, and `EXEC` has checked them all.
-        if !self.defers_events {
-            self.node.check_replica_memory(self.view, command, self.args, state.context.database)?;
-        }
-
-        self.invocation(command, state).run(state, out, commit_waits)
-    }
-
-    #[inline]
-    pub(super) fn invocation(&self, command: &'static Command, state: &ClientState) -> Invocation<'_> {
-        Invocation {
-            node: self.node,
-            view: self.view,
-            listener_kind: self.listener_kind,
-            command,
-            args: self.args,
-            database: state.context.database,
-            place: self.place(command, state),
-            now: self.started,
-            now_ms: self.now_ms,
-            defers_events: self.defers_events,
-        }
+    pub(super) fn invocation(&self, command: &'static Command, state: &ClientState, mode: RunMode) -> Invocation<'_> {
+        let Request { node, view, worker, listener_kind, started, now_ms, .. } = *self;
+        let site = CallSite { node, view, worker, listener_kind, now: started, now_ms };
+        Invocation::new(site, command, self.args, state.context.database, self.place(command, state), mode)
     }
 
     /// Rejects a request that matches no entry in the command table.

@@ -10,9 +10,9 @@ use crate::access::AccessChecks;
 use crate::command::{Command, Gateway};
 use crate::gateway::Fanout;
 use crate::monitoring::stats::CommandOutcome;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
-use crate::script::{Job, ScriptReply};
+use crate::script::Job;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -30,19 +30,7 @@ impl Session {
         let command = ahead.command.filter(|command| command.gateway == Gateway::Script)?;
         let (listener_kind, worker, started, queue, now_ms) =
             (self.listener_kind, self.worker, span.since, span.queue, span.now_ms());
-        let request = Request {
-            node,
-            view,
-            stats,
-            listener_kind,
-            worker,
-            args,
-            ahead,
-            started,
-            queue,
-            now_ms,
-            defers_events: false,
-        };
+        let request = Request { node, view, stats, listener_kind, worker, args, ahead, started, queue, now_ms };
         let among = (state.context.database, request.place(command, state).map(|place| place.slot));
         let is_usual = !state.is_special
             && state.replies == Replies::All
@@ -63,10 +51,9 @@ impl Session {
         &self,
         common: &Common<'_>,
         span: &mut Span<'_>,
-        (LocalScript { command, job }, reply): (LocalScript, Option<ScriptReply>),
+        (LocalScript { command, job }, reply): (LocalScript, Option<ReplyBuffer>),
         (input, consumed): (&[u8], &mut usize),
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Option<Fanout> {
         let (Common { node, view, .. }, state, started) = (*common, &self.state, span.since);
         let (ahead, args) = self.batch.request(&input[*consumed..]);
@@ -84,8 +71,8 @@ impl Session {
         };
         let start = out.len();
         out.extend_from_slice(&reply.bytes);
-        commit_waits.extend(reply.commit_waits.into_iter().map(|wait| CommitWait { start, end: out.len(), ..wait }));
-        span.after(command, CommandOutcome::Replied, at, commit_waits.len());
+        out.hold_until(start, reply.commit_waits);
+        span.after(command, CommandOutcome::Replied, at, out.commit_waits.len());
         job.note_run(span.since.saturating_sub(started));
         self.observe(common, ahead, args, &reply.bytes);
         // The slot can move, and the client must then still read its own writes.

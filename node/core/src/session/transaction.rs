@@ -9,7 +9,8 @@ use super::request::Request;
 use crate::command::{Command, Gateway};
 use crate::gateway::{Fanout, Origin};
 use crate::handlers::ClientState;
-use crate::replication::commit_wait::CommitWait;
+use crate::handlers::run::RunMode;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::script::Job;
 use crate::session::batch::Ahead;
 use crate::transaction::steps::{PartialReply, UnfinishedExec};
@@ -26,8 +27,7 @@ impl Request<'_> {
         &self,
         command: &'static Command,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         let Some(transaction) = state.transaction.take() else { return Ok(None) };
         if transaction.has_failed {
@@ -43,7 +43,7 @@ impl Request<'_> {
         };
         let footprint = self.footprint(state, &transaction);
         if footprint.is_inline(self.view) {
-            return self.run_inline(transaction, state, out, commit_waits);
+            return self.run_inline(transaction, state, out);
         }
         let shares = self.shares(&place, false, state, &transaction);
         let mut among = state.context.database;
@@ -123,11 +123,10 @@ impl Request<'_> {
         &self,
         transaction: Box<Transaction>,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         let shares = self.shares(&TransactionPlace::Local, true, state, &transaction);
-        let (start, held) = (out.len(), commit_waits.len());
+        let start = out.checkpoint();
         let ran = {
             let watched = transaction.watched.lock();
             let together = LocalTransaction {
@@ -140,24 +139,22 @@ impl Request<'_> {
                 watched: watched.iter().map(|((database, key), number)| (*database, &key[..], *number)).collect(),
                 requests: together_of(&transaction, &shares).collect(),
             };
-            together.run(out, commit_waits, &mut |queued, out, commit_waits| {
+            together.run(out, &mut |queued, out| {
                 let (command, args) = (queued.command, queued.args);
                 let place = command
                     .first_key(args)
                     .map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), state.context.database, key));
                 let ahead = Ahead::apart(command, place);
-                let request = Request { args, ahead: &ahead, defers_events: true, ..*self };
+                let request = Request { args, ahead: &ahead, ..*self };
                 if let Some(client) = state.client.clone() {
                     request.remember(command, state, &client);
                 }
-                let first = place.map(|place| place.slot);
-                request.note_written(command, (state.context.database, first), &mut state.written);
-                let ran = match command.gateway {
-                    Gateway::Broadcast | Gateway::Stats | Gateway::Clients => {
-                        request.invocation(command, state).run_unguarded(state, out)
-                    }
-                    _ => request.run_here(command, state, out, commit_waits),
+
+                let mode = match command.gateway {
+                    Gateway::Broadcast | Gateway::Stats | Gateway::Clients => RunMode::Unowned,
+                    _ => RunMode::Admitted,
                 };
+                let ran = request.invocation(command, state, mode).deferring_events().run(state, out);
                 // Blocking commands do not block in a transaction.
                 state.waits_for = None;
                 ran
@@ -172,12 +169,9 @@ impl Request<'_> {
         if self.node.keyspace.events.has_subscribers() {
             self.node.publish_key_events();
         }
-        self.node.after_writes(self.view, self.worker, &transaction.requests);
         if shares.iter().any(|share| *share != RequestPlace::Together) {
-            let (reply, mut held) = (out.split_off(start), commit_waits.split_off(held));
-            held.iter_mut().for_each(|wait| (wait.start, wait.end) = (wait.start - start, wait.end - start));
             let kept = PartialReply::default();
-            *kept.lock() = Some((reply, held));
+            *kept.lock() = Some(out.split_off_reply(start));
             state.unfinished_exec = Some(UnfinishedExec::behind(&kept, transaction.requests, shares, state));
         }
         Ok(None)

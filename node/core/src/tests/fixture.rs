@@ -357,8 +357,8 @@ impl<'a> Caller<'a> {
                     self.blocked = Some(blocked);
                     return String::new();
                 }
-                Waited::Done(reply, _) => {
-                    out.extend(reply);
+                Waited::Done(reply) => {
+                    out.extend(reply.bytes);
                     break;
                 }
                 Waited::Forward(fanout) => match self.cluster.finish(&self.node, fanout, &mut out) {

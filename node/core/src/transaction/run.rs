@@ -15,7 +15,7 @@ use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::view::View;
 use dcache_protocol::error::WireError;
@@ -49,17 +49,11 @@ pub(crate) struct QueuedRequest<'a> {
 }
 
 /// A callback that runs one request and appends its reply.
-pub(crate) type RunOne<'r> =
-    dyn FnMut(&QueuedRequest<'_>, &mut Vec<u8>, &mut Vec<CommitWait>) -> Result<(), WireError> + 'r;
+pub(crate) type RunOne<'r> = dyn FnMut(&QueuedRequest<'_>, &mut ReplyBuffer) -> Result<(), WireError> + 'r;
 
 impl LocalTransaction<'_> {
     /// Runs the transaction and appends the reply to `EXEC`. On error, no data has changed and nothing is appended.
-    pub fn run(
-        &self,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-        run_one: &mut RunOne<'_>,
-    ) -> Result<(), WireError> {
+    pub fn run(&self, out: &mut ReplyBuffer, run_one: &mut RunOne<'_>) -> Result<(), WireError> {
         if !self.is_all_served() {
             return Err(WireError::NotServing);
         }
@@ -85,10 +79,8 @@ impl LocalTransaction<'_> {
             .then(footprint)
             .is_some_and(|all| all.writes && all.spread.strong.is_some());
         match is_strong {
-            true => {
-                self.node.all_or_nothing(out, commit_waits, |out, waits| self.run_requests(false, out, waits, run_one))
-            }
-            false => self.run_requests(false, out, commit_waits, run_one),
+            true => self.node.all_or_nothing(out, |out| self.run_requests(false, out, run_one)),
+            false => self.run_requests(false, out, run_one),
         }
     }
 
@@ -96,8 +88,7 @@ impl LocalTransaction<'_> {
     pub fn run_requests(
         &self,
         can_undo: bool,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
         run_one: &mut RunOne<'_>,
     ) -> Result<(), WireError> {
         if self.is_out_of_memory() {
@@ -111,7 +102,7 @@ impl LocalTransaction<'_> {
             let ran = with_request(bytes, |command, args| {
                 let queued = QueuedRequest { bytes, command, args, database };
                 database = selected_by(self.view, command, args).unwrap_or(database);
-                let ran = self.run_one(&queued, may_restart, out, commit_waits, run_one);
+                let ran = self.run_one(&queued, may_restart, out, run_one);
                 may_restart &= can_undo || command.is_read();
                 ran
             });
@@ -133,26 +124,26 @@ impl LocalTransaction<'_> {
         &self,
         queued: &QueuedRequest<'_>,
         may_restart: bool,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
+        out: &mut ReplyBuffer,
         run_one: &mut RunOne<'_>,
     ) -> Result<(), WireError> {
-        let (at, held, began) = (out.len(), commit_waits.len(), self.node.now());
+        let start = out.checkpoint();
+        let began = self.node.now();
         let stats = self.node.stats().worker(self.worker);
-        if let Err(error) = run_one(queued, out, commit_waits) {
-            out.truncate(at);
+        if let Err(error) = run_one(queued, out) {
+            out.truncate(start.offset);
             let mut reply = Reply::new(out, self.version);
             match error {
                 WireError::NotServing | WireError::NoLease if may_restart => return Err(error),
                 WireError::NotServing | WireError::NoLease => reply.error(&A_PART_RAN),
                 error => reply.error(&error),
             }
-            commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (at, out.len()));
+            out.hold_as_one(start);
         }
         let took = self.node.now().saturating_sub(began);
-        let has_failed = out.get(at) == Some(&b'-');
+        let has_failed = out.get(start.offset) == Some(&b'-');
         if has_failed {
-            self.node.record_error(self.worker, &out[at..], Some(queued.command), self.client.as_deref());
+            self.node.record_error(self.worker, &out[start.offset..], Some(queued.command), self.client.as_deref());
         }
         let outcome = if has_failed { CommandOutcome::Failed } else { CommandOutcome::Replied };
         stats.record(usize::from(queued.command.id), took, outcome, 1);

@@ -6,6 +6,7 @@
 use super::RequestPlace;
 use crate::handlers::{ClientState, Replies};
 use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::skip_value;
 use parking_lot::Mutex;
@@ -14,7 +15,7 @@ use std::sync::Arc;
 
 /// A shared cell that receives a reply and the log entries that it waits for. The session later embeds that reply in a
 /// larger one.
-pub(crate) type PartialReply = Arc<Mutex<Option<(Vec<u8>, Vec<CommitWait>)>>>;
+pub(crate) type PartialReply = Arc<Mutex<Option<ReplyBuffer>>>;
 
 /// An `EXEC` that still has steps to run.
 #[derive(Debug)]
@@ -36,7 +37,7 @@ struct AtomicRun {
 #[derive(Debug)]
 pub(crate) enum ExecStep {
     /// A finished part of the reply, with its commit waits.
-    Replied(Vec<u8>, Vec<CommitWait>),
+    Replied(ReplyBuffer),
     /// A request to run on its own.
     Run(Vec<u8>),
 }
@@ -79,17 +80,17 @@ impl AtomicRun {
     /// and it becomes the whole reply.
     fn steps(self, version: Version) -> VecDeque<ExecStep> {
         // The connection only resumes after the reply has been stored.
-        let (reply, commit_waits) = self.reply.lock().take().unwrap_or_default();
+        let reply = self.reply.lock().take().unwrap_or_default();
         let count = self.requests.iter().filter(|(_, share)| *share != RequestPlace::Apart).count();
-        let Some(elements) = elements_of(&reply, &commit_waits, count, version) else {
-            return VecDeque::from([ExecStep::Replied(reply, commit_waits)]);
+        let Some(elements) = elements_of(&reply, count, version) else {
+            return VecDeque::from([ExecStep::Replied(reply)]);
         };
         let mut elements = elements.into_iter();
-        let mut steps = VecDeque::from([ExecStep::Replied(header(self.requests.len(), version), Vec::new())]);
+        let mut steps = VecDeque::from([ExecStep::Replied(header(self.requests.len(), version).into())]);
         for (request, share) in self.requests {
             let completed = if share == RequestPlace::Apart { None } else { elements.next() };
             steps.push_back(match (share, completed) {
-                (RequestPlace::Together, Some((reply, commit_waits))) => ExecStep::Replied(reply, commit_waits),
+                (RequestPlace::Together, Some(reply)) => ExecStep::Replied(reply),
                 _ => ExecStep::Run(request),
             });
         }
@@ -99,21 +100,17 @@ impl AtomicRun {
 
 /// Splits an array reply into its `count` elements, each with its own commit waits. Returns `None` if the reply is not
 /// an array of that length.
-fn elements_of(
-    reply: &[u8],
-    commit_waits: &[CommitWait],
-    count: usize,
-    version: Version,
-) -> Option<Vec<(Vec<u8>, Vec<CommitWait>)>> {
+fn elements_of(reply: &ReplyBuffer, count: usize, version: Version) -> Option<Vec<ReplyBuffer>> {
     let header = header(count, version);
     let mut at = reply.starts_with(&header).then_some(header.len())?;
     let mut elements = Vec::with_capacity(count);
     for _ in 0..count {
         let end = at + skip_value(&reply[at..]).ok()??;
-        let of_element = commit_waits.iter().filter(|wait| wait.start < end && wait.end > at);
+        let of_element = reply.commit_waits.iter().filter(|wait| wait.start < end && wait.end > at);
         let within =
             |wait: &CommitWait| CommitWait { start: wait.start.max(at) - at, end: wait.end.min(end) - at, ..*wait };
-        elements.push((reply.get(at..end)?.to_vec(), of_element.map(within).collect()));
+        elements
+            .push(ReplyBuffer { bytes: reply.get(at..end)?.to_vec(), commit_waits: of_element.map(within).collect() });
         at = end;
     }
     Some(elements)

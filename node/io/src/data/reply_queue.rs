@@ -8,6 +8,7 @@ use crate::data::worker::Worker;
 use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
+use dcache_core::replication::reply_buffer::ReplyBuffer;
 use dcache_core::{Blocked, FanoutOutcome, HeldRequest, Node, Waited};
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -337,7 +338,7 @@ impl Outbox {
                 OutboxEntry::Waiting(_) => {
                     let Some(OutboxEntry::Waiting(blocked)) = self.queue.pop_back() else { return };
                     let entry = match blocked.poll(&worker.shared.core) {
-                        Waited::Done(bytes, commit_waits) => {
+                        Waited::Done(ReplyBuffer { bytes, commit_waits }) => {
                             self.queue.push_back(OutboxEntry::Bytes(Vec::new()));
                             self.set_reply(index, bytes, (commit_waits, Vec::new()), worker, wake);
                             continue;

@@ -5,13 +5,11 @@
 
 use super::NOTHING;
 use crate::blocking::Requester;
-use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Flags, Gateway};
-use crate::gateway::run_served;
 use crate::handlers::ClientState;
-use crate::handlers::run::Invocation;
+use crate::handlers::run::{CallSite, RunMode};
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::script::job::{EncodedRequest, Job};
 use crate::transaction::with_request;
@@ -78,15 +76,13 @@ pub(crate) fn handle_block(
     worker: usize,
     context: RequestContext,
     args: Args<'_>,
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
+    out: &mut ReplyBuffer,
 ) -> Result<(), WireError> {
     let (requester, command, args) = parts_of(args)?;
-    try_or_wait(node, view, worker, context, requester, (command, args), out, commit_waits)
+    try_or_wait(node, view, worker, context, requester, (command, args), out)
 }
 
 /// Runs a blocking command locally. If there is no data, registers the client as a waiter.
-#[allow(clippy::too_many_arguments)]
 pub(super) fn try_or_wait(
     node: &Node,
     view: &View,
@@ -94,8 +90,7 @@ pub(super) fn try_or_wait(
     context: RequestContext,
     requester: Requester,
     (command, args): (&'static Command, Args<'_>),
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
+    out: &mut ReplyBuffer,
 ) -> Result<(), WireError> {
     let database = context.database;
     // Such a move is only validated and registered here.
@@ -111,41 +106,27 @@ pub(super) fn try_or_wait(
     }
     let (start, is_early) = (out.len(), !state.promised.is_empty());
     state.promised.extend(only_waits.then(|| Box::from(&args[1])));
-    let mut run = |command: &'static Command, args: Args<'_>, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>| {
-        let ran = if only_waits {
-            let (listener_kind, now, now_ms) = (ListenerKind::Peer, node.now(), node.unix_ms());
-            Invocation {
-                node,
-                view,
-                listener_kind,
-                command,
-                args,
-                database,
-                place: None,
-                now,
-                now_ms,
-                defers_events: false,
-            }
-            .run_unguarded(&mut state, out)
-        } else {
-            run_served(node, view, worker, command, args, &mut state, out, commit_waits)
-        };
+    let mut run = |command: &'static Command, args: Args<'_>, out: &mut ReplyBuffer| {
+        let mode = if only_waits { RunMode::Unowned } else { RunMode::Standalone };
+        let ran = CallSite::for_peer(node, view, worker).invocation(command, args, database, mode).run(&mut state, out);
+
+        let mut ready = std::mem::take(&mut state.ready);
         let waits_for = state.waits_for.take().filter(|_| ran.is_ok());
         if waits_for.is_none() && !matches!(ran, Err(WireError::NotServing | WireError::NoLease)) {
             node.blocking.withdraw(requester.node, requester.token);
             // Wake waiters even after an error: an element that this client did not take goes to the next one.
-            node.after_write(view, worker, command, args);
+            node.wake_blocked(view, worker, &mut ready);
         }
         ran.map(|()| waits_for)
     };
-    let Some(waits_for) = run(command, args, out, commit_waits)? else { return Ok(()) };
+    let Some(waits_for) = run(command, args, out)? else { return Ok(()) };
     out.truncate(start);
     if may_wait {
         node.blocking.register(requester, database, &waits_for, is_early, node.now())?;
         // A write between the attempt and the registration did not notify this waiter. For a stream, only running the
         // command again reveals new entries.
         if waits_for.kind == Kind::Stream {
-            let mut again = |command, args: Args<'_>| run(command, args, out, commit_waits);
+            let mut again = |command, args: Args<'_>| run(command, args, out);
             let found = match &waits_for.request {
                 Some(request) => with_request(request, again).unwrap_or(Err(WireError::Syntax)),
                 None => again(command, args),

@@ -7,8 +7,8 @@ use super::{Source, ZoneReader, replica};
 use crate::command::{Command, keys_of};
 use crate::gateway::{Fanout, FanoutPlan};
 use crate::handlers::ClientState;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::{Context, RemoteCall, Task};
-use crate::script::ScriptReply;
 use crate::script::job::{Job, JobState};
 use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::with_args;
@@ -114,7 +114,7 @@ impl Task for DetourTask {
             is_done &= matches!(read.stage, Stage::Done(_));
         }
         if is_done {
-            self.job.complete(JobState::Finished(ScriptReply::default()));
+            self.job.complete(JobState::Finished(ReplyBuffer::default()));
         }
         is_done
     }
@@ -129,8 +129,11 @@ impl DetourTask {
                 let mut state = ClientState::new(request.context);
                 let mut reply = Vec::new();
 
-                let has_run =
-                    with_args(&request.request, |args| replica::run(cx, args, source.max_lag, &mut state, &mut reply));
+                let has_run = with_args(&request.request, |args| {
+                    ReplyBuffer::with_parts(&mut reply, &mut Vec::new(), |out| {
+                        replica::run(cx, args, source.max_lag, &mut state, out)
+                    })
+                });
                 if has_run == Some(true) {
                     return Some(Stage::Done(Ok(reply)));
                 }

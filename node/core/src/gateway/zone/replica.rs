@@ -1,15 +1,14 @@
 //! The replica's side of a zone read: runs it if the replica is fresh enough, and refuses it otherwise.
 
 use super::runs_on_replicas;
-use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, keys_of};
 use crate::handlers::ClientState;
-use crate::handlers::run::Invocation;
+use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::memcached;
 use crate::node::Node;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::Context;
 use crate::transaction::with_args;
-use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
@@ -20,13 +19,14 @@ impl Node {
     /// `max_lag` or the read fails.
     pub(crate) fn read_replicas(
         &self,
-        worker: usize,
         read: &Invocation<'_>,
         max_lag: Duration,
         state: &mut ClientState,
-        out: &mut Vec<u8>,
+        out: &mut ReplyBuffer,
     ) -> bool {
-        let (Invocation { view, command, args, database, .. }, now, start) = (*read, self.now(), out.len());
+        let Invocation { site: CallSite { view, worker, .. }, command, args, database, .. } = *read;
+        let now = self.now();
+        let start = out.len();
         let is_fresh = |key| {
             self.replication().reads_in_zone(view.namespace_of(database, key))
                 && self.is_fresh(view.partition_of(view.slot_in(database, key)), max_lag, now)
@@ -34,7 +34,7 @@ impl Node {
         // A node without a lease hides tagged entries, which the primary may still serve.
         let may_serve = || keys_of(command, args).all(is_fresh) && !self.engine().invalidations().hides();
         // Check again afterwards, because the replica may have been cleared during the read.
-        if may_serve() && read.run_unguarded(state, out).is_ok() && may_serve() {
+        if may_serve() && read.run(state, out).is_ok() && may_serve() {
             self.stats().worker(worker).replica_reads.add(1);
             return true;
         }
@@ -45,7 +45,12 @@ impl Node {
 
 /// Handles a [`PeerCommand::ReplicaRead`].
 #[inline(never)]
-pub fn respond(cx: &Context<'_>, args: Args<'_>, state: &mut ClientState, out: &mut Vec<u8>) -> Result<(), WireError> {
+pub fn respond(
+    cx: &Context<'_>,
+    args: Args<'_>,
+    state: &mut ClientState,
+    out: &mut ReplyBuffer,
+) -> Result<(), WireError> {
     let micros = args.get(1).and_then(memcached::number_of);
     let (micros, request) = micros.zip(args.get(2)).ok_or(WireError::Syntax)?;
     let has_run = with_args(request, |args| run(cx, args, Duration::from_micros(micros), state, out));
@@ -58,17 +63,14 @@ pub(super) fn run(
     args: Args<'_>,
     max_lag: Duration,
     state: &mut ClientState,
-    out: &mut Vec<u8>,
+    out: &mut ReplyBuffer,
 ) -> bool {
     let command = match args.get(0).and_then(PeerCommand::of) {
         Some(PeerCommand::Memcached) => args.get(2).map(|verb| memcached::row_of(verb, args.iter().skip(3))),
         _ => command::find(args),
     };
     let Some(command) = command.filter(|command| runs_on_replicas(command)) else { return false };
-    let (Context { node, view, now, thread, .. }, database) = (*cx, state.context.database);
-    let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), view.pins(), database, key));
-    let (listener_kind, now_ms) = (ListenerKind::Peer, node.time.entry_ms(now));
-    let read =
-        Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, defers_events: false };
-    node.read_replicas(thread, &read, max_lag, state, out)
+    let site = cx.call_site(cx.node.time.entry_ms(cx.now));
+    let read = site.invocation(command, args, state.context.database, RunMode::Unowned);
+    cx.node.read_replicas(&read, max_lag, state, out)
 }

@@ -75,7 +75,7 @@ impl Session {
             return RequestOutcome::Done;
         };
         let origin = self.origin(row_of(b"get", std::iter::empty()), view, begun, false);
-        RequestOutcome::Forward(Fanout::late(origin, reply.into(), Vec::new(), delay.duration))
+        RequestOutcome::Forward(Fanout::late(origin, reply.as_bytes().to_vec().into(), delay.duration))
     }
 
     fn log_in_by_set(&mut self, node: &Node, view: &View, value: &[u8]) -> &'static str {
