@@ -1,6 +1,18 @@
 //! Tests of gateway failures and retries: down nodes, moving slots and malformed replies.
 
 use super::*;
+use crate::commit::message::{Status, put_bytes};
+
+/// Like [`open`], but splits a multi-key command into fragments, as zone reads and `INVALIDATE KEY` do.
+fn open_split(client: &mut Caller<'_>, args: &[&str]) -> Fanout {
+    let fanout = open(client, args);
+    let command::Gateway::Split(merge) = fanout.origin.command.gateway else { return fanout };
+
+    let mut request = Vec::new();
+    encode_request(args, &mut request);
+    let plan = |args: Args<'_>| split(&client.node, &client.node.view(), fanout.origin, merge, args);
+    crate::transaction::with_args(&request, plan).expect("one request").expect("all owners are up")
+}
 
 #[test]
 fn owner_errors_are_passed_to_client() {
@@ -87,6 +99,9 @@ fn forwarding_errors_state_whether_request_ran() {
     let mut client = gateway(&cluster);
     let [mine, there, other] = [0, 1, 2].map(|n| key_of(n, 3, 0));
     let down = "-CLUSTERDOWN Hash slot not served: ";
+    let others = "; the command may have run on other nodes\r\n";
+    cluster.lease();
+
     for (error, text) in [
         (ForwardError::Unreachable, format!("{down}node n2 cannot be reached and did not run the request")),
         (ForwardError::LinkLost, format!("{down}the connection to node n2 was lost, outcome unknown")),
@@ -105,15 +120,24 @@ fn forwarding_errors_state_whether_request_ran() {
             ForwardError::TimedOut => "-TIMEOUT the write is not confirmed: node n2 did not reply in time",
             _ => &text,
         };
+
+        let errors_before = client.node.traffic().forward_errors;
         assert_eq!(client.call(&["SET", &there, "v"]), format!("{of_write}\r\n"));
-        assert_eq!(client.call(&["MGET", &mine, &there]), format!("{text}\r\n"));
-        let among_others = format!("{text}; the command may have run on other nodes\r\n");
-        assert_eq!(client.call(&["MGET", &mine, &there, &other]), among_others);
-        assert_eq!(client.call(&["DBSIZE"]), among_others);
+        assert_eq!(client.call(&["GET", &there]), format!("{text}\r\n"));
+        assert_eq!(client.call(&["INVALIDATE", "KEY", &mine, &there, &other]), format!("{of_write}{others}"));
+        assert_eq!(client.call(&["DBSIZE"]), format!("{text}{others}"));
+        assert_eq!(client.node.traffic().forward_errors - errors_before, 4);
+
+        // A round that one node has not run takes effect on no other node.
+        if !matches!(error, ForwardError::LinkLost | ForwardError::TimedOut) {
+            assert_eq!(client.call(&["MGET", &mine, &there, &other]), format!("{text}\r\n"));
+            assert_eq!(client.call(&["MSET", &mine, "v", &there, "v", &other, "v"]), format!("{text}\r\n"));
+            assert_eq!(client.call(&["EXISTS", &mine, &other]), ":0\r\n");
+        }
     }
+
     cluster.broken.borrow_mut().clear();
     assert_eq!(client.call(&["MGET", &mine, &there]), "*2\r\n$-1\r\n$-1\r\n");
-    assert_eq!(client.node.traffic().forward_errors, 20);
 }
 
 #[test]
@@ -196,7 +220,7 @@ fn retry_waits_until_local_node_serves_slot() {
         let cluster = Cluster::new(3);
         let client = gateway(&cluster);
         let mut out = Vec::new();
-        let mut fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &line);
+        let mut fanout = open_split(&mut cluster.client(0, ListenerKind::Gateway), &line);
         promised_to_me(&cluster);
         for attempt in 0..3 {
             let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
@@ -211,6 +235,31 @@ fn retry_waits_until_local_node_serves_slot() {
         client.node.tick_replicas(0, 1, &|| false);
         assert!(cluster.finish(&client.node, fanout, &mut out).is_none());
         assert_eq!(String::from_utf8_lossy(&out), reply, "{line:?}");
+    }
+}
+
+#[test]
+fn round_waits_until_local_node_serves_slot() {
+    let [mine, theirs] = [1, 2].map(|n| key_of(n, 3, 0));
+    for (line, reply) in
+        [(vec!["MSET", &mine, "v", &theirs, "w"], "+OK|"), (vec!["MGET", &theirs, &mine], "*2|$-1|$-1|")]
+    {
+        let cluster = Cluster::new(3);
+        let mut client = gateway(&cluster);
+        let fanout = client.start(&line);
+        let job = Arc::clone(fanout.job().expect("a job"));
+        promised_to_me(&cluster);
+
+        let until = client.node.now() + 3 * RETRY_INTERVAL;
+        cluster.run_until(|| client.node.now() >= until);
+        assert!(!job.reply.is_settled(), "{line:?}");
+
+        cluster.lease();
+        cluster.run_until(|| {
+            cluster.replicate();
+            job.reply.is_settled()
+        });
+        assert_eq!(client.finish(fanout), reply, "{line:?}");
     }
 }
 
@@ -324,27 +373,49 @@ fn failover_retries_only_idempotent_requests() {
 fn split_request_retries_only_moved_keys() {
     for to in [0, 2] {
         let cluster = Cluster::new(3);
+        cluster.lease();
         let mut client = gateway(&cluster);
         let keys: Vec<String> = (0..6).map(|n| key_of(n % 3, 3, n)).collect();
-        let mut request = vec!["MSET"];
-        request.extend(keys.iter().flat_map(|key| [key.as_str(), "v"]));
+        let mut request = vec!["INVALIDATE", "KEY"];
+        request.extend(keys.iter().map(String::as_str));
+
         let fanout = open(&mut client, &request);
         cluster.publish(&moved(to));
-        let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
-        assert_eq!(replies.iter().filter(|reply| reply.is_err()).count(), 1);
-        let mut out = Vec::new();
-        match fanout.finish(&client.node, replies, &mut out) {
-            FanoutOutcome::Done(..) => assert_eq!(to, 0),
-            FanoutOutcome::Again(again) => {
-                assert_eq!(again.sub_requests.len(), 1);
-                cluster.finish(&client.node, again, &mut out);
-            }
-            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("MSET neither blocks nor closes the connection"),
+        for key in keys.iter().filter(|key| ![&keys[0], &keys[3]].contains(key)) {
+            gateway(&cluster).call(&["SET", key, "v"]);
         }
+        let first = fanout.sub_requests.clone();
+        let replies: Vec<_> = first.iter().map(|sub_request| cluster.carry(sub_request)).collect();
+        assert_eq!(replies.iter().filter(|reply| reply.is_err()).count(), 1);
+
+        let mut out = Vec::new();
+        let FanoutOutcome::Again(again) = fanout.finish(&client.node, replies, &mut out) else { panic!("{out:?}") };
+        for sent in &first {
+            let is_resent = again.sub_requests.iter().any(|next| next.request == sent.request);
+            assert_eq!(is_resent, sent.to == id(1) && to == 2, "to node {to}: {sent:?}");
+        }
+
+        cluster.finish(&client.node, again, &mut out);
         assert_eq!(out, b"+OK\r\n");
-        let mut request = vec!["MGET"];
-        request.extend(keys.iter().map(String::as_str));
-        assert_eq!(client.call(&request), format!("*6\r\n{}", "$1\r\nv\r\n".repeat(6)));
+        assert!(cluster.nodes.iter().all(|node| node.items() == 0));
+    }
+}
+
+#[test]
+fn round_follows_moved_keys() {
+    for to in [0, 2] {
+        let cluster = Cluster::new(3);
+        let mut client = gateway(&cluster);
+        let [a, b, c] = [0, 1, 2].map(|n| key_of(n, 3, 0));
+
+        let fanout = client.start(&["MSET", &a, "1", &b, "2", &c, "3"]);
+        for call in client.node.poll_rounds(0) {
+            cluster.publish(&moved(to));
+            call.settle(cluster.carry(&call.sub_request));
+        }
+
+        assert_eq!(client.finish(fanout), "+OK|");
+        assert_eq!(client.request(&format!("MGET {a} {b} {c}")), "*3|$1|1|$1|2|$1|3|");
     }
 }
 
@@ -358,18 +429,29 @@ fn peer_request_runs_only_if_all_keys_are_local() {
         encode_request(args, &mut request);
         let mut out = Vec::new();
         let header = DataHeader::default();
-        let Served::Now(status) = node.serve_peer(0, header, &request, &mut out, &mut Vec::new()) else {
-            panic!("only scripts are deferred");
+        let status = match node.serve_peer(0, header, &request, &mut out, &mut Vec::new()) {
+            Served::Now(status) => Some(status),
+            Served::Later(_) => None,
         };
         (status, String::from_utf8(out).expect("text"))
     };
-    assert_eq!(serve(&["MSET", &mine, "1", &other, "2"]), (DataStatus::NotOwner, String::new()));
-    assert_eq!(serve(&["GET", &mine]), (DataStatus::Replied, "$-1\r\n".into()), "nothing ran");
-    assert_eq!(serve(&["SET", &mine, "1"]), (DataStatus::Replied, "+OK\r\n".into()));
+
+    let replied = Some(DataStatus::Replied);
+
+    assert_eq!(serve(&["MSET", &other, "2"]), (Some(DataStatus::NotOwner), String::new()));
+    assert_eq!(serve(&["MSET", &mine, "1", &other, "2"]), (None, String::new()), "it needs a round");
+    assert_eq!(serve(&["GET", &mine]), (replied, "$-1\r\n".into()), "nothing ran");
+    assert_eq!(serve(&["SET", &mine, "1"]), (replied, "+OK\r\n".into()));
     let (status, reply) = serve(&["CLIENT", "PAUSE", "1"]);
-    assert_eq!(status, DataStatus::Replied);
+    assert_eq!(status, replied);
     assert!(reply.starts_with("-ERR 'client|pause' runs on the node that receives it"), "{reply}");
-    assert_eq!(serve(&["NOSUCH"]).0, DataStatus::Replied);
+    assert_eq!(serve(&["NOSUCH"]).0, replied);
+
+    let mut request = Vec::new();
+    encode_request(&["MSET", &mine, "1", &other, "2"], &mut request);
+    let reply = cluster.carry(&SubRequest::new(id(0), RequestContext::default(), request));
+    assert_eq!(reply, Ok(b"+OK\r\n".to_vec()));
+    assert!(cluster.nodes.iter().all(|node| node.items() == 1), "the round writes each key on its owner");
 }
 
 #[test]
@@ -402,7 +484,7 @@ fn malformed_peer_reply_returns_error() {
     let [mine, there] = [0, 1].map(|n| key_of(n, 3, 0));
     for args in [vec!["MGET", &mine, &there], vec!["DEL", &mine, &there], vec!["DBSIZE"], vec!["KEYS", "*"]] {
         for expected in [&b""[..], b"*1\r\n", b"*2\r\n$1\r\na", b"$1\r\nx\r\n", b"*99999999\r\n", b"+"] {
-            let fanout = open(&mut client, &args);
+            let fanout = open_split(&mut client, &args);
             let replies = fanout.sub_requests.iter().map(|_| Ok(expected.to_vec())).collect();
             let mut out = Vec::new();
             assert!(matches!(fanout.finish(&client.node, replies, &mut out), FanoutOutcome::Done(..)));
@@ -423,10 +505,32 @@ fn malformed_peer_reply_returns_error() {
         assert!(matches!(fanout.finish(&client.node, vec![Ok(expected.to_vec())], &mut out), FanoutOutcome::Done(..)));
         assert!(out.starts_with(b"-ERR malformed reply from another node"), "{expected:?}");
     }
-    let fanout = open(&mut client, &["MGET", &mine, &there]);
+    let fanout = open_split(&mut client, &["MGET", &mine, &there]);
     let mut out = Vec::new();
     assert!(matches!(fanout.finish(&client.node, Vec::new(), &mut out), FanoutOutcome::Done(..)), "too few replies");
     assert!(out.starts_with(b"-CLUSTERDOWN"));
+}
+
+#[test]
+fn malformed_batch_reply_repeats_the_read() {
+    let cluster = Cluster::new(3);
+    let mut client = gateway(&cluster);
+    let [mine, there] = [0, 1].map(|n| key_of(n, 3, 0));
+
+    for (command, expected) in [("MGET", "*2|$-1|$-1|"), ("EXISTS", ":0|")] {
+        for malformed in [&b"*1\r\n"[..], b"*2\r\n$1\r\na", b"$1\r\nx\r\n", b"*99999999\r\n", b"+"] {
+            let mut response = Vec::new();
+            put_bytes(malformed, &mut response);
+            Status::Ran(u32::MAX).encode(&mut response);
+
+            let fanout = client.start(&[command, &mine, &there]);
+            for call in (0..3).flat_map(|_| client.node.poll_rounds(0)) {
+                call.settle(Ok(response.clone()));
+            }
+
+            assert_eq!(client.finish(fanout), expected, "{command} {malformed:?}");
+        }
+    }
 }
 
 #[test]

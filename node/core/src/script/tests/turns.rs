@@ -133,7 +133,8 @@ fn locally_retried_fragment_waits_for_scripts() {
     let (here, there) = (key_of(0, 3, 0), key_of(1, 3, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.call(&["SET", &here, "v"]);
-    let (_, step, _) = begin(&mut client, &["DEL", &here, &there]);
+    cluster.lease();
+    let (_, step, _) = begin(&mut client, &["INVALIDATE", "KEY", &here, &there]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     cluster.publish(&moved(&node.view().metadata, slot_of(there.as_bytes()), 0));
     let mut other = cluster.client(0, ListenerKind::Gateway);
@@ -143,11 +144,17 @@ fn locally_retried_fragment_waits_for_scripts() {
     let mut out = Vec::new();
     let again = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut out);
     let FanoutOutcome::Again(again) = again else { panic!("the fragment ran before the script: {again:?}") };
+    assert!(matches!(&again.sub_requests[..], [waiting] if waiting.to == node.config().id), "{again:?}");
+
     let mut machine = machine(&node);
     while machine.run_next() {}
     let replies = again.sub_requests.iter().map(|_| Err(ForwardError::NotOwner)).collect();
-    assert!(matches!(again.finish(&node, replies, &mut out), FanoutOutcome::Done(..)));
-    assert_eq!(String::from_utf8_lossy(&out), ":2\r\n");
+    assert_eq!(node.items(), 1, "the script has set its key");
+    let FanoutOutcome::Again(recording) = again.finish(&node, replies, &mut out) else { panic!("{out:?}") };
+    assert_eq!(node.items(), 0, "the fragment ran after the script");
+
+    cluster.finish(&node, recording, &mut out);
+    assert_eq!(String::from_utf8_lossy(&out), "+OK\r\n");
 }
 
 #[test]

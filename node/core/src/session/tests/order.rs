@@ -8,16 +8,25 @@ use crate::sub_request::ForwardError;
 use crate::tests::fixture::{Caller, Cluster, key_of};
 use dcache_protocol::peer::DataStatus;
 
-/// Feeds `lines` to the session until it stops. Returns the fan-outs in progress and the unconsumed input.
+/// Feeds `lines` to the session until it stops, one at a time so that they are not forwarded together. Returns the
+/// fan-outs in progress and the unconsumed input.
 fn in_progress(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, String) {
-    let mut input = lines.join("\r\n") + "\r\n";
+    let mut unsent = lines.iter().map(|line| format!("{line}\r\n"));
+    let mut input = String::new();
     let mut fanouts = Vec::new();
     loop {
         let advance = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new());
         input.drain(..advance.consumed);
         match advance.step {
             Step::Forward(fanout) => fanouts.push(fanout),
-            Step::BlockedByScript | Step::NeedInput { .. } => return (fanouts, input),
+            Step::NeedInput { .. } => match unsent.next() {
+                Some(line) => input.push_str(&line),
+                None => return (fanouts, input),
+            },
+            Step::BlockedByScript => {
+                input.extend(unsent);
+                return (fanouts, input);
+            }
             other => panic!("{other:?}"),
         }
     }
