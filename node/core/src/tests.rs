@@ -1,6 +1,7 @@
-//! The crate's shared test fixture, and its tests of client memory, leases and stale-while-revalidate.
+//! The crate's shared test fixture, and its tests of client memory, leases, request paths and stale-while-revalidate.
 
 mod client_memory;
 pub(crate) mod fixture;
 mod grace;
 mod lease;
+mod paths;
