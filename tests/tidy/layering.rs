@@ -27,6 +27,39 @@ const CRATES_WITHOUT_IO: [&str; 6] =
 
 const IO_DEPENDENCIES: [&str; 8] = ["tokio", "reqwest", "axum", "openraft", "socket2", "rustix", "libc", "rand"];
 
+const CORE: &str = "node/core/src";
+
+/// The top-level modules of `node/core`, from the highest layer to the lowest.
+const CORE_MODULES: &str = "session gateway memcached script round blocking handlers transaction isolation route node \
+    notifications invalidation replication monitoring idle lease view clients access command commit intent \
+    sub_request config time";
+
+const IMPL_NODE: &str = "\nimpl Node {\n";
+
+/// The files outside the `node` module that may contain `impl Node`. New code belongs on the type whose state it uses.
+const FILES_WITH_NODE_METHODS: [&str; 17] = [
+    "blocking/peers.rs",
+    "blocking/serve.rs",
+    "gateway/admit.rs",
+    "gateway/flush.rs",
+    "gateway/serve.rs",
+    "gateway/written.rs",
+    "gateway/zone.rs",
+    "gateway/zone/replica.rs",
+    "handlers/acl.rs",
+    "isolation.rs",
+    "round.rs",
+    "round/recovery.rs",
+    "round/tasks.rs",
+    "script/attempt.rs",
+    "script/change.rs",
+    "script/job.rs",
+    "session/tls.rs",
+];
+
+/// An importing module and the module that it imports.
+type Import = (&'static str, &'static str);
+
 #[test]
 fn crates_depend_only_downwards() {
     for (dir, allowed) in CRATES {
@@ -63,18 +96,15 @@ fn cli_modules_import_downwards() {
 
 #[test]
 fn core_modules_import_downwards() {
-    let order = "session gateway memcached script round blocking handlers transaction isolation route \
-        invalidation notifications replication node monitoring view clients access command commit intent sub_request time";
     let known = [
-        // Rows of the command table name their handlers.
-        ("command", "handlers"),
         // The node holds the state of these modules.
         ("node", "blocking"),
-        ("node", "invalidation"),
-        ("node", "notifications"),
-        ("node", "replication"),
         ("node", "round"),
         ("node", "script"),
+        // The messages of blocked clients travel with the notifications between nodes.
+        ("notifications", "blocking"),
+        // Requests in memcached's protocol run like any other command.
+        ("handlers", "memcached"),
         // Handlers manage the scripts, and an unfinished `EXEC` holds its client's state.
         ("handlers", "script"),
         ("transaction", "handlers"),
@@ -85,34 +115,119 @@ fn core_modules_import_downwards() {
         ("round", "gateway"),
         ("round", "script"),
     ];
-    assert_eq!(upward_imports("node/core/src", order), BTreeSet::from(known));
+    assert_eq!(upward_imports(CORE, CORE_MODULES), BTreeSet::from(known));
 }
 
-/// Returns the `(importer, imported)` pairs in which a top-level module of the crate at `dir` uses one that precedes it
-/// in `order`. Test code is not checked.
-fn upward_imports(dir: &str, order: &'static str) -> BTreeSet<(&'static str, &'static str)> {
-    let modules: Vec<&str> = order.split_whitespace().collect();
-    let layer = |name: &str| modules.iter().position(|module| *module == name);
-    let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '_';
-    let mut upward = BTreeSet::new();
-    for (path, text) in rust_files() {
-        let Ok(path) = path.strip_prefix(root().join(dir)).map(|path| path.to_str().unwrap()) else { continue };
-        if ["tests", "replies", "transcript", "lib.rs", "main.rs"].iter().any(|word| path.contains(word)) {
-            continue;
+#[test]
+fn largest_cycle_holds_at_most_half_of_core() {
+    let imports = imports(CORE, CORE_MODULES);
+    let modules: Vec<&str> = CORE_MODULES.split_whitespace().collect();
+
+    for module in &modules {
+        let mut cycle = reachable(&imports, module);
+        cycle.retain(|other| reachable(&imports, other).contains(module));
+
+        assert!(cycle.len() * 2 <= modules.len(), "these modules import each other: {cycle:?}");
+    }
+}
+
+#[test]
+fn node_has_at_most_160_methods() {
+    let mut count = 0;
+    for (_, code) in production_code(CORE) {
+        for block in code.split(IMPL_NODE).skip(1) {
+            let lines = block.lines().take_while(|line| *line != "}");
+            count += lines.filter(|line| starts_method(line)).count();
         }
-        let module = path.split(['/', '.']).next().unwrap();
-        let from = layer(module).unwrap_or_else(|| panic!("{dir}/{path}: add `{module}` to the module order"));
-        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
-        let code: String = lines.filter_map(|line| line.split("//").next()).collect();
+    }
+
+    assert!(count > 0, "no methods were found");
+    assert!(count <= 160, "`Node` has {count} methods. Move some to the types whose state they use");
+}
+
+#[test]
+fn only_listed_files_add_methods_to_node() {
+    let mut found = BTreeSet::new();
+    for (path, code) in production_code(CORE) {
+        if module_of(&path) != "node" && code.contains(IMPL_NODE) {
+            found.insert(path);
+        }
+    }
+
+    assert_eq!(found, BTreeSet::from(FILES_WITH_NODE_METHODS.map(String::from)));
+}
+
+/// Returns `true` if a line of an `impl` block is the first of a method's signature.
+fn starts_method(line: &str) -> bool {
+    let Some(item) = line.strip_prefix("    ") else { return false };
+    let mut words = item.split(' ').skip_while(|word| word.starts_with("pub") || *word == "const");
+    words.next() == Some("fn")
+}
+
+/// Returns the modules that `module` imports, directly or through others.
+fn reachable(imports: &BTreeSet<Import>, module: &str) -> BTreeSet<&'static str> {
+    let mut found = BTreeSet::new();
+    let mut pending = vec![module];
+    while let Some(next) = pending.pop() {
+        for &(importer, imported) in imports {
+            if importer == next && found.insert(imported) {
+                pending.push(imported);
+            }
+        }
+    }
+    found
+}
+
+/// Returns the imports in which a top-level module of the crate at `dir` uses one that precedes it in `order`.
+fn upward_imports(dir: &str, order: &'static str) -> BTreeSet<Import> {
+    let layer = |name: &str| order.split_whitespace().position(|module| module == name);
+
+    let mut upward = imports(dir, order);
+    upward.retain(|(importer, imported)| layer(imported) < layer(importer));
+    upward
+}
+
+/// Returns the imports between the top-level modules of the crate at `dir`, all of which `order` must list.
+fn imports(dir: &str, order: &'static str) -> BTreeSet<Import> {
+    let find = |name: &str| order.split_whitespace().find(|module| *module == name);
+    let is_separator = |letter: char| !letter.is_alphanumeric() && letter != '_';
+
+    let mut imports = BTreeSet::new();
+    for (path, code) in production_code(dir) {
+        let module = module_of(&path);
+        let importer = find(module).unwrap_or_else(|| panic!("{dir}/{path}: add `{module}` to the module order"));
+
         let crate_root = "super::".repeat(path.split('/').count());
         for import in code.replace(&crate_root, "crate::").split("crate::").skip(1) {
             let names = match import.strip_prefix('{') {
                 Some(list) => list.split(';').next(),
                 None => import.split(is_separator).next(),
             };
-            let layers = names.unwrap().split(is_separator).filter_map(layer);
-            upward.extend(layers.filter(|to| *to < from).map(|to| (modules[from], modules[to])));
+            for imported in names.unwrap().split(is_separator).filter_map(find) {
+                imports.insert((importer, imported));
+            }
         }
     }
-    upward
+    imports
+}
+
+/// Returns the relative path and the code of each module under `dir`, without tests and comments.
+fn production_code(dir: &str) -> Vec<(String, String)> {
+    let mut files = Vec::new();
+    for (path, text) in rust_files() {
+        let Ok(path) = path.strip_prefix(root().join(dir)).map(|path| path.to_str().unwrap()) else { continue };
+        if ["tests", "replies", "transcript", "lib.rs", "main.rs"].iter().any(|word| path.contains(word)) {
+            continue;
+        }
+
+        let lines = text.lines().take_while(|line| !line.ends_with("mod tests {"));
+        let code: Vec<&str> = lines.filter_map(|line| line.split("//").next()).collect();
+        files.push((path.to_owned(), code.join("\n")));
+    }
+    files
+}
+
+/// Returns the top-level module that the file at the relative `path` belongs to.
+fn module_of(path: &str) -> &str {
+    path.split(['/', '.']).next().unwrap()
 }

@@ -49,6 +49,6 @@ fn main() {
     run(1, "DEL set");
     measure("a large set is deleted", &node, 1);
     run(KEYS, "SET # #");
-    node.set_outside_bytes(192 << 20);
+    node.engine().set_outside_bytes(192 << 20);
     measure("the limit is lowered", &node, 1);
 }

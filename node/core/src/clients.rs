@@ -33,6 +33,30 @@ use traced::TracedRequest;
 /// A callback that wakes a connection waiting for input, when its client is killed or has a push to deliver.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
+/// A [`Wake`] that is registered after its owner has been created.
+#[derive(Default)]
+pub(crate) struct WakeSlot(std::sync::OnceLock<Wake>);
+
+impl WakeSlot {
+    /// Registers `wake`. Only the first registration takes effect.
+    pub fn set(&self, wake: Wake) {
+        let _ = self.0.set(wake);
+    }
+
+    /// Calls the registered function, if there is one.
+    pub fn wake(&self) {
+        if let Some(wake) = self.0.get() {
+            wake();
+        }
+    }
+}
+
+impl std::fmt::Debug for WakeSlot {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("WakeSlot").field(&self.0.get().is_some()).finish()
+    }
+}
+
 /// The connected clients by ID.
 type OpenClients = Arc<Mutex<BTreeMap<u64, Arc<Client>>>>;
 

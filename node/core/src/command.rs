@@ -9,6 +9,7 @@
 //! cluster are in [`crate::handlers`]. The `route` module decides where a request runs before its handler is called.
 
 pub mod differences;
+mod handler;
 mod internal_flags;
 pub mod manual;
 #[cfg(test)]
@@ -22,12 +23,12 @@ pub use dcache_keyspace::{
     bitmap, blocking, collection, dump, geo, hash, help, hyperloglog, key, lcs, lease, list, set, sort, sorted_set,
     stream, string, text, unknown_subcommand_or_arity, wrong_arity,
 };
+pub use handler::Handler;
 pub use internal_flags::InternalFlags;
 pub use table::COMMANDS;
 pub use uses::KeyUses;
 pub(crate) use uses::actual_flags;
 
-use crate::handlers::{Context, config};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use std::ops::Range;
@@ -41,7 +42,7 @@ pub enum Run {
     /// A handler that only has access to this node's keyspace.
     Keys(fn(&mut dcache_keyspace::Context<'_>) -> Result<(), WireError>),
     /// A handler that has access to the node, the cluster view and the client's state.
-    Node(fn(&mut Context<'_>) -> Result<(), WireError>),
+    Node(Handler),
 }
 
 /// An entry (row) of the command table, which describes a command or a subcommand. The entries of subcommands directly
@@ -496,12 +497,6 @@ impl Command {
         self.flags.has(Flags::DENYOOM)
     }
 
-    /// Returns `true` if the request's change must be committed to the metadata log in a cluster at protocol level
-    /// `level`.
-    pub fn needs_consensus(&self, args: Args<'_>, level: u16) -> bool {
-        self.gateway == Gateway::Proposed || config::needs_consensus(self, args, level)
-    }
-
     /// Returns `true` for write commands and for script commands that are not read-only.
     pub fn may_write(&self) -> bool {
         self.is_write() || self.gateway == Gateway::Script && !self.is_read()
@@ -704,6 +699,18 @@ pub fn keys_of<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<I
 pub fn written_keys<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     let specs = command.keys.iter().filter(|spec| !spec.flags.contains(&"RO"));
     specs.flat_map(move |spec| spec.indexes(args)).filter_map(move |index| args.get(index))
+}
+
+/// Returns the number of leading arguments that may appear in logs and `MONITOR` output. The remaining arguments may
+/// contain secrets.
+pub(crate) fn shown_args(command: &Command) -> usize {
+    match command.name {
+        "auth" | "hello" => 1,
+        "config|set" | "acl|setuser" | "acl|deluser" | "acl|getuser" => 2,
+        // The password may appear anywhere after the address.
+        "migrate" => 3,
+        _ => usize::MAX,
+    }
 }
 
 #[cfg(test)]

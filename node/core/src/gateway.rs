@@ -307,7 +307,9 @@ impl Fanout {
             _ => {}
         }
         node.stats().worker(self.origin.worker).round_trips.add(u64::from(!replies.is_empty()));
-        if (node.replication().allows_replica_reads() || node.has_trackers()) && !self.origin.command.is_read() {
+        if (node.replication().allows_replica_reads() || node.notifier().has_trackers())
+            && !self.origin.command.is_read()
+        {
             self.note_writes(node, &replies);
         }
         let is_follower = self.is_follower;

@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod debug;
+mod dispatch;
 pub(crate) mod docs;
 pub(crate) mod function;
 pub(crate) mod info;

@@ -34,14 +34,19 @@ mod wire;
 
 pub(crate) use wire::to_args;
 
-use crate::node::Node;
+use crate::clients::WakeSlot;
+use crate::config::Config;
+use crate::lease::Lease;
+use crate::monitoring::lost_keys::LostKeyCounters;
+use crate::replication::Replication;
 use crate::replication::disk_writes::Until;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::ForwardError;
-use crate::view::View;
+use crate::time::Time;
+use crate::view::{Published, View};
 use catch_up::CatchUp;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_engine::{InvalidationTarget, InvalidationsFull};
+use dcache_engine::{Engine, InvalidationTarget, InvalidationsFull};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -52,7 +57,8 @@ use isolation::Isolation;
 use parking_lot::Mutex;
 use relay::Relays;
 use std::collections::BTreeSet;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
@@ -69,13 +75,6 @@ pub(crate) const UNSAVED: &str = " unsaved";
 pub(crate) struct InvalidationState {
     /// A hash of the set of processes that are up.
     members: AtomicU64,
-    /// Set while other nodes may have records that this node lacks. The lease is not used until it has caught up.
-    is_behind: AtomicBool,
-    /// Set if the cluster has other nodes, which may invalidate entries that this node holds.
-    has_others: AtomicBool,
-    /// Set once this process has caught up or has been a primary. From then on it may hold entries that it did not get
-    /// from another node.
-    has_begun: AtomicBool,
     /// This node's `catch_up::Completeness`.
     completeness: AtomicU64,
     /// Set while new records are written to disk.
@@ -86,11 +85,25 @@ pub(crate) struct InvalidationState {
     catch_up: Mutex<CatchUp>,
     /// The voters of the metadata log. LOCK: a leaf lock.
     voters: Mutex<BTreeSet<NodeId>>,
-    /// LOCK: a leaf lock. Held while hiding or showing tagged entries.
-    hiding: Mutex<()>,
     isolation: Isolation,
     relays: Relays,
+    /// Wakes the task that sends catch-up requests and relays to other nodes.
+    pub sender: WakeSlot,
     done: Mutex<DoneEvents>,
+}
+
+/// Records invalidations, persists them, and catches up on those that the node has missed.
+#[derive(Clone, Copy)]
+pub struct Invalidator<'a> {
+    pub(crate) invalidations: &'a InvalidationState,
+    pub(crate) replication: &'a Replication,
+    pub(crate) engine: &'a Engine,
+    pub(crate) lease: &'a Lease,
+    pub(crate) config: &'a Config,
+    pub(crate) time: &'a Time,
+    pub(crate) views: &'a Published,
+    pub(crate) epoch_in_force: &'a AtomicU64,
+    pub(crate) lost_keys: &'a LostKeyCounters,
 }
 
 /// Hashes the set of processes that are up.
@@ -106,16 +119,15 @@ fn busy(full: InvalidationsFull) -> WireError {
     WireError::Other(format!("BUSY {full}; try again in a minute"))
 }
 
-impl Node {
+impl Invalidator<'_> {
     pub(crate) fn follow_members(&self, view: &View) {
         self.follow_cluster(view);
         self.invalidations.isolation.follow(view, self.now());
-        self.invalidations.has_others.store(view.cluster_id().is_some() && view.nodes().len() > 1, Release);
+        self.lease.set_has_others(view.cluster_id().is_some() && view.nodes().len() > 1);
         self.invalidations.members.store(members_of(view), Release);
         let me = Some(self.config.member());
-        if !self.invalidations.has_begun.load(Relaxed) && view.metadata.table.iter().any(|config| config.primary == me)
-        {
-            self.invalidations.has_begun.store(true, Release);
+        if !self.lease.has_begun() && view.metadata.table.iter().any(|config| config.primary == me) {
+            self.lease.begin();
         }
     }
 
@@ -146,44 +158,10 @@ impl Node {
     /// Runs the periodic work on invalidations.
     pub(crate) fn maintain_invalidations(&self, now: Duration) {
         self.continue_catch_up(now);
-        self.check_lease(now);
-        let invalidations = self.engine().invalidations();
+        self.lease.check(self.engine, now);
+        let invalidations = self.engine.invalidations();
         invalidations.expire_unsettled(self.unix_ms());
-        self.lost_keys().add(LossCause::Unverified, invalidations.take_unverified());
-    }
-
-    /// Returns `true` if this process has not fetched its first invalidation records, which could invalidate entries
-    /// received now.
-    pub(crate) fn awaits_first_invalidations(&self) -> bool {
-        !self.invalidations.has_begun.load(Acquire) && self.engine().invalidations().are_used()
-    }
-
-    /// Returns `true` if this node may be missing invalidation records.
-    #[inline]
-    pub(crate) fn is_missing_invalidations(&self) -> bool {
-        self.invalidations.is_behind.load(Acquire)
-    }
-
-    /// Hides tagged entries if this node has no lease, and shows them otherwise. Called before running requests and
-    /// applying replicated writes, because invalidations do not wait for a node without a lease.
-    #[inline]
-    pub(crate) fn check_lease(&self, now: Duration) {
-        if self.engine().invalidations().hides() != self.may_lack_invalidations(now) {
-            self.hide_or_show();
-        }
-    }
-
-    #[inline]
-    fn may_lack_invalidations(&self, now: Duration) -> bool {
-        self.is_missing_invalidations() || self.invalidations.has_others.load(Acquire) && !self.has_lease(now)
-    }
-
-    /// Hides or shows tagged entries. Reads the clock again under the lock, so that a delayed worker cannot undo a
-    /// decision based on a later time.
-    #[cold]
-    fn hide_or_show(&self) {
-        let _in_turn = self.invalidations.hiding.lock();
-        self.engine().invalidations().hide(self.may_lack_invalidations(self.now()));
+        self.lost_keys.add(LossCause::Unverified, invalidations.take_unverified());
     }
 
     /// Handles a `dcache.mark` request. Its arguments are the invalidation time, a last-round flag, and the targets.
@@ -204,9 +182,9 @@ impl Node {
         let awaits_replicas = args.get(3) == Some(AWAIT_REPLICAS);
         let targets = args.iter().skip(3 + usize::from(awaits_replicas)).map(wire::targets_of);
         let targets = targets.collect::<Option<Vec<_>>>().ok_or(WireError::Syntax)?.concat();
-        let waits = if awaits_replicas { self.await_deletions(view, &targets)? } else { Vec::new() };
+        let waits = if awaits_replicas { self.replication.await_deletions(view, &targets)? } else { Vec::new() };
         let own = self.record_invalidations(view, &targets, logical_time, is_last)?;
-        let (start, disk_writes) = (out.len(), &self.replication().disk_writes);
+        let (start, disk_writes) = (out.len(), &self.replication.disk_writes);
         let (suffix, until) = if disk_writes.is_failing() { (UNSAVED, Until::Attempted) } else { ("", Until::Written) };
         // Read the membership after storing the record, so that any node that comes up later fetches the record from
         // this node.
@@ -225,8 +203,10 @@ impl Node {
         logical_time: u64,
         is_last: bool,
     ) -> Result<u64, WireError> {
-        targets.iter().for_each(|target| self.note_key_record(view, target, logical_time));
-        let own = self.engine().invalidations().put(targets, logical_time, is_last, self.unix_ms()).map_err(busy)?;
+        targets
+            .iter()
+            .for_each(|target| self.replication.note_key_record(self.config.member(), view, target, logical_time));
+        let own = self.engine.invalidations().put(targets, logical_time, is_last, self.unix_ms()).map_err(busy)?;
         self.persist_targets(targets, logical_time);
         Ok(own)
     }
@@ -238,8 +218,10 @@ impl Node {
         targets: &[InvalidationTarget],
         at_least: u64,
     ) -> Result<u64, WireError> {
-        let invalidations = self.engine().invalidations();
-        targets.iter().for_each(|target| self.note_key_record(view, target, invalidations.clock() + 1));
+        let invalidations = self.engine.invalidations();
+        targets.iter().for_each(|target| {
+            self.replication.note_key_record(self.config.member(), view, target, invalidations.clock() + 1)
+        });
         let logical_time = invalidations.put_next(targets, at_least, self.unix_ms()).map_err(busy)?;
         self.persist_targets(targets, logical_time);
         Ok(logical_time)
@@ -262,7 +244,7 @@ impl Node {
         match self.invalidations.relays.request(NodeId(to), args.get(2).ok_or(WireError::Syntax)?, self.now()) {
             Some(reply) => out.extend_from_slice(&reply),
             None => {
-                self.interests.wake();
+                self.invalidations.sender.wake();
                 Reply::new(out, version).integer(0);
             }
         }
@@ -280,5 +262,17 @@ impl Node {
 
     pub(crate) fn members(&self) -> u64 {
         self.invalidations.members.load(Acquire)
+    }
+
+    fn now(&self) -> Duration {
+        (self.config.clock.monotonic)()
+    }
+
+    fn unix_ms(&self) -> u64 {
+        self.time.entry_ms(self.now())
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.views.newest()
     }
 }

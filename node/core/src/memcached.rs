@@ -35,7 +35,7 @@ mod meta;
 mod options;
 pub(crate) mod stats;
 
-use crate::command::{self, Categories, Command, Find, Flags, Gateway, KeySpec, Run};
+use crate::command::{self, Categories, Command, Find, Flags, Gateway, Handler, KeySpec, Run};
 use crate::handlers::Context;
 use crate::monitoring::memcached::{DetailOp, MemcachedCounter, MemcachedStats};
 use crate::view::View;
@@ -130,7 +130,7 @@ static ROWS: LazyLock<[Command; 3]> = LazyLock::new(|| {
             groups: Categories::STRING,
             keys: KEY,
             gateway: Gateway::Single,
-            run: Run::Node(run),
+            run: Run::Node(Handler::Memcached),
             ..*like
         }
     };
@@ -196,7 +196,8 @@ pub(crate) fn memlimit_reply(reply: &[u8]) -> String {
     format!("MEMLIMIT_ADJUST_FAILED {}\r\n", why.replace(['\r', '\n'], " "))
 }
 
-fn run(context: &mut Context<'_>) -> Result<(), WireError> {
+/// Runs a memcached request.
+pub(crate) fn run(context: &mut Context<'_>) -> Result<(), WireError> {
     let flag = context.reply.buffered();
     let ran = Item::new(context).run();
     match ran {

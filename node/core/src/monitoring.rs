@@ -14,6 +14,7 @@ pub mod history;
 pub mod jobs;
 pub mod lost_keys;
 pub(crate) mod memcached;
+pub mod process;
 pub(crate) mod slow;
 pub(crate) mod spans;
 pub(crate) mod stages;

@@ -4,31 +4,36 @@ mod busy;
 mod clocks;
 mod compression;
 mod delayed_flush;
-mod idle;
+mod files;
 mod observe;
 pub(crate) mod pause;
 mod policies;
 pub mod settings;
 pub(crate) mod slow;
 mod stats;
+mod subsystems;
 #[cfg(test)]
 mod tests;
 mod upkeep;
 mod usage;
 mod users;
 
-pub use busy::BUSY_TIMEOUT;
+pub use busy::{BUSY_TIMEOUT, BusyNodes};
 pub use stats::PartitionStats;
 
 use crate::access::acl_log::AclLog;
 use crate::access::failed_logins::FailedLogins;
-use crate::clients::{self, Clients};
+use crate::clients::{self, Clients, Wake};
 use crate::command::Command;
+use crate::config::Config;
+use crate::idle::Idleness;
 use crate::intent::Intents;
 use crate::invalidation::InvalidationState;
+use crate::lease::Lease;
 use crate::monitoring::audited::AuditListener;
 use crate::monitoring::history::{History, InfoBase};
 use crate::monitoring::memcached::MemcachedStats;
+use crate::monitoring::process::ProcessUsage;
 use crate::monitoring::slow::SlowLogs;
 use crate::monitoring::spans::SpanListener;
 use crate::monitoring::stats::Stats;
@@ -40,11 +45,8 @@ use crate::notifications::topology;
 use crate::notifications::topology::TopologyPushes;
 use crate::replication::Replication;
 use crate::round::Rounds;
-use crate::time::Clock;
 use crate::view::{NamespaceIds, Published, View};
 use crate::{blocking, command, script, time, view};
-use dcache_cluster::failover::Member;
-use dcache_cluster::lease::lease_end;
 use dcache_cluster::metadata::Metadata;
 use dcache_engine::Engine;
 use dcache_keyspace::changes::Changes;
@@ -52,11 +54,10 @@ use dcache_keyspace::events::Events;
 use dcache_keyspace::{Keyspace, SplitMix};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::tls::Certificate;
-use dcache_protocol::{Epoch, FailureTimeout, Incarnation, NodeId, PartitionId, SLOTS};
+use dcache_protocol::{Epoch, FailureTimeout, NodeId, PartitionId, SLOTS};
 use delayed_flush::DelayedFlush;
-use idle::Idleness;
 use parking_lot::{MappedMutexGuard, Mutex};
-use pause::Pause;
+use pause::PauseState;
 use policies::{configure, configure_tags};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -64,36 +65,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use upkeep::Upkeep;
-
-/// Node settings that are fixed for the lifetime of the process.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// The node's id.
-    pub id: NodeId,
-    /// Identifies this run of the node's process.
-    pub incarnation: Incarnation,
-    /// Number of threads that drive sessions. Workers are numbered from 0 to `workers - 1`.
-    pub workers: usize,
-    /// The cache's memory limit, including keys and overhead.
-    pub memory_bytes: u64,
-    /// The source of time.
-    pub clock: Clock,
-    /// Maximum number of connected clients.
-    pub clients_max: usize,
-    /// Seed for non-cryptographic randomness. Any value is valid.
-    pub seed: u64,
-    /// Fills a buffer with cryptographically secure random bytes.
-    pub fill_secret: fn(&mut [u8]),
-    /// The operating system's process id, for `INFO`.
-    pub process_id: u32,
-}
-
-impl Config {
-    /// Returns this process's identity in the cluster.
-    pub fn member(&self) -> Member {
-        Member { node: self.id, incarnation: self.incarnation }
-    }
-}
 
 /// A cache node: its keyspace, view, clients and counters. Shared by all workers.
 #[derive(Debug)]
@@ -112,12 +83,12 @@ pub struct Node {
     pub(crate) scripts: Arc<script::Scripts>,
     pub(crate) intents: Arc<Intents>,
     pub(crate) rounds: Rounds,
-    busy_nodes: busy::BusyNodes,
+    busy_nodes: BusyNodes,
     pub(crate) interests: Interests,
     pub(crate) memcached: MemcachedStats,
     pub(crate) delayed_flush: DelayedFlush,
     pub(crate) blocking: Arc<blocking::Waiters>,
-    pub(crate) pause: Mutex<Option<Pause>>,
+    pub(crate) pause: PauseState,
     pub(crate) slow: SlowLogs,
     pub(crate) tracer: Tracer,
     pub(crate) spans: SpanListener,
@@ -130,9 +101,7 @@ pub struct Node {
     pub(crate) has_debug: AtomicBool,
     /// `true` if active expiry is on. Otherwise expired entries are removed only when they are accessed.
     pub(crate) expires: AtomicBool,
-    peak_bytes: AtomicU64,
-    /// System and user CPU time, in microseconds.
-    cpu_us: [AtomicU64; 2],
+    process: ProcessUsage,
     stats: Stats,
     has_pins: AtomicBool,
     pub(crate) sampler: Sampler,
@@ -141,20 +110,8 @@ pub struct Node {
     upkeep: Upkeep,
     forecasts: compression::Forecasts,
     idleness: Idleness,
-    /// The cluster's failure timeout in milliseconds.
-    failure_timeout_ms: AtomicU64,
-    /// End of the lease, in nanoseconds on the monotonic clock.
-    lease_until: AtomicU64,
-    /// Lease grants that end at or before this time are ignored. In nanoseconds on the monotonic clock.
-    lease_beyond: AtomicU64,
-    /// Start of the current uninterrupted lease, in nanoseconds on the monotonic clock. 0 if the first lease has never
-    /// lapsed.
-    leased_since: AtomicU64,
-    pub(crate) invalidations: InvalidationState,
-    resident_bytes: AtomicU64,
-    /// The machine's memory or the process's memory limit, or 0 if unknown.
-    pub(crate) system_bytes: AtomicU64,
-    buffer_bytes: AtomicU64,
+    pub(crate) lease: Lease,
+    invalidations: InvalidationState,
     /// The directives of the Redis configuration that the node was started with.
     pub(crate) directives: std::sync::OnceLock<std::collections::BTreeMap<String, String>>,
     /// The certificate presented to TLS clients, or `None` if no listener uses TLS.
@@ -199,6 +156,7 @@ impl Node {
         ));
         engine.set_journal(replication.clone());
         let time = time::Time::new(&config.clock);
+        let pause = PauseState::new(Arc::clone(&events), config.clock);
         let keyspace = Keyspace {
             engine,
             events,
@@ -223,12 +181,12 @@ impl Node {
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2), &client_memory)),
             intents: Arc::new(Intents::new(threads)),
             rounds: Rounds::new(config.workers),
-            busy_nodes: Default::default(),
+            busy_nodes: BusyNodes::new(config.id, config.clock),
             interests: Interests::default(),
             memcached: MemcachedStats::default(),
             delayed_flush: DelayedFlush::default(),
             blocking: Arc::new(blocking::Waiters::new(client_memory.buffer_limit())),
-            pause: Mutex::default(),
+            pause,
             slow: SlowLogs::default(),
             tracer: Tracer::default(),
             spans: SpanListener::default(),
@@ -238,8 +196,7 @@ impl Node {
             idle_seconds_max: AtomicU64::new(0),
             has_debug: AtomicBool::new(false),
             expires: AtomicBool::new(true),
-            peak_bytes: AtomicU64::new(0),
-            cpu_us: Default::default(),
+            process: ProcessUsage::default(),
             stats: Stats::new(threads, command::COMMANDS.len()),
             sampler: Sampler::new(threads, config.seed),
             errors: ErrorTables::new(threads),
@@ -247,14 +204,8 @@ impl Node {
             upkeep: Upkeep::default(),
             forecasts: Default::default(),
             idleness: Idleness::new(),
-            failure_timeout_ms: AtomicU64::new(metadata.failure_timeout().into()),
-            lease_until: AtomicU64::new(0),
-            lease_beyond: AtomicU64::new(0),
-            leased_since: AtomicU64::new(0),
+            lease: Lease::new(config.clock, metadata.failure_timeout()),
             invalidations: InvalidationState::default(),
-            resident_bytes: AtomicU64::new(0),
-            system_bytes: AtomicU64::new(0),
-            buffer_bytes: AtomicU64::new(0),
             directives: Default::default(),
             certificate: Mutex::default(),
             info_base: Mutex::default(),
@@ -287,7 +238,7 @@ impl Node {
         if before.metadata.cluster_id != next.metadata.cluster_id {
             self.time.begin(now);
         }
-        if self.has_had_lease(view::HANDING_OVER, now) {
+        if self.lease.has_been_held_for(view::HANDING_OVER, now) {
             next.follow(&before, now);
         }
         configure(self.engine(), &next);
@@ -295,18 +246,18 @@ impl Node {
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
         self.upkeep.about_to_publish(&before, &next, self.engine());
         self.rounds.about_to_publish(&before, &next, now);
-        self.configure_replication(&next);
+        self.replicator().configure_replication(&next);
         self.has_pins.fetch_or(!next.pins().is_empty(), Release);
         self.clients.set_tag(next.client_tag());
         let next = Arc::new(next);
         self.view.replace(Arc::clone(&next));
         self.scripts.repeats.follow(&before.metadata.libraries, &next.metadata.libraries, now);
         self.upkeep.published(&before, &next, now);
-        self.interests_of_view(&before, &next);
+        self.notifier().interests_of_view(&before, &next);
         self.blocking.follow(&before, &next);
         self.follow_users(&before, &next);
         self.act_on_settings(before.metadata.settings.values(), next.metadata.settings.values());
-        self.follow_members(&next);
+        self.invalidator().follow_members(&next);
         self.in_force.store(next.epoch().0, Release);
         self.mark_active();
         self.scripts.acts_on(next.epoch(), now, self.failure_timeout());
@@ -359,27 +310,44 @@ impl Node {
         self.maintain_rounds(worker);
         if worker == 0 {
             let now = self.now();
-            self.maintain_invalidations(now);
+            self.invalidator().maintain_invalidations(now);
             self.flush_when_due(worker);
-            self.check_clocks();
+            self.lease.check_clocks(&self.time);
             self.intents.sweep(now, &self.scripts.sweep(now));
             self.scripts.acts_on(self.epoch_in_force(), self.now(), self.failure_timeout());
-            self.enter_idle_if_due(now);
+            self.idleness.enter_idle_if_due(now);
         }
         if worker == 0 && self.blocking.has_waiters() {
             self.maintain_waiters(worker);
         }
         if self.keyspace.events.has_subscribers() {
-            self.publish_key_events();
+            self.notifier().publish_key_events();
         }
         has_more
+    }
+
+    /// Registers `wake` to be called, on any thread, whenever the node leaves the idle state. Only the first
+    /// registration takes effect.
+    pub fn on_activity(&self, wake: Wake) {
+        self.idleness.on_activity(wake);
+    }
+
+    /// Returns `true` if the node is idle, so that [`Node::maintain`] can be called less often.
+    pub fn is_idle(&self) -> bool {
+        self.idleness.is_idle()
+    }
+
+    /// Records activity, leaving the idle state if necessary.
+    #[inline]
+    pub(crate) fn mark_active(&self) {
+        self.idleness.mark_active(&self.lease, &self.time);
     }
 
     /// Returns `true` if something depends on timely background work, so the node must not become idle.
     fn is_waited_for(&self) -> bool {
         self.blocking.has_waiters()
             || self.scripts.needs_upkeep()
-            || self.is_missing_invalidations()
+            || self.lease.is_missing_invalidations()
             || self.keyspace.events.has_subscribers()
     }
 
@@ -389,7 +357,7 @@ impl Node {
         self.history.lock().push(self.now(), totals, self.engine().used_bytes(), &self.stats);
         self.sampler.follow_load();
         self.upkeep.find_strays(self);
-        self.note_peak(self.engine().used_bytes());
+        self.process().note_peak(self.engine().used_bytes());
         self.end_idle_clients();
         self.end_clients_of_expired_tokens();
         self.tracer.end_forgotten(self.now());
@@ -400,12 +368,6 @@ impl Node {
     /// memory limit. Both are in bytes.
     pub fn memory(&self) -> (u64, u64) {
         (self.engine().resident_bytes(), self.engine().limit_bytes())
-    }
-
-    /// Sets the number of bytes of the memory limit that are used outside the engine. Later writes evict entries to
-    /// make up for them.
-    pub fn set_outside_bytes(&self, bytes: u64) {
-        self.engine().set_outside_bytes(bytes);
     }
 
     /// Evicts a few entries if the engine is above its limit. Returns `true` if there may be more to evict.
@@ -422,11 +384,6 @@ impl Node {
     /// Allows clients to use the `DEBUG` command.
     pub fn allow_debug(&self) {
         self.has_debug.store(true, Relaxed);
-    }
-
-    /// Updates the peak memory usage of entries and tables with the current usage `used`, and returns the peak.
-    pub(crate) fn note_peak(&self, used: u64) -> u64 {
-        self.peak_bytes.fetch_max(used, Relaxed).max(used)
     }
 
     /// Disconnects clients that have exceeded the idle timeout. Subscribers, monitors and blocked clients are exempt.
@@ -451,54 +408,48 @@ impl Node {
 
     /// Returns the cluster's failure timeout.
     pub fn failure_timeout(&self) -> FailureTimeout {
-        // Only valid values are stored.
-        FailureTimeout::try_from(self.failure_timeout_ms.load(Relaxed)).unwrap_or_default()
+        self.lease.failure_timeout()
     }
 
     /// Sets the failure timeout of a member that has not yet read or received its cluster's metadata.
     pub fn set_failure_timeout(&self, timeout: FailureTimeout) {
-        self.failure_timeout_ms.store(timeout.into(), Relaxed);
+        self.lease.set_failure_timeout(timeout);
     }
 
     /// Extends the lease to the monotonic time `until`, as granted by the metadata leader.
     pub fn renew_lease(&self, until: Duration) {
         let now = self.now();
-        if nanos(until) <= self.lease_beyond.load(Relaxed) {
+        if self.lease.is_revoked(until) {
             return;
         }
-        let is_after_gap = !self.was_granted(now);
-        // Nothing was served before the first lease, so the time before it does not count as a gap.
-        let is_first = self.lease_until.load(Relaxed) == 0 && self.lease_beyond.load(Relaxed) == 0;
+
+        let is_after_gap = !self.lease.was_granted(now);
+        let is_first = self.lease.is_first();
         if is_after_gap {
             self.mark_active();
-            self.leased_since.store(if is_first { 0 } else { nanos(now).max(1) }, Relaxed);
+            self.lease.restart(now, is_first);
         }
-        self.note_lease(is_after_gap, until, now);
-        self.lease_until.fetch_max(nanos(until), Relaxed);
-    }
 
-    /// Revokes the lease. Only a grant that is requested after this call can renew it.
-    pub(crate) fn drop_lease(&self) {
-        self.lease_beyond.store(nanos(lease_end(self.now(), self.failure_timeout())), Relaxed);
-        self.lease_until.store(0, Relaxed);
+        self.invalidator().note_lease(is_after_gap, until, now);
+        self.lease.extend(until);
     }
 
     /// Returns `true` if this node may serve at `now`: its lease guarantees that no replica has been promoted in its
     /// place, and it is not missing any invalidations.
     pub fn has_lease(&self, now: Duration) -> bool {
-        self.was_granted(now) && !self.is_missing_invalidations()
+        self.lease.is_held(now)
     }
 
-    /// Returns `true` if the lease covers `now`, even if the node is still missing invalidations.
-    fn was_granted(&self, now: Duration) -> bool {
-        now.as_nanos() < u128::from(self.lease_until.load(Relaxed))
+    /// Hides tagged entries if the lease has lapsed at `now`, and shows them again once it is back.
+    #[inline]
+    pub(crate) fn check_lease(&self, now: Duration) {
+        self.lease.check(self.engine(), now);
     }
 
-    /// Returns `true` if the lease has been held without a gap for `time`. In that case, a partition that the node
-    /// loses now was switched over rather than failed over.
-    fn has_had_lease(&self, time: Duration, now: Duration) -> bool {
-        let since = self.leased_since.load(Relaxed);
-        self.has_lease(now) && (since == 0 || nanos(now).saturating_sub(since) >= nanos(time))
+    /// Returns `true` if the node has been without a lease for so long that it must not serve reads either.
+    #[inline]
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.lease.is_isolated(self.engine(), &self.view)
     }
 
     /// Returns `true` if this node is serving the replicated partition `number`, which guarantees that no other node
@@ -520,6 +471,16 @@ impl Node {
     /// Returns the per-worker counters.
     pub fn stats(&self) -> &Stats {
         &self.stats
+    }
+
+    /// Returns the process's memory and CPU usage.
+    pub fn process(&self) -> &ProcessUsage {
+        &self.process
+    }
+
+    /// Returns the nodes that are busy with a long command.
+    pub fn busy_nodes(&self) -> &BusyNodes {
+        &self.busy_nodes
     }
 
     /// Returns the time since the node was created.
@@ -553,7 +514,8 @@ impl Node {
     ) -> bool {
         let namespace = || view.namespace_of(database, command.first_key(args).unwrap_or_default());
         command.may_allocate()
-            && (self.is_full(namespace()) || self.check_replica_memory(view, command, args, database).is_err())
+            && (self.is_full(namespace())
+                || self.replication().check_replica_memory(self.engine(), view, command, args, database).is_err())
     }
 
     pub(crate) fn topology_pushes(&self) -> &TopologyPushes {
@@ -574,14 +536,6 @@ impl Node {
         self.keyspace.random.draw()
     }
 
-    pub(crate) fn resident_bytes(&self) -> u64 {
-        self.resident_bytes.load(Relaxed)
-    }
-
-    pub(crate) fn buffer_bytes(&self) -> u64 {
-        self.buffer_bytes.load(Relaxed)
-    }
-
     /// Frees the ids of deleted namespaces. No entry may still carry one.
     pub(crate) fn settle_namespaces(&self) {
         self.namespace_ids.lock().settle();
@@ -590,8 +544,4 @@ impl Node {
     pub(crate) fn history(&self) -> &Mutex<History> {
         &self.history
     }
-}
-
-fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }

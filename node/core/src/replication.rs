@@ -41,6 +41,7 @@ mod pacing;
 pub mod persistence_hook;
 mod prefetch;
 pub mod queue;
+mod replicator;
 pub mod reply_buffer;
 pub(crate) mod round_records;
 pub mod saving;
@@ -56,6 +57,8 @@ mod walk;
 mod warm_restart;
 mod wire;
 pub(crate) mod written;
+
+pub use replicator::Replicator;
 
 use crate::clients::Wake;
 use crate::time::Clock;
@@ -165,7 +168,7 @@ pub struct Replication {
     reserved_bytes: AtomicU64,
     dead_space: dead_space::DeadSpace,
     backpressure: backpressure::Backpressure,
-    /// Number of requests that [`crate::Node::all_or_nothing`] has run.
+    /// Number of requests that [`crate::Replicator::all_or_nothing`] has run.
     local_rounds: AtomicU64,
     /// Partitions that have unsent log entries.
     changed: Mutex<Vec<PartitionId>>,

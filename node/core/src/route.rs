@@ -17,7 +17,7 @@
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Flags, Gateway, Gather, InternalFlags, Merge, keys_of, sort};
-use crate::node::Node;
+use crate::replication::Replication;
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
@@ -239,7 +239,13 @@ pub fn unassigned_slot() -> WireError {
 /// A read always can. A write must have the same effect and reply each time, and all its keys must be in eventual
 /// namespaces, which already allow an older value to reappear briefly during a change of primary. Without a replica
 /// there is no such change, so the write is not repeated.
-pub(crate) fn may_repeat(node: &Node, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
+pub(crate) fn may_repeat(
+    replication: &Replication,
+    view: &View,
+    command: &'static Command,
+    args: Args<'_>,
+    database: u16,
+) -> bool {
     if !command.may_write() {
         return true;
     }
@@ -247,7 +253,6 @@ pub(crate) fn may_repeat(node: &Node, view: &View, command: &'static Command, ar
         return false;
     }
 
-    let replication = node.replication();
     let keys = || crate::command::keys_of(command, args);
     let is_strong = |key: &[u8]| replication.is_strong(view.namespace_of(database, key));
     if replication.has_strong() && keys().any(is_strong) {

@@ -509,7 +509,7 @@ impl Drop for Session {
     fn drop(&mut self) {
         let client = &self.client;
         if client.is_subscriber() || client.tracks.load(Relaxed) || client.is_monitor.load(Relaxed) {
-            self.node.forget_client(client);
+            self.node.notifier().forget_client(client);
         }
         self.node.clients().unregister(client.id);
     }

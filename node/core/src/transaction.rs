@@ -26,7 +26,7 @@ pub(crate) use place::{RequestPlace, TransactionPlace, place_of, shares_of};
 pub(crate) use run::{LocalTransaction, QueuedRequest};
 
 use crate::clients::memory::Charge;
-use crate::command::{self, Categories, Command, Find, Flags, Gateway, InternalFlags, KeySpec, Run};
+use crate::command::{self, Categories, Command, Find, Flags, Gateway, Handler, InternalFlags, KeySpec, Run};
 use crate::node::Node;
 use crate::view::View;
 use dcache_protocol::error::WireError;
@@ -144,7 +144,7 @@ pub(crate) static ROW: LazyLock<Command> = LazyLock::new(|| {
         groups: Categories::TRANSACTION,
         keys: KEY,
         gateway: Gateway::Single,
-        run: Run::Node(|_| Err(other("ERR a transaction cannot be run as a single command"))),
+        run: Run::Node(Handler::WholeTransaction),
         ..*exec
     }
 });

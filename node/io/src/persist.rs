@@ -142,18 +142,20 @@ impl Store {
             tracing::error!(
                 "cannot open the persisted data: {why}; the files are kept, and no keys are loaded or saved"
             );
-            core.set_invalidation_log_unreadable();
+            core.invalidator().set_invalidation_log_unreadable();
         } else {
-            if records.is_some_and(|records| core.load_persisted_invalidations(records.iter().map(Vec::as_slice))) {
-                core.set_invalidations_persisted(true);
-                invalidations.begin(|| core.encode_all_invalidations())?;
+            if records.is_some_and(|records| {
+                core.invalidator().load_persisted_invalidations(records.iter().map(Vec::as_slice))
+            }) {
+                core.invalidator().set_invalidations_persisted(true);
+                invalidations.begin(|| core.invalidator().encode_all_invalidations())?;
             }
 
             let logged = dir.files().into_values().filter(|known| known.position.seq > 0);
-            core.await_files(logged.map(|known| (known.head.partition, known.head.generation)));
+            core.replicator().await_files(logged.map(|known| (known.head.partition, known.head.generation)));
             // Advance the clock so that new invalidations are newer than every entry in the files.
             for known in dir.files().values() {
-                core.advance_invalidation_clock(known.head.logical_time);
+                core.invalidator().advance_invalidation_clock(known.head.logical_time);
             }
         }
 
@@ -282,7 +284,7 @@ impl Store {
         let loaded = |(number, config): (u16, &Configuration)| {
             let is_mine = config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me);
             let change = (PartitionId(number), config.version, Change::RecoverFromDisk);
-            (is_mine && self.core.has_recovered(PartitionId(number))).then_some(change)
+            (is_mine && self.core.replicator().has_recovered(PartitionId(number))).then_some(change)
         };
         let changes: Vec<_> = (0..).zip(metadata.table.iter()).filter_map(loaded).collect();
         if changes.is_empty() {
@@ -340,7 +342,7 @@ impl Store {
     fn persist_invalidations(&self, persists: bool) {
         if !persists {
             if self.invalidations.is_open() || self.invalidations.check().is_err() {
-                self.core.set_invalidations_persisted(false);
+                self.core.invalidator().set_invalidations_persisted(false);
                 // The journal reports a failure, and the next call tries again.
                 let _ = self.invalidations.end();
             }
@@ -349,9 +351,9 @@ impl Store {
 
         if !self.invalidations.is_open() || self.invalidations.is_due() {
             // Enable logging before listing the existing invalidations, so that none is missed in between.
-            self.core.set_invalidations_persisted(true);
+            self.core.invalidator().set_invalidations_persisted(true);
             // The journal reports a failure that leaves the node without a log.
-            if let Err(error) = self.invalidations.begin(|| self.core.encode_all_invalidations())
+            if let Err(error) = self.invalidations.begin(|| self.core.invalidator().encode_all_invalidations())
                 && self.invalidations.is_open()
             {
                 tracing::warn!("cannot compact the invalidation log: {error}");

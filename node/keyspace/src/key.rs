@@ -651,6 +651,24 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Handles `MEMORY USAGE`. The size is known without sampling, so `SAMPLES` is only validated, as Redis would, and then
+/// ignored.
+pub fn memory_usage(context: &mut Context<'_>) -> Result<(), WireError> {
+    let key = context.arg(2);
+    let mut args = context.args.iter().skip(3);
+    while let Some(arg) = args.next() {
+        let samples = args.next().filter(|_| arg.eq_ignore_ascii_case(b"samples")).ok_or(WireError::Syntax)?;
+        if parse_integer(samples).ok_or(WireError::NotInteger)? < 0 {
+            return Err(WireError::Syntax);
+        }
+    }
+    match context.lock(key).peek(context.database, key, context.now_ms) {
+        Some(entry) => context.reply.integer(i64::try_from(entry.charged_bytes()).unwrap_or(i64::MAX)),
+        None => context.reply.null(),
+    }
+    Ok(())
+}
+
 /// Implements `OBJECT ENCODING key`. Unlike Redis, dcache does not track in-place modification of strings that have an
 /// expiry, so it may not report them as `raw`.
 pub fn object_encoding(context: &mut Context<'_>) -> Result<(), WireError> {

@@ -279,7 +279,7 @@ fn serve(
     }
 
     script_threads::start(&shared).context("cannot start the script threads")?;
-    shared.core.set_system_memory(os::memory_bytes().unwrap_or(0));
+    shared.core.process().set_system_memory(os::memory_bytes().unwrap_or(0));
     let (pool, workers) = worker::start(&shared, config.workers, clients_max).context("cannot start the workers")?;
 
     let runtime = timers::Runtime::new;

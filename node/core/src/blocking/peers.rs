@@ -307,7 +307,7 @@ impl Node {
         if should_notify && node == self.config.id {
             self.blocking.has_turn(token, node);
         } else if should_notify {
-            self.notify_turn(node, token);
+            self.notifier().notify_turn(node, token);
         }
         is_kept
     }

@@ -18,7 +18,7 @@ impl Node {
         let status = serve(self, &view, worker, header, &flush_request(), &mut ReplyBuffer::default());
         if status == DataStatus::Replied {
             self.delayed_flush.cancel();
-            self.have_others_flush(&view);
+            self.notifier().have_others_flush(&view);
         }
     }
 }

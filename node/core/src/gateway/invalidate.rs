@@ -102,16 +102,16 @@ impl Fanout {
         invalidates: Invalidates,
     ) -> Result<Option<Fanout>, WireError> {
         let is_alone = view.nodes().iter().all(|other| other.id == view.me);
-        if is_alone && view.metadata.persists() && node.is_invalidation_log_unreadable() {
+        if is_alone && view.metadata.persists() && node.invalidator().is_invalidation_log_unreadable() {
             let reason = "this node cannot read its persisted files, so it cannot record an invalidation".into();
             return Err(WireError::ClusterDown { reason });
         }
         let rounds = |targets, id, keys| {
-            let has_lease = is_alone && !node.is_missing_invalidations() || node.has_lease(node.now());
+            let has_lease = is_alone && !node.lease.is_missing_invalidations() || node.has_lease(node.now());
             has_lease.then(|| InvalidationRounds::new(node, targets, id, keys)).ok_or(WireError::NoLease)
         };
         match invalidates {
-            Invalidates::Recorded { id: Some(id), .. } if node.has_done(&id) => Ok(None),
+            Invalidates::Recorded { id: Some(id), .. } if node.invalidator().has_done(&id) => Ok(None),
             Invalidates::Recorded { targets, id } => {
                 let fanout = rounds(targets, id, None)?.advance(node, view, origin)?;
                 // No barrier, so that pipelined invalidations can run concurrently.
@@ -181,7 +181,10 @@ impl InvalidationRounds {
             let skips_nodes = self.attempts > 0 && is_broken(Rule::InvalidationsAreEverywhere);
             let sub_requests = if skips_nodes { Vec::new() } else { self.sub_requests(view, origin) };
             let is_committed = |wait: &CommitWait| node.replication().commit_state(wait) == CommitState::Ready;
-            if !sub_requests.is_empty() || !self.own_waits.iter().all(is_committed) || !node.has_voter_majority(view) {
+            if !sub_requests.is_empty()
+                || !self.own_waits.iter().all(is_committed)
+                || !node.invalidator().has_voter_majority(view)
+            {
                 return self.retry(node, view, origin, sub_requests);
             }
             let is_first_round = matches!(self.stage, Stage::Recording { is_last: false });
@@ -203,7 +206,9 @@ impl InvalidationRounds {
     /// Returns `true` if the current round may have skipped a node that has entries with a later invalidation time.
     fn is_outdated(&self, node: &Node, view: &View) -> bool {
         let start = view.metadata.invalidation_clock.as_ref().map_or(0, |range| range.start);
-        let is_same = self.members == members_of(view) && self.members == node.members() && self.logical_time >= start;
+        let is_same = self.members == members_of(view)
+            && self.members == node.invalidator().members()
+            && self.logical_time >= start;
         let is_lost = |wait: &CommitWait| node.replication().commit_state(wait) == CommitState::Lost;
         !is_same && !is_broken(Rule::InvalidationsOutliveChanges) || self.own_waits.iter().any(is_lost)
     }
@@ -221,12 +226,12 @@ impl InvalidationRounds {
         }
         self.own_waits.clear();
         if self.awaits_replicas() {
-            let Ok(waits) = node.await_deletions(view, &self.targets) else { return Ok(false) };
+            let Ok(waits) = node.replication().await_deletions(view, &self.targets) else { return Ok(false) };
             self.own_waits = waits;
         }
         self.logical_time = match is_last {
-            true => node.record_invalidations(view, &self.targets, self.highest, true)?,
-            false => node.record_new_invalidations(view, &self.targets, start)?,
+            true => node.invalidator().record_invalidations(view, &self.targets, self.highest, true)?,
+            false => node.invalidator().record_new_invalidations(view, &self.targets, start)?,
         };
         if self.id.is_some() {
             // Other nodes answer a retry once they have the ID, so this node's disk must have the records before that.
@@ -288,7 +293,7 @@ impl InvalidationRounds {
                 _ if node.replication().disk_writes.wait(Until::Attempted, 0..0).is_some() => {
                     "this node's disk".to_owned()
                 }
-                _ if !node.has_voter_majority(view) => "a majority of the voters".to_owned(),
+                _ if !node.invalidator().has_voter_majority(view) => "a majority of the voters".to_owned(),
                 _ => "all nodes, because cluster membership changed".to_owned(),
             };
             return Err(WireError::Other(format!(
@@ -306,18 +311,19 @@ impl InvalidationRounds {
         if lacks_lease(node, view) {
             return self.retry(node, view, origin, Vec::new());
         }
-        let remaining = node.isolated_reads_end().saturating_sub(now);
+        let remaining = node.invalidator().isolated_reads_end().saturating_sub(now);
         if !remaining.is_zero() && !self.targets.iter().all(InvalidationTarget::is_tag) {
             // Poll, because the wait ends early if the node returns.
             self.until = now + node.failure_timeout().invalidation();
             return Ok(Some(self.into_fanout(origin, Vec::new(), remaining.min(AGAIN_AFTER_MAX))));
         }
         self.unsaved.extend(node.replication().disk_writes.is_failing().then_some(view.me));
-        if !self.unsaved.is_empty() && !node.is_saved_by_majority(view, |id| !self.unsaved.contains(&id)) {
+        if !self.unsaved.is_empty() && !node.invalidator().is_saved_by_majority(view, |id| !self.unsaved.contains(&id))
+        {
             return Err(error_of(NOT_ON_DISK));
         }
         let Some(id) = &self.id else { return Ok(None) };
-        node.note_done(id);
+        node.invalidator().note_done(id);
         self.stage = Stage::SendingId;
         self.confirmed.clear();
         let sub_requests = self.sub_requests(view, origin);
@@ -326,7 +332,8 @@ impl InvalidationRounds {
 
     /// Returns the outcome that the reply needs from this node's own disk.
     fn own_disk(&self, node: &Node, view: &View) -> Until {
-        let is_saved_elsewhere = node.is_saved_by_majority(view, |id| id != view.me && !self.unsaved.contains(&id));
+        let is_saved_elsewhere =
+            node.invalidator().is_saved_by_majority(view, |id| id != view.me && !self.unsaved.contains(&id));
         if is_saved_elsewhere { Until::Attempted } else { Until::Written }
     }
 

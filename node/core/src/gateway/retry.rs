@@ -171,13 +171,13 @@ impl CompletedFanout<'_> {
     /// Returns whether the retry window is still open.
     pub(super) fn has_time(&self) -> bool {
         let waited = self.node.now().saturating_sub(self.origin.started);
-        !self.node.has_timed_out(None, waited, self.node.failure_timeout().gateway_retry())
+        !self.node.busy_nodes().has_timed_out(None, waited, self.node.failure_timeout().gateway_retry())
     }
 
     fn may_repeat(&self, sub_request: &SubRequest) -> bool {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &sub_request.request);
-        route::may_repeat(self.node, self.view, self.origin.command, args, self.origin.context.database)
+        route::may_repeat(self.node.replication(), self.view, self.origin.command, args, self.origin.context.database)
     }
 
     /// Returns whether the sub-request's partition has a replica that could be promoted.

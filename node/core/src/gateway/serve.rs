@@ -135,13 +135,13 @@ pub(super) fn dispatch(
             None => return DataStatus::NotOwner,
         },
         Some(PeerCommand::Exec) => serve_transaction(node, view, worker, args, &mut state, out),
-        Some(PeerCommand::Invalidate) => node.handle_invalidate(view, version, args, out),
+        Some(PeerCommand::Invalidate) => node.invalidator().handle_invalidate(view, version, args, out),
         Some(PeerCommand::ListInvalidations) => {
-            node.write_invalidations(version, out);
+            node.invalidator().write_invalidations(version, out);
             Ok(())
         }
-        Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),
-        Some(PeerCommand::PubSub) => node.handle_pubsub(version, args, out),
+        Some(PeerCommand::InvalidateVia) => node.invalidator().handle_invalidate_via(version, args, out),
+        Some(PeerCommand::PubSub) => node.notifier().handle_pubsub(version, args, out),
         Some(PeerCommand::Block) => blocking::handle_block(node, view, worker, header.context, args, out),
         Some(PeerCommand::Memcached) if args.len() >= 3 => {
             let command = memcached::row_of(&args[2], args.iter().skip(3));

@@ -29,11 +29,11 @@ impl Node {
         by: u64,
     ) {
         if self.replication().allows_replica_reads() && command.may_write() {
-            self.note_forwarded_write(&route::slots_of(view, command, args, database));
+            self.replication().note_forwarded_write(&route::slots_of(view, command, args, database));
         }
-        if self.has_trackers() && command.is_write() {
+        if self.notifier().has_trackers() && command.is_write() {
             let remote = keys_of(command, args).filter(|key| !view.is_mine(view.slot_in(database, key)));
-            remote.for_each(|key| self.written_elsewhere(key, by));
+            remote.for_each(|key| self.notifier().written_elsewhere(key, by));
         }
     }
 }
@@ -79,7 +79,8 @@ impl Fanout {
                     note(database, args.from(BLOCK_HEADER_ARGS))
                 }
                 Some(PeerCommand::Memcached) if node.replication().allows_replica_reads() => {
-                    node.note_forwarded_write(&[view.slot_in(0, args.get(1).unwrap_or_default()).number()]);
+                    node.replication()
+                        .note_forwarded_write(&[view.slot_in(0, args.get(1).unwrap_or_default()).number()]);
                 }
                 _ => note(database, args),
             });

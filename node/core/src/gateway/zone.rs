@@ -108,14 +108,14 @@ impl<'a> ZoneReader<'a> {
         let ZoneReader { node, view, database, now, .. } = *self;
         let slot = view.slot_in(database, key);
         let bound = view.namespace(view.namespace_of(database, key)).max_staleness();
-        let age = now.saturating_sub(node.last_forwarded_write(slot).max(self.written_until));
+        let age = now.saturating_sub(node.replication().last_forwarded_write(slot).max(self.written_until));
         // This clock may run fast while the replica's runs slow.
         let age = age * (1000 - 2 * DRIFT_PER_MILLE) / 1000;
         let max_lag = if is_broken(Rule::ZoneReadsSeeOwnWrites) { bound } else { bound.min(age) };
         if max_lag.as_micros() == 0 || view.is_mine(slot) {
             return None;
         }
-        if node.is_fresh(view.partition_of(slot), max_lag, now) {
+        if node.replicator().is_fresh(view.partition_of(slot), max_lag, now) {
             return Some(Source { node: view.me, max_lag });
         }
         let replica = view.zone_replicas(slot).find(|replica| !node.replication().avoided.contains(*replica, now))?;

@@ -213,7 +213,7 @@ pub fn client_pause(context: &mut Context<'_>) -> Result<(), WireError> {
     let timeout = u64::try_from(timeout).map_err(|_| other("ERR timeout is negative"))?;
     let node = context.node;
     let until = node.now() + Duration::from_millis(timeout).min(PAUSE_MAX);
-    let mut pause = node.pause.lock();
+    let mut pause = node.pause.current.lock();
     // If a pause is already active, keep the later deadline and the stricter mode.
     let before = pause.filter(|pause| pause.until > node.now());
     *pause = Some(Pause {
@@ -227,7 +227,7 @@ pub fn client_pause(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn client_unpause(context: &mut Context<'_>) -> Result<(), WireError> {
-    context.node.unpause();
+    context.node.pause.unpause();
     context.reply.ok();
     Ok(())
 }
@@ -271,7 +271,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
         context.client.set_tracking(None);
         client.redirect_broken.store(false, Relaxed);
         client.broadcasts.store(false, Relaxed);
-        context.node.end_tracking(&client);
+        context.node.notifier().end_tracking(&client);
         context.reply.ok();
         return Ok(());
     }
@@ -320,8 +320,8 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     context.client.is_special = true;
     context.reply.ok();
     // The other nodes must know about the tracking before the client gets its reply, or a change could be missed.
-    if let Some(addition) = context.node.review_tracking() {
-        let requests = context.node.announce(context.view, &[addition]);
+    if let Some(addition) = context.node.notifier().review_tracking() {
+        let requests = context.node.notifier().announce(context.view, &[addition]);
         broadcast(context, Broadcast { requests, policy: ReplyPolicy::Needed });
     }
     Ok(())

@@ -627,7 +627,7 @@ mod tests {
         cluster.publish(&of_epoch(6, true));
         assert_eq!(client.call(&["GET", &key]), "$-1\r\n");
         let next = crate::view::View::new(all_moved(), None, fixture::member(0), &Default::default(), None);
-        client.node.configure_replication(&next);
+        client.node.replicator().configure_replication(&next);
         let step = step_of(&mut client, &["GET", &key]);
         assert!(matches!(step, Step::Pause), "{step:?}");
         cluster.publish(&dcache_cluster::metadata::Metadata { epoch: Epoch(7), ..(*all_moved()).clone() });

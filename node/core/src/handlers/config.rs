@@ -7,7 +7,7 @@
 use super::Context;
 use super::client::is_cluster;
 use super::pubsub::broadcast;
-use crate::command::{COMMANDS, Command};
+use crate::command::{COMMANDS, Command, Gateway};
 use crate::node::Node;
 use crate::node::settings::{self, New, SettingKind, SettingRow, bytes_of};
 use crate::sub_request::Broadcast;
@@ -193,8 +193,8 @@ pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
     for change in changes {
         match change {
             New::Events(wanted) => {
-                let addition = node.want_events(wanted);
-                let requests = node.announce(context.view, &[addition]);
+                let addition = node.notifier().want_events(wanted);
+                let requests = node.notifier().announce(context.view, &[addition]);
                 broadcast(context, Broadcast { requests, policy: ReplyPolicy::Awaited });
             }
             change => node.set(change),
@@ -222,9 +222,14 @@ fn failed(name: &str, why: &str) -> String {
 /// The settings that apply to the namespace of the client's database.
 const OF_NAMESPACE: [&str; 2] = ["maxmemory", "maxmemory-policy"];
 
+/// Returns `true` if the request's change must be committed to the metadata log in a cluster at protocol level `level`.
+pub(crate) fn needs_consensus(command: &Command, args: Args<'_>, level: u16) -> bool {
+    command.gateway == Gateway::Proposed || is_one_change(command, args, level)
+}
+
 /// Returns `true` if the request is a `CONFIG SET` that maps to a single metadata change, so that its reply can wait
 /// for the commit. A request that mixes different kinds of settings cannot wait, and runs through [`config_set`].
-pub(crate) fn needs_consensus(command: &Command, args: Args<'_>, level: u16) -> bool {
+fn is_one_change(command: &Command, args: Args<'_>, level: u16) -> bool {
     let names = || args.iter().skip(2).step_by(2);
     let is_of_namespace = |name: &[u8]| OF_NAMESPACE.iter().any(|of| name.eq_ignore_ascii_case(of.as_bytes()));
     command.name == "config|set"
@@ -245,7 +250,7 @@ fn is_of_password(args: Args<'_>) -> bool {
     args.len() == 4 && args.get(2).is_some_and(|name| name.eq_ignore_ascii_case(b"requirepass"))
 }
 
-/// Builds the metadata change for a `CONFIG SET` that [`needs_consensus`]. Returns `None` if nothing would change. An
+/// Builds the metadata change for a `CONFIG SET` that [`is_one_change`]. Returns `None` if nothing would change. An
 /// error message does not include the `ERR ` prefix.
 pub(crate) fn proposed_change(
     node: &Node,

@@ -141,7 +141,7 @@ pub fn reset(context: &mut Context<'_>) -> Result<(), WireError> {
         client.names.lock().name.clear();
         client.no_evict.store(false, Relaxed);
         client.no_touch.store(false, Relaxed);
-        context.node.forget_client(client);
+        context.node.notifier().forget_client(client);
     }
     context.client.log_out(context.view);
     context.client.set_tracking(None);

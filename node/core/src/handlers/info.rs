@@ -129,7 +129,7 @@ fn clients_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("pubsub_clients", count(&|client| client.is_subscriber()));
     lines.add("clients_in_timeout_table", 0);
     let now = context.node.now();
-    let pause = context.node.pause.lock().filter(|pause| pause.until > now);
+    let pause = context.node.pause.current.lock().filter(|pause| pause.until > now);
     lines.add("paused_reason", pause.map_or("none", |_| "client_pause"));
     lines.add("paused_actions", pause.map_or("none", |pause| if pause.is_for_all { "all" } else { "write" }));
     lines.add("paused_timeout_milliseconds", pause.map_or(0, |pause| (pause.until - now).as_millis()));
@@ -154,13 +154,13 @@ fn ssl_section(context: &Context<'_>, lines: &mut InfoLines) {
 
 fn memory_section(context: &Context<'_>, lines: &mut InfoLines) {
     let used = context.node.engine().used_bytes();
-    let resident = context.node.resident_bytes();
+    let resident = context.node.process().resident_bytes();
     let limit = memory_limit(context);
     lines.add("used_memory", used);
     lines.add("used_memory_human", human(used));
     lines.add("used_memory_rss", resident);
     lines.add("used_memory_rss_human", human(resident));
-    let peak = context.node.note_peak(used);
+    let peak = context.node.process().note_peak(used);
     lines.add("used_memory_peak", peak);
     lines.add("used_memory_peak_human", human(peak));
     lines.add("used_memory_peak_perc", format_args!("{:.2}%", used as f64 * 100.0 / peak.max(1) as f64));
@@ -168,7 +168,7 @@ fn memory_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("used_memory_startup", 0);
     lines.add("used_memory_dataset", used);
     lines.add("used_memory_dataset_perc", "100.00%");
-    let system = context.node.system_bytes.load(Relaxed);
+    let system = context.node.process().system_bytes();
     lines.add("total_system_memory", system);
     lines.add("total_system_memory_human", human(system));
     let lua = context.node.scripts.lua_bytes();
@@ -199,7 +199,7 @@ fn memory_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("mem_not_counted_for_evict", 0);
     lines.add("mem_replication_backlog", 0);
     lines.add("mem_clients_slaves", 0);
-    lines.add("mem_clients_normal", context.node.buffer_bytes());
+    lines.add("mem_clients_normal", context.node.process().buffer_bytes());
     lines.add("mem_aof_buffer", 0);
     lines.add("mem_allocator", "system");
     lines.add("active_defrag_running", 0);
@@ -335,7 +335,7 @@ fn replication_section(context: &Context<'_>, lines: &mut InfoLines) {
 
 /// Writes the `CPU` section: the CPU time used by the whole process.
 fn cpu_section(context: &Context<'_>, lines: &mut InfoLines) {
-    let [system, user] = context.node.cpu_seconds();
+    let [system, user] = context.node.process().cpu_seconds();
     lines.add("used_cpu_sys", format_args!("{system:.6}"));
     lines.add("used_cpu_user", format_args!("{user:.6}"));
     lines.add("used_cpu_sys_children", "0.000000");
@@ -526,7 +526,7 @@ pub(super) mod tests {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let other = cluster.client(0, ListenerKind::Cluster);
-        client.node.set_process_memory(9 << 20, 77);
+        client.node.process().set_process_memory(9 << 20, 77);
         client.run("SET k v");
         client.run("SET t v EX 100000");
         client.run("GET k");

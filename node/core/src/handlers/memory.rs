@@ -1,39 +1,20 @@
-//! Handlers for `MEMORY`, which reports the memory charged for a key and the node's overall memory usage.
+//! Handlers for `MEMORY`, which reports the node's memory usage. `MEMORY USAGE` is in [`dcache_keyspace::key`].
 
 use super::info::human;
 use super::server::served_keys;
 use super::{Context, function};
 use dcache_keyspace::help;
-use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 
 /// Typical overhead of an entry in addition to its key and value: a 7-byte header and 10 bytes in the hash table.
 const OVERHEAD_BYTES: u64 = 17;
 
-/// Handles `MEMORY USAGE`. The size is known without sampling, so `SAMPLES` is only validated, as Redis would, and then
-/// ignored.
-pub fn memory_usage(context: &mut dcache_keyspace::Context<'_>) -> Result<(), WireError> {
-    let key = context.arg(2);
-    let mut args = context.args.iter().skip(3);
-    while let Some(arg) = args.next() {
-        let samples = args.next().filter(|_| arg.eq_ignore_ascii_case(b"samples")).ok_or(WireError::Syntax)?;
-        if parse_integer(samples).ok_or(WireError::NotInteger)? < 0 {
-            return Err(WireError::Syntax);
-        }
-    }
-    match context.lock(key).peek(context.database, key, context.now_ms) {
-        Some(entry) => context.reply.integer(i64::try_from(entry.charged_bytes()).unwrap_or(i64::MAX)),
-        None => context.reply.null(),
-    }
-    Ok(())
-}
-
 /// Handles `MEMORY STATS`, which returns a breakdown of the node's memory usage.
 pub fn memory_stats(context: &mut Context<'_>) -> Result<(), WireError> {
     let node = context.node;
-    let (used, resident) = (node.engine().used_bytes(), node.resident_bytes());
-    let peak = node.note_peak(used);
+    let (used, resident) = (node.engine().used_bytes(), node.process().resident_bytes());
+    let peak = node.process().note_peak(used);
     let keys = node.items();
     let scripts = node.scripts.cache.lock().bytes() as u64;
     let functions = function::bytes(&context.view.metadata.libraries);
@@ -43,12 +24,12 @@ pub fn memory_stats(context: &mut Context<'_>) -> Result<(), WireError> {
         ("startup.allocated", 0),
         ("replication.backlog", 0),
         ("clients.slaves", 0),
-        ("clients.normal", node.buffer_bytes()),
+        ("clients.normal", node.process().buffer_bytes()),
         ("cluster.links", 0),
         ("aof.buffer", 0),
         ("lua.caches", scripts),
         ("functions.caches", functions),
-        ("overhead.total", node.buffer_bytes()),
+        ("overhead.total", node.process().buffer_bytes()),
         ("keys.count", keys),
         ("keys.bytes-per-key", used / keys.max(1)),
         ("dataset.bytes", used),
@@ -85,7 +66,8 @@ pub fn memory_stats(context: &mut Context<'_>) -> Result<(), WireError> {
 
 pub fn memory_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
     let node = context.node;
-    let (used, limit, resident) = (node.engine().used_bytes(), node.engine().limit_bytes(), node.resident_bytes());
+    let (used, limit, resident) =
+        (node.engine().used_bytes(), node.engine().limit_bytes(), node.process().resident_bytes());
     let mut text =
         format!("Keys and tables use {} of {}. Resident memory is {}.\n", human(used), human(limit), human(resident));
     if used >= limit / 100 * 95 {

@@ -47,7 +47,7 @@ fn begin(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
     }
     context.client.is_special = true;
     if !additions.is_empty() {
-        let requests = node.announce(context.view, &additions);
+        let requests = node.notifier().announce(context.view, &additions);
         broadcast(context, Broadcast { requests, policy: ReplyPolicy::Awaited });
     }
     Ok(())
@@ -92,7 +92,7 @@ fn end(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireErro
         confirmation(word, None, count_of(&client, kind), &mut context.reply);
     }
     for name in &names {
-        context.node.end_subscription(&client, kind, name);
+        context.node.notifier().end_subscription(&client, kind, name);
         confirmation(word, Some(name), count_of(&client, kind), &mut context.reply);
     }
     Ok(())
@@ -108,7 +108,7 @@ pub fn spublish(context: &mut Context<'_>) -> Result<(), WireError> {
 
 fn spread(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let (channel, message) = (context.arg(1), context.arg(2));
-    let (count, requests) = context.node.publish_message(context.view, kind, channel, message);
+    let (count, requests) = context.node.notifier().publish_message(context.view, kind, channel, message);
     context.reply.integer(count as i64);
     let policy = if context.listener_kind == ListenerKind::Gateway { ReplyPolicy::Added } else { ReplyPolicy::Ignored };
     broadcast(context, Broadcast { requests, policy });
@@ -135,7 +135,7 @@ fn names(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
         return Err(unknown_subcommand_or_arity("PUBSUB", context.arg(1)));
     }
     let pattern = context.args.get(2);
-    context.node.subscribed_names(kind, pattern, &mut context.reply);
+    context.node.notifier().subscribed_names(kind, pattern, &mut context.reply);
     query_all(context, &[b"names", kind.words().0.as_bytes()], pattern, ReplyPolicy::Names);
     Ok(())
 }
@@ -150,7 +150,7 @@ pub fn pubsub_shardnumsub(context: &mut Context<'_>) -> Result<(), WireError> {
 
 fn counts(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let names = context.args.iter().skip(2);
-    context.node.subscribed_counts(kind, names.clone(), &mut context.reply);
+    context.node.notifier().subscribed_counts(kind, names.clone(), &mut context.reply);
     query_all(context, &[b"counts", kind.words().0.as_bytes()], names, ReplyPolicy::Counts);
     Ok(())
 }
@@ -161,7 +161,7 @@ pub fn pubsub_numpat(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.integer(context.node.interests.subscriptions.count_names(SubscriptionKind::Pattern) as i64);
         return Ok(());
     }
-    context.node.subscribed_names(SubscriptionKind::Pattern, None, &mut context.reply);
+    context.node.notifier().subscribed_names(SubscriptionKind::Pattern, None, &mut context.reply);
     broadcast(context, Broadcast { requests, policy: ReplyPolicy::NamesCounted });
     Ok(())
 }
@@ -184,7 +184,7 @@ fn requests_for_all<'a>(
 ) -> PeerRequests {
     // Other nodes are not queried from a transaction or script that runs without the client's connection.
     match context.listener_kind == ListenerKind::Gateway && context.client.client.is_some() {
-        true => context.node.subscriber_queries(context.view, question, more),
+        true => context.node.notifier().subscriber_queries(context.view, question, more),
         false => PeerRequests::new(),
     }
 }

@@ -8,14 +8,13 @@
 //! is the fast path of a node without replicas (`session/plain.rs`). Permissions are checked, and reads are tracked, on
 //! the client's node before a request is routed, because it may run elsewhere.
 
-use super::Context;
+use super::{Context, dispatch};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::keys_of;
 use crate::command::{Command, InternalFlags, Run};
 use crate::handlers::ClientState;
 use crate::node::Node;
 use crate::replication::disk_writes::Until;
-use crate::replication::guard;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::written::WrittenPartitions;
 use crate::view::View;
@@ -111,7 +110,7 @@ impl<'a> Invocation<'a> {
         let CallSite { node, view, worker, .. } = self.site;
 
         if self.mode == RunMode::Standalone {
-            node.check_replica_memory(view, self.command, self.args, self.database)?;
+            node.replication().check_replica_memory(node.engine(), view, self.command, self.args, self.database)?;
         }
         if self.mode != RunMode::Unowned
             && let Some(place) = &self.place
@@ -141,10 +140,10 @@ impl<'a> Invocation<'a> {
 
     fn run_guarded(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
         let Invocation { site: CallSite { node, view, now, .. }, command, args, database, place, .. } = *self;
-        let guarded = guard::GuardedRequest { node, view, now, command, args, database, place };
+        let guarded = node.replicator().guard(view, now, command, args, database, place);
         let begun = guarded.begin()?;
         if begun.count() > 1 && command.is_write() && !dcache_engine::saves_undo() {
-            return node.all_or_nothing(out, |out| self.run_guarded(client, out));
+            return node.replicator().all_or_nothing(out, |out| self.run_guarded(client, out));
         }
 
         let start = out.len();
@@ -165,11 +164,11 @@ impl<'a> Invocation<'a> {
         let start = out.len();
         let result = match self.command.run {
             Run::Keys(run) => run(&mut self.context(client, out).keys()),
-            Run::Node(run) => run(&mut self.context(client, out)),
+            Run::Node(handler) => dispatch::resolve(handler)(&mut self.context(client, out)),
         };
 
         if self.site.node.keyspace.events.has_subscribers() {
-            self.site.node.after_command(self.command, self.args, !self.defers_events);
+            self.site.node.notifier().after_command(self.command, self.args, !self.defers_events);
         }
         if result.is_err() {
             // A write can fail after it has written the old value to the reply, if another thread took the memory that

@@ -53,7 +53,7 @@ pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
         }
         context.node.replication().discard(None, &[Some(database)]);
     }
-    context.node.stale_all();
+    context.node.notifier().stale_all();
     context.reply.ok();
     Ok(())
 }
@@ -65,7 +65,7 @@ fn clear_own(context: &Context<'_>, database: Option<u16>) -> Result<(), WireErr
         |slot: &Slot| context.view.is_mine(*slot) && !context.view.is_replicated(context.view.partition_of(*slot));
     let clears = |slot: u16| Slot::new(slot).is_some_and(|slot| is_alone(&slot));
     context.node.engine().clear_slots_where(database, &clears);
-    context.node.clear_replicated(context.view, database)
+    context.node.replicator().clear_replicated(context.view, database)
 }
 
 pub fn flushall(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -81,7 +81,7 @@ pub fn flushall(context: &mut Context<'_>) -> Result<(), WireError> {
         false => context.node.engine().clear(),
         true => clear_own(context, None)?,
     }
-    context.node.stale_all();
+    context.node.notifier().stale_all();
     context.node.replication().discard(None, &[None]);
     context.reply.ok();
     Ok(())

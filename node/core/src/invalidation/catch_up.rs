@@ -13,8 +13,8 @@
 //! node waits for that voter to recover or to be removed. If not, it invalidates all tagged entries and counts them as
 //! lost.
 
+use super::Invalidator;
 use super::wire::{CatchUpReply, Records};
-use crate::node::Node;
 use crate::sub_request::ForwardError;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -72,7 +72,7 @@ struct Standing {
     is_log_unreadable: bool,
 }
 
-impl Node {
+impl Invalidator<'_> {
     pub(super) fn completeness(&self) -> Completeness {
         Completeness(self.invalidations.completeness.load(Acquire))
     }
@@ -100,12 +100,12 @@ impl Node {
         }
         if previous_end.is_none() || is_after_gap && !is_complete {
             *catch_up = CatchUp { lease_end: Some(until), queried_at: now, ..CatchUp::default() };
-            self.invalidations.is_behind.store(true, Release);
-            self.check_lease(now);
+            self.lease.set_missing_invalidations(true);
+            self.lease.check(self.engine, now);
             self.review(&mut catch_up, &view);
-            self.interests.wake();
-        } else if !self.is_missing_invalidations() {
-            self.extend_isolated_reads(until);
+            self.invalidations.sender.wake();
+        } else if !self.lease.is_missing_invalidations() {
+            self.lease.extend_isolated_reads(until);
         }
     }
 
@@ -114,7 +114,7 @@ impl Node {
         let mut catch_up = self.invalidations.catch_up.lock();
         if view.metadata.is_formed()
             && std::mem::take(&mut catch_up.is_standalone)
-            && !self.engine().invalidations().are_used()
+            && !self.engine.invalidations().are_used()
         {
             self.set_completeness(Completeness::NONE);
         }
@@ -122,9 +122,7 @@ impl Node {
 
     /// Advances a catch-up that depends on time or on the membership. Called periodically.
     pub(super) fn continue_catch_up(&self, now: Duration) {
-        if !self.is_missing_invalidations()
-            && self.invalidations.has_begun.load(Acquire)
-            && self.completeness() != Completeness::NONE
+        if !self.lease.is_missing_invalidations() && self.lease.has_begun() && self.completeness() != Completeness::NONE
         {
             return;
         }
@@ -132,15 +130,15 @@ impl Node {
         let mut catch_up = self.invalidations.catch_up.lock();
         if !view.metadata.is_formed() && view.metadata.nodes.contains_key(&view.me) {
             // A standalone node lacks records only if it found partition files without their invalidation log.
-            let is_known = !self.is_missing_invalidations() || self.completeness() != Completeness::NONE;
+            let is_known = !self.lease.is_missing_invalidations() || self.completeness() != Completeness::NONE;
             catch_up.is_standalone = true;
             self.finish(&mut catch_up, &view, is_known);
-        } else if self.is_missing_invalidations() && catch_up.lease_end.is_some() {
-            if now.saturating_sub(catch_up.queried_at) >= self.failure_timeout().invalidation_catch_up() {
+        } else if self.lease.is_missing_invalidations() && catch_up.lease_end.is_some() {
+            if now.saturating_sub(catch_up.queried_at) >= self.lease.failure_timeout().invalidation_catch_up() {
                 // A node that was behind may have caught up by now.
                 (catch_up.queried_at, catch_up.is_overdue) = (now, true);
                 catch_up.replied.clear();
-                self.interests.wake();
+                self.invalidations.sender.wake();
             }
             self.review(&mut catch_up, &view);
         }
@@ -154,7 +152,7 @@ impl Node {
 
     /// Returns the request for the invalidation records of node `of`, or `None` if they are not needed.
     pub(crate) fn invalidations_request(&self, of: NodeId) -> Option<Vec<u8>> {
-        if !self.is_missing_invalidations() {
+        if !self.lease.is_missing_invalidations() {
             return None;
         }
         let catch_up = self.invalidations.catch_up.lock();
@@ -170,7 +168,7 @@ impl Node {
         };
         let view = self.view();
         let mut catch_up = self.invalidations.catch_up.lock();
-        if !self.is_missing_invalidations() {
+        if !self.lease.is_missing_invalidations() {
             return true;
         }
         if theirs.epoch < view.epoch().0 {
@@ -178,17 +176,19 @@ impl Node {
             return false;
         }
         let options = MergeOptions {
-            holds_entries: self.invalidations.has_begun.load(Acquire),
+            holds_entries: self.lease.has_begun(),
             advances_records: view.metadata.invalidation_clock.is_none() || is_broken(Rule::RecordsKeepTheirTime),
         };
         if is_broken(Rule::RecordsKeepTheirTime) {
-            self.engine().invalidations().set_complete_until(theirs.records.known.logical_time);
+            self.engine.invalidations().set_complete_until(theirs.records.known.logical_time);
         }
-        let merged = self.engine().invalidations().merge(&theirs.records.known, options, self.unix_ms());
+        let merged = self.engine.invalidations().merge(&theirs.records.known, options, self.unix_ms());
         if merged.has_unverified {
-            self.replication().resync_replicas();
+            self.replication.resync_replicas();
         }
-        merged.added.iter().for_each(|(target, logical_time)| self.note_key_record(&view, target, *logical_time));
+        merged.added.iter().for_each(|(target, logical_time)| {
+            self.replication.note_key_record(self.config.member(), &view, target, *logical_time)
+        });
         self.persist_invalidations(merged.added, false);
         let is_complete =
             Completeness::required(&view, of).is_some_and(|required| theirs.records.completeness == Some(required));
@@ -220,7 +220,7 @@ impl Node {
         let has_all = view.nodes().iter().all(|node| !node.is_up || standing(node.id).is_some());
         let is_awaited = |id: &NodeId| match standing(*id) {
             // Wait even if no invalidation is known, because this node may have missed the very first one.
-            None => !is_broken(Rule::FirstInvalidationIsAwaited) || self.engine().invalidations().are_used(),
+            None => !is_broken(Rule::FirstInvalidationIsAwaited) || self.engine.invalidations().are_used(),
             // Once every partition is served, the operator has given up the files that cannot be read.
             Some(node) => node.is_log_unreadable && view.metadata.table.iter().any(|config| config.primary.is_none()),
         };
@@ -237,11 +237,11 @@ impl Node {
 
     /// Ends the catch-up. `is_known` is `false` if records may have been lost.
     fn finish(&self, catch_up: &mut CatchUp, view: &View, is_known: bool) {
-        let invalidations = self.engine().invalidations();
+        let invalidations = self.engine.invalidations();
         let start = view.metadata.invalidation_clock.as_ref().map_or(0, |range| range.start);
         if !is_known && invalidations.are_used() {
             invalidations.invalidate_all_tagged(start);
-            self.replication().resync_replicas();
+            self.replication.resync_replicas();
             self.persist_invalidations(Vec::new(), false);
         } else if !is_known && view.metadata.persists() && !is_broken(Rule::ClockPassesUnreadRecords) {
             // No invalidation is known, but a log that was not read may turn up later. Its records must not apply to
@@ -250,23 +250,23 @@ impl Node {
         }
         self.set_completeness(Completeness::required(view, view.me).unwrap_or(Completeness::INTACT));
         catch_up.awaited.clear();
-        catch_up.lease_end.into_iter().for_each(|until| self.extend_isolated_reads(until));
-        self.invalidations.has_begun.store(true, Release);
-        self.invalidations.is_behind.store(false, Release);
+        catch_up.lease_end.into_iter().for_each(|until| self.lease.extend_isolated_reads(until));
+        self.lease.begin();
+        self.lease.set_missing_invalidations(false);
     }
 
     /// Handles a [`PeerCommand::ListInvalidations`] request from a node that is catching up.
     pub(crate) fn write_invalidations(&self, version: Version, out: &mut Vec<u8>) {
-        let (epoch, view) = (self.epoch_in_force().0, self.view());
+        let (epoch, view) = (self.epoch_in_force.load(Acquire), self.view());
         let catch_up = self.invalidations.catch_up.lock();
         let completeness = self.completeness();
         let is_current = match Completeness::required(&view, view.me) {
             Some(required) => completeness == required && view.node(view.me).is_some_and(|me| me.is_up),
-            None => self.has_lease(self.now()),
+            None => self.lease.is_held(self.now()),
         };
-        let is_behind = !is_current || catch_up.lease_end.is_none() || self.is_missing_invalidations();
+        let is_behind = !is_current || catch_up.lease_end.is_none() || self.lease.is_missing_invalidations();
         drop(catch_up);
-        let mut records = Records { known: self.engine().invalidations().all(), completeness: Some(completeness) };
+        let mut records = Records { known: self.engine.invalidations().all(), completeness: Some(completeness) };
         if is_broken(Rule::ArchivedRecordsAreKept) {
             records.known.archived.clear();
         }

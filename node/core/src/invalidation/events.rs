@@ -1,6 +1,6 @@
 //! The IDs of recently processed invalidation events, so that a redelivered event is skipped.
 
-use crate::node::Node;
+use super::Invalidator;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ impl DoneEvents {
     }
 }
 
-impl Node {
+impl Invalidator<'_> {
     /// Returns `true` if the invalidation event `id` was processed within the last ten minutes.
     pub fn has_done(&self, id: &[u8]) -> bool {
         let (now, mut done) = (self.now(), self.invalidations.done.lock());

@@ -9,7 +9,7 @@
 //!
 //! [`FailureTimeout::isolated_reads`]: dcache_protocol::FailureTimeout::isolated_reads
 
-use crate::node::Node;
+use super::Invalidator;
 use crate::view::View;
 use dcache_cluster::lease::DRIFT_PER_MILLE;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -18,11 +18,9 @@ use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// LOCK: both are leaf locks.
 #[derive(Debug, Default)]
 pub(super) struct Isolation {
-    /// The time until which this node may serve without a lease, or `None` before its first lease takes effect.
-    serves_until: Mutex<Option<Duration>>,
+    /// LOCK: a leaf lock.
     others: Mutex<SilentNodes>,
 }
 
@@ -53,36 +51,12 @@ impl Isolation {
     }
 }
 
-impl Node {
-    /// Returns `true` if this node must refuse requests for keys, because it may have missed an invalidation.
-    #[inline]
-    pub(crate) fn is_isolated(&self) -> bool {
-        self.engine().invalidations().hides()
-            && self.has_stopped_serving()
-            && !is_broken(Rule::IsolatedNodesStopServing)
-    }
-
-    #[cold]
-    fn has_stopped_serving(&self) -> bool {
-        let (now, serves_until) = (self.now(), *self.invalidations.isolation.serves_until.lock());
-        // In a cluster of an older release, a new process may serve its empty partitions before its first lease.
-        let is_over =
-            serves_until.map_or_else(|| self.view().metadata.invalidation_clock.is_some(), |until| now >= until);
-        is_over && self.may_lack_invalidations(now)
-    }
-
-    /// Notes that this node has all invalidations, and that none can complete without it before `until`.
-    pub(super) fn extend_isolated_reads(&self, until: Duration) {
-        let until = Some(until + self.failure_timeout().isolated_reads());
-        let mut serves_until = self.invalidations.isolation.serves_until.lock();
-        *serves_until = until.max(*serves_until);
-    }
-
+impl Invalidator<'_> {
     /// Returns the other voters if this node has no lease but is still serving, so that the caller can check whether
     /// they are running.
     pub fn voters_to_probe(&self) -> Vec<NodeId> {
-        let (now, serves_until) = (self.now(), *self.invalidations.isolation.serves_until.lock());
-        if !self.may_lack_invalidations(now) || serves_until.is_none_or(|until| now >= until) {
+        let (now, serves_until) = (self.now(), self.lease.serves_until());
+        if !self.lease.may_lack_invalidations(now) || serves_until.is_none_or(|until| now >= until) {
             return Vec::new();
         }
         self.voters(&self.view()).into_iter().filter(|voter| *voter != self.config.id).collect()
@@ -92,14 +66,15 @@ impl Node {
     pub fn note_stopped_voters(&self, count: usize, since: Duration) {
         let voters = self.voters(&self.view()).len();
         // An invalidation may already have completed if this node had stopped serving.
-        if count * 2 >= voters.max(1) && !self.has_stopped_serving() {
-            self.extend_isolated_reads(since);
+        if count * 2 >= voters.max(1) && !self.lease.has_stopped_serving(self.views) {
+            self.lease.extend_isolated_reads(since);
         }
     }
 
     /// Returns the time after which no node that is marked down serves reads.
     pub(crate) fn isolated_reads_end(&self) -> Duration {
-        let (others, reads) = (self.invalidations.isolation.others.lock(), self.failure_timeout().isolated_reads());
+        let (others, reads) =
+            (self.invalidations.isolation.others.lock(), self.lease.failure_timeout().isolated_reads());
         match others.nodes.is_empty() || is_broken(Rule::InvalidationsAwaitIsolatedNodes) {
             true => Duration::ZERO,
             false => others.since + reads + reads * DRIFT_PER_MILLE * 5 / 2 / 1000,

@@ -5,19 +5,19 @@
 //! catch-up adds. In place of the clock, an entry holds the invalidation time up to which the node had missed nothing.
 //! The caller manages the file.
 
+use super::Invalidator;
 use super::catch_up::Completeness;
 use super::wire::Records;
-use crate::node::Node;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::{InvalidationTarget, KnownInvalidations, MergeOptions};
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-impl Node {
+impl Invalidator<'_> {
     /// Encodes all invalidations as the first entry of a log.
     pub fn encode_all_invalidations(&self) -> Vec<u8> {
         // Read both before the records, so that neither claims a record that is not included.
-        let (completeness, settled) = (self.completeness(), self.engine().invalidations().settled_clock());
-        let KnownInvalidations { invalidations, archived, .. } = self.engine().invalidations().all();
+        let (completeness, settled) = (self.completeness(), self.engine.invalidations().settled_clock());
+        let KnownInvalidations { invalidations, archived, .. } = self.engine.invalidations().all();
         let archived = if is_broken(Rule::ArchivedRecordsAreKept) { Vec::new() } else { archived };
         self.encode_log_entry([invalidations, archived].concat(), settled, Some(completeness))
     }
@@ -31,9 +31,9 @@ impl Node {
 
     /// Passes new records and the current floors to the persistence hook.
     pub(super) fn append_to_log(&self, records: Vec<(InvalidationTarget, u64)>, with_completeness: bool) {
-        let settled = self.engine().invalidations().settled_clock();
+        let settled = self.engine.invalidations().settled_clock();
         let entry = self.encode_log_entry(records, settled, with_completeness.then(|| self.completeness()));
-        self.replication().persist_invalidations(&entry);
+        self.replication.persist_invalidations(&entry);
     }
 
     /// Notes that the log could not be read at startup. The persistence hook still receives new invalidations, because
@@ -53,7 +53,7 @@ impl Node {
         logical_time: u64,
         completeness: Option<Completeness>,
     ) -> Vec<u8> {
-        let (floor, prefix_floor) = self.engine().invalidations().floors();
+        let (floor, prefix_floor) = self.engine.invalidations().floors();
         let known = KnownInvalidations { logical_time, floor, prefix_floor, invalidations, archived: Vec::new() };
         let mut bytes = Vec::with_capacity(32 + 20 * known.invalidations.len());
         Records { known, completeness }.encode(&mut bytes);
@@ -68,9 +68,9 @@ impl Node {
     /// Advances the invalidation clock to the time of keys found on disk, so that later invalidations apply to those
     /// keys. The keys are loaded only after this node has caught up.
     pub fn advance_invalidation_clock(&self, logical_time: u64) {
-        self.invalidations.is_behind.store(true, Release);
-        self.hide_or_show();
-        self.engine().invalidations().raise(logical_time);
+        self.lease.set_missing_invalidations(true);
+        self.lease.hide_or_show(self.engine);
+        self.engine.invalidations().raise(logical_time);
     }
 
     /// Loads the entries of the log. Must be called at startup, before any other invalidation is known. Returns `false`
@@ -88,7 +88,7 @@ impl Node {
             }
         }
         self.advance_invalidation_clock(0);
-        let invalidations = self.engine().invalidations();
+        let invalidations = self.engine.invalidations();
         invalidations.merge(&all, MergeOptions::default(), self.unix_ms());
         invalidations.set_complete_until(all.logical_time);
         self.invalidations.completeness.store(completeness.unwrap_or(Completeness::INTACT).0, Release);

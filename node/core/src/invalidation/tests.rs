@@ -89,7 +89,7 @@ fn leaseless_node_rejects_invalidations_and_hides_tagged_entries() {
     client.run(&format!("SET {mine} 1 TAGS 1 t"));
     client.run(&format!("SET {mine}.plain 1"));
     assert_eq!(client.run(&format!("GET {mine}")), "$1\r\n1\r\n");
-    cluster.nodes[0].drop_lease();
+    cluster.nodes[0].lease.revoke();
     assert_eq!(client.run(&format!("GET {mine}")), "$-1\r\n");
     assert!(client.run("INVALIDATE TAG t").starts_with("-CLUSTERDOWN"));
     pass(Duration::from_secs(10));
@@ -110,7 +110,7 @@ fn returning_node_fetches_invalidations_before_using_lease() {
     metadata.epoch.0 += 1;
     metadata.nodes.get_mut(&id(2)).expect("a node").state = NodeState::Down;
     cluster.nodes[..2].iter().for_each(|node| node.publish(metadata.clone().into(), None));
-    cluster.nodes[2].drop_lease();
+    cluster.nodes[2].lease.revoke();
     assert_eq!(client.run("INVALIDATE TAG t"), "+OK\r\n");
     metadata.epoch.0 += 1;
     metadata.nodes.get_mut(&id(2)).expect("a node").state = NodeState::Up;

@@ -70,7 +70,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     let since = |of: fn(&Traffic) -> u64| of(&now).saturating_sub(of(&base.traffic));
     let count = |what| node.memcached.read(what);
     let clients = node.clients();
-    let [system, user] = node.cpu_seconds();
+    let [system, user] = node.process().cpu_seconds();
     let mut lines = StatLines::default();
     lines.add("pid", node.config().process_id);
     lines.add("uptime", node.uptime().as_secs());

@@ -4,6 +4,7 @@
 //! the announcements stop, the usual timeouts apply again. This node counts too: while it is busy, it reads no replies.
 
 use super::Node;
+use crate::time::Clock;
 use dcache_protocol::NodeId;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
@@ -12,30 +13,43 @@ use std::time::Duration;
 /// The longest pause that a command can explain. An endless loop looks the same, and must cause a failover in the end.
 pub const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The time until which each node counts as busy.
-pub(super) type BusyNodes = RwLock<BTreeMap<NodeId, Duration>>;
+/// The nodes that have announced that they are busy.
+#[derive(Debug)]
+pub struct BusyNodes {
+    me: NodeId,
+    clock: Clock,
+    /// The time until which each node counts as busy.
+    until: RwLock<BTreeMap<NodeId, Duration>>,
+}
 
-impl Node {
-    /// Records that `node` is busy now. It then has the usual time to answer the requests that have queued up.
-    pub fn note_busy(&self, node: NodeId) {
-        let now = self.now();
-        let mut busy = self.busy_nodes.write();
-
-        busy.retain(|_, until| *until > now);
-        busy.insert(node, now + self.failure_timeout().forward());
+impl BusyNodes {
+    pub(super) fn new(me: NodeId, clock: Clock) -> BusyNodes {
+        BusyNodes { me, clock, until: RwLock::default() }
     }
 
     /// Returns whether a wait for `peer`, or for any node if that is `None`, has failed after `waited`.
     #[inline]
     pub(crate) fn has_timed_out(&self, peer: Option<NodeId>, waited: Duration, timeout: Duration) -> bool {
-        waited >= timeout && waited >= timeout + self.busy_allowance(peer)
+        waited >= timeout && waited >= timeout + self.allowance(peer)
     }
 
     /// Returns the time to add to the timeout of a wait for `peer`, or for any node if that is `None`.
-    pub fn busy_allowance(&self, peer: Option<NodeId>) -> Duration {
-        let is_involved = |node: NodeId| node == self.config.id || peer.is_none_or(|peer| node == peer);
-        let is_busy = self.busy_nodes.read().iter().any(|(node, until)| is_involved(*node) && *until > self.now());
+    pub fn allowance(&self, peer: Option<NodeId>) -> Duration {
+        let is_involved = |node: NodeId| node == self.me || peer.is_none_or(|peer| node == peer);
+        let is_busy =
+            self.until.read().iter().any(|(node, until)| is_involved(*node) && *until > (self.clock.monotonic)());
 
         if is_busy { BUSY_TIMEOUT } else { Duration::ZERO }
+    }
+}
+
+impl Node {
+    /// Records that `node` is busy now. It then has the usual time to answer the requests that have queued up.
+    pub fn note_busy(&self, node: NodeId) {
+        let now = self.now();
+        let mut busy = self.busy_nodes.until.write();
+
+        busy.retain(|_, until| *until > now);
+        busy.insert(node, now + self.failure_timeout().forward());
     }
 }

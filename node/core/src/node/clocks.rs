@@ -17,16 +17,6 @@ impl Node {
         self.time.unix.at(self.unix_ms())
     }
 
-    /// Updates Unix time from the wall clock, and revokes the lease if the wall clock has jumped forward.
-    ///
-    /// A forward jump may mean that the virtual machine was paused. Its monotonic clock stops during a pause, so its
-    /// partitions may have been failed over while the lease still appears valid.
-    pub(crate) fn check_clocks(&self) {
-        if self.time.observe(&self.config.clock).is_some() {
-            self.drop_lease();
-        }
-    }
-
     /// Returns the clock reading to send in a heartbeat.
     pub fn clock_reading(&self) -> ClockReading {
         self.time.reading(self.now(), false)

@@ -103,7 +103,7 @@ impl Node {
         let database = self.view().database(client.database.load(Relaxed));
         let slowest_replica = keys_of(held.command, args)
             .next()
-            .and_then(|key| self.slowest_replica_of(self.view().slot_in(database, key)));
+            .and_then(|key| self.replicator().slowest_replica_of(self.view().slot_in(database, key)));
         let is_kept = self.log_slow(client, held.command, args, Measurement::Replicated(stages, slowest_replica));
         if is_kept && held.traced.is_none() {
             self.spans.emit_slow(client, held.command, stages);

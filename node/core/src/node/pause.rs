@@ -1,7 +1,9 @@
 //! `CLIENT PAUSE`, which delays writes or all client requests until a deadline.
 
-use super::Node;
-use dcache_keyspace::events::WatchReason;
+use crate::time::Clock;
+use dcache_keyspace::events::{Events, WatchReason};
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// An active `CLIENT PAUSE`.
@@ -11,12 +13,24 @@ pub(crate) struct Pause {
     pub is_for_all: bool,
 }
 
-impl Node {
+/// A node's pause, if it has one.
+#[derive(Debug)]
+pub(crate) struct PauseState {
+    pub current: Mutex<Option<Pause>>,
+    events: Arc<Events>,
+    clock: Clock,
+}
+
+impl PauseState {
+    pub(super) fn new(events: Arc<Events>, clock: Clock) -> PauseState {
+        PauseState { current: Mutex::default(), events, clock }
+    }
+
     /// Returns `true` if a request must wait for a pause. Clears the pause if it has expired.
     pub(crate) fn is_paused(&self, is_write: impl FnOnce() -> bool) -> bool {
-        let pause = *self.pause.lock();
+        let pause = *self.current.lock();
         let Some(pause) = pause else { return false };
-        if self.now() >= pause.until {
+        if (self.clock.monotonic)() >= pause.until {
             self.unpause();
             return false;
         }
@@ -24,12 +38,12 @@ impl Node {
     }
 
     pub(crate) fn pause_all(&self, until: Duration) {
-        *self.pause.lock() = Some(Pause { until, is_for_all: true });
-        self.keyspace.events.set(WatchReason::PAUSED, true);
+        *self.current.lock() = Some(Pause { until, is_for_all: true });
+        self.events.set(WatchReason::PAUSED, true);
     }
 
     pub(crate) fn unpause(&self) {
-        *self.pause.lock() = None;
-        self.keyspace.events.set(WatchReason::PAUSED, false);
+        *self.current.lock() = None;
+        self.events.set(WatchReason::PAUSED, false);
     }
 }

@@ -7,6 +7,7 @@
 use crate::clients::push::OutputLimit;
 use crate::monitoring::slow::{LENGTH_MAX, SlowLogKind};
 use crate::node::Node;
+use crate::notifications::interests::EVENTS_SETTING;
 use dcache_cluster::metadata::Metadata;
 use dcache_engine::Limit as Block;
 use dcache_keyspace::events::EventFilter;
@@ -66,8 +67,6 @@ pub(crate) enum New {
     /// Output buffer limits for the `normal` and `pubsub` client classes.
     Outputs([Option<OutputLimit>; 2]),
 }
-
-const EVENTS: &str = "notify-keyspace-events";
 
 /// Valid range for the time that a node may be down before its replicas are rebuilt elsewhere: 1 s to 7 days.
 const REBUILD_AFTER_MS: std::ops::RangeInclusive<u64> = 1000..=7 * 24 * 3_600_000;
@@ -204,7 +203,7 @@ pub(crate) const ROWS: &[SettingRow] = &[
         Block::List,
     ),
     of_node(
-        EVENTS,
+        EVENTS_SETTING,
         "",
         DefaultUnit::None,
         "keyspace events to publish, as Redis flags; empty: none",
@@ -467,7 +466,7 @@ impl Node {
                     limit.into_iter().for_each(|limit| self.interests.limits.set(is_pubsub, limit));
                 }
             }
-            New::Events(wanted) => _ = self.want_events(wanted),
+            New::Events(wanted) => _ = self.notifier().want_events(wanted),
         }
     }
 }
@@ -484,13 +483,6 @@ impl SettingRow {
             _ => self.default.into(),
         }
     }
-}
-
-/// Returns `true` if `notify-keyspace-events` has been set through the metadata log, in which case nodes need not learn
-/// it from each other.
-pub(crate) fn has_cluster_events(metadata: &Metadata) -> bool {
-    let mut changes = metadata.settings.revisions().flat_map(|revision| &revision.changes);
-    metadata.settings.get(EVENTS).is_some() || changes.any(|change| change.name == EVENTS)
 }
 
 fn yes(is_so: bool) -> String {

@@ -2,7 +2,7 @@
 
 use super::Node;
 use crate::clients::Client;
-use crate::command::{self, Command, Flags};
+use crate::command::{self, Command, Flags, shown_args};
 use crate::monitoring::slow::{Measurement, SlowLogKind, length_of};
 use crate::monitoring::stages::Stages;
 use crate::monitoring::usage::groups;
@@ -12,18 +12,6 @@ use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::usage::name_text;
 use dcache_protocol::usage::{SlowLogReason, SlowRequest, SlowRequests};
 use std::time::Duration;
-
-/// Returns the number of leading arguments that may appear in logs and `MONITOR` output. The remaining arguments may
-/// contain secrets.
-pub(crate) fn shown_args(command: &Command) -> usize {
-    match command.name {
-        "auth" | "hello" => 1,
-        "config|set" | "acl|setuser" | "acl|deluser" | "acl|getuser" => 2,
-        // The password may appear anywhere after the address.
-        "migrate" => 3,
-        _ => usize::MAX,
-    }
-}
 
 /// Maximum number of bytes shown of each key in a request.
 const KEY_BYTES: usize = 64;

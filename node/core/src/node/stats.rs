@@ -15,8 +15,6 @@ use dcache_protocol::history::HistorySample;
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 /// This node's per-partition stats. Each vector is indexed by partition number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,29 +42,6 @@ impl Node {
         &self.stats.jobs
     }
 
-    /// Records the process's system and user CPU time, for `INFO`.
-    pub fn set_cpu_time(&self, system: Duration, user: Duration) {
-        for (place, time) in self.cpu_us.iter().zip([system, user]) {
-            place.store(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
-        }
-    }
-
-    pub(crate) fn cpu_seconds(&self) -> [f64; 2] {
-        self.cpu_us.each_ref().map(|us| us.load(Relaxed) as f64 / 1e6)
-    }
-
-    /// Records the amount of memory available to the process, for `INFO`.
-    pub fn set_system_memory(&self, bytes: u64) {
-        self.system_bytes.store(bytes, Relaxed);
-    }
-
-    /// Records the process's resident memory and client buffer usage in bytes, for `INFO`. This crate cannot measure
-    /// them itself.
-    pub fn set_process_memory(&self, resident_bytes: u64, buffer_bytes: u64) {
-        self.resident_bytes.store(resident_bytes, Relaxed);
-        self.buffer_bytes.store(buffer_bytes, Relaxed);
-    }
-
     /// Returns this node's metrics for each of the recent seconds.
     pub fn history_samples(&self) -> Vec<HistorySample> {
         self.history.lock().samples(self.now())
@@ -74,7 +49,7 @@ impl Node {
 
     /// Returns this node's stats for the control API.
     pub fn report(&self, resident_bytes: u64, buffer_bytes: u64) -> NodeReport {
-        self.set_process_memory(resident_bytes, buffer_bytes);
+        self.process().set_process_memory(resident_bytes, buffer_bytes);
         let view = self.view();
         // Do not move this into the struct literal below. The guard would live until the end of the literal, and
         // `command_stats` takes the same lock.
@@ -107,7 +82,7 @@ impl Node {
             latency,
             commands: self.command_stats(),
             namespaces: self.namespace_stats(),
-            replication: self.replication_stats(),
+            replication: self.replicator().replication_stats(),
             lost_keys: self.lost_keys().totals(),
             last_loss_unix_ms: self.lost_keys().last_loss(),
             jobs: self.jobs().statuses(),
@@ -118,7 +93,7 @@ impl Node {
             server_certificate: None,
             host: Default::default(),
             disk: None,
-            moves: self.move_progress(),
+            moves: self.replicator().move_progress(),
             windows,
             forwarded_latency: (forwarded.count > 0).then_some(forwarded),
         }

@@ -99,10 +99,10 @@ fn saves_follow_a_namespace_change_before_reclassification() {
         }
         node.publish(Arc::new(metadata), None);
 
-        let held = node.savable().into_iter().find(|held| held.items > 0).expect("one key is stored");
-        let mut saving = node.begin_saving(held.partition, true).expect("the node has all data");
+        let held = node.replicator().savable().into_iter().find(|held| held.items > 0).expect("one key is stored");
+        let mut saving = node.replicator().begin_saving(held.partition, true).expect("the node has all data");
         let mut file = Vec::new();
-        while node.save_on(&mut saving, &mut file) == SavingStep::More {}
+        while node.replicator().save_on(&mut saving, &mut file) == SavingStep::More {}
 
         assert_eq!(file.is_empty(), after == Persist::Off, "from {before:?} to {after:?}");
     }

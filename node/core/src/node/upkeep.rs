@@ -106,7 +106,7 @@ impl Upkeep {
             has_timed_out.set(now >= *deadline.get_or_init(|| now + STEP_MAX));
             has_timed_out.get()
         };
-        let mut is_done = !node.tick_replicas(worker, workers, &is_over);
+        let mut is_done = !node.replicator().tick_replicas(worker, workers, &|| node.compact_step(), &is_over);
         if node.expires.load(Relaxed) {
             is_done &= self.expire(node, worker, workers.max(1), &is_over);
         }

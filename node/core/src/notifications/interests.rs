@@ -26,17 +26,18 @@ mod delivery;
 mod interest;
 mod peer;
 
+use super::Notifier;
 use crate::clients::push::{OutputLimits, Payload, Push};
 use crate::clients::subscribed::SubscriptionKind;
-use crate::clients::{Client, Wake};
-use crate::node::Node;
-use crate::node::settings;
+use crate::clients::{Client, Wake, WakeSlot};
+use crate::invalidation::Invalidator;
 use crate::notifications::pubsub::{Subscriptions, confirmation};
 use crate::notifications::tracking::Tracking;
 use crate::sub_request::ForwardError;
 use crate::sub_request::PeerRequests;
 use crate::sub_request::SubRequest;
 use crate::view::{Owner, View};
+use dcache_cluster::metadata::Metadata;
 use dcache_keyspace::events::{EventFilter, WatchReason};
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
@@ -50,10 +51,12 @@ use interest::{Addition, BUCKETS, Interest, Own, PREFIXES_MAX};
 use parking_lot::Mutex;
 use peer::{Peer, Sending};
 use std::collections::BTreeMap;
-use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+
+/// The name of the setting that selects keyspace events.
+pub(crate) const EVENTS_SETTING: &str = "notify-keyspace-events";
 
 /// Delay before sending to a node again after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -76,18 +79,8 @@ pub(crate) struct Interests {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     /// LOCK: held while events are delivered, to keep them in order. Taken before all other locks in this struct.
     delivery: Mutex<()>,
-    /// Wakes the task that calls [`Node::interest_requests`].
-    wake: Sender,
-}
-
-/// The waker of the task that sends requests to peers.
-#[derive(Default)]
-struct Sender(OnceLock<Wake>);
-
-impl fmt::Debug for Sender {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Sender").field(&self.0.get().is_some()).finish()
-    }
+    /// Wakes the task that calls [`Notifier::interest_requests`].
+    wake: WakeSlot,
 }
 
 fn others(view: &View) -> impl Iterator<Item = NodeId> + '_ {
@@ -105,18 +98,16 @@ impl Interests {
 
     /// Wakes the task that sends requests to peers.
     pub(crate) fn wake(&self) {
-        if let Some(wake) = self.wake.0.get() {
-            wake();
-        }
+        self.wake.wake();
     }
 }
 
-impl Node {
-    /// Registers `wake` to be called when [`Node::interest_requests`] may have requests to send.
-    pub fn set_interests_wake(&self, wake: Wake) {
+impl Notifier<'_> {
+    /// Registers `wake` to be called when subscribers or blocked clients may have requests for other nodes.
+    pub fn set_wake(&self, wake: Wake) {
         // Only one task sends to peers, so later registrations are ignored.
         let _ = self.blocking.interests_wake.set(Arc::clone(&wake));
-        let _ = self.interests.wake.0.set(wake);
+        self.interests.wake.set(wake);
     }
 
     /// Builds the requests that announce `additions` to this node's interest (its summary of subscriptions) to the
@@ -162,12 +153,12 @@ impl Node {
         own.wanted_at_ms = self.unix_ms().max(own.wanted_at_ms + 1);
         own.generation += 1;
         self.keyspace.events.want(wanted);
-        self.engine().watch_removals(self.keyspace.events.has_subscribers());
+        self.keyspace.engine.watch_removals(self.keyspace.events.has_subscribers());
         (own.generation, Addition::Wanted(wanted, own.wanted_at_ms))
     }
 
     fn learn_wanted(&self, wanted: EventFilter, at_ms: u64) {
-        if settings::has_cluster_events(&self.view().metadata) {
+        if has_cluster_events(&self.view().metadata) {
             return;
         }
         let mut own = self.interests.own.lock();
@@ -175,7 +166,7 @@ impl Node {
             own.wanted_at_ms = at_ms;
             own.generation += 1;
             self.keyspace.events.want(wanted);
-            self.engine().watch_removals(self.keyspace.events.has_subscribers());
+            self.keyspace.engine.watch_removals(self.keyspace.events.has_subscribers());
         }
     }
 
@@ -185,7 +176,7 @@ impl Node {
         let peers_track = self.interests.peers.lock().values().any(Peer::tracks);
         let tracks = self.interests.tracking.lock().count() > 0;
         self.keyspace.events.set(WatchReason::TRACKED, tracks || peers_track);
-        self.engine().watch_removals(self.keyspace.events.has_subscribers());
+        self.keyspace.engine.watch_removals(self.keyspace.events.has_subscribers());
         let mut own = self.interests.own.lock();
         if own.tracks == tracks {
             return None;
@@ -240,7 +231,7 @@ impl Node {
     }
 
     /// Returns the requests to send to peers now. Each peer has at most one request in flight.
-    pub fn interest_requests(&self) -> Vec<SubRequest> {
+    pub fn interest_requests(&self, invalidator: Invalidator<'_>) -> Vec<SubRequest> {
         let (view, now) = (self.view(), self.now());
         let own = self.interests.own.lock();
         let generation = own.generation;
@@ -255,10 +246,10 @@ impl Node {
             let Some(process) = view.process_of(id).filter(|_| peer.sending.is_none() && now >= peer.not_before) else {
                 continue;
             };
-            let request = if let Some(question) = self.invalidations_request(id) {
+            let request = if let Some(question) = invalidator.invalidations_request(id) {
                 peer.sending = Some(Sending::Invalidations);
                 question
-            } else if let Some(invalidations) = self.next_relay(id) {
+            } else if let Some(invalidations) = invalidator.next_relay(id) {
                 peer.sending = Some(Sending::Relay(invalidations.clone()));
                 invalidations.into()
             } else if peer.must_flush {
@@ -299,8 +290,8 @@ impl Node {
         self.request(&args)
     }
 
-    /// Handles the result of a request from [`Node::interest_requests`].
-    pub fn on_interests_reply(&self, to: NodeId, reply: &Result<Vec<u8>, ForwardError>) {
+    /// Handles the result of a request from [`Notifier::interest_requests`].
+    pub fn on_interests_reply(&self, invalidator: Invalidator<'_>, to: NodeId, reply: &Result<Vec<u8>, ForwardError>) {
         let now = self.now();
         let mut peers = self.interests.peers.lock();
         let Some(peer) = peers.get_mut(&to) else { return };
@@ -311,13 +302,13 @@ impl Node {
                 is_new
             }
             (Some(Sending::Invalidations), reply) => {
-                if !self.merge_invalidations(to, reply) {
+                if !invalidator.merge_invalidations(to, reply) {
                     peer.not_before = now + INVALIDATIONS_RETRY_DELAY;
                 }
                 false
             }
             (Some(Sending::Relay(request)), reply) => {
-                self.relayed(to, request, reply);
+                invalidator.relayed(to, request, reply);
                 false
             }
             (Some(Sending::Batch), Err(_)) => {
@@ -449,4 +440,11 @@ impl Node {
         self.review_tracking();
         self.interests.wake();
     }
+}
+
+/// Returns `true` if `notify-keyspace-events` has been set through the metadata log, in which case nodes need not learn
+/// it from each other.
+fn has_cluster_events(metadata: &Metadata) -> bool {
+    let mut changes = metadata.settings.revisions().flat_map(|revision| &revision.changes);
+    metadata.settings.get(EVENTS_SETTING).is_some() || changes.any(|change| change.name == EVENTS_SETTING)
 }

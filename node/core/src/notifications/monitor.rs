@@ -1,16 +1,16 @@
 //! `MONITOR`, which sends each request to the monitoring clients before the request runs.
 
+use super::Notifier;
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::push::{Payload, Push};
-use crate::node::Node;
-use crate::node::slow::shown_args;
+use crate::command::shown_args;
 use dcache_keyspace::events::WatchReason;
 use dcache_protocol::resp::parse::Args;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-impl Node {
+impl Notifier<'_> {
     /// Sends a request to the monitoring clients before it runs. If `is_last` is set, the requesting client is leaving
     /// monitor mode and is skipped.
     #[cold]
@@ -28,7 +28,8 @@ impl Node {
     }
 
     fn show_line(&self, database: u16, who: &str, args: Args<'_>, except: Option<u64>) {
-        let micros = u128::from(self.wall_ms()) * 1000 + u128::from(self.now().as_micros() as u64 % 1000);
+        let micros =
+            u128::from(self.time.unix.at(self.unix_ms())) * 1000 + u128::from(self.now().as_micros() as u64 % 1000);
         let mut line = format!(
             "+{}.{:06} [{} {who}]",
             micros / 1_000_000,

@@ -8,8 +8,7 @@ use super::capacity::protected_namespace;
 use super::comparing::Inventory;
 use super::prefetch::{prefetch, prefetch_bytes};
 use super::staging::Stagings;
-use super::{Partition, UnreplicatedChunk, WantedChunk, effect, round_records, walk, wire};
-use crate::node::Node;
+use super::{Partition, Replicator, UnreplicatedChunk, WantedChunk, effect, round_records, walk, wire};
 use crate::view::View;
 use bytes::Bytes;
 use dcache_cluster::failover::Member;
@@ -220,7 +219,7 @@ pub(super) struct After {
     pub has_data: bool,
 }
 
-impl Node {
+impl Replicator<'_> {
     /// Applies the state machine's `changes` to the engine.
     pub(super) fn carry_out(
         &self,
@@ -231,13 +230,13 @@ impl Node {
     ) -> Stored {
         let view = self.view();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
-        let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
+        let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
         applier.stagings.note_term(after.term);
 
         let mut stored = Stored::All;
         let mut changes = changes.into_iter().peekable();
         while let Some(change) = changes.next() {
-            let Some(change) = Inventory::follow(inventory, self.engine(), change, changes.peek()) else { continue };
+            let Some(change) = Inventory::follow(inventory, self.engine, change, changes.peek()) else { continue };
             match change {
                 ReplicaOutput::Apply(effects) => {
                     let is_reported = || effects.iter().any(|effect| effect::addressed(effect).0 == Some(me));
@@ -270,14 +269,14 @@ impl Node {
     /// Processes replication messages from another node, as framed by its queue. Returns `false` if a frame is
     /// malformed.
     pub fn receive_replication_frames(&self, from: Member, frames: &[&[u8]]) -> bool {
-        self.mark_active();
-        self.check_lease(self.now());
+        self.idleness.mark_active(self.lease, self.time);
+        self.lease.check(self.engine, self.now());
         let mut keys = Vec::new();
         frames.chunks(FRAMES_AHEAD).all(|frames| {
             prefetch(frames.iter().filter_map(|frame| self.replication.of(wire::partition_of(frame)?)));
             self.for_due_effects(frames, |effect| prefetch_bytes(effect.as_ptr().addr(), effect.len().min(256)));
-            self.for_due_effects(frames, |effect| keys.extend(place_of(self.engine(), effect)));
-            self.engine().prefetch(&keys);
+            self.for_due_effects(frames, |effect| keys.extend(place_of(self.engine, effect)));
+            self.engine.prefetch(&keys);
             keys.clear();
             frames.iter().all(|frame| self.receive_replication_frame(from, frame))
         }) && {
@@ -321,7 +320,7 @@ impl Node {
         let is_open = || !is_moving || self.replication.throttle.is_open(self.now());
         // Without a lease, this node may be missing invalidation records. It could then send invalidated entries that
         // would be treated as valid at the destination.
-        let has_invalidations = || !self.engine().invalidations().are_used() || self.has_lease(self.now());
+        let has_invalidations = || !self.engine.invalidations().are_used() || self.lease.is_held(self.now());
         !self.replication.queues.of(to).is_busy() && is_open() && has_invalidations()
     }
 
@@ -364,13 +363,13 @@ impl Node {
         let wanted = |database, key: &[u8]| !self.replication.is_replicated(view.namespace_of(database, key));
         let next = self.replication.has_uncopied().then(|| {
             let cursor = rest.cursor.unwrap_or_else(|| Engine::cursor_of(first));
-            walk::walk(self.engine(), cursor, end, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
+            walk::walk(self.engine, cursor, end, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
                 if is_dead {
                     return;
                 }
                 bytes += tagged.1.len_max();
                 let mut time = Default::default();
-                let tagged = (tagged.0.or_time(self.engine().invalidations().newest_retired(), &mut time), tagged.1);
+                let tagged = (tagged.0.or_time(self.engine.invalidations().newest_retired(), &mut time), tagged.1);
                 is_reported &=
                     self.replication.append(rest.partition, partition, None, Some(rest.to.node), tagged).is_some();
             })
@@ -402,10 +401,10 @@ impl Node {
         // LOCK: take the comparison out of `state`, because the stripe locks must be taken before `state`.
         let mut comparison = partition.state.lock().comparing.take_for(&chunk);
         let mut bytes = Vec::new();
-        let next = walk::walk(self.engine(), cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
+        let next = walk::walk(self.engine, cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
             // Skip invalidated entries, whose records the replica may have discarded.
             if !is_dead && !comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
-                let (retired, mut time) = (self.engine().invalidations().newest_retired(), Default::default());
+                let (retired, mut time) = (self.engine.invalidations().newest_retired(), Default::default());
                 effect::push_to_chunk((tagged.0.or_time(retired, &mut time), tagged.1), &mut bytes);
             }
         });

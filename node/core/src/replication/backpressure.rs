@@ -6,12 +6,11 @@
 //!
 //! Reports keep replicas in sync, but no key depends on them: `capacity.rs` handles the writes that arrive regardless.
 
-use super::wire;
+use super::{Replication, Replicator, wire};
 use crate::command::{self, Command};
-use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::capacity::write_limit;
-use dcache_engine::NamespaceId;
+use dcache_engine::{Engine, NamespaceId};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::MEMORY_REPORTS;
@@ -55,19 +54,22 @@ impl Backpressure {
     }
 }
 
-impl Node {
+impl Replication {
     /// Fails if the command may add data to a partition that has a replica on a full node. Call this once before a
     /// request, and not between the writes of a transaction or script.
     #[inline]
     pub(crate) fn check_replica_memory(
         &self,
+        engine: &Engine,
         view: &View,
         command: &'static Command,
         args: Args<'_>,
         database: u16,
     ) -> Result<(), WireError> {
         match self.has_full_replicas() && command.may_allocate() {
-            true => command::keys_of(command, args).try_for_each(|key| self.check_replicas_of(view, database, key)),
+            true => {
+                command::keys_of(command, args).try_for_each(|key| self.check_replicas_of(engine, view, database, key))
+            }
             false => Ok(()),
         }
     }
@@ -75,28 +77,36 @@ impl Node {
     /// Returns whether any other node has reported that it is full.
     #[inline]
     pub(crate) fn has_full_replicas(&self) -> bool {
-        self.replication.backpressure.is_any_full.load(Relaxed)
+        self.backpressure.is_any_full.load(Relaxed)
     }
 
     /// Fails if a node that replicates `key` has no memory left for its namespace.
     #[cold]
-    pub(crate) fn check_replicas_of(&self, view: &View, database: u16, key: &[u8]) -> Result<(), WireError> {
+    pub(crate) fn check_replicas_of(
+        &self,
+        engine: &Engine,
+        view: &View,
+        database: u16,
+        key: &[u8],
+    ) -> Result<(), WireError> {
         let namespace = view.namespace_of(database, key);
         let partition = view.partition_of(view.slot_in(database, key));
-        let bytes = self.engine().namespace_bytes(namespace);
+        let bytes = engine.namespace_bytes(namespace);
 
-        let full = self.replication.backpressure.full.read();
+        let full = self.backpressure.full.read();
         for node in view.metadata.table[partition.index()].backups() {
             if let Some(replica) = full.get(&(node, namespace))
                 && replica.local_bytes.iter().all(|before| bytes >= before - before / 128)
             {
-                self.engine().count_refused(namespace);
+                engine.count_refused(namespace);
                 return Err(WireError::OutOfMemory);
             }
         }
         Ok(())
     }
+}
 
+impl Replicator<'_> {
     /// Sends this node's report if it has changed or is due again. Returns whether any namespace is full.
     pub(super) fn report_memory(&self) -> bool {
         let view = self.view();
@@ -129,14 +139,14 @@ impl Node {
             return false;
         }
 
-        let limit = write_limit(self.engine().limit_bytes());
-        let overdrawn = self.engine().overdrawn_bytes(namespace);
+        let limit = write_limit(self.engine.limit_bytes());
+        let overdrawn = self.engine.overdrawn_bytes(namespace);
         if overdrawn == 0 && self.committed_and_dead_bytes(namespace) <= limit {
             return false;
         }
 
         let dead_space = &self.replication.dead_space;
-        dead_space.refresh(self, view);
+        dead_space.refresh(self.engine, self.config.clock, view);
         overdrawn > dead_space.bytes_of(namespace) || self.committed_bytes(namespace) > limit
     }
 
@@ -150,7 +160,7 @@ impl Node {
         for (id, spec) in view.namespaces() {
             let previous = full.remove(&(from, id));
             if names.contains(&spec.name) {
-                let bytes = self.engine().namespace_bytes(id);
+                let bytes = self.engine.namespace_bytes(id);
                 let before = previous.map_or(bytes, |previous| previous.local_bytes[1]);
                 full.insert((from, id), FullReplica { reported_at, local_bytes: [before, bytes] });
             }
@@ -160,32 +170,32 @@ impl Node {
     }
 
     /// Expires and repeats reports. Returns `true` while any node is full.
-    pub(super) fn maintain_backpressure(&self, is_over: &dyn Fn() -> bool) -> bool {
+    pub(super) fn maintain_backpressure(&self, compact_step: &dyn Fn() -> bool, is_over: &dyn Fn() -> bool) -> bool {
         let backpressure = &self.replication.backpressure;
         let now = self.now();
 
-        if self.has_full_replicas() {
+        if self.replication.has_full_replicas() {
             let mut full = backpressure.full.write();
-            full.retain(|_, replica| now < replica.reported_at + self.failure_timeout().lease());
+            full.retain(|_, replica| now < replica.reported_at + self.lease.failure_timeout().lease());
             backpressure.is_any_full.store(!full.is_empty(), Relaxed);
         }
 
         if !self.replication.has_protected.load(Relaxed) {
-            return self.has_full_replicas();
+            return self.replication.has_full_replicas();
         }
         let is_full = self.report_memory();
 
         // Repay an overdraft. A write compacts only its own namespace, and none may arrive.
-        let engine = self.engine();
+        let engine = self.engine;
         while engine.used_bytes() > engine.limit_bytes()
             && self.replication.dead_space.total_bytes() > 0
-            && self.compact_step()
+            && compact_step()
         {
             if is_over() {
                 return true;
             }
         }
 
-        is_full || self.has_full_replicas()
+        is_full || self.replication.has_full_replicas()
     }
 }

@@ -14,8 +14,7 @@
 //! keeps the replicas that are being built from displacing those that are in sync.
 
 use super::effect::{self, Effect};
-use super::{Partition, comparing, round_records};
-use crate::node::Node;
+use super::{Partition, Replicator, comparing, round_records};
 use crate::view::View;
 use dcache_cluster::capacity::{log_limit, sync_limit};
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -88,7 +87,7 @@ pub(super) fn protected_namespace(view: &View, effect: &Effect<'_>) -> Option<Na
     is_protected.then_some(namespace)
 }
 
-impl Node {
+impl Replicator<'_> {
     /// Reserves memory for the protected keys in a message. Returns `false` if the message must be declined.
     pub(super) fn reserve_for(&self, reservations: &mut Reservations, replica: &Replica, body: &Body) -> bool {
         match body {
@@ -118,7 +117,7 @@ impl Node {
         }
 
         let Some((seq, namespace)) = last else { return true };
-        if self.committed_bytes(namespace) + bytes > log_limit(self.engine().limit_bytes()) {
+        if self.committed_bytes(namespace) + bytes > log_limit(self.engine.limit_bytes()) {
             reservations.declined_at = Some(self.now());
             return false;
         }
@@ -134,8 +133,7 @@ impl Node {
         let protected = effect::decode_chunk(effects).find_map(|(_, effect)| protected_namespace(&view, &effect));
 
         let now = self.now();
-        if protected.is_some_and(|namespace| self.committed_bytes(namespace) > sync_limit(self.engine().limit_bytes()))
-        {
+        if protected.is_some_and(|namespace| self.committed_bytes(namespace) > sync_limit(self.engine.limit_bytes())) {
             reservations.declined_at = Some(now);
         }
 
@@ -149,19 +147,19 @@ impl Node {
 
     /// Limits the memory of clients to what the protected keys leave. The caller must hold no lock of the engine.
     pub fn update_client_limits(&self) {
-        let limit = self.engine().limit_bytes();
+        let limit = self.engine.limit_bytes();
         let is_scarce = self.replication.has_protected.load(Relaxed)
             && self.committed_and_dead_bytes(NamespaceId::DEFAULT) > limit / 2;
 
         let spare_bytes = is_scarce.then(|| {
-            self.replication.dead_space.refresh(self, &self.view());
+            self.replication.dead_space.refresh(self.engine, self.config.clock, &self.view());
             limit.saturating_sub(self.committed_bytes(NamespaceId::DEFAULT))
         });
-        self.clients().memory().follow_cache(spare_bytes);
+        self.clients.memory().follow_cache(spare_bytes);
     }
 
     pub(super) fn committed_and_dead_bytes(&self, namespace: NamespaceId) -> u64 {
-        self.engine().unevictable_bytes(namespace) + self.replication.reserved_bytes.load(Relaxed)
+        self.engine.unevictable_bytes(namespace) + self.replication.reserved_bytes.load(Relaxed)
     }
 
     /// Rebuilds the replicas that may lack keys which become protected, or protected and replicated, with `next`.
@@ -172,7 +170,7 @@ impl Node {
             let old = before.namespace(old_id);
             let new = next.namespace(new_id);
             if new.protects_keys() && new.replicas != Some(0) {
-                let has_keys = || self.engine().stats().get(usize::from(old_id.0)).is_some_and(|stats| stats.items > 0);
+                let has_keys = || self.engine.stats().get(usize::from(old_id.0)).is_some_and(|stats| stats.items > 0);
                 was_evictable |= !old.protects_keys() || (new.protects(true) && !old.protects(true));
                 was_unreplicated |= old.replicas == Some(0) && has_keys();
             }

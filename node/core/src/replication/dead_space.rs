@@ -3,9 +3,9 @@
 //! The engine compacts only under pressure, so a node with few keys can look full. Measuring the dead space takes a
 //! scan of all segments and their locks. It is therefore sampled, and only while the result matters.
 
-use crate::node::Node;
+use crate::time::Clock;
 use crate::view::View;
-use dcache_engine::{NAMESPACES, NamespaceId};
+use dcache_engine::{Engine, NAMESPACES, NamespaceId};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -39,11 +39,10 @@ impl DeadSpace {
     }
 
     /// Takes a sample unless the last one is recent. The caller must hold no stripe lock and no partition's state.
-    pub fn refresh(&self, node: &Node, view: &View) {
-        let engine = node.engine();
+    pub fn refresh(&self, engine: &Engine, clock: Clock, view: &View) {
         let interval = SAMPLE_INTERVAL * engine.limit_bytes().div_ceil(1 << 30) as u32;
         let mut sampled_at = self.sampled_at.lock();
-        if node.now() < *sampled_at + interval {
+        if (clock.monotonic)() < *sampled_at + interval {
             return;
         }
 
@@ -55,6 +54,6 @@ impl DeadSpace {
         }
 
         self.total.store(total, Relaxed);
-        *sampled_at = node.now();
+        *sampled_at = (clock.monotonic)();
     }
 }

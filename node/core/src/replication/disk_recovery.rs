@@ -16,18 +16,17 @@ use super::apply::Applier;
 use super::capacity::protected_namespace;
 use super::invalidated::Loaded;
 use super::saving::Omissions;
-use super::{SAVED, effect};
-use crate::node::Node;
+use super::{Replicator, SAVED, effect};
 use dcache_cluster::failover::DiskRecovery;
 use dcache_protocol::control::LossCause;
 use dcache_protocol::{Consistency, PartitionId};
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-impl Node {
+impl Replicator<'_> {
     /// Returns the partitions that this process has been chosen to recover and can load now.
     pub fn pending_disk_recoveries(&self) -> Vec<(PartitionId, DiskRecovery)> {
         let (view, me) = (self.view(), self.config.member());
-        if self.is_missing_invalidations() || view.metadata.is_formed() && !self.has_lease(self.now()) {
+        if self.lease.is_missing_invalidations() || view.metadata.is_formed() && !self.lease.is_held(self.now()) {
             return Vec::new();
         }
         let disk_recovery = |number: PartitionId| view.metadata.table[number.index()].disk_recovery;
@@ -49,8 +48,8 @@ impl Node {
         }
     }
 
-    /// Loads a chunk that was written by [`Node::save_on`]. `logical_time` is the invalidation time at which the file
-    /// was started.
+    /// Loads a chunk that was written by [`Replicator::save_on`]. `logical_time` is the invalidation time at which the
+    /// file was started.
     pub fn load_recovered_chunk(
         &self,
         number: PartitionId,
@@ -62,7 +61,7 @@ impl Node {
         let Some(partition) = self.replication.of(number) else { return Omissions::None };
         let _order = partition.order.lock();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
-        let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
+        let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
 
         // Like Redis, a standalone node loads its files even if it saves nothing.
         let loads_all = !view.metadata.is_formed() && !view.metadata.persists();
@@ -94,7 +93,7 @@ impl Node {
             } else if protected_namespace(&view, &effect).is_some() {
                 return Omissions::NoMemory;
             }
-            self.lost_keys().add(cause, u64::from(effect.ends_value()));
+            self.lost_keys.add(cause, u64::from(effect.ends_value()));
         }
 
         omissions

@@ -13,10 +13,10 @@
 //! A replica also has every write that the primary had acknowledged by t1. This node records, for each slot, when it
 //! last saw a forwarded write acknowledged, so that its clients read their own writes.
 //!
-//! `session` decides how much staleness a read tolerates, and `Node::replication_stats` reports replica lag in entries.
+//! `session` decides how much staleness a read tolerates, and `Replicator::replication_stats` reports replica lag in
+//! entries.
 
-use super::{BACKUP, Partition, ZONE_REPLICA};
-use crate::node::Node;
+use super::{BACKUP, Partition, Replication, Replicator, ZONE_REPLICA};
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::{NodeId, PartitionId, SLOTS, Slot};
@@ -66,7 +66,33 @@ impl Partition {
     }
 }
 
-impl Node {
+impl Replication {
+    /// Records that a write to `slots`, which this node forwarded to their primary, has just completed.
+    pub(crate) fn note_forwarded_write(&self, slots: &[u16]) {
+        let table = self.freshness.written_at.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
+        let now = micros((self.clock.monotonic)());
+        for slot in slots {
+            table[usize::from(*slot)].fetch_max(now, Relaxed);
+        }
+    }
+
+    /// Returns a time by which every write to `slot` that this node has forwarded and answered had completed.
+    pub(crate) fn last_forwarded_write(&self, slot: Slot) -> Duration {
+        let table = self.freshness.written_at.get();
+        Duration::from_micros(table.map_or(0, |table| table[slot.index()].load(Relaxed)))
+    }
+
+    /// Returns `true` if the local replica of `partition` has the writes to `slot` that this node forwarded, and all
+    /// writes that completed by `until`.
+    pub(crate) fn has_forwarded_writes(&self, partition: PartitionId, slot: Slot, until: Duration) -> bool {
+        let table = self.freshness.written_at.get();
+        let written_at = table.map_or(0, |table| table[usize::from(slot.number())].load(Relaxed)).max(micros(until));
+        let fresh_at = self.of(partition).map_or(0, |partition| partition.fresh_at.load(Relaxed));
+        fresh_at > written_at || is_broken(Rule::ReplicaReadsAreFresh)
+    }
+}
+
+impl Replicator<'_> {
     /// Returns `true` if the local replica is known to be at most `max_lag` behind its primary. Also keeps freshness
     /// polling active.
     pub(crate) fn is_fresh(&self, number: PartitionId, max_lag: Duration, now: Duration) -> bool {
@@ -81,32 +107,7 @@ impl Node {
         let fresh_at = partition.fresh_at.load(Relaxed);
         fresh_at > partition.stale_until.load(Relaxed)
             && fresh_at >= micros(now.saturating_sub(max_lag))
-            && !self.is_isolated()
-    }
-
-    /// Records that a write to `slots`, which this node forwarded to their primary, has just completed.
-    pub(crate) fn note_forwarded_write(&self, slots: &[u16]) {
-        let table =
-            self.replication.freshness.written_at.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
-        let now = micros(self.now());
-        for slot in slots {
-            table[usize::from(*slot)].fetch_max(now, Relaxed);
-        }
-    }
-
-    /// Returns a time by which every write to `slot` that this node has forwarded and answered had completed.
-    pub(crate) fn last_forwarded_write(&self, slot: Slot) -> Duration {
-        let table = self.replication.freshness.written_at.get();
-        Duration::from_micros(table.map_or(0, |table| table[slot.index()].load(Relaxed)))
-    }
-
-    /// Returns `true` if the local replica of `partition` has the writes to `slot` that this node forwarded, and all
-    /// writes that completed by `until`.
-    pub(crate) fn has_forwarded_writes(&self, partition: PartitionId, slot: Slot, until: Duration) -> bool {
-        let table = self.replication.freshness.written_at.get();
-        let written_at = table.map_or(0, |table| table[usize::from(slot.number())].load(Relaxed)).max(micros(until));
-        let fresh_at = self.replication.of(partition).map_or(0, |partition| partition.fresh_at.load(Relaxed));
-        fresh_at > written_at || is_broken(Rule::ReplicaReadsAreFresh)
+            && !self.lease.is_isolated(self.engine, self.views)
     }
 
     /// Sends the freshness queries that are due. Returns `true` while polling is active.
@@ -156,7 +157,7 @@ impl Node {
                 }
             }
         }
-        if self.has_lease(self.now()) {
+        if self.lease.is_held(self.now()) {
             self.replication.queues.of(from.node).push(|out| super::wire::encode_levels(requested_at, &levels, out));
         }
     }

@@ -12,16 +12,17 @@
 //! run again.
 //!
 //! Reads in eventual namespaces continue without a lease, because they do not promise the latest write. They stop when
-//! the node is isolated (`invalidation/isolation.rs`), or when they would exceed the namespace's bound on staleness.
+//! the node is isolated (`lease.rs`), or when they would exceed the namespace's bound on staleness.
 //! Reads and writes continue regardless if the namespace allows minority writes. However, a read fails if this node is
 //! not the primary both before and after it: a former primary discards its unreplicated keys, so a miss would be wrong.
 
 use super::commit_wait::{CommitState, CommitWait};
-use super::{ANY_REPLICA, CONFIRM, MINORITY, Replication, STRONG};
+use super::{ANY_REPLICA, CONFIRM, MINORITY, Replication, Replicator, STRONG};
 use crate::command::{self, Command};
-use crate::node::Node;
-use crate::view::View;
+use crate::lease::Lease;
+use crate::view::{Published, View};
 use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_engine::Engine;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
@@ -60,7 +61,10 @@ struct GuardedKey {
 /// A request that is about to run on this node.
 #[derive(Clone, Copy)]
 pub(crate) struct GuardedRequest<'a> {
-    pub node: &'a Node,
+    replication: &'a Replication,
+    engine: &'a Engine,
+    lease: &'a Lease,
+    views: &'a Published,
     pub view: &'a View,
     /// A time between the request's arrival and the start of its execution.
     pub now: Duration,
@@ -69,6 +73,23 @@ pub(crate) struct GuardedRequest<'a> {
     pub database: u16,
     /// The database, slot and hash of the request's first key.
     pub place: Option<KeyPlace>,
+}
+
+impl<'a> Replicator<'a> {
+    /// Prepares the checks for a request. [`GuardedRequest`] describes the arguments.
+    #[inline]
+    pub(crate) fn guard(
+        self,
+        view: &'a View,
+        now: Duration,
+        command: &'static Command,
+        args: Args<'a>,
+        database: u16,
+        place: Option<KeyPlace>,
+    ) -> GuardedRequest<'a> {
+        let Replicator { replication, engine, lease, views, .. } = self;
+        GuardedRequest { replication, engine, lease, views, view, now, command, args, database, place }
+    }
 }
 
 impl GuardedRequest<'_> {
@@ -84,8 +105,7 @@ impl GuardedRequest<'_> {
         }
         for (index, key) in command::keys_of(self.command, self.args).enumerate() {
             let known = self.place.filter(|place| index == 0 && place.database == self.database);
-            let place =
-                known.unwrap_or_else(|| KeyPlace::new(self.node.engine(), self.view.pins(), self.database, key));
+            let place = known.unwrap_or_else(|| KeyPlace::new(self.engine, self.view.pins(), self.database, key));
             self.begin_key(key, place, &mut begun)?;
         }
         Ok(begun)
@@ -94,29 +114,31 @@ impl GuardedRequest<'_> {
     #[inline]
     fn begin_key(&self, key: &[u8], place: KeyPlace, begun: &mut StrongKeys) -> Result<(), WireError> {
         let partition = self.view.partition_of(place.slot);
-        if self.node.is_isolated() && !self.view.namespace(self.view.namespace_of(self.database, key)).minority_writes {
+        if self.lease.is_isolated(self.engine, self.views)
+            && !self.view.namespace(self.view.namespace_of(self.database, key)).minority_writes
+        {
             return Err(WireError::NoLease);
         }
         if !self.view.is_replicated(partition) {
             return Ok(());
         }
         let namespace = self.view.namespace_of(self.database, key);
-        let kind = self.node.replication().kind(namespace);
+        let kind = self.replication.kind(namespace);
         let is_strong = kind & STRONG != 0;
         if !is_strong && !self.command.is_write() {
             // This namespace bounds staleness. Another node may have been serving since the lease expired, so the lease
             // must have been valid within that bound.
             let spec = || self.view.namespace(namespace);
             if kind & (ANY_REPLICA | MINORITY) == ANY_REPLICA
-                && !self.node.has_lease(self.now.saturating_sub(spec().max_staleness()))
+                && !self.lease.is_held(self.now.saturating_sub(spec().max_staleness()))
             {
                 return Err(WireError::NoLease);
             }
-            if !self.node.replication().is_primary(partition) || self.node.replication().has_inherited(partition) {
+            if !self.replication.is_primary(partition) || self.replication.has_inherited(partition) {
                 return Err(WireError::NotServing);
             }
             // The successor of a parked primary may have committed a round that is visible in the other partition.
-            let is_parked = |partition| !self.node.replication().accepts_changes(partition);
+            let is_parked = |partition| !self.replication.accepts_changes(partition);
             if begun.read.is_some_and(|first| first != partition && (is_parked(first) || is_parked(partition))) {
                 return Err(WireError::NotServing);
             }
@@ -126,24 +148,24 @@ impl GuardedRequest<'_> {
             }
             return Ok(());
         }
-        if kind & MINORITY == 0 && !self.node.has_lease(self.now) && !is_broken(Rule::ServesUnderLease) {
+        if kind & MINORITY == 0 && !self.lease.is_held(self.now) && !is_broken(Rule::ServesUnderLease) {
             return Err(WireError::NoLease);
         }
-        let term = self.node.replication().serving(partition);
-        if term == 0 || self.node.replication().has_inherited(partition) {
+        let term = self.replication.serving(partition);
+        if term == 0 || self.replication.has_inherited(partition) {
             return Err(WireError::NotServing);
         }
         if self.command.is_write()
             && let Some(least) = self.view.namespace(namespace).min_in_sync
-            && self.node.replication().in_sync(partition) < least
+            && self.replication.in_sync(partition) < least
         {
             return Err(WireError::TooFewReplicas);
         }
         if is_strong {
             if begun.first.is_none() && !is_broken(Rule::ServesUnderLease) {
                 // The lease may have been renewed since the batch began, or may have expired since the request arrived.
-                self.node.check_lease(self.now);
-                begun.shown_since = Some(self.node.engine().invalidations().shown_since().ok_or(WireError::NoLease)?);
+                self.lease.check(self.engine, self.now);
+                begun.shown_since = Some(self.engine.invalidations().shown_since().ok_or(WireError::NoLease)?);
             }
             let is_confirmed = kind & CONFIRM != 0;
             let key = GuardedKey { partition, term, hash: place.hash, is_confirmed };
@@ -166,7 +188,7 @@ impl GuardedRequest<'_> {
         range: Range<usize>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
-        let replication = self.node.replication();
+        let replication = self.replication;
         let has_recorded = replication.recorded(range.clone(), commit_waits);
         match &result {
             Err(WireError::NotServing) if has_recorded => {
@@ -184,7 +206,7 @@ impl GuardedRequest<'_> {
         // treated a hidden entry as missing has replaced it, which is equivalent to an eviction.
         if !has_recorded
             && begun.shown_since.is_some()
-            && begun.shown_since != self.node.engine().invalidations().shown_since()
+            && begun.shown_since != self.engine.invalidations().shown_since()
         {
             return Err(WireError::NotServing);
         }

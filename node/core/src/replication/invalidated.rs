@@ -11,8 +11,7 @@
 use super::apply::Applier;
 use super::commit_wait::CommitWait;
 use super::effect::Effect;
-use super::{BACKUP, PRIMARY, PartitionState, Replication};
-use crate::node::Node;
+use super::{BACKUP, PRIMARY, PartitionState, Replication, Replicator};
 use crate::view::View;
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -57,47 +56,12 @@ fn partition_of(view: &View, target: &InvalidationTarget) -> Option<PartitionId>
     Some(view.partition_of(Slot::new(hash.slot())?))
 }
 
-impl Node {
-    /// Returns the log entries whose commit proves that the replicas have this node's deletions of the keys in
-    /// `targets`.
-    pub(crate) fn await_deletions(
-        &self,
-        view: &View,
-        targets: &[InvalidationTarget],
-    ) -> Result<Vec<CommitWait>, WireError> {
-        let numbers: BTreeSet<PartitionId> = targets.iter().filter_map(|target| partition_of(view, target)).collect();
-        let is_primary = |number: &PartitionId| {
-            self.replication.of(*number).is_some_and(|partition| partition.role.load(Acquire) == PRIMARY)
-        };
-        let wait = |partition: PartitionId| {
-            let term = Some(self.replication.serving(partition)).filter(|term| *term != 0)?;
-            let seq = self.replication.confirm(partition, term)?;
-            Some(CommitWait { partition, term, seq, start: 0, end: 0, is_read: false })
-        };
-        if is_broken(Rule::DeletionsAreReplicated) {
-            return Ok(Vec::new());
-        }
-        numbers.into_iter().filter(is_primary).map(|number| wait(number).ok_or(WireError::NotServing)).collect()
-    }
-
-    /// Notes a record that is about to be stored, if it is for a key that this node may hold as a replica.
-    pub(crate) fn note_key_record(&self, view: &View, target: &InvalidationTarget, logical_time: u64) {
-        let number = partition_of(view, target).filter(|number| view.is_replicated(*number));
-        let Some(partition) = number.and_then(|number| self.replication.of(number)) else { return };
-        partition.stale_until.fetch_max(u64::try_from(self.now().as_micros()).unwrap_or(u64::MAX), Relaxed);
-        let mut state = partition.state.lock();
-        let seq = state.review_deletions(self.config.member()).unwrap_or(UNKNOWN_SEQ);
-        match state.deletions.last_mut().filter(|last| last.seq == seq) {
-            Some(last) => last.logical_time = last.logical_time.min(logical_time),
-            None => state.deletions.push(AwaitedDeletion { seq, logical_time }),
-        }
-    }
-
+impl Replicator<'_> {
     /// Returns the invalidation time for a file of the partition that is about to be started. The file will contain no
     /// entry that a record up to that time invalidates.
     pub fn file_invalidation_time(&self, number: PartitionId) -> u64 {
-        self.check_lease(self.now());
-        let settled = self.engine().invalidations().settled_clock();
+        self.lease.check(self.engine, self.now());
+        let settled = self.engine.invalidations().settled_clock();
         let partition = self.replication.of(number).filter(|partition| partition.role.load(Acquire) == BACKUP);
         let Some(mut state) = partition.map(|partition| partition.state.lock()) else { return settled };
         state.review_deletions(self.config.member());
@@ -107,12 +71,48 @@ impl Node {
     /// Returns `true` if a file with the invalidation time `saved_at` must be replaced, because records that apply to
     /// it are about to be discarded.
     pub fn is_file_expiring(&self, number: PartitionId, saved_at: u64) -> bool {
-        let oldest = self.engine().invalidations().oldest_safe_file();
+        let oldest = self.engine.invalidations().oldest_safe_file();
         saved_at < oldest && oldest <= self.file_invalidation_time(number)
     }
 }
 
 impl Replication {
+    /// Returns the log entries whose commit proves that the replicas have this node's deletions of the keys in
+    /// `targets`.
+    pub(crate) fn await_deletions(
+        &self,
+        view: &View,
+        targets: &[InvalidationTarget],
+    ) -> Result<Vec<CommitWait>, WireError> {
+        let numbers: BTreeSet<PartitionId> = targets.iter().filter_map(|target| partition_of(view, target)).collect();
+        let is_primary =
+            |number: &PartitionId| self.of(*number).is_some_and(|partition| partition.role.load(Acquire) == PRIMARY);
+        let wait = |partition: PartitionId| {
+            let term = Some(self.serving(partition)).filter(|term| *term != 0)?;
+            let seq = self.confirm(partition, term)?;
+            Some(CommitWait { partition, term, seq, start: 0, end: 0, is_read: false })
+        };
+        if is_broken(Rule::DeletionsAreReplicated) {
+            return Ok(Vec::new());
+        }
+        numbers.into_iter().filter(is_primary).map(|number| wait(number).ok_or(WireError::NotServing)).collect()
+    }
+
+    /// Notes a record that is about to be stored, if it is for a key that this node may hold as a replica.
+    pub(crate) fn note_key_record(&self, me: Member, view: &View, target: &InvalidationTarget, logical_time: u64) {
+        let number = partition_of(view, target).filter(|number| view.is_replicated(*number));
+        let Some(partition) = number.and_then(|number| self.of(number)) else { return };
+        partition
+            .stale_until
+            .fetch_max(u64::try_from((self.clock.monotonic)().as_micros()).unwrap_or(u64::MAX), Relaxed);
+        let mut state = partition.state.lock();
+        let seq = state.review_deletions(me).unwrap_or(UNKNOWN_SEQ);
+        match state.deletions.last_mut().filter(|last| last.seq == seq) {
+            Some(last) => last.logical_time = last.logical_time.min(logical_time),
+            None => state.deletions.push(AwaitedDeletion { seq, logical_time }),
+        }
+    }
+
     /// Makes every replica on this node sync again, because it may have dropped entries that are valid on its primary.
     pub(crate) fn resync_replicas(&self) {
         for partition in self.partitions.get().into_iter().flat_map(|all| &all.list) {

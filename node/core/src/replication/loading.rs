@@ -2,63 +2,21 @@
 //!
 //! The node is standalone and never evicts, and its clock is frozen at a time before any expiry. Keys are therefore
 //! returned with their expiry times, and the caller decides which of them have expired. Chunks have the format written
-//! by [`Node::save_on`]. The caller reads the files.
+//! by [`Replicator::save_on`]. The caller reads the files.
 
+use super::Replicator;
 use super::apply::Applier;
 use super::effect;
-use crate::node::{Config, Node};
-use crate::time::Clock;
-use dcache_cluster::metadata::Metadata;
 use dcache_engine::Tags;
-use dcache_protocol::{Eviction, Incarnation, NamespaceSpec, NodeId, NodeRecord, PartitionId, namespace};
-use std::sync::Arc;
-use std::time::Duration;
+use dcache_protocol::PartitionId;
 
-/// The frozen clock of a snapshot-reading node.
-const CLOCK: Clock = Clock { monotonic: || Duration::from_secs(1), unix_ms: || 1000 };
-
-impl Node {
-    /// Creates a node for reading a snapshot that has `partitions` partitions and the given namespaces.
-    pub fn for_files(partitions: u16, namespaces: &[NamespaceSpec], memory_bytes: u64) -> Arc<Node> {
-        let config = Config {
-            id: NodeId(1),
-            incarnation: Incarnation(1),
-            workers: 1,
-            memory_bytes,
-            clock: CLOCK,
-            clients_max: 1,
-            seed: 1,
-            fill_secret: |bytes| bytes.fill(0),
-            process_id: 0,
-        };
-        let mut metadata = Metadata::standalone(NodeRecord::new(config.id, config.incarnation, "files"));
-        metadata.table = metadata.table.iter().take(1).cycle().take(usize::from(partitions)).cloned().collect();
-        metadata.partitions = partitions;
-        for NamespaceSpec { name, matches, placement, .. } in namespaces {
-            let spec = NamespaceSpec {
-                name: name.clone(),
-                matches: matches.clone(),
-                placement: *placement,
-                eviction: Eviction::None,
-                ..NamespaceSpec::default_namespace()
-            };
-            metadata.namespaces.insert(name.clone(), spec);
-        }
-        if let Some(default) = metadata.namespaces.get_mut(namespace::DEFAULT) {
-            default.eviction = Eviction::None;
-        }
-        let metadata = Arc::new(metadata);
-        let node = Arc::new(Node::new(config, Arc::clone(&metadata)));
-        node.publish(metadata, None);
-        node
-    }
-
+impl Replicator<'_> {
     /// Loads a chunk. If `only` is set, keys in other namespaces are skipped. Returns `false` if the data did not fit
     /// in memory.
     pub fn load(&self, number: PartitionId, chunk: &[u8], only: Option<&str>) -> bool {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
-        let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
+        let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
         let is_wanted = |(database, _, key): (u16, u16, &[u8])| {
             only.is_none_or(|only| view.namespace(view.namespace_of(database, key)).name == only)
         };
@@ -84,7 +42,7 @@ impl Node {
         let view = self.view();
         let database = view.database(database);
         let slot = view.slot_in(database, key).number();
-        let tags = self.engine().lock(slot).tags(database, key, self.unix_ms());
+        let tags = self.engine.lock(slot).tags(database, key, self.unix_ms());
         Tags::of_entry(&tags).hashes().map(|hash| hash.0).collect()
     }
 }

@@ -20,7 +20,7 @@ pub trait PersistenceHook: Send + Sync {
     /// its keys become invalid.
     fn discard(&self, partition: Option<PartitionId>, database: Option<u16>);
 
-    /// Persists new invalidations. `record` is later passed to [`crate::Node::load_persisted_invalidations`].
+    /// Persists new invalidations. `record` is later passed to [`crate::Invalidator::load_persisted_invalidations`].
     fn record_invalidation(&self, record: &[u8]);
 }
 

@@ -14,8 +14,7 @@
 //! writes the files and decides how often to save.
 
 use super::apply::CHUNK_BYTES;
-use super::{NOTHING, Partition, Replication, SAVED, SAVED_WHILE_RUNNING, effect, walk};
-use crate::node::Node;
+use super::{NOTHING, Partition, Replication, Replicator, SAVED, SAVED_WHILE_RUNNING, effect, walk};
 use bytes::Bytes;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::replication::{Position, Replica};
@@ -59,7 +58,7 @@ pub struct Savable {
     pub bytes: u64,
 }
 
-/// A save of one partition in progress. The caller must finish it with [`Node::end_saving`].
+/// A save of one partition in progress. The caller must finish it with [`Replicator::end_saving`].
 #[derive(Debug)]
 pub struct Saving {
     id: u64,
@@ -167,12 +166,12 @@ impl Replication {
     }
 }
 
-impl Node {
+impl Replicator<'_> {
     /// Returns the partitions for which this node has complete data, as either primary or replica.
     pub fn savable(&self) -> Vec<Savable> {
         let view = self.view();
         let mut held = vec![(0, 0); usize::from(view.metadata.partitions)];
-        for (slot, items, bytes) in self.engine().slot_stats() {
+        for (slot, items, bytes) in self.engine.slot_stats() {
             let number = usize::from(slot / (SLOTS / view.metadata.partitions));
             held[number] = (held[number].0 + items, held[number].1 + bytes);
         }
@@ -218,7 +217,7 @@ impl Node {
     pub fn take_changed(&self, number: PartitionId) -> bool {
         let mut has_changed = false;
         for slot in self.replication.of(number).into_iter().flat_map(Partition::slots) {
-            has_changed |= self.engine().take_changed(slot);
+            has_changed |= self.engine.take_changed(slot);
         }
         has_changed
     }
@@ -226,7 +225,7 @@ impl Node {
     /// Returns whether this node has any entries of the partition.
     pub fn has_entries(&self, number: PartitionId) -> bool {
         let mut slots = self.replication.of(number).into_iter().flat_map(Partition::slots);
-        slots.any(|slot| self.engine().count_in_slot_of_all(slot) > 0)
+        slots.any(|slot| self.engine.count_in_slot_of_all(slot) > 0)
     }
 
     /// Starts saving all namespaces of a partition while this node is running.
@@ -240,7 +239,7 @@ impl Node {
         let partition = self.replication.of(number)?;
         let id = NEXT_SAVE.fetch_add(1, Relaxed);
         if !is_final {
-            partition.open_tap(self.engine(), id);
+            partition.open_tap(self.engine, id);
         }
         let cursor = Some(Engine::cursor_of(partition.slots.first.number()));
         let generation = view.metadata.table[number.index()].generation;
@@ -293,7 +292,7 @@ impl Node {
             return SavingStep::All(position);
         };
         let end_slot = partition.slots.last.number() + 1;
-        saving.cursor = walk::walk(self.engine(), cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
+        saving.cursor = walk::walk(self.engine, cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
             // Skip invalidated entries, which would be treated as valid when the file is loaded.
             if !is_dead {
                 effect::push_to_chunk(tagged, out);
@@ -305,7 +304,7 @@ impl Node {
     /// Ends a save and stops buffering changes for it.
     pub fn end_saving(&self, saving: &Saving) {
         if let Some(partition) = self.replication.of(saving.number).filter(|_| !saving.is_final) {
-            partition.close_tap(self.engine(), Some(saving.id));
+            partition.close_tap(self.engine, Some(saving.id));
         }
     }
 }

@@ -8,8 +8,7 @@
 //! The state machine retransmits unacknowledged messages, so ignoring a chunk is equivalent to a network loss. Slots
 //! that this node no longer holds at all are dropped in `upkeep.rs`.
 
-use super::{Partition, comparing};
-use crate::node::Node;
+use super::{Partition, Replicator, comparing};
 use dcache_cluster::replication::{Body, Replica};
 use dcache_protocol::control::LossCause;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -49,7 +48,7 @@ impl Partition {
     }
 }
 
-impl Node {
+impl Replicator<'_> {
     /// Starts dropping the partition's unreplicated keys, which do not match the current primary's. The sweep advances
     /// on each tick, and is completed before this node serves again or receives unreplicated keys. `is_loss` means
     /// that they have not been moved to that primary.
@@ -64,7 +63,7 @@ impl Node {
             partition.begin_dropping(true, false);
             return;
         }
-        partition.slots().for_each(|slot| _ = self.engine().clear_slot(slot));
+        partition.slots().for_each(|slot| _ = self.engine.clear_slot(slot));
         let mut stale = partition.stale.lock();
         *stale = None;
         partition.has_stale.store(false, Release);
@@ -73,7 +72,7 @@ impl Node {
     fn has_many(&self, partition: &Partition) -> bool {
         let mut items = 0;
         partition.slots().any(|slot| {
-            items += self.engine().count_in_slot_of_all(slot);
+            items += self.engine.count_in_slot_of_all(slot);
             items > FEW
         })
     }
@@ -81,7 +80,7 @@ impl Node {
     /// Returns `true` if a message must be ignored because a full sync cannot start yet: the old entries have not all
     /// been dropped, or the invalidation records have not arrived.
     pub(super) fn is_too_early(&self, partition: &Partition, body: &Body) -> bool {
-        if self.awaits_first_invalidations() && partition.awaits_all() {
+        if self.lease.awaits_first_invalidations(self.engine) && partition.awaits_all() {
             return true;
         }
         let is_first = matches!(body, Body::Chunk { index: 0, state, .. } if comparing::split(state).is_none());
@@ -134,13 +133,13 @@ impl Node {
         let mut stale = partition.stale.lock();
         let Some(StaleSweep { slot, from, is_all, is_loss }) = *stale else { return };
         let goes = |namespace| is_all || !self.replication.is_replicated(namespace);
-        let before = if is_loss { self.engine().count_in_slot_of_all(slot) } else { 0 };
-        let next = match self.engine().clear_slot_step_where(slot, from, &goes) {
+        let before = if is_loss { self.engine.count_in_slot_of_all(slot) } else { 0 };
+        let next = match self.engine.clear_slot_step_where(slot, from, &goes) {
             Some(next) => Some((slot, next)),
             None => (slot < partition.slots.last.number()).then(|| (slot + 1, 0)),
         };
         if before > 0 {
-            self.lost_keys().add(LossCause::Abandoned, before.saturating_sub(self.engine().count_in_slot_of_all(slot)));
+            self.lost_keys.add(LossCause::Abandoned, before.saturating_sub(self.engine.count_in_slot_of_all(slot)));
         }
         *stale = next.map(|(slot, from)| StaleSweep { slot, from, is_all, is_loss });
         partition.has_stale.store(stale.is_some(), Release);
@@ -150,6 +149,7 @@ impl Node {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::Node;
     use crate::replication::effect::{self, Effect};
     use crate::replication::wire;
     use crate::tests::fixture::{id, member, metadata, node, pass};
@@ -174,7 +174,7 @@ mod tests {
         let message = Message { from: member(0), generation: 1, term: 1, body };
         let mut bytes = Vec::new();
         wire::encode(PartitionId(0), &message, None, &mut bytes);
-        assert!(node.receive_replication_frames(member(0), &[&bytes]));
+        assert!(node.replicator().receive_replication_frames(member(0), &[&bytes]));
         node.replication().flush();
         let mut sent = Vec::new();
         node.replication().queues.of(id(0)).drain_into(&mut sent);
@@ -218,14 +218,14 @@ mod tests {
             let before = held(&node);
             pass(Duration::ZERO);
             // The clock is frozen, so one tick does all the work. The engine determines the size of each step.
-            node.tick_replicas(0, 1, &|| false);
+            node.replicator().tick_replicas(0, 1, &|| false, &|| false);
             assert!(held(&node) < before);
             steps += 1;
             assert!(steps <= 5_000 / 256 + 2);
         }
         assert!(deliver(&node, chunk()).is_some_and(|sent| matches!(sent.body, Body::Ack { seq: 7, .. })));
         assert_eq!(held(&node), 1);
-        node.tick_replicas(0, 1, &|| false);
+        node.replicator().tick_replicas(0, 1, &|| false, &|| false);
         assert_eq!(held(&node), 1, "synced entries are kept");
     }
 
@@ -250,7 +250,7 @@ mod tests {
         deliver(&node, chunk(attempt.wrapping_sub(1), 0, None));
         deliver(&node, chunk(attempt, 0, None));
         pass(Duration::ZERO);
-        node.tick_replicas(0, 1, &|| false);
+        node.replicator().tick_replicas(0, 1, &|| false, &|| false);
         assert_eq!(held(&node), FEW + 1, "synced entries are kept");
         assert!(deliver(&node, chunk(attempt, 1, Some(7))).is_some_and(|sent| matches!(sent.body, Body::Ack { .. })));
         assert_eq!(held(&node), FEW + 1);
@@ -288,7 +288,7 @@ mod tests {
             .set(0, b"key", ValueRef::String(b"old"), None, NamespaceId::DEFAULT, 0)
             .expect("the entry fits in memory");
         drop(guard);
-        node.drop_everything(partition, true);
+        node.replicator().drop_everything(partition, true);
         assert_eq!(held(&node), 0);
         assert!(!partition.has_stale.load(Acquire));
     }

@@ -1,8 +1,8 @@
 //! Replication statistics: each replica's lag in entries and in time, and a digest of a partition's data.
 
+use super::Replicator;
 use super::apply::CHUNK_BYTES;
 use super::walk::walk;
-use crate::node::Node;
 use dcache_cluster::replication::{Replica, SyncState};
 use dcache_engine::Engine;
 use dcache_protocol::control::{LinkLag, ReplicaLag, ReplicationStats};
@@ -52,7 +52,7 @@ pub(super) fn add_checkpoint(checkpoints: &mut VecDeque<(Duration, u64)>, now: D
     }
 }
 
-impl Node {
+impl Replicator<'_> {
     /// Returns the progress of the partitions that are moving from this node to other nodes.
     pub fn move_progress(&self) -> Vec<MoveProgress> {
         let partitions = self.replication.partitions.get().into_iter().flat_map(|all| &all.list).enumerate();
@@ -68,7 +68,7 @@ impl Node {
 
     /// Returns the replica lag of the partitions that this node serves, and this node's promotion and sync counters.
     pub fn replication_stats(&self) -> ReplicationStats {
-        let replication = &self.replication;
+        let replication = self.replication;
         let (view, now) = (self.view(), self.now());
         let mut links: BTreeMap<NodeId, LinkLag> = BTreeMap::new();
         let mut stats = ReplicationStats {
@@ -141,7 +141,7 @@ impl Node {
         while let Some(cursor) = next {
             let view = self.view();
             let wanted = |database, key: &[u8]| self.replication.is_replicated(view.namespace_of(database, key));
-            next = walk(self.engine(), cursor, end, CHUNK_BYTES, &wanted, &mut |_, (tags, effect)| {
+            next = walk(self.engine, cursor, end, CHUNK_BYTES, &wanted, &mut |_, (tags, effect)| {
                 let mut hasher = DefaultHasher::new();
                 effect.hash(&mut hasher);
                 // Hash only the tags, because each node refreshes invalidation times independently.

@@ -11,9 +11,8 @@ use super::persistence_hook;
 use super::wire::{self, NodeMessage};
 use super::{
     ANY_REPLICA, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED,
-    REPLICATED, SAVED, SAVED_WHILE_RUNNING, STRONG, ZONE_REPLICA, is_settled, wake_committed,
+    REPLICATED, Replicator, SAVED, SAVED_WHILE_RUNNING, STRONG, ZONE_REPLICA, is_settled, wake_committed,
 };
-use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, Member, Registry};
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -32,7 +31,7 @@ use std::time::Duration;
 const TICK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Replication operations that need access to the engine.
-impl Node {
+impl Replicator<'_> {
     /// Applies the replication configuration in `view`. Called before the view is published to the workers.
     pub(crate) fn configure_replication(&self, view: &View) {
         let metadata = &view.metadata;
@@ -79,7 +78,7 @@ impl Node {
             return;
         }
         if let Some(alone) = self.replication.standalone.get().filter(|_| self.replication.partitions.get().is_none()) {
-            self.replication.close_taps(self.engine(), alone.list.iter());
+            self.replication.close_taps(self.engine, alone.list.iter());
         }
         self.replication.throttle.set_rate(metadata.operation().map_or(0, |operation| operation.pace.rate_bytes));
         let partitions = self.replication.partitions.get_or_init(|| {
@@ -144,7 +143,7 @@ impl Node {
                 };
                 // The lease is checked per request, not by each partition's state machine.
                 replica.renew(Duration::MAX);
-                replica.set_failure_timeout(self.failure_timeout());
+                replica.set_failure_timeout(self.lease.failure_timeout());
                 let role = if replica.is_primary() { PRIMARY } else { BACKUP };
                 state.replica = Some(replica);
                 drop(state);
@@ -231,7 +230,7 @@ impl Node {
                 _ if partition.is_tapped.load(Relaxed) => SlotRole::Journaled,
                 _ => SlotRole::Own,
             };
-            partition.slots().for_each(|slot| self.engine().set_role(slot, of_slots));
+            partition.slots().for_each(|slot| self.engine.set_role(slot, of_slots));
         }
     }
 
@@ -304,7 +303,7 @@ impl Node {
             wake_committed(waiters, replica.commit());
         }
         comparing.inventory.take_if(|_| replica.configuration().in_sync.contains(&self.config.member()));
-        comparing.tend(&self.replication, number, replica, outputs);
+        comparing.tend(self.replication, number, replica, outputs);
         let mut changes = Vec::new();
         self.replication.hand_out(number, outputs, |output| changes.push(output));
         for change in &changes {
@@ -361,7 +360,7 @@ impl Node {
                 stored = stored.max(Stored::LostEvictable);
             }
             if partition.refused_keys.load(Relaxed) > 0 {
-                self.lost_keys().add(LossCause::NoMemory, partition.refused_keys.swap(0, Relaxed));
+                self.lost_keys.add(LossCause::NoMemory, partition.refused_keys.swap(0, Relaxed));
             }
             // A save may have started since the flush entry arrived.
             self.replication.discard(Some(number), &flushes);
@@ -394,7 +393,7 @@ impl Node {
             }
             if replica.serves(Duration::ZERO) {
                 partition.serving.store(replica.configuration().term, Release);
-                self.lost_keys().add(LossCause::NoMemory, partition.missing_keys.swap(0, Relaxed));
+                self.lost_keys.add(LossCause::NoMemory, partition.missing_keys.swap(0, Relaxed));
             }
         }
         Some(result)
@@ -403,7 +402,7 @@ impl Node {
     pub(super) fn receive_replication_frame(&self, from: Member, frame: &[u8]) -> bool {
         wire::logical_time_of(frame)
             .into_iter()
-            .for_each(|logical_time| self.engine().invalidations().raise(logical_time));
+            .for_each(|logical_time| self.engine.invalidations().raise(logical_time));
         let Some((number, message)) = wire::decode(from, frame) else {
             match wire::decode_of_all(frame) {
                 Some(NodeMessage::FreshnessQuery { requested_at }) => self.report_freshness(from, requested_at),
@@ -451,7 +450,7 @@ impl Node {
 
         if is_declined {
             // The message is sent again, and may then turn out to fit.
-            self.replication.dead_space.refresh(self, &self.view());
+            self.replication.dead_space.refresh(self.engine, self.config.clock, &self.view());
         }
         if stepped.is_none() {
             self.replication.discard(Some(number), &discarded);
@@ -478,7 +477,15 @@ impl Node {
     }
 
     /// Ticks the state machines of this worker's partitions. Returns `true` if any work is pending.
-    pub(crate) fn tick_replicas(&self, worker: usize, workers: usize, is_over: &dyn Fn() -> bool) -> bool {
+    ///
+    /// `compact_step` frees a little dead space, and returns `true` if there may be more.
+    pub(crate) fn tick_replicas(
+        &self,
+        worker: usize,
+        workers: usize,
+        compact_step: &dyn Fn() -> bool,
+        is_over: &dyn Fn() -> bool,
+    ) -> bool {
         let Some(partitions) = self.replication.partitions.get() else { return false };
         let (mut is_busy, now) = (false, self.now());
         for (number, partition) in
@@ -497,7 +504,7 @@ impl Node {
         self.read_unreplicated_chunks();
         if worker == 0 {
             is_busy |= self.query_freshness();
-            is_busy |= self.maintain_backpressure(is_over);
+            is_busy |= self.maintain_backpressure(compact_step, is_over);
         }
         is_busy
     }
@@ -506,7 +513,7 @@ impl Node {
     /// the replica is promoted once the whole log is committed.
     pub fn hand_over(&self, number: PartitionId) {
         let Some(partition) = self.replication.of(number) else { return };
-        self.mark_active();
+        self.idleness.mark_active(self.lease, self.time);
         let (me, view) = (self.config.member(), self.view());
         // Avoid nodes that are stopping, draining or in maintenance, because they would only have to switch over again.
         let reluctance = |member: &Member| {
@@ -541,7 +548,7 @@ impl Node {
             };
             partition.serving.store(0, Release);
             let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
-            let mut applier = Applier { engine: self.engine(), view, now_ms, partition, me, stagings };
+            let mut applier = Applier { engine: self.engine, view, now_ms, partition, me, stagings };
             applier.apply((Tags::NONE, Effect::Clear { database }));
             let state = partition.state.lock();
             if let Some(replica) = state.replica.as_ref().filter(|replica| replica.serves(Duration::ZERO)) {

@@ -6,11 +6,10 @@
 use super::apply::{Applier, Stored};
 use super::commit_wait::CommitWait;
 use super::effect::{self, Effect};
-use super::{PRIMARY, Partition, Replication};
+use super::{PRIMARY, Partition, Replication, Replicator};
 use crate::clients::memory::{Charge, ClientMemory};
 use crate::commit::message::take_bytes;
 use crate::commit::{Anchor, LaneId, RoundId};
-use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
 use dcache_engine::{EntryChange, ValueRef, saves_undo, set_saves_undo};
@@ -60,8 +59,7 @@ pub(crate) struct UndoLog {
 
 impl UndoLog {
     /// Runs commands and saves undo data for their changes in `log`.
-    pub fn record<T>(node: &Node, log: &mut Option<Box<UndoLog>>, run: impl FnOnce() -> T) -> T {
-        let memory = node.clients().memory();
+    pub fn record<T>(memory: &Arc<ClientMemory>, log: &mut Option<Box<UndoLog>>, run: impl FnOnce() -> T) -> T {
         let mut active = log.take().unwrap_or_default();
         active.bytes_max = active.limit(memory);
 
@@ -156,7 +154,7 @@ impl UndoLog {
     /// accepts no changes now, and must then be called again.
     pub fn end(
         &mut self,
-        node: &Node,
+        replicator: Replicator<'_>,
         view: &View,
         ending: Ending,
         is_held: impl Fn(PartitionId) -> bool,
@@ -165,14 +163,14 @@ impl UndoLog {
         // The logged changes are the later ones, so they are undone first.
         while let (Some((id, _)), Some(first)) = (self.logged_as, self.logged.first_entry()) {
             if is_held(*first.key()) {
-                commit_waits.extend(node.end_logged_round(view, *first.key(), id, ending)?);
+                commit_waits.extend(replicator.end_logged_round(view, *first.key(), id, ending)?);
             }
             first.remove();
         }
         if ending == Ending::Abort {
             let mut chunk = &self.effects[..];
             let effects: Vec<&[u8]> = std::iter::from_fn(|| take_bytes(&mut chunk)).collect();
-            effects.iter().rev().try_for_each(|effect| node.undo(view, effect, &is_held))?;
+            effects.iter().rev().try_for_each(|effect| replicator.undo(view, effect, &is_held))?;
         }
         Ok(())
     }
@@ -194,7 +192,7 @@ impl Replication {
     }
 }
 
-impl Node {
+impl Replicator<'_> {
     /// Runs changes to one partition so that a failover keeps all of them or none. The caller holds their intents.
     pub(crate) fn all_or_nothing(
         &self,
@@ -209,7 +207,7 @@ impl Node {
         let mut log =
             Some(Box::new(UndoLog { logged_as: Some((id, None)), is_best_effort: true, ..UndoLog::default() }));
         let start = out.checkpoint();
-        let mut result = UndoLog::record(self, &mut log, || run(out));
+        let mut result = UndoLog::record(self.clients.memory(), &mut log, || run(out));
         for (&number, begun) in log.iter().flat_map(|log| &log.logged) {
             let is_same_term = begun.is_none_or(|begun| begun.term == self.replication.serving(number));
             match is_same_term.then(|| self.replication.log_end(number, id, true)) {
@@ -261,7 +259,7 @@ impl Node {
         if !self.replication.accepts_changes(number) {
             return Err(WireError::NotServing);
         }
-        let (engine, now_ms) = (self.engine(), self.unix_ms());
+        let (engine, now_ms) = (self.engine, self.unix_ms());
         // A write without a reservation can reuse the entry's place, so it often succeeds even on a full node.
         let overwrite = |value, expires_at_ms| {
             let mut guard = engine.lock(slot);
@@ -276,7 +274,7 @@ impl Node {
         };
         let mut applier = Applier { engine, view, now_ms, partition, me: view.me, stagings: partition.stagings.lock() };
         if !is_done && applier.apply_within(dcache_engine::Overdraft::Large, (tags, effect)) != Stored::All {
-            self.lost_keys().add(LossCause::NoMemory, 1);
+            self.lost_keys.add(LossCause::NoMemory, 1);
         }
         Ok(())
     }

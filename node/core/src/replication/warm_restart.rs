@@ -15,8 +15,7 @@
 use super::apply::Applier;
 use super::comparing::Inventory;
 use super::invalidated::Loaded;
-use super::{BACKUP, NOTHING, Partition, Partitions, effect};
-use crate::node::Node;
+use super::{BACKUP, NOTHING, Partition, Partitions, Replicator, effect};
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::replication::{Position, Replica};
 use dcache_protocol::PartitionId;
@@ -71,7 +70,7 @@ impl Partition {
     }
 }
 
-impl Node {
+impl Replicator<'_> {
     /// Registers the partition files on disk and their generations. Must be called before the cluster's metadata is
     /// applied.
     pub fn await_files(&self, files: impl Iterator<Item = (PartitionId, u64)>) {
@@ -101,10 +100,11 @@ impl Node {
         let partitions = self.replication.partitions.get().into_iter().flat_map(|all| &all.list);
         let bytes = partitions
             .filter_map(|partition| partition.state.lock().comparing.inventory.as_ref().map(Inventory::bytes));
-        self.has_lease(self.now()) && bytes.sum::<u64>() <= self.config.memory_bytes / INVENTORY_SHARE
+        self.lease.is_held(self.now()) && bytes.sum::<u64>() <= self.config.memory_bytes / INVENTORY_SHARE
     }
 
-    /// Loads a chunk that was written by [`Node::save_on`]. Returns `false` if the rest of the file should be skipped.
+    /// Loads a chunk that was written by [`Replicator::save_on`]. Returns `false` if the rest of the file should be
+    /// skipped.
     pub fn load_persisted_chunk(&self, number: PartitionId, logical_time: u64, chunk: &[u8]) -> bool {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
         let _order = partition.order.lock();
@@ -114,7 +114,7 @@ impl Node {
         // The replica role makes the engine report evictions.
         self.set_role(partition, BACKUP);
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
-        let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
+        let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
         effect::decode_chunk(chunk).all(|tagged| {
             let loaded = applier.apply_saved(tagged, logical_time, false);
             if loaded == Loaded::Unverified
@@ -133,7 +133,7 @@ impl Node {
     pub fn end_returning(&self, number: PartitionId, logical_time: Option<u64>, as_of: Option<Position>) {
         let Some(partition) = self.replication.of(number) else { return };
         let inventory = logical_time
-            .and_then(|logical_time| Inventory::take(self.engine(), partition, self.config.member(), logical_time));
+            .and_then(|logical_time| Inventory::take(self.engine, partition, self.config.member(), logical_time));
         let configured = self.replication.configured.lock();
         let Some(metadata) = configured.as_ref() else { return };
         let config = &metadata.table[number.index()];
@@ -148,7 +148,7 @@ impl Node {
             } else {
                 let mut replica = Replica::returned(self.config.member(), config, awaited.generation, as_of);
                 replica.renew(Duration::MAX);
-                replica.set_failure_timeout(self.failure_timeout());
+                replica.set_failure_timeout(self.lease.failure_timeout());
                 partition.serving.store(0, Release);
                 let mut state = partition.state.lock();
                 (state.replica, state.comparing.inventory) = (Some(replica), inventory);

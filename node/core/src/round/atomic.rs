@@ -118,7 +118,7 @@ impl AtomicRequest {
             if !self.is_transaction {
                 let command = command::resolve(args)?;
                 let can_fill_up = |key| view.namespace(view.namespace_of(database, key)).can_fill_up();
-                survey.is_repeatable = route::may_repeat(cx.node, view, command, args, database);
+                survey.is_repeatable = route::may_repeat(cx.node.replication(), view, command, args, database);
                 survey.may_not_fit = command.may_allocate()
                     && (request.bytes.len() > LARGE_BYTES || keys_of(command, args).any(can_fill_up));
                 return survey.add(cx, database, command, args, &request.bytes);

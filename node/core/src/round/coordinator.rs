@@ -259,7 +259,7 @@ impl Round {
         let probe_timeout = self.probe_timeout + self.allowance + sent.saturating_sub(self.since) / 4;
         let silence = cx.node.rounds.pings.silence(cx, node, self.id(cx.node)).min(waited);
 
-        cx.node.has_timed_out(Some(node), silence, probe_timeout)
+        cx.node.busy_nodes().has_timed_out(Some(node), silence, probe_timeout)
     }
 
     /// Asks the deciders to commit the calls before `cut`, or aborts if the round has had a setback.
@@ -392,7 +392,11 @@ impl Round {
 
     /// Returns whether the client has waited long enough for the outcome.
     pub fn is_overdue(&self, cx: &Context<'_>) -> bool {
-        cx.node.has_timed_out(None, cx.since(self.since), cx.node.failure_timeout().gateway_retry() + self.allowance)
+        cx.node.busy_nodes().has_timed_out(
+            None,
+            cx.since(self.since),
+            cx.node.failure_timeout().gateway_retry() + self.allowance,
+        )
     }
 
     /// Returns the error for a round whose outcome or replies are unknown.

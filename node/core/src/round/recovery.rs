@@ -101,7 +101,9 @@ impl Task for Watch {
                     _ => ballot.promise(),
                 }
             }
-            Some(None) if cx.node.has_timed_out(Some(self.id.lane.node), cx.since(last_sign), probe_timeout) => {
+            Some(None)
+                if cx.node.busy_nodes().has_timed_out(Some(self.id.lane.node), cx.since(last_sign), probe_timeout) =>
+            {
                 ballot.promise()
             }
             None if cx.since(last_sign) >= PROBE_AFTER.max(probe_timeout / 2) => {
@@ -143,7 +145,7 @@ impl Task for Inherited {
             Some(_) => Ending::Commit,
         };
         // If this fails, the round stays in the log, and the next node to serve the partition starts again.
-        let _ = cx.node.end_logged_round(cx.view, self.partition, self.id, ending);
+        let _ = cx.node.replicator().end_logged_round(cx.view, self.partition, self.id, ending);
         cx.node.rounds.recovery.lock().inherited.remove(&(self.partition, self.id));
         true
     }

@@ -89,7 +89,7 @@ impl Retries {
 
     fn check(&mut self, cx: &Context<'_>, setback: Setback) -> Result<(), WireError> {
         let waited = cx.since(*self.since.get_or_insert(cx.now));
-        let has_time = !cx.node.has_timed_out(None, waited, cx.node.failure_timeout().gateway_retry());
+        let has_time = !cx.node.busy_nodes().has_timed_out(None, waited, cx.node.failure_timeout().gateway_retry());
 
         let explain = |node, error| crate::gateway::explain(cx.view, Some(node), error, false, false);
         Err(match setback {

@@ -4,8 +4,9 @@
 
 use super::compose::{decoded, encoded};
 use crate::command::{Command, InternalFlags, sort, written_keys};
+use crate::config::Config;
 use crate::gateway::serve;
-use crate::node::{Config, Node, ScratchNode};
+use crate::node::{Node, ScratchNode};
 use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::error::WireError;

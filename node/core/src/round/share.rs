@@ -11,7 +11,6 @@ use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
-use crate::replication::guard::GuardedRequest;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::undo::{Ending, UndoLog};
 use crate::transaction::number_of;
@@ -246,9 +245,9 @@ impl Share {
         let mut run = || ReplyBuffer::with_parts(out, &mut self.commit_waits, |out| invocation.run(state, out));
         let result = match timing == Timing::Tentative && command.is_write() {
             true if node.keyspace.events.has_subscribers() => {
-                hold_back(&mut self.events, || UndoLog::record(node, &mut self.undo, run))
+                hold_back(&mut self.events, || UndoLog::record(node.clients().memory(), &mut self.undo, run))
             }
-            true => UndoLog::record(node, &mut self.undo, run),
+            true => UndoLog::record(node.clients().memory(), &mut self.undo, run),
             false => run(),
         };
         self.ready.append(&mut state.ready);
@@ -277,7 +276,7 @@ impl Share {
                 _ => Ending::CommitAlone,
             };
             let mut waits = Vec::new();
-            let ended = undo.end(node, cx.view, ending, holds, &mut waits);
+            let ended = undo.end(node.replicator(), cx.view, ending, holds, &mut waits);
             if matches!(undo.logged_as, Some((_, Some(_)))) {
                 self.commit_waits.append(&mut waits);
             }
@@ -342,7 +341,7 @@ impl Share {
         for (event, number) in self.events.drain(..).zip(1..) {
             node.keyspace.events.note(event);
             if number == count || node.keyspace.events.are_many() {
-                node.publish_key_events();
+                node.notifier().publish_key_events();
             }
         }
     }
@@ -358,6 +357,6 @@ impl Task for Share {
 /// Checks the lease, the term and the replicas for a call, without running it.
 fn check(cx: &Context<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), WireError> {
     let (Context { node, view, now, .. }, ParsedCall { command, database, place, .. }) = (*cx, *call);
-    node.check_replica_memory(view, command, calls.args(call), database)?;
-    GuardedRequest { node, view, now, command, args: calls.args(call), database, place }.begin().map(drop)
+    node.replication().check_replica_memory(node.engine(), view, command, calls.args(call), database)?;
+    node.replicator().guard(view, now, command, calls.args(call), database, place).begin().map(drop)
 }

@@ -144,6 +144,7 @@ impl Confirmation {
             return Some(self.held.bytes.is_empty());
         }
         cx.node
+            .busy_nodes()
             .has_timed_out(None, cx.since(self.since), cx.node.failure_timeout().write_confirmation())
             .then_some(false)
     }

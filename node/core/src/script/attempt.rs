@@ -202,7 +202,7 @@ impl Ending {
                 Cut::ABORT => job.leave_line(),
                 _ => messages
                     .drain(..)
-                    .for_each(|(kind, channel, message)| _ = cx.node.publish_as(kind, &channel, &message)),
+                    .for_each(|(kind, channel, message)| _ = cx.node.notifier().publish_as(kind, &channel, &message)),
             }
             round.poll_end(cx)
         });

@@ -95,7 +95,7 @@ impl<'a> Execution<'a> {
     /// Publishes a message once the job has committed, and returns the number of local subscribers.
     pub fn publish(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> Result<usize, WireError> {
         if self.attempt.history.is_exclusive || !self.attempt.can_undo(self.job) && self.attempt.messages.is_empty() {
-            return Ok(self.host.node.publish_as(kind, channel, message));
+            return Ok(self.host.node.notifier().publish_as(kind, channel, message));
         }
 
         let memory = self.host.node.clients().memory();
@@ -104,7 +104,7 @@ impl<'a> Execution<'a> {
             return self.fail(Setback::CannotUndo);
         }
         self.attempt.messages.push((kind, channel.to_vec(), message.to_vec()));
-        Ok(self.host.node.count_receivers(kind, channel))
+        Ok(self.host.node.notifier().count_receivers(kind, channel))
     }
 
     /// Takes the watched keys of a transaction, and checks that they have not changed.

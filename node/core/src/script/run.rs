@@ -12,6 +12,7 @@ use crate::access::Access;
 use crate::clients::memory::BufferCharge;
 use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::handlers::ClientState;
+use crate::handlers::config::needs_consensus;
 use crate::intent::{Grant, OnConflict};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
@@ -246,7 +247,7 @@ impl Machine {
                 Machine::note_duration(node, job, command, args, started);
                 came
             }
-            Ok(command) if command.needs_consensus(args, node.view().metadata.level) => {
+            Ok(command) if needs_consensus(command, args, node.view().metadata.level) => {
                 self.run_change(node, request, command, args)
             }
             Ok(command) => {
@@ -372,8 +373,10 @@ impl Machine {
             }
             let first_key = args.get(3).filter(|_| keys > 0);
             let namespace = || view.namespace_of(database, first_key.unwrap_or_default());
-            let has_full_replica =
-                |key| node.has_full_replicas() && node.check_replicas_of(&view, database, key).is_err();
+            let has_full_replica = |key| {
+                node.replication().has_full_replicas()
+                    && node.replication().check_replicas_of(node.engine(), &view, database, key).is_err()
+            };
             if !rules.is_for_full_nodes && (node.is_full(namespace()) || first_key.is_some_and(has_full_replica)) {
                 return fails(
                     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",

@@ -2,10 +2,10 @@
 
 use super::request::Request;
 use crate::clients::Client;
+use crate::command::shown_args;
 use crate::command::{self, Command, InternalFlags};
 use crate::handlers::ClientState;
 use crate::monitoring::slow::Measurement;
-use crate::node::slow::shown_args;
 use crate::{script, transaction};
 use dcache_keyspace::events::WatchReason;
 use dcache_protocol::resp::parse::Args;
@@ -19,7 +19,7 @@ impl Request<'_> {
         let Some(command) = self.ahead.command else { return false };
         self.node.keyspace.events.has(WatchReason::PAUSED)
             && !command.internal_flags.has(InternalFlags::ENDS_PAUSE)
-            && self.node.is_paused(|| match &state.transaction {
+            && self.node.pause.is_paused(|| match &state.transaction {
                 Some(transaction) if command.internal_flags.has(InternalFlags::EXEC) => {
                     let writes = |request: &Vec<u8>| {
                         transaction::with_request(request, |command, args| self.changes_something(command, args))
@@ -49,7 +49,7 @@ impl Request<'_> {
         match *until {
             None => {
                 *until = Some(now + sleep);
-                self.node.pause_all(now + sleep);
+                self.node.pause.pause_all(now + sleep);
                 true
             }
             Some(end) if now < end => true,
@@ -72,7 +72,7 @@ impl Request<'_> {
             && !self.is_refused(state)
         {
             let is_last = self.ahead.command.is_some_and(|command| command.name == "reset");
-            self.node.show_request(client, state.context.database, self.args, is_last);
+            self.node.notifier().show_request(client, state.context.database, self.args, is_last);
         }
     }
 

@@ -164,7 +164,7 @@ impl Request<'_> {
             _ => command.is_read(),
         };
         if may_read && state.tracking.as_ref().is_some_and(|mode| mode.remembers()) {
-            self.node.remember(client.id, command, self.args);
+            self.node.notifier().remember(client.id, command, self.args);
         }
     }
 

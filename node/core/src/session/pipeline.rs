@@ -252,7 +252,7 @@ impl Session {
         let mut alike: Option<(&Command, u64)> = None;
         for (result, (ahead, args, _)) in sent.results.iter_mut().zip(self.batch.remaining(input)) {
             let (Some(command), Some(place)) = (ahead.command, ahead.place) else { continue };
-            let is_repeatable = || route::may_repeat(node, view, command, args, place.database);
+            let is_repeatable = || route::may_repeat(node.replication(), view, command, args, place.database);
             if *result == Forwarded::NotRun || matches!(result, Forwarded::Unknown(_)) && is_repeatable() {
                 *result = Forwarded::NotRun;
                 continue;

@@ -134,7 +134,7 @@ impl Session {
                 };
                 let result = run(&mut context.keys());
                 if node.keyspace.events.has_subscribers() {
-                    node.after_command(command, args, true);
+                    node.notifier().after_command(command, args, true);
                 }
                 stats.record_partition(view.partition_of(place.slot).index());
                 node.blocking.queue_wakeups(command, args, &mut state.ready);

@@ -105,11 +105,15 @@ impl Request<'_> {
         let bound =
             |key: &[u8]| self.view.namespace(self.view.namespace_of(state.context.database, key)).max_staleness();
         let max_lag = command::keys_of(command, self.args).map(bound).min().unwrap_or_default();
-        let is_fresh = || self.node.is_fresh(partition, max_lag, self.started);
+        let is_fresh = || self.node.replicator().is_fresh(partition, max_lag, self.started);
         let written_until = state.order.as_ref().map_or(Some(Duration::ZERO), |order| order.written_until());
         let has_writes = |until| {
             command::keys_of(command, self.args).all(|key| {
-                self.node.has_forwarded_writes(partition, self.view.slot_in(state.context.database, key), until)
+                self.node.replication().has_forwarded_writes(
+                    partition,
+                    self.view.slot_in(state.context.database, key),
+                    until,
+                )
             })
         };
         // Check freshness first, because that keeps the polling active.

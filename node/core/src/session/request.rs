@@ -11,6 +11,7 @@ use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::gateway::replica_wait;
 use crate::gateway::{self, Fanout, Origin};
 use crate::handlers::ClientState;
+use crate::handlers::config::needs_consensus;
 use crate::handlers::run::{CallSite, Invocation, RunMode, note_written};
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
@@ -152,7 +153,7 @@ impl Request<'_> {
         let start = out.checkpoint();
         let result = match route {
             _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats | Gateway::Clients)
-                && !command.needs_consensus(self.args, self.view.metadata.level) =>
+                && !needs_consensus(command, self.args, self.view.metadata.level) =>
             {
                 self.run_and_broadcast(command, state, out)
             }

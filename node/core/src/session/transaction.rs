@@ -167,7 +167,7 @@ impl Request<'_> {
         state.end_transaction();
         ran?;
         if self.node.keyspace.events.has_subscribers() {
-            self.node.publish_key_events();
+            self.node.notifier().publish_key_events();
         }
         if shares.iter().any(|share| *share != RequestPlace::Together) {
             let kept = PartialReply::default();

@@ -5,10 +5,10 @@ mod rounds;
 use crate::Settled;
 use crate::blocking::{Blocked, Waited};
 use crate::clients::listener_kind::ListenerKind;
+use crate::config::Config;
 use crate::gateway::Served;
 use crate::gateway::{Fanout, FanoutOutcome};
 use crate::intent::{Claim, Holder, Intent, OnConflict};
-use crate::node::Config;
 use crate::node::Node;
 use crate::session::{Session, Step};
 use crate::sub_request::ForwardError;
@@ -165,7 +165,7 @@ pub fn lease(node: &Node) {
 /// Like [`lease`], but for the given time.
 pub fn lease_for(node: &Node, duration: Duration) {
     node.renew_lease(node.monotonic() + duration);
-    node.finish_catch_up();
+    node.invalidator().finish_catch_up();
 }
 
 /// An in-process cluster whose nodes communicate by function call.

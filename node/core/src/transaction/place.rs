@@ -12,6 +12,7 @@
 use super::{Transaction, selected_by, with_request};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Gateway, Gather, InternalFlags};
+use crate::handlers::config::needs_consensus;
 use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::NodeId;
@@ -126,7 +127,7 @@ pub(crate) fn shares_of(
                 }
             }
             Gateway::Proposed | Gateway::WaitForReplicas => RequestPlace::Apart,
-            _ if command.needs_consensus(args, view.metadata.level) => RequestPlace::Apart,
+            _ if needs_consensus(command, args, view.metadata.level) => RequestPlace::Apart,
             Gateway::Local
                 if command.internal_flags.has(InternalFlags::SELECT)
                     && !is_with_client

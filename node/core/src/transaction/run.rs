@@ -79,7 +79,7 @@ impl LocalTransaction<'_> {
             .then(footprint)
             .is_some_and(|all| all.writes && all.spread.strong.is_some());
         match is_strong {
-            true => self.node.all_or_nothing(out, |out| self.run_requests(false, out, run_one)),
+            true => self.node.replicator().all_or_nothing(out, |out| self.run_requests(false, out, run_one)),
             false => self.run_requests(false, out, run_one),
         }
     }
@@ -179,7 +179,8 @@ impl LocalTransaction<'_> {
     /// Returns `true` if any request would be rejected for lack of memory. As in Redis, this rejects the whole
     /// transaction.
     fn is_out_of_memory(&self) -> bool {
-        let is_any_full = self.node.has_full_replicas() || self.view.namespaces().any(|(id, _)| self.node.is_full(id));
+        let is_any_full =
+            self.node.replication().has_full_replicas() || self.view.namespaces().any(|(id, _)| self.node.is_full(id));
         let has_capacity = |command: &'static Command, args: Args<'_>, database| {
             !self.node.is_out_of_memory_for(self.view, command, args, database)
                 || !route::is_all_mine(self.view, command, args, database)

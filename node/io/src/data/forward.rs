@@ -521,7 +521,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
 
 /// Fails the link's overdue requests, and returns whether its stream appears to be dead. A busy node gets more time.
 fn is_overdue(link: &Link, to: NodeId, worker: &Worker) -> bool {
-    let allowance = worker.shared.core.busy_allowance(Some(to));
+    let allowance = worker.shared.core.busy_nodes().allowance(Some(to));
     Instant::now().checked_sub(allowance).is_some_and(|now| !link.expire(now))
 }
 

@@ -161,7 +161,7 @@ async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
         }
 
         shared.still_admits(peer)?;
-        input.all(|frames| match shared.core.receive_replication_frames(from, frames) {
+        input.all(|frames| match shared.core.replicator().receive_replication_frames(from, frames) {
             true => Ok(()),
             false => Err(io::Error::from(io::ErrorKind::InvalidData)),
         })?;

@@ -32,7 +32,7 @@ impl Store {
         }
 
         let registry = metadata.registry();
-        let held = self.core.savable();
+        let held = self.core.replicator().savable();
         pending.retain(|DamagedFile { partition, generation, keys }| {
             let Some(config) = metadata.table.get(partition.index()) else { return false };
             if !metadata.is_formed() {

@@ -17,7 +17,7 @@ use std::time::Instant;
 impl Store {
     /// Loads the partitions that this node must recover from disk, in parallel.
     pub(super) fn read_due(&self, metadata: &Metadata) {
-        let mut due: Vec<(PartitionId, DiskRecovery)> = self.core.pending_disk_recoveries();
+        let mut due: Vec<(PartitionId, DiskRecovery)> = self.core.replicator().pending_disk_recoveries();
         if !due.is_empty() {
             let unreadable = self.unreadable_partitions();
             due.retain(|(partition, _)| !unreadable.contains(partition));
@@ -62,13 +62,14 @@ impl Store {
 
     /// Loads one partition. If keys are left out, ensures that the next save does not destroy their only copy.
     fn recover(&self, metadata: &Metadata, partition: PartitionId, is_complete: bool) -> Omissions {
-        self.core.begin_disk_recovery(partition);
+        self.core.replicator().begin_disk_recovery(partition);
 
         let mut omissions = Omissions::None;
         let read = self.dir.read(partition, |head, frame| {
             self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
             if omissions != Omissions::NoMemory {
-                let of_frame = self.core.load_recovered_chunk(partition, is_complete, head.logical_time, frame);
+                let of_frame =
+                    self.core.replicator().load_recovered_chunk(partition, is_complete, head.logical_time, frame);
                 omissions = omissions.max(of_frame);
             }
         });
@@ -79,7 +80,7 @@ impl Store {
 
             // A standalone node has no replica to fall back on, so it keeps whatever it could read of a corrupt file.
             let is_served = !metadata.is_formed() && !self.dir.unreadable().contains_key(&partition);
-            self.core.end_disk_recovery(partition, is_served);
+            self.core.replicator().end_disk_recovery(partition, is_served);
             return Omissions::None;
         }
 
@@ -91,7 +92,7 @@ impl Store {
 
         let is_served = omissions != Omissions::NoMemory;
         self.counts.partitions_read.fetch_add(u64::from(is_served), Relaxed);
-        self.core.end_disk_recovery(partition, is_served);
+        self.core.replicator().end_disk_recovery(partition, is_served);
         omissions
     }
 
@@ -101,7 +102,7 @@ impl Store {
     /// A replica whose file omits some keys cannot resume from the primary's log, and is compared with the primary
     /// instead.
     pub(super) fn return_due(&self, metadata: &Metadata) {
-        let due: Vec<PartitionId> = self.core.to_return();
+        let due: Vec<PartitionId> = self.core.replicator().to_return();
         if due.is_empty() {
             return;
         }
@@ -118,11 +119,14 @@ impl Store {
         let next = AtomicUsize::new(0);
         let returned = AtomicUsize::new(0);
         self.in_parallel(due.len(), || {
-            while let Some(partition) = due.get(next.fetch_add(1, Relaxed)).filter(|_| self.core.may_return_more()) {
+            while let Some(partition) =
+                due.get(next.fetch_add(1, Relaxed)).filter(|_| self.core.replicator().may_return_more())
+            {
                 let known = files.get(partition).filter(|_| {
                     let mut is_of_use = true;
                     let read = self.dir.read(*partition, |head, frame| {
-                        is_of_use = is_of_use && self.core.load_persisted_chunk(*partition, head.logical_time, frame);
+                        is_of_use = is_of_use
+                            && self.core.replicator().load_persisted_chunk(*partition, head.logical_time, frame);
                         self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
                     });
                     self.counts.errors.fetch_add(u64::from(read.is_err()), Relaxed);
@@ -132,9 +136,9 @@ impl Store {
                 let as_of = known.filter(has_all).map(|known| known.position).filter(|position| position.seq > 0);
                 if as_of.is_some() {
                     // The partition now equals its file, so loading it does not count as a change.
-                    self.core.take_changed(*partition);
+                    self.core.replicator().take_changed(*partition);
                 }
-                self.core.end_returning(*partition, known.map(|known| known.head.logical_time), as_of);
+                self.core.replicator().end_returning(*partition, known.map(|known| known.head.logical_time), as_of);
                 returned.fetch_add(usize::from(known.is_some()), Relaxed);
             }
         });

@@ -27,7 +27,10 @@ impl Store {
         let keeps_a_holder = moving.from.iter().any(|node| moving.to.contains(node));
         let is_periodic = self.rules(metadata).is_some_and(|rules| rules.every_ms.is_some());
 
-        is_periodic && !keeps_a_holder && !self.dir.has_durable_file(partition) && self.core.has_entries(partition)
+        is_periodic
+            && !keeps_a_holder
+            && !self.dir.has_durable_file(partition)
+            && self.core.replicator().has_entries(partition)
     }
 
     /// Deletes all partition files and stops writing. Called when the node has been removed from its cluster.

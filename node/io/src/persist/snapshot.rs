@@ -169,7 +169,7 @@ impl Store {
         }
 
         let savable: BTreeMap<PartitionId, Savable> =
-            self.core.savable().into_iter().map(|of| (of.partition, of)).cold_collect();
+            self.core.replicator().savable().into_iter().map(|of| (of.partition, of)).cold_collect();
         // Skip partitions that are not savable yet, because this node is only about to start serving them.
         for part in due.iter().filter_map(|number| savable.get(number)) {
             let file = match target.found(memory, part.partition) {
@@ -200,7 +200,7 @@ impl Store {
             copy_key(keys_file, &own)?;
         }
 
-        let Some(mut saving) = self.core.begin_saving_all(number) else { return Ok(None) };
+        let Some(mut saving) = self.core.replicator().begin_saving_all(number) else { return Ok(None) };
         let mut head = self.head_of(target.metadata, number, 0, false);
         head.salt = key.as_ref().map(|_| SecretKey::salt());
         let fresh = own.join(format!("{:05}.tmp", number.0));
@@ -214,7 +214,7 @@ impl Store {
                 )?;
                 position.map(|position| Ok((position, process::unix_ms(), writer.finish(position)?))).transpose()
             });
-        self.core.end_saving(&saving);
+        self.core.replicator().end_saving(&saving);
 
         if !matches!(written, Ok(Some(_))) {
             // The temporary file may already have been removed with the directory.

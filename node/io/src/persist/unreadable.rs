@@ -101,7 +101,7 @@ impl Store {
         for partition in self.dir.unreadable().into_keys() {
             if let Some(known) = self.dir.retry(partition) {
                 tracing::info!("the file of partition {} is readable again", partition.0);
-                self.core.advance_invalidation_clock(known.head.logical_time);
+                self.core.invalidator().advance_invalidation_clock(known.head.logical_time);
             }
         }
     }
@@ -113,7 +113,7 @@ impl Store {
             return false;
         }
 
-        let held: Vec<Savable> = self.core.savable().into_iter().filter(|held| held.items > 0).collect();
+        let held: Vec<Savable> = self.core.replicator().savable().into_iter().filter(|held| held.items > 0).collect();
         let is_shared =
             |held: &Savable| metadata.table.get(held.partition.index()).is_some_and(|c| c.in_sync.len() > 1);
         // The other holders could be restarting too, so a node with keys takes that risk only if it is waited for.

@@ -59,7 +59,7 @@ impl Store {
     /// Adds the partitions that have changed since the previous call to `written.changed`.
     fn collect_changes(&self, written: &mut WrittenFiles, all: &[Savable]) {
         for &Savable { partition, .. } in all {
-            if self.core.take_changed(partition) || !self.dir.flushed(partition).is_empty() {
+            if self.core.replicator().take_changed(partition) || !self.dir.flushed(partition).is_empty() {
                 written.changed.insert(partition);
             }
         }
@@ -67,9 +67,9 @@ impl Store {
 
     /// Returns whether a file must be replaced because of its invalidation time, although its partition is unchanged.
     fn needs_new_date(&self, written: &WrittenFiles, head: &FileHead) -> bool {
-        self.core.is_file_expiring(head.partition, head.logical_time)
+        self.core.replicator().is_file_expiring(head.partition, head.logical_time)
             || (written.backdated.contains(&head.partition)
-                && head.logical_time < self.core.file_invalidation_time(head.partition))
+                && head.logical_time < self.core.replicator().file_invalidation_time(head.partition))
     }
 
     /// Builds the header for a new partition file. `rules` is the checksum of the persistence rules that select its
@@ -84,7 +84,7 @@ impl Store {
             written_by: me.incarnation,
             written_unix_ms: self.unix_ms(),
             is_final,
-            logical_time: self.core.file_invalidation_time(partition),
+            logical_time: self.core.replicator().file_invalidation_time(partition),
             level: metadata.level.max(dcache_protocol::LEVEL_OLDEST),
             rules,
             keys: 0,
@@ -101,7 +101,7 @@ impl Store {
 
         let record = |partition: PartitionId| {
             let generation = metadata.table.get(partition.index())?.generation;
-            let mut record = EmptyRecord::new(partition, generation, self.core.last_position(partition)?);
+            let mut record = EmptyRecord::new(partition, generation, self.core.replicator().last_position(partition)?);
             record.is_partly_flushed = is_partial;
             Some(record)
         };
@@ -147,7 +147,8 @@ impl Store {
 
         self.write_due(metadata);
         let files = self.dir.files();
-        let is_saved = self.core.savable().iter().all(|held| held.items == 0 || files.contains_key(&held.partition));
+        let is_saved =
+            self.core.replicator().savable().iter().all(|held| held.items == 0 || files.contains_key(&held.partition));
         let is_periodic = self.rules(metadata).is_some_and(|rules| rules.every_ms.is_some());
         if is_saved || !is_periodic {
             Ok(result)
@@ -194,7 +195,7 @@ impl Store {
 
     /// Writes every partition that is due. A failure does not hold up the others; the first error is returned.
     fn write_pass(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
-        let mut due = self.core.savable();
+        let mut due = self.core.replicator().savable();
         self.record_empty(metadata, rules, &due, written);
         self.collect_changes(written, &due);
 
@@ -227,7 +228,7 @@ impl Store {
             || *position != held.position
             || self.needs_new_date(written, head);
 
-        (is_old && is_outdated) || self.core.is_file_expiring(held.partition, head.logical_time)
+        (is_old && is_outdated) || self.core.replicator().is_file_expiring(held.partition, head.logical_time)
     }
 
     fn write_while_serving(
@@ -238,7 +239,7 @@ impl Store {
         written: &mut WrittenFiles,
     ) -> io::Result<()> {
         let partition = held.partition;
-        let dated = self.core.file_invalidation_time(partition);
+        let dated = self.core.replicator().file_invalidation_time(partition);
 
         // A write is abandoned if the partition is flushed or moved, or changes faster than the disk can write.
         if !self.write(metadata, held, rules, None)? {
@@ -281,9 +282,9 @@ impl Store {
         let head = FileHead { keys: items, ..self.head_of(metadata, partition, rules.sum, is_final) };
         // The draft precedes the save, so that it learns of every flush that affects a buffered change.
         let written = self.dir.create(head).and_then(|draft| {
-            let Some(mut saving) = self.core.begin_saving(partition, is_final) else { return Ok(false) };
+            let Some(mut saving) = self.core.replicator().begin_saving(partition, is_final) else { return Ok(false) };
             let written = self.fill(draft, &mut saving, last_until);
-            self.core.end_saving(&saving);
+            self.core.replicator().end_saving(&saving);
             written
         });
 
@@ -314,7 +315,7 @@ impl Store {
         let mut frame = Vec::new();
         loop {
             frame.clear();
-            let saved = self.core.save_on(saving, &mut frame);
+            let saved = self.core.replicator().save_on(saving, &mut frame);
             writer.add(&frame)?;
             self.counts.bytes_written.fetch_add(frame.len() as u64, Relaxed);
             match saved {
@@ -336,7 +337,10 @@ impl Store {
 
         for (partition, config) in (0..).map(PartitionId).zip(metadata.table.iter()) {
             let is_last_holder = config.in_sync == [me];
-            if is_last_holder && self.core.last_position(partition).is_none() && self.core.has_entries(partition) {
+            if is_last_holder
+                && self.core.replicator().last_position(partition).is_none()
+                && self.core.replicator().has_entries(partition)
+            {
                 let message = format!("partition {} is incomplete in memory and keeps its previous file", partition.0);
                 return Err(io::Error::other(message));
             }
@@ -365,7 +369,7 @@ impl Store {
         let Some(rules) = self.rules(metadata).filter(|_| !timeout.is_zero()) else { return self.dir.sweep() };
 
         let begun = Instant::now();
-        let mut all = self.core.savable();
+        let mut all = self.core.replicator().savable();
         let next = AtomicUsize::new(0);
         if !metadata.is_formed() {
             // A partition that is listed as unserved must keep its file, even if its recovery has just committed.
@@ -392,7 +396,7 @@ impl Store {
                 all.get(next.fetch_add(1, Relaxed))
             {
                 let known = files.get(partition);
-                let position = self.core.last_position(*partition);
+                let position = self.core.replicator().last_position(*partition);
                 let config = &metadata.table[partition.index()];
                 let generation = config.generation;
                 let is_same = |known: &FileSummary| {

@@ -131,7 +131,7 @@ impl Monitor {
             }
             drop(deduction);
 
-            core.update_client_limits();
+            core.replicator().update_client_limits();
             is_settled &= core.clients().memory().limit() == core.clients().memory().limit_max();
             buffers.evict_stalled();
             heap.maintain(core, taken.saturating_sub(engine), unexplained);
@@ -140,7 +140,7 @@ impl Monitor {
 
     /// Takes a sample on a worker. Returns the number of received bytes after which the next one is due.
     pub fn check_burst(&self, core: &Node, buffers: &Buffers) -> usize {
-        core.update_client_limits();
+        core.replicator().update_client_limits();
         buffers.evict_stalled();
 
         let (engine, limit) = core.memory();
@@ -154,7 +154,7 @@ impl Monitor {
             if core.trim_step() && spare_bytes(resident, limit) < 2 * HEADROOM_BYTES {
                 // Eviction has fallen behind. Catch up before receiving more, and release the freed pages.
                 let _ = (1..URGENT_TRIM_STEPS).all(|_| core.trim_step());
-                core.set_outside_bytes(self.0.lock().bytes);
+                core.engine().set_outside_bytes(self.0.lock().bytes);
             }
         }
         (limit / RECEIVED_PART).max(RECEIVED_BYTES_MIN) as usize
@@ -201,7 +201,7 @@ impl Monitor {
             deduction.update(core, buffers, (taken, code));
         }
         // This releases the pages of the evicted entries.
-        core.set_outside_bytes(deduction.bytes);
+        core.engine().set_outside_bytes(deduction.bytes);
 
         fits
     }
@@ -238,7 +238,7 @@ impl Deduction {
         // Set the value even if it is unchanged, because the call also returns the pages that entries have freed to the
         // system.
         if std::mem::replace(&mut self.bytes, bytes) > 0 || bytes > 0 {
-            core.set_outside_bytes(bytes);
+            core.engine().set_outside_bytes(bytes);
         }
 
         // Much of the mapped code has run only once, for example during startup.

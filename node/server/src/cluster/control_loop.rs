@@ -95,10 +95,10 @@ fn sample_stats(cluster: &Cluster) -> ReplicationStats {
     let core = &cluster.shared.core;
     let [system, user] = process::cpu_time();
 
-    core.set_process_memory(process::resident_bytes(), cluster.shared.buffers.held());
-    core.set_cpu_time(system, user);
+    core.process().set_process_memory(process::resident_bytes(), cluster.shared.buffers.held());
+    core.process().set_cpu_time(system, user);
     core.sample();
-    core.replication_stats()
+    core.replicator().replication_stats()
 }
 
 async fn perform(cluster: &Arc<Cluster>, output: ControlOutput) {

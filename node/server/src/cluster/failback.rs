@@ -85,7 +85,7 @@ impl Cluster {
             |partition: &Configuration| partition.primary == Some(me) && prefers_primary(partition, to);
         let candidates = metadata.table.iter().enumerate().filter(|(_, partition)| needs_failback(partition));
         for (number, _) in candidates.take(MAX_CONCURRENT) {
-            self.shared.core.hand_over(PartitionId(number as u16));
+            self.shared.core.replicator().hand_over(PartitionId(number as u16));
         }
         self.shared.replication_links.flush(&self.shared.core);
     }

@@ -48,7 +48,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
     loop {
         if process::monotonic() >= probed_at + PROBE_INTERVAL {
             probed_at = process::monotonic();
-            let voters = cluster.shared.core.voters_to_probe();
+            let voters = cluster.shared.core.invalidator().voters_to_probe();
             if !voters.is_empty() {
                 tasks::spawn(probe(cluster.clone(), voters));
             }
@@ -117,7 +117,7 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
 pub async fn follow_leadership(cluster: Arc<Cluster>, mut leadership: watch::Receiver<dcache_node_raft::Leadership>) {
     loop {
         let known = leadership.borrow_and_update().clone();
-        cluster.shared.core.set_voters(known.voters.iter().copied());
+        cluster.shared.core.invalidator().set_voters(known.voters.iter().copied());
         let lead = known.is_me.then_some(LeadingTerm { term: known.term, quiet: known.quiet.unwrap_or_default() });
         cluster.beat(Input::Voters(known.voters.clone()));
         cluster.beat(Input::Leadership { leader: known.leader, lead });
@@ -194,7 +194,7 @@ async fn probe(cluster: Arc<Cluster>, voters: Vec<NodeId>) {
     });
 
     let stopped = join_all(attempts).await.into_iter().filter(|is_refused| *is_refused).count();
-    cluster.shared.core.note_stopped_voters(stopped, since);
+    cluster.shared.core.invalidator().note_stopped_voters(stopped, since);
 }
 
 async fn confirm(cluster: Arc<Cluster>, round: u64) {

@@ -104,7 +104,7 @@ impl Cluster {
             return Some("the metadata log has no quorum".into());
         }
 
-        let awaited = self.shared.core.awaited_for_invalidations().join(", ");
+        let awaited = self.shared.core.invalidator().awaited_for_invalidations().join(", ");
         if !awaited.is_empty() {
             return Some(format!(
                 "waiting for the invalidations that may only be on the disks of {awaited}; repair and start those \

@@ -67,7 +67,7 @@ impl Cluster {
             "recovering from quorum loss at an operator's request: this node becomes the only voter"
         );
 
-        self.shared.core.distrust_invalidations();
+        self.shared.core.invalidator().distrust_invalidations();
         log.shutdown().await;
         let dir = self.identity.lock().raft_dir();
         let me = self.shared.id;

@@ -215,7 +215,7 @@ impl Cluster {
             }
 
             for number in going {
-                self.shared.core.hand_over(number);
+                self.shared.core.replicator().hand_over(number);
             }
             self.shared.replication_links.flush(&self.shared.core);
 

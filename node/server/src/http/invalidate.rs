@@ -33,7 +33,7 @@ async fn invalidate(
 pub(super) async fn carry_out(cluster: &Cluster, request: &InvalidateRequest) -> Result<Invalidation, Failure> {
     let shared = &cluster.shared;
     let id = request.id.as_deref().unwrap_or_default().as_bytes();
-    if !id.is_empty() && shared.core.has_done(id) {
+    if !id.is_empty() && shared.core.invalidator().has_done(id) {
         return Ok(Invalidation { was_done: true, ..Invalidation::default() });
     }
 

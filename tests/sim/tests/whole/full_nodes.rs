@@ -43,7 +43,7 @@ pub fn protect(spec: NamespaceSpec, seed: u64) -> NamespaceSpec {
 /// Returns the nodes that would report to the leader that they have no memory for some replicas.
 pub fn out_of_memory(world: &World) -> BTreeSet<NodeId> {
     let processes = world.nodes().filter_map(|node| world.process(node));
-    let full = processes.filter(|process| process.with(|core| core.replication_stats().out_of_memory > 0));
+    let full = processes.filter(|process| process.with(|core| core.replicator().replication_stats().out_of_memory > 0));
     full.map(|process| process.record.id).collect()
 }
 
@@ -122,7 +122,7 @@ async fn inject_fault(world: &Rc<World>) {
         _ => {
             let process = world.process(node).expect("all nodes are running");
             for partition in metadata.partitions_of(id) {
-                process.with(|core| core.hand_over(partition));
+                process.with(|core| core.replicator().hand_over(partition));
             }
         }
     }

@@ -99,7 +99,7 @@ async fn leave(process: &Rc<Process>, world: &Rc<World>) {
         if served.is_empty() {
             break;
         }
-        served.into_iter().for_each(|number| process.with(|core| core.hand_over(number)));
+        served.into_iter().for_each(|number| process.with(|core| core.replicator().hand_over(number)));
         process.flush();
         sleep(MS * 10).await;
     }

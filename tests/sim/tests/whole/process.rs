@@ -419,7 +419,7 @@ async fn follow_log(process: Rc<Process>) {
         if let Some(world) = process.world.upgrade() {
             world.note(&format!("node {} sees {:?} as the leader of term {}", process.index, known.leader, known.term));
         }
-        process.core.set_voters(known.voters.iter().copied());
+        process.core.invalidator().set_voters(known.voters.iter().copied());
         let lead = known.is_me.then(|| LeadingTerm { term: known.term, quiet: known.quiet.unwrap_or_default() });
         process.beat(Input::Voters(known.voters.clone()));
         process.beat(Input::Leadership { leader: known.leader, lead });
@@ -557,7 +557,7 @@ async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize)
             for frame in frames(&bytes) {
                 there.with(|core| {
                     assert!(
-                        core.receive_replication_frames(process.member(), &[frame]),
+                        core.replicator().receive_replication_frames(process.member(), &[frame]),
                         "a node's own frames are valid"
                     )
                 });

@@ -532,7 +532,7 @@ impl World {
             let in_sync = &view.metadata.table[number.index()].in_sync;
             let digests: Vec<Option<u64>> = in_sync
                 .iter()
-                .map(|member| self.process(self.index_of(member.node)?)?.with(|core| core.digest(*number)))
+                .map(|member| self.process(self.index_of(member.node)?)?.with(|core| core.replicator().digest(*number)))
                 .collect();
             digests.iter().any(|digest| digest.is_none() || *digest != digests[0])
         };

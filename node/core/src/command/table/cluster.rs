@@ -1,8 +1,7 @@
 //! Command table rows for `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`.
 
 use super::row::{command, docs, integer, string_arg};
-use crate::command::{Categories, Command, Docs, Flags, Run};
-use crate::handlers::{cluster, docs};
+use crate::command::{Categories, Command, Docs, Flags, Handler, Run};
 
 pub(super) const ROWS: &[Command] = &[
     Command {
@@ -18,7 +17,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(cluster::readonly),
+            Run::Node(Handler::Readonly),
         )
     },
     Command {
@@ -28,12 +27,12 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(cluster::readwrite),
+            Run::Node(Handler::Readwrite),
         )
     },
     Command {
         docs: docs("cluster", "3.0.0", "O(1)", "Marks the next command as following an ASK redirection.", &[]),
-        ..command("asking", 1, Flags::FAST, Categories::CONNECTION, Run::Node(cluster::asking))
+        ..command("asking", 1, Flags::FAST, Categories::CONNECTION, Run::Node(Handler::Asking))
     },
     Command {
         docs: docs(
@@ -43,7 +42,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that inspect the cluster.",
             &[],
         ),
-        ..command("cluster", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
+        ..command("cluster", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         tips: &["nondeterministic_output"],
@@ -62,7 +61,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_slots),
+            Run::Node(Handler::ClusterSlots),
         )
     },
     Command {
@@ -79,7 +78,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_shards),
+            Run::Node(Handler::ClusterShards),
         )
     },
     Command {
@@ -91,21 +90,21 @@ pub(super) const ROWS: &[Command] = &[
             "Lists the cluster's nodes as seen by this node.",
             &[],
         ),
-        ..command("cluster|nodes", 2, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_nodes))
+        ..command("cluster|nodes", 2, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterNodes))
     },
     Command {
         tips: &["nondeterministic_output"],
         docs: docs("cluster", "3.0.0", "O(1)", "Reports the state of the cluster.", &[]),
-        ..command("cluster|info", 2, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_info))
+        ..command("cluster|info", 2, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterInfo))
     },
     Command {
         docs: docs("cluster", "3.0.0", "O(1)", "Returns this node's ID.", &[]),
-        ..command("cluster|myid", 2, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_myid))
+        ..command("cluster|myid", 2, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterMyid))
     },
     Command {
         tips: &["nondeterministic_output"],
         docs: docs("cluster", "7.2.0", "O(1)", "Returns the ID of this node's shard.", &[]),
-        ..command("cluster|myshardid", 2, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_myshardid))
+        ..command("cluster|myshardid", 2, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterMyshardid))
     },
     Command {
         docs: docs(
@@ -115,7 +114,7 @@ pub(super) const ROWS: &[Command] = &[
             "Computes the hash slot of a key.",
             &[string_arg("key")],
         ),
-        ..command("cluster|keyslot", 3, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_keyslot))
+        ..command("cluster|keyslot", 3, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterKeyslot))
     },
     Command {
         docs: docs("cluster", "3.0.0", "O(1)", "Counts this node's keys in a slot.", &[integer("slot")]),
@@ -124,7 +123,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::STALE,
             Categories::NONE,
-            Run::Node(cluster::cluster_countkeysinslot),
+            Run::Node(Handler::ClusterCountkeysinslot),
         )
     },
     Command {
@@ -136,7 +135,7 @@ pub(super) const ROWS: &[Command] = &[
             "Lists this node's keys in a slot.",
             &[integer("slot"), integer("count")],
         ),
-        ..command("cluster|getkeysinslot", 4, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_getkeysinslot))
+        ..command("cluster|getkeysinslot", 4, Flags::STALE, Categories::NONE, Run::Node(Handler::ClusterGetkeysinslot))
     },
     Command {
         tips: &["nondeterministic_output"],
@@ -152,7 +151,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_replicas),
+            Run::Node(Handler::ClusterReplicas),
         )
     },
     Command {
@@ -162,7 +161,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -172,7 +171,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -182,7 +181,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -192,7 +191,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -202,7 +201,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -212,7 +211,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -222,7 +221,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -232,7 +231,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -242,7 +241,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -252,7 +251,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -262,7 +261,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -272,7 +271,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -283,7 +282,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
@@ -293,17 +292,11 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::STALE),
             Categories::NONE,
-            Run::Node(cluster::cluster_operator),
+            Run::Node(Handler::ClusterOperator),
         )
     },
     Command {
         docs: docs("cluster", "5.0.0", "O(1)", "Describes the CLUSTER subcommands.", &[]),
-        ..command(
-            "cluster|help",
-            2,
-            Flags::LOADING.or(Flags::STALE),
-            Categories::NONE,
-            Run::Node(cluster::cluster_help),
-        )
+        ..command("cluster|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::ClusterHelp))
     },
 ];

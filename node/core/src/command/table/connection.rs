@@ -1,8 +1,7 @@
 //! Command table rows for connection management: `HELLO`, `AUTH`, `SELECT`, `CLIENT` and related commands.
 
 use super::row::{block, command, docs, integer, oneof, pure_token, string_arg};
-use crate::command::{Categories, Command, Docs, Flags, Gateway, InternalFlags, Run};
-use crate::handlers::{client, connection, docs};
+use crate::command::{Categories, Command, Docs, Flags, Gateway, Handler, InternalFlags, Run};
 
 pub(super) const ROWS: &[Command] = &[
     Command {
@@ -32,7 +31,7 @@ pub(super) const ROWS: &[Command] = &[
                 .or(Flags::NO_AUTH)
                 .or(Flags::ALLOW_BUSY),
             Categories::CONNECTION,
-            Run::Node(connection::hello),
+            Run::Node(Handler::Hello),
         )
     },
     Command {
@@ -54,7 +53,7 @@ pub(super) const ROWS: &[Command] = &[
                 .or(Flags::NO_AUTH)
                 .or(Flags::ALLOW_BUSY),
             Categories::CONNECTION,
-            Run::Node(connection::auth),
+            Run::Node(Handler::Auth),
         )
     },
     Command {
@@ -66,7 +65,7 @@ pub(super) const ROWS: &[Command] = &[
             "Returns PONG, or the message if one is given.",
             &[string_arg("message").optional()],
         ),
-        ..command("ping", -1, Flags::FAST, Categories::CONNECTION, Run::Node(connection::ping))
+        ..command("ping", -1, Flags::FAST, Categories::CONNECTION, Run::Node(Handler::Ping))
     },
     Command {
         docs: docs("connection", "1.0.0", "O(1)", "Replies with its argument.", &[string_arg("message")]),
@@ -75,7 +74,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(connection::echo),
+            Run::Node(Handler::Echo),
         )
     },
     Command {
@@ -94,7 +93,7 @@ pub(super) const ROWS: &[Command] = &[
                 .or(Flags::NO_AUTH)
                 .or(Flags::ALLOW_BUSY),
             Categories::CONNECTION,
-            Run::Node(connection::quit),
+            Run::Node(Handler::Quit),
         )
     },
     Command {
@@ -110,7 +109,7 @@ pub(super) const ROWS: &[Command] = &[
                 .or(Flags::NO_AUTH)
                 .or(Flags::ALLOW_BUSY),
             Categories::CONNECTION,
-            Run::Node(connection::reset),
+            Run::Node(Handler::Reset),
         )
     },
     Command {
@@ -121,7 +120,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(connection::select),
+            Run::Node(Handler::Select),
         )
     },
     Command {
@@ -132,7 +131,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage client connections.",
             &[],
         ),
-        ..command("client", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
+        ..command("client", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         docs: docs("connection", "5.0.0", "O(1)", "Returns the connection's ID.", &[]),
@@ -141,7 +140,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(connection::client_id),
+            Run::Node(Handler::ClientId),
         )
     },
     Command {
@@ -152,7 +151,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(connection::client_setname),
+            Run::Node(Handler::ClientSetname),
         )
     },
     Command {
@@ -162,7 +161,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(connection::client_getname),
+            Run::Node(Handler::ClientGetname),
         )
     },
     Command {
@@ -179,7 +178,7 @@ pub(super) const ROWS: &[Command] = &[
             4,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(connection::client_setinfo),
+            Run::Node(Handler::ClientSetinfo),
         )
     },
     Command {
@@ -211,7 +210,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_list),
+            Run::Node(Handler::ClientList),
         )
     },
     Command {
@@ -222,7 +221,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_info),
+            Run::Node(Handler::ClientInfo),
         )
     },
     Command {
@@ -271,7 +270,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_kill),
+            Run::Node(Handler::ClientKill),
         )
     },
     Command {
@@ -287,7 +286,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(connection::client_no_evict),
+            Run::Node(Handler::ClientNoEvict),
         )
     },
     Command {
@@ -303,7 +302,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(connection::client_no_touch),
+            Run::Node(Handler::ClientNoTouch),
         )
     },
     Command {
@@ -319,7 +318,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(connection::client_reply),
+            Run::Node(Handler::ClientReply),
         )
     },
     Command {
@@ -338,7 +337,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(connection::client_maint_notifications),
+            Run::Node(Handler::ClientMaintNotifications),
         )
     },
     Command {
@@ -354,7 +353,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(connection::client_capa),
+            Run::Node(Handler::ClientCapa),
         )
     },
     Command {
@@ -373,7 +372,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_pause),
+            Run::Node(Handler::ClientPause),
         )
     },
     Command {
@@ -390,7 +389,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_unpause),
+            Run::Node(Handler::ClientUnpause),
         )
     },
     Command {
@@ -410,7 +409,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_unblock),
+            Run::Node(Handler::ClientUnblock),
         )
     },
     Command {
@@ -435,7 +434,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_tracking),
+            Run::Node(Handler::ClientTracking),
         )
     },
     Command {
@@ -451,7 +450,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_caching),
+            Run::Node(Handler::ClientCaching),
         )
     },
     Command {
@@ -468,7 +467,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
             Categories::CONNECTION,
-            Run::Node(client::client_traceparent),
+            Run::Node(Handler::ClientTraceparent),
         )
     },
     Command {
@@ -484,7 +483,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_getredir),
+            Run::Node(Handler::ClientGetredir),
         )
     },
     Command {
@@ -494,7 +493,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_trackinginfo),
+            Run::Node(Handler::ClientTrackinginfo),
         )
     },
     Command {
@@ -504,7 +503,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(client::client_help),
+            Run::Node(Handler::ClientHelp),
         )
     },
 ];

@@ -2,8 +2,7 @@
 
 use super::row::{command, docs, oneof, pure_token, string_arg};
 use super::scripting::{ARGS, CHANGED, READ, READ_ONLY, RUN, run};
-use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, InternalFlags, Run};
-use crate::handlers::function;
+use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, Handler, InternalFlags, Run};
 
 const CALL: &[Arg] = &[string_arg("function"), ARGS[0], ARGS[1], ARGS[2]];
 const FLAGS: Flags = Flags::NOSCRIPT;
@@ -30,7 +29,13 @@ const fn change(
         gateway: Gateway::Proposed,
         tips: ALL_SHARDS,
         docs: docs("scripting", "7.0.0", complexity, summary, args),
-        ..command(name, arity, FLAGS.or(Flags::WRITE).or(flags), Categories::SCRIPTING, Run::Node(function::change))
+        ..command(
+            name,
+            arity,
+            FLAGS.or(Flags::WRITE).or(flags),
+            Categories::SCRIPTING,
+            Run::Node(Handler::FunctionChange),
+        )
     }
 }
 
@@ -60,7 +65,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage function libraries.",
             &[],
         ),
-        ..command("function", -2, Flags::NONE, Categories::NONE, Run::Node(function::help))
+        ..command("function", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::FunctionHelp))
     },
     change(
         "function|delete",
@@ -75,7 +80,7 @@ pub(super) const ROWS: &[Command] = &[
         2,
         "O(N) where N is the number of functions",
         "Serializes all libraries for FUNCTION RESTORE.",
-        Run::Node(function::dump),
+        Run::Node(Handler::FunctionDump),
     ),
     change(
         "function|flush",
@@ -87,7 +92,7 @@ pub(super) const ROWS: &[Command] = &[
     ),
     Command {
         flags: Flags::LOADING.or(Flags::STALE),
-        ..read_only("function|help", 2, "O(1)", "Describes the FUNCTION subcommands.", Run::Node(function::help))
+        ..read_only("function|help", 2, "O(1)", "Describes the FUNCTION subcommands.", Run::Node(Handler::FunctionHelp))
     },
     Command {
         flags: FLAGS.or(Flags::ALLOW_BUSY),
@@ -98,7 +103,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             "O(1)",
             "Stops long-running functions on all nodes, unless they have written data.",
-            Run::Node(function::kill),
+            Run::Node(Handler::FunctionKill),
         )
     },
     Command {
@@ -113,7 +118,7 @@ pub(super) const ROWS: &[Command] = &[
                 pure_token("withcode", "WITHCODE").optional(),
             ],
         ),
-        ..read_only("function|list", -2, "", "", Run::Node(function::list))
+        ..read_only("function|list", -2, "", "", Run::Node(Handler::FunctionList))
     },
     change(
         "function|load",
@@ -146,7 +151,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             "O(1)",
             "Reports the running function and the number of libraries and functions.",
-            Run::Node(function::stats),
+            Run::Node(Handler::FunctionStats),
         )
     },
 ];

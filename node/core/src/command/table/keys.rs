@@ -1,8 +1,7 @@
 //! Command table rows for commands that apply to keys of any type.
 
 use super::row::{KEY, command, docs, integer, key_arg, keys, oneof, pattern, pure_token, string_arg, unix_time};
-use crate::command::{Categories, Command, Flags, Gateway, Gather, InternalFlags, Merge, Run, key};
-use crate::handlers::{docs, server};
+use crate::command::{Categories, Command, Flags, Gateway, Gather, Handler, InternalFlags, Merge, Run, key};
 
 pub(super) const ROWS: &[Command] = &[
     Command {
@@ -269,7 +268,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that inspect how a value is stored.",
             &[],
         ),
-        ..command("object", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
+        ..command("object", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO"])],
@@ -319,7 +318,7 @@ pub(super) const ROWS: &[Command] = &[
             &[integer("numreplicas"), integer("timeout")],
         ),
         gateway: Gateway::WaitForReplicas,
-        ..command("wait", 3, Flags::BLOCKING, Categories::BLOCKING.or(Categories::CONNECTION), Run::Node(server::wait))
+        ..command("wait", 3, Flags::BLOCKING, Categories::BLOCKING.or(Categories::CONNECTION), Run::Node(Handler::Wait))
     },
     Command {
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
@@ -335,7 +334,7 @@ pub(super) const ROWS: &[Command] = &[
             4,
             Flags::BLOCKING,
             Categories::BLOCKING.or(Categories::CONNECTION),
-            Run::Node(server::waitaof),
+            Run::Node(Handler::Waitaof),
         )
     },
     Command {

@@ -1,8 +1,7 @@
 //! Command table rows for `LEASE`, which grants one client the right to recompute a value.
 
 use super::row::{KEY, command, docs, integer, keys};
-use crate::command::{Categories, Command, Flags, Gateway, Run, lease};
-use crate::handlers::docs as about;
+use crate::command::{Categories, Command, Flags, Gateway, Handler, Run, lease};
 
 pub(super) const ROWS: &[Command] = &[
     Command {
@@ -13,7 +12,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that decide which client recomputes a value.",
             &[],
         ),
-        ..command("lease", -2, Flags::NONE, Categories::NONE, Run::Node(about::container))
+        ..command("lease", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO", "access"])],

@@ -1,8 +1,7 @@
 //! Command table rows for pub/sub.
 
 use super::row::{command, docs, keys, pattern, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Run};
-use crate::handlers::{docs, pubsub};
+use crate::command::{Categories, Command, Flags, Gateway, Handler, InternalFlags, Run};
 
 const SUBSCRIBE: Flags = Flags::PUBSUB.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE);
 const PUBLISH: Flags = Flags::PUBSUB.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST);
@@ -18,7 +17,7 @@ pub(super) const ROWS: &[Command] = &[
             "Subscribes the connection to channels.",
             &[string_arg("channel").multiple()],
         ),
-        ..command("subscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::subscribe))
+        ..command("subscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Subscribe))
     },
     Command {
         docs: docs(
@@ -28,7 +27,7 @@ pub(super) const ROWS: &[Command] = &[
             "Unsubscribes from the given channels, or from all channels.",
             &[string_arg("channel").optional().multiple()],
         ),
-        ..command("unsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::unsubscribe))
+        ..command("unsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Unsubscribe))
     },
     Command {
         gateway: Gateway::Broadcast,
@@ -39,7 +38,7 @@ pub(super) const ROWS: &[Command] = &[
             "Subscribes the connection to all channels that match the given patterns.",
             &[pattern("pattern").multiple()],
         ),
-        ..command("psubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::psubscribe))
+        ..command("psubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Psubscribe))
     },
     Command {
         docs: docs(
@@ -49,7 +48,7 @@ pub(super) const ROWS: &[Command] = &[
             "Unsubscribes from the given patterns, or from all patterns.",
             &[pattern("pattern").optional().multiple()],
         ),
-        ..command("punsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::punsubscribe))
+        ..command("punsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Punsubscribe))
     },
     Command {
         internal_flags: InternalFlags::PASSED_ON.or(InternalFlags::MESSAGES),
@@ -61,7 +60,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sends a message to a channel's subscribers on all nodes.",
             &[string_arg("channel"), string_arg("message")],
         ),
-        ..command("publish", 3, PUBLISH, Categories::PUBSUB, Run::Node(pubsub::publish))
+        ..command("publish", 3, PUBLISH, Categories::PUBSUB, Run::Node(Handler::Publish))
     },
     Command {
         keys: &[keys(1, -1, 1, &["not_key"])],
@@ -73,7 +72,7 @@ pub(super) const ROWS: &[Command] = &[
             "Subscribes the connection to shard channels.",
             &[string_arg("shardchannel").multiple()],
         ),
-        ..command("ssubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::ssubscribe))
+        ..command("ssubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Ssubscribe))
     },
     Command {
         docs: docs(
@@ -83,7 +82,7 @@ pub(super) const ROWS: &[Command] = &[
             "Unsubscribes from the given shard channels, or from all shard channels.",
             &[string_arg("shardchannel").optional().multiple()],
         ),
-        ..command("sunsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::sunsubscribe))
+        ..command("sunsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(Handler::Sunsubscribe))
     },
     Command {
         internal_flags: InternalFlags::PASSED_ON.or(InternalFlags::MESSAGES),
@@ -96,7 +95,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sends a message to the subscribers of a shard channel.",
             &[string_arg("shardchannel"), string_arg("message")],
         ),
-        ..command("spublish", 3, PUBLISH, Categories::PUBSUB, Run::Node(pubsub::spublish))
+        ..command("spublish", 3, PUBLISH, Categories::PUBSUB, Run::Node(Handler::Spublish))
     },
     Command {
         docs: docs(
@@ -106,7 +105,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that inspect subscriptions.",
             &[],
         ),
-        ..command("pubsub", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
+        ..command("pubsub", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
@@ -118,7 +117,7 @@ pub(super) const ROWS: &[Command] = &[
             "Lists the channels that clients are subscribed to.",
             &[pattern("pattern").optional()],
         ),
-        ..command("pubsub|channels", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_channels))
+        ..command("pubsub|channels", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(Handler::PubsubChannels))
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
@@ -130,13 +129,13 @@ pub(super) const ROWS: &[Command] = &[
             "Counts the subscribers of channels.",
             &[string_arg("channel").optional().multiple()],
         ),
-        ..command("pubsub|numsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_numsub))
+        ..command("pubsub|numsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(Handler::PubsubNumsub))
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
         gateway: Gateway::Broadcast,
         docs: docs("pubsub", "2.8.0", "O(1)", "Counts the patterns that clients are subscribed to.", &[]),
-        ..command("pubsub|numpat", 2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_numpat))
+        ..command("pubsub|numpat", 2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(Handler::PubsubNumpat))
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
@@ -153,7 +152,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             PUBLISH_FLAGS,
             Categories::PUBSUB,
-            Run::Node(pubsub::pubsub_shardchannels),
+            Run::Node(Handler::PubsubShardchannels),
         )
     },
     Command {
@@ -166,11 +165,11 @@ pub(super) const ROWS: &[Command] = &[
             "Counts the subscribers of shard channels.",
             &[string_arg("shardchannel").optional().multiple()],
         ),
-        ..command("pubsub|shardnumsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(pubsub::pubsub_shardnumsub))
+        ..command("pubsub|shardnumsub", -2, PUBLISH_FLAGS, Categories::PUBSUB, Run::Node(Handler::PubsubShardnumsub))
     },
     Command {
         internal_flags: InternalFlags::MESSAGES,
         docs: docs("pubsub", "6.2.0", "O(1)", "Describes the PUBSUB subcommands.", &[]),
-        ..command("pubsub|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(pubsub::pubsub_help))
+        ..command("pubsub|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::PubsubHelp))
     },
 ];

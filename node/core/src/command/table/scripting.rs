@@ -1,8 +1,7 @@
 //! Command table rows for Lua scripting: the `EVAL` family and `SCRIPT`. The handlers are in `handlers/scripting.rs`.
 
 use super::row::{command, counted_keys, docs, integer, key_arg, oneof, pure_token, string_arg};
-use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, InternalFlags, KeySpec, Run};
-use crate::handlers::scripting;
+use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, Handler, InternalFlags, KeySpec, Run};
 
 pub(super) const RUN: Flags =
     Flags::NOSCRIPT.or(Flags::STALE).or(Flags::SKIP_MONITOR).or(Flags::NO_MANDATORY_KEYS).or(Flags::MOVABLE_KEYS);
@@ -31,7 +30,7 @@ pub(super) const fn run(
         keys,
         gateway: Gateway::Script,
         docs: docs("scripting", since, "Depends on the script that is executed.", summary, args),
-        ..command(name, -3, flags, Categories::SCRIPTING, Run::Node(scripting::eval))
+        ..command(name, -3, flags, Categories::SCRIPTING, Run::Node(Handler::Eval))
     }
 }
 
@@ -68,7 +67,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage Lua scripts.",
             &[],
         ),
-        ..command("script", -2, Flags::NONE, Categories::NONE, Run::Node(scripting::script_help))
+        ..command("script", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::ScriptHelp))
     },
     Command {
         docs: docs(
@@ -78,7 +77,7 @@ pub(super) const ROWS: &[Command] = &[
             "Sets the script debugging mode. Debugging is not supported.",
             &[oneof("mode", &[pure_token("yes", "YES"), pure_token("sync", "SYNC"), pure_token("no", "NO")])],
         ),
-        ..command("script|debug", 3, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(scripting::script_debug))
+        ..command("script|debug", 3, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(Handler::ScriptDebug))
     },
     Command {
         gateway: Gateway::Everywhere(Gather::Most),
@@ -90,7 +89,7 @@ pub(super) const ROWS: &[Command] = &[
             "Checks which SHA-1 digests belong to cached scripts.",
             &[string_arg("sha1").multiple()],
         ),
-        ..command("script|exists", -3, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(scripting::script_exists))
+        ..command("script|exists", -3, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(Handler::ScriptExists))
     },
     Command {
         gateway: Gateway::Everywhere(Gather::Ok),
@@ -102,7 +101,7 @@ pub(super) const ROWS: &[Command] = &[
             "Clears the script cache on all nodes.",
             &[oneof("flush-type", &[pure_token("async", "ASYNC"), pure_token("sync", "SYNC")]).optional()],
         ),
-        ..command("script|flush", -2, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(scripting::script_flush))
+        ..command("script|flush", -2, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(Handler::ScriptFlush))
     },
     Command {
         docs: docs("scripting", "5.0.0", "O(1)", "Describes the SCRIPT subcommands.", &[]),
@@ -111,7 +110,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::SCRIPTING,
-            Run::Node(scripting::script_help),
+            Run::Node(Handler::ScriptHelp),
         )
     },
     Command {
@@ -129,7 +128,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::ALLOW_BUSY),
             Categories::SCRIPTING,
-            Run::Node(scripting::script_kill),
+            Run::Node(Handler::ScriptKill),
         )
     },
     Command {
@@ -147,7 +146,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::NOSCRIPT.or(Flags::STALE),
             Categories::SCRIPTING,
-            Run::Node(scripting::script_load),
+            Run::Node(Handler::ScriptLoad),
         )
     },
 ];

@@ -1,8 +1,8 @@
 //! Command table rows for server administration: `INFO`, `CONFIG`, `MEMORY`, `COMMAND`, `ACL` and related commands.
 
 use super::row::{KEY, block, command, docs, integer, keys, oneof, pattern, pure_token, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, Gather, InternalFlags, Run};
-use crate::handlers::{acl, config, docs, info, memory, server};
+use crate::command::{Categories, Command, Flags, Gateway, Gather, Handler, InternalFlags, Run};
+use dcache_keyspace::key;
 
 pub(super) const ROWS: &[Command] = &[
     Command {
@@ -15,7 +15,7 @@ pub(super) const ROWS: &[Command] = &[
             &[string_arg("section").optional().multiple()],
         ),
         gateway: Gateway::Stats,
-        ..command("info", -1, Flags::LOADING.or(Flags::STALE), Categories::DANGEROUS, Run::Node(info::info))
+        ..command("info", -1, Flags::LOADING.or(Flags::STALE), Categories::DANGEROUS, Run::Node(Handler::Info))
     },
     Command {
         docs: docs(
@@ -25,7 +25,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that read and change settings.",
             &[],
         ),
-        ..command("config", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
+        ..command("config", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         docs: docs(
@@ -40,7 +40,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(config::config_get),
+            Run::Node(Handler::ConfigGet),
         )
     },
     Command {
@@ -59,7 +59,7 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(config::config_set),
+            Run::Node(Handler::ConfigSet),
         )
     },
     Command {
@@ -71,7 +71,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(config::config_resetstat),
+            Run::Node(Handler::ConfigResetstat),
         )
     },
     Command {
@@ -81,19 +81,19 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(config::config_rewrite),
+            Run::Node(Handler::ConfigRewrite),
         )
     },
     Command {
         docs: docs("server", "5.0.0", "O(1)", "Describes the CONFIG subcommands.", &[]),
-        ..command("config|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(config::config_help))
+        ..command("config|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::ConfigHelp))
     },
     Command {
         internal_flags: InternalFlags::OF_DATABASE,
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
         gateway: Gateway::Everywhere(Gather::Sum),
         docs: docs("server", "1.0.0", "O(1)", "Counts the keys in the current database.", &[]),
-        ..command("dbsize", 1, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Node(server::dbsize))
+        ..command("dbsize", 1, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Node(Handler::Dbsize))
     },
     Command {
         internal_flags: InternalFlags::OF_DATABASE.or(InternalFlags::AUDITED).or(InternalFlags::FLUSHES),
@@ -115,7 +115,7 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::WRITE,
             Categories::KEYSPACE.or(Categories::DANGEROUS),
-            Run::Node(server::flushdb),
+            Run::Node(Handler::Flushdb),
         )
     },
     Command {
@@ -138,13 +138,19 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::WRITE,
             Categories::KEYSPACE.or(Categories::DANGEROUS),
-            Run::Node(server::flushall),
+            Run::Node(Handler::Flushall),
         )
     },
     Command {
         tips: &["nondeterministic_output"],
         docs: docs("server", "2.6.0", "O(1)", "Returns the current time.", &[]),
-        ..command("time", 1, Flags::LOADING.or(Flags::STALE).or(Flags::FAST), Categories::NONE, Run::Node(server::time))
+        ..command(
+            "time",
+            1,
+            Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
+            Categories::NONE,
+            Run::Node(Handler::Time),
+        )
     },
     Command {
         docs: docs("server", "2.8.12", "O(1)", "Returns this node's replication role.", &[]),
@@ -153,7 +159,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flags::FAST),
             Categories::ADMIN.or(Categories::DANGEROUS),
-            Run::Node(server::role),
+            Run::Node(Handler::Role),
         )
     },
     Command {
@@ -164,7 +170,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that report memory usage.",
             &[],
         ),
-        ..command("memory", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
+        ..command("memory", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO"])],
@@ -176,32 +182,32 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the bytes charged for a key, including its value and overhead.",
             &[KEY, integer("count").token("SAMPLES").optional()],
         ),
-        ..command("memory|usage", -3, Flags::READONLY, Categories::NONE, Run::Keys(memory::memory_usage))
+        ..command("memory|usage", -3, Flags::READONLY, Categories::NONE, Run::Keys(key::memory_usage))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Returns a breakdown of memory usage.", &[]),
-        ..command("memory|stats", 2, Flags::NONE, Categories::NONE, Run::Node(memory::memory_stats))
+        ..command("memory|stats", 2, Flags::NONE, Categories::NONE, Run::Node(Handler::MemoryStats))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Summarizes memory usage in plain text.", &[]),
-        ..command("memory|doctor", 2, Flags::NONE, Categories::NONE, Run::Node(memory::memory_doctor))
+        ..command("memory|doctor", 2, Flags::NONE, Categories::NONE, Run::Node(Handler::MemoryDoctor))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Has no effect, because unused memory is released automatically.", &[]),
-        ..command("memory|purge", 2, Flags::NONE, Categories::NONE, Run::Node(memory::memory_purge))
+        ..command("memory|purge", 2, Flags::NONE, Categories::NONE, Run::Node(Handler::MemoryPurge))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Describes how memory for entries is allocated.", &[]),
-        ..command("memory|malloc-stats", 2, Flags::NONE, Categories::NONE, Run::Node(memory::memory_malloc_stats))
+        ..command("memory|malloc-stats", 2, Flags::NONE, Categories::NONE, Run::Node(Handler::MemoryMallocStats))
     },
     Command {
         docs: docs("server", "4.0.0", "O(1)", "Describes the MEMORY subcommands.", &[]),
-        ..command("memory|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(memory::memory_help))
+        ..command("memory|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::MemoryHelp))
     },
     Command {
         tips: &["nondeterministic_output_order"],
         docs: docs("server", "2.8.13", "O(N) where N is the number of commands", "Describes all commands.", &[]),
-        ..command("command", -1, Flags::LOADING.or(Flags::STALE), Categories::CONNECTION, Run::Node(docs::command))
+        ..command("command", -1, Flags::LOADING.or(Flags::STALE), Categories::CONNECTION, Run::Node(Handler::Command))
     },
     Command {
         docs: docs("server", "2.8.13", "O(1)", "Counts the commands.", &[]),
@@ -210,7 +216,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(docs::command_count),
+            Run::Node(Handler::CommandCount),
         )
     },
     Command {
@@ -227,7 +233,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(docs::command_info),
+            Run::Node(Handler::CommandInfo),
         )
     },
     Command {
@@ -244,7 +250,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(docs::command_docs),
+            Run::Node(Handler::CommandDocs),
         )
     },
     Command {
@@ -260,7 +266,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(docs::command_getkeys),
+            Run::Node(Handler::CommandGetkeys),
         )
     },
     Command {
@@ -276,7 +282,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(docs::command_getkeysandflags),
+            Run::Node(Handler::CommandGetkeysandflags),
         )
     },
     Command {
@@ -302,7 +308,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(docs::command_list),
+            Run::Node(Handler::CommandList),
         )
     },
     Command {
@@ -312,7 +318,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::LOADING.or(Flags::STALE),
             Categories::CONNECTION,
-            Run::Node(docs::command_help),
+            Run::Node(Handler::CommandHelp),
         )
     },
     Command {
@@ -323,7 +329,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage users and permissions.",
             &[],
         ),
-        ..command("acl", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
+        ..command("acl", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         docs: docs(
@@ -338,7 +344,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(docs::acl_cat),
+            Run::Node(Handler::AclCat),
         )
     },
     Command {
@@ -348,7 +354,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_whoami),
+            Run::Node(Handler::AclWhoami),
         )
     },
     Command {
@@ -358,7 +364,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_list),
+            Run::Node(Handler::AclList),
         )
     },
     Command {
@@ -368,7 +374,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_users),
+            Run::Node(Handler::AclUsers),
         )
     },
     Command {
@@ -378,7 +384,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_getuser),
+            Run::Node(Handler::AclGetuser),
         )
     },
     Command {
@@ -394,7 +400,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_log),
+            Run::Node(Handler::AclLog),
         )
     },
     Command {
@@ -412,7 +418,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_change),
+            Run::Node(Handler::AclChange),
         )
     },
     Command {
@@ -430,7 +436,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_change),
+            Run::Node(Handler::AclChange),
         )
     },
     Command {
@@ -446,7 +452,7 @@ pub(super) const ROWS: &[Command] = &[
             -2,
             Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_genpass),
+            Run::Node(Handler::AclGenpass),
         )
     },
     Command {
@@ -458,7 +464,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_change),
+            Run::Node(Handler::AclChange),
         )
     },
     Command {
@@ -470,7 +476,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_change),
+            Run::Node(Handler::AclChange),
         )
     },
     Command {
@@ -486,12 +492,12 @@ pub(super) const ROWS: &[Command] = &[
             -4,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_dryrun),
+            Run::Node(Handler::AclDryrun),
         )
     },
     Command {
         docs: docs("server", "6.0.0", "O(1)", "Describes the ACL subcommands.", &[]),
-        ..command("acl|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(acl::acl_help))
+        ..command("acl|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::AclHelp))
     },
     Command {
         docs: docs(
@@ -501,20 +507,20 @@ pub(super) const ROWS: &[Command] = &[
             "Returns the server version.",
             &[integer("version").token("VERSION").optional()],
         ),
-        ..command("lolwut", -1, Flags::READONLY.or(Flags::FAST), Categories::NONE, Run::Node(server::lolwut))
+        ..command("lolwut", -1, Flags::READONLY.or(Flags::FAST), Categories::NONE, Run::Node(Handler::Lolwut))
     },
     Command {
         docs: docs("server", "4.0.0", "Depends on the subcommand.", "Groups the module subcommands.", &[]),
-        ..command("module", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
+        ..command("module", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         tips: &["nondeterministic_output_order"],
         docs: docs("server", "4.0.0", "O(1)", "Returns an empty list, because modules are not supported.", &[]),
-        ..command("module|list", 2, Flags::ADMIN.or(Flags::NOSCRIPT), Categories::NONE, Run::Node(server::module_list))
+        ..command("module|list", 2, Flags::ADMIN.or(Flags::NOSCRIPT), Categories::NONE, Run::Node(Handler::ModuleList))
     },
     Command {
         docs: docs("server", "5.0.0", "O(1)", "Describes the MODULE subcommands.", &[]),
-        ..command("module|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(server::module_help))
+        ..command("module|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(Handler::ModuleHelp))
     },
     Command {
         docs: docs(
@@ -529,7 +535,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::WRITE.or(Flags::FAST),
             Categories::KEYSPACE.or(Categories::DANGEROUS),
-            Run::Node(server::swapdb),
+            Run::Node(Handler::Swapdb),
         )
     },
     Command {
@@ -540,7 +546,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(server::refused),
+            Run::Node(Handler::Refused),
         )
     },
     Command {
@@ -550,7 +556,7 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(server::refused),
+            Run::Node(Handler::Refused),
         )
     },
     Command {
@@ -560,7 +566,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(server::refused),
+            Run::Node(Handler::Refused),
         )
     },
     Command {
@@ -571,7 +577,7 @@ pub(super) const ROWS: &[Command] = &[
             1,
             Flags::LOADING.or(Flags::STALE).or(Flags::FAST),
             Categories::ADMIN.or(Categories::DANGEROUS),
-            Run::Node(server::lastsave),
+            Run::Node(Handler::Lastsave),
         )
     },
     Command {
@@ -582,7 +588,7 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(server::refused),
+            Run::Node(Handler::Refused),
         )
     },
     Command {
@@ -592,7 +598,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(server::refused),
+            Run::Node(Handler::Refused),
         )
     },
     Command {
@@ -602,7 +608,7 @@ pub(super) const ROWS: &[Command] = &[
             3,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(server::refused),
+            Run::Node(Handler::Refused),
         )
     },
     Command {
@@ -612,7 +618,7 @@ pub(super) const ROWS: &[Command] = &[
             -1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(server::refused),
+            Run::Node(Handler::Refused),
         )
     },
 ];

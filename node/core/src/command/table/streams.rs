@@ -2,7 +2,7 @@
 
 use super::row::{KEY, arg, block, command, docs, integer, key_arg, keys, oneof, pure_token, row, string_arg};
 use crate::command::stream::{self, delete, groups, info, read};
-use crate::command::{Arg, Categories, Command, Docs, Find, Flags, Gateway, KeySpec, Run};
+use crate::command::{Arg, Categories, Command, Docs, Find, Flags, Gateway, Handler, KeySpec, Run};
 
 const WRITE: Flags = Flags::WRITE;
 const WRITE_FAST: Flags = WRITE.or(Flags::FAST);
@@ -316,7 +316,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         docs: about("5.0.0", "Depends on subcommand.", "Groups the subcommands that manage consumer groups.", &[]),
-        ..command("xgroup", -2, Flags::NONE, Categories::NONE, Run::Node(crate::handlers::docs::container))
+        ..command("xgroup", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     sub(
         "xgroup|create",
@@ -374,7 +374,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         docs: about("5.0.0", "Depends on subcommand.", "Groups the subcommands that inspect streams.", &[]),
-        ..command("xinfo", -2, Flags::NONE, Categories::NONE, Run::Node(crate::handlers::docs::container))
+        ..command("xinfo", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         tips: NONDETERMINISTIC,

@@ -1,8 +1,7 @@
 //! Command table rows for tags and invalidation, which Redis does not have.
 
 use super::row::{KEY, command, docs, keys, oneof, pure_token, string_arg};
-use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Merge, Run};
-use crate::handlers::{docs, invalidate};
+use crate::command::{Categories, Command, Flags, Gateway, Handler, InternalFlags, Merge, Run};
 use dcache_keyspace::tag;
 
 const TAG: super::super::Arg = string_arg("tag").multiple();
@@ -16,7 +15,7 @@ pub(super) const ROWS: &[Command] = &[
             "Groups the subcommands that manage a key's tags.",
             &[],
         ),
-        ..command("tag", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
+        ..command("tag", -2, Flags::NONE, Categories::NONE, Run::Node(Handler::Container))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RW", "update"])],
@@ -103,7 +102,7 @@ pub(super) const ROWS: &[Command] = &[
             -3,
             Flags::NOSCRIPT,
             Categories::KEYSPACE.or(Categories::WRITE).or(Categories::DANGEROUS),
-            Run::Node(invalidate::invalidate),
+            Run::Node(Handler::Invalidate),
         )
     },
 ];

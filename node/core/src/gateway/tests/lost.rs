@@ -232,7 +232,7 @@ fn retry_waits_until_local_node_serves_slot() {
             assert!(attempt == 0 || fanout.delay == RETRY_INTERVAL, "{line:?}: the view has not changed");
         }
         fixture::lease(&client.node);
-        client.node.tick_replicas(0, 1, &|| false);
+        client.node.replicator().tick_replicas(0, 1, &|| false, &|| false);
         assert!(cluster.finish(&client.node, fanout, &mut out).is_none());
         assert_eq!(String::from_utf8_lossy(&out), reply, "{line:?}");
     }
@@ -298,7 +298,7 @@ fn memcached_retry_waits_until_local_node_serves_slot() {
                 }
             });
             fixture::lease(&client.node);
-            client.node.tick_replicas(0, 1, &|| false);
+            client.node.replicator().tick_replicas(0, 1, &|| false, &|| false);
             match fanout {
                 Some(fanout) => assert!(cluster.finish(&client.node, fanout, &mut out).is_none()),
                 None => out = client.send(line.as_bytes()),

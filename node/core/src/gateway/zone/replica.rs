@@ -29,7 +29,7 @@ impl Node {
         let start = out.len();
         let is_fresh = |key| {
             self.replication().reads_in_zone(view.namespace_of(database, key))
-                && self.is_fresh(view.partition_of(view.slot_in(database, key)), max_lag, now)
+                && self.replicator().is_fresh(view.partition_of(view.slot_in(database, key)), max_lag, now)
         };
         // A node without a lease hides tagged entries, which the primary may still serve.
         let may_serve = || keys_of(command, args).all(is_fresh) && !self.engine().invalidations().hides();

@@ -43,12 +43,12 @@ fn replicate(cluster: &Cluster) {
         pass(Duration::from_millis(5));
         for (from, to) in [(PRIMARY, REPLICA), (REPLICA, PRIMARY)] {
             let (node, mut bytes) = (&cluster.nodes[from], Vec::new());
-            node.tick_replicas(0, 1, &|| false);
+            node.replicator().tick_replicas(0, 1, &|| false, &|| false);
             node.replication().flush();
             node.replication().queues.of(id(to)).drain_into(&mut bytes);
             let mut rest = &bytes[..];
             let frames: Vec<&[u8]> = std::iter::from_fn(|| take_bytes(&mut rest)).collect();
-            assert!(cluster.nodes[to].receive_replication_frames(fixture::member(from), &frames));
+            assert!(cluster.nodes[to].replicator().receive_replication_frames(fixture::member(from), &frames));
         }
     }
 }

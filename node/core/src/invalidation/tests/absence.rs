@@ -36,7 +36,7 @@ impl PersistenceHook for Log {
 }
 
 fn lease(node: &Node, duration: Duration) {
-    node.set_voters((0..3).map(id));
+    node.invalidator().set_voters((0..3).map(id));
     node.renew_lease(node.monotonic() + duration);
 }
 
@@ -63,7 +63,7 @@ impl Trio {
 
     /// Marks the last node down without its knowledge.
     fn lose_last(&mut self) {
-        self.cluster.nodes[2].drop_lease();
+        self.cluster.nodes[2].lease.revoke();
         self.commit(Command::Expire { node: id(2), incarnation: record(2).incarnation }, 0..2);
     }
 
@@ -76,15 +76,15 @@ impl Trio {
     fn persist(&self, node: usize) -> Log {
         let (node, log) = (&self.cluster.nodes[node], Log::default());
         node.replication().keep(Box::new(log.clone()));
-        node.set_invalidations_persisted(true);
-        log.record_invalidation(&node.encode_all_invalidations());
+        node.invalidator().set_invalidations_persisted(true);
+        log.record_invalidation(&node.invalidator().encode_all_invalidations());
         log
     }
 
     fn restart(&mut self, number: usize, log: Option<&Log>) {
         let node = fixture::node(number, &self.metadata);
         if let Some(log) = log {
-            assert!(node.load_persisted_invalidations(log.0.lock().iter().map(Vec::as_slice)));
+            assert!(node.invalidator().load_persisted_invalidations(log.0.lock().iter().map(Vec::as_slice)));
         }
         node.publish(Arc::new(self.metadata.clone()), None);
         lease(&node, HOUR);
@@ -154,7 +154,7 @@ fn reads_continue_while_most_voters_are_stopped() {
     pass(HOUR);
     for (stopped, is_isolated) in [(2, false), (1, true), (2, true)] {
         for _ in 0..5 {
-            node.note_stopped_voters(stopped, node.monotonic());
+            node.invalidator().note_stopped_voters(stopped, node.monotonic());
             pass(Duration::from_secs(1));
             node.maintain(0, 1);
         }
@@ -206,7 +206,7 @@ fn node_waits_for_the_only_disk_with_the_records() {
         pass(Duration::from_secs(60));
     }
     assert!(!trio.serves(2));
-    assert_eq!(trio.cluster.nodes[2].awaited_for_invalidations(), ["n1"]);
+    assert_eq!(trio.cluster.nodes[2].invalidator().awaited_for_invalidations(), ["n1"]);
     trio.cluster.broken.borrow_mut().clear();
     trio.commit(Command::Register { node: record(0) }, 1..3);
     trio.restart(0, Some(&logs[0]));
@@ -225,7 +225,7 @@ fn node_that_missed_the_first_invalidation_waits() {
     trio.commit(Command::Register { node: record(2) }, 0..0);
     trio.restart(2, Some(&log));
     assert!(!trio.serves(2));
-    assert_eq!(trio.cluster.nodes[2].awaited_for_invalidations(), ["n1", "n2"]);
+    assert_eq!(trio.cluster.nodes[2].invalidator().awaited_for_invalidations(), ["n1", "n2"]);
 }
 
 #[test]
@@ -255,8 +255,8 @@ fn forced_recovery_drops_and_counts_only_tagged_keys() {
     pass(HOUR * 2);
     trio.commit(Command::ExpireAll { members: vec![fixture::member(1), fixture::member(2)] }, 0..1);
     let node = &trio.cluster.nodes[0];
-    node.distrust_invalidations();
-    node.set_voters([id(0)]);
+    node.invalidator().distrust_invalidations();
+    node.invalidator().set_voters([id(0)]);
     node.renew_lease(node.monotonic() + HOUR);
     assert_eq!([tagged, plain].map(|key| trio.run(0, &format!("GET {key}"))), [MISS, HIT]);
     assert_eq!(trio.lost_keys(0), LostKeys { unverified: 1, ..LostKeys::default() });

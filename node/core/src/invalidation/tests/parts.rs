@@ -71,7 +71,7 @@ fn tag_dump_is_rejected_after_later_invalidation() {
     let dump = client.request(&format!("TAG DUMP {part}")).split('|').nth(1).expect("a text").to_owned();
     // Simulate the first round of an invalidation from a node whose clock is behind.
     let (node, targets) = (&cluster.nodes[2], [InvalidationTarget::Tag(TagHash::of(b"t"))]);
-    assert_eq!(node.record_invalidations(&node.view(), &targets, 2, false), Ok(101));
+    assert_eq!(node.invalidator().record_invalidations(&node.view(), &targets, 2, false), Ok(101));
     node.engine().invalidations().raise(200);
     let between_rounds = client.request(&format!("TAG DUMP {part}"));
     assert_eq!(between_rounds.split('|').nth(1), Some(&*dump), "the dump must predate the second round");

@@ -11,7 +11,7 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::clients::push::{Push, PushOutcome};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, keys_of};
-use crate::node::Node;
+use crate::notifications::Notifier;
 use crate::notifications::tracking::{Notices, WRITER_MIN};
 use crate::view::View;
 use dcache_keyspace::events::{EventFilter, KeyEvent, WatchReason};
@@ -20,11 +20,11 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::sync::atomic::Ordering::Relaxed;
 
-impl Node {
+impl Notifier<'_> {
     /// Queues a push for `client`, and disconnects the client if it exceeds its output buffer limit.
     pub(crate) fn post(&self, client: &Client, push: Push) {
         match client.pushes.put(
-            self.clients().memory(),
+            self.clients.memory(),
             push,
             self.now(),
             self.interests.limits.of(client.is_subscriber()),
@@ -113,8 +113,8 @@ impl Node {
 
     /// Tracks the keys of a request that a tracking client is about to run.
     pub(crate) fn remember(&self, client: u64, command: &'static Command, args: Args<'_>) {
-        let memory = self.clients().memory();
-        let find = |id| self.clients().find(id);
+        let memory = self.clients.memory();
+        let find = |id| self.clients.find(id);
         let notices = self.interests.tracking.lock().remember(memory, client, keys_of(command, args), &find);
         self.post_all(notices);
     }
@@ -202,6 +202,7 @@ impl Node {
     }
 
     /// Returns `true` if any local client uses tracking.
+    #[inline]
     pub(crate) fn has_trackers(&self) -> bool {
         self.keyspace.events.has(WatchReason::TRACKED) && self.interests.tracking.lock().count() > 0
     }

@@ -29,13 +29,15 @@ fn receive(replica: &Node, previous: Position, entries: Vec<Entry>) {
     let body = Body::Append { previous, entries, commit: previous.seq, term_start: 0 };
     let mut frame = Vec::new();
     wire::encode(PARTITION, &Message { from: member(0), generation: 2, term: 2, body }, None, &mut frame);
-    assert!(replica.receive_replication_frames(member(0), &[&frame]));
+    assert!(replica.replicator().receive_replication_frames(member(0), &[&frame]));
 }
 
 fn save(replica: &Node) -> SavingStep {
-    let mut saving = replica.begin_saving(PARTITION, false).expect("the replica has all data");
-    let end = (0..1000).map(|_| replica.save_on(&mut saving, &mut Vec::new())).find(|step| *step != SavingStep::More);
-    replica.end_saving(&saving);
+    let mut saving = replica.replicator().begin_saving(PARTITION, false).expect("the replica has all data");
+    let end = (0..1000)
+        .map(|_| replica.replicator().save_on(&mut saving, &mut Vec::new()))
+        .find(|step| *step != SavingStep::More);
+    replica.replicator().end_saving(&saving);
     end.expect("the partition is small")
 }
 
@@ -61,7 +63,7 @@ fn replica_saves_no_file_between_flush_and_commit() {
 fn concurrent_saves_of_a_partition_are_independent() {
     let node = fixture::node(0, &fixture::metadata(1));
     node.publish(Arc::new(fixture::metadata(1)), None);
-    let mut stalled = node.begin_saving_all(PARTITION).expect("the node has all data");
+    let mut stalled = node.replicator().begin_saving_all(PARTITION).expect("the node has all data");
     assert!(matches!(save(&node), SavingStep::All(_)));
-    assert_eq!(node.save_on(&mut stalled, &mut Vec::new()), SavingStep::More);
+    assert_eq!(node.replicator().save_on(&mut stalled, &mut Vec::new()), SavingStep::More);
 }

@@ -56,7 +56,7 @@ fn state(client: &mut Caller<'_>) -> Vec<Vec<u8>> {
     let mut state = vec![client.node.items().to_string().into_bytes()];
     for key in ["a", "b", "c"] {
         state.push(client.send(format!("PTTL {key}\r\nHPTTL {key} FIELDS 3 1 2 n\r\n").as_bytes()));
-        state.push(format!("{:?}", client.node.tags_of(0, key.as_bytes())).into_bytes());
+        state.push(format!("{:?}", client.node.replicator().tags_of(0, key.as_bytes())).into_bytes());
         let (read, width) = match &client.request(&format!("TYPE {key}"))[..] {
             "+set|" => (format!("SMEMBERS {key}"), 1),
             "+hash|" => (format!("HGETALL {key}"), 2),

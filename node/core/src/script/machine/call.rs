@@ -82,10 +82,10 @@ impl ScriptHost {
             return Ok(Some(WireError::OutOfMemory.to_string()));
         }
         if command.is_read() && job.request().tracks {
-            node.remember(job.request().context.client, command, args);
+            node.notifier().remember(job.request().context.client, command, args);
         }
         if node.keyspace.events.are_requests_watched() {
-            node.show_script_request(database, args);
+            node.notifier().show_script_request(database, args);
         }
         // Time the script's individual commands only if the slow log threshold is low enough that every request is
         // timed. Otherwise only the script as a whole is checked for the slow log.

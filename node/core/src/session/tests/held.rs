@@ -25,7 +25,7 @@ fn serving(mut metadata: Metadata) -> (Arc<Node>, Metadata) {
     let node = fixture::node(0, &metadata);
     node.publish(Arc::new(metadata.clone()), None);
     fixture::lease(&node);
-    node.tick_replicas(0, 1, &|| false);
+    node.replicator().tick_replicas(0, 1, &|| false, &|| false);
     (node, metadata)
 }
 

@@ -5,7 +5,6 @@
 use super::held::primary;
 use crate::command;
 use crate::node::Node;
-use crate::replication::guard::GuardedRequest;
 use crate::tests::fixture::{self, pass};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser};
@@ -18,7 +17,7 @@ fn read(node: &Node, meanwhile: impl FnOnce()) -> Result<bool, WireError> {
     parser.parse(input).expect("a request");
     let (args, view) = (parser.args(input), node.view());
     let command = command::find(args).expect("a command");
-    let request = GuardedRequest { node, view: &view, now: node.now(), command, args, database: 0, place: None };
+    let request = node.replicator().guard(&view, node.now(), command, args, 0, None);
     let begun = request.begin()?;
     meanwhile();
     let is_shown = !node.engine().invalidations().hides();

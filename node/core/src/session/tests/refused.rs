@@ -70,7 +70,7 @@ fn transaction_restarts_if_first_write_cannot_run() {
     metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
     let node = fixture::node(0, &metadata);
     node.publish(Arc::new(metadata), None);
-    node.tick_replicas(0, 1, &|| false);
+    node.replicator().tick_replicas(0, 1, &|| false, &|| false);
     let key = key_of(0, 2, 0);
     let mut session =
         Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
@@ -78,7 +78,7 @@ fn transaction_restarts_if_first_write_cannot_run() {
     let advance = session.advance(&node, input.as_bytes(), &mut out);
     assert!(matches!(advance.step, Step::Pause), "the node has no lease yet: {:?}", advance.step);
     fixture::lease(&node);
-    node.tick_replicas(0, 1, &|| false);
+    node.replicator().tick_replicas(0, 1, &|| false, &|| false);
     let rest = &input[advance.consumed..];
     assert_eq!(replies(&node, &mut session, &rest.replace("\r\n", "|")), "*2|$-1|+OK|");
 }

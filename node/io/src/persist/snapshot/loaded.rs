@@ -45,7 +45,7 @@ impl LoadedSnapshot {
         let mut has_capacity = true;
         snapshot.read_file(file, |logical_time, frame| {
             self.node.engine().invalidations().raise(logical_time);
-            has_capacity &= self.node.load(file.partition, frame, only);
+            has_capacity &= self.node.replicator().load(file.partition, frame, only);
         })?;
         match has_capacity {
             true => Ok(()),
@@ -56,7 +56,7 @@ impl LoadedSnapshot {
     /// Unloads all files.
     pub fn clear(&mut self) {
         for number in self.held.drain(..) {
-            self.node.unload(number);
+            self.node.replicator().unload(number);
         }
     }
 
@@ -67,7 +67,7 @@ impl LoadedSnapshot {
 
     /// Returns the hashes of a key's tags, which no command exposes.
     pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u32> {
-        self.node.tags_of(database, key)
+        self.node.replicator().tags_of(database, key)
     }
 
     /// Runs `requests` against `database` and returns their replies in order.

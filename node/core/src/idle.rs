@@ -6,8 +6,9 @@
 //! Any new work leaves the idle state first. This runs the checks that maintenance would otherwise have made, such as
 //! whether the machine was paused, before the work starts.
 
-use super::Node;
 use crate::clients::{Wake, millis};
+use crate::lease::Lease;
+use crate::time::Time;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
@@ -41,56 +42,54 @@ impl Idleness {
             wake: OnceLock::new(),
         }
     }
+
+    /// Registers `wake` to be called, on any thread, whenever the node leaves the idle state. Only the first
+    /// registration takes effect.
+    pub fn on_activity(&self, wake: Wake) {
+        let _ = self.wake.set(wake);
+    }
+
+    /// Returns `true` if the node is idle, so that [`crate::Node::maintain`] can be called less often.
+    pub fn is_idle(&self) -> bool {
+        self.is_idle.load(SeqCst)
+    }
+
+    /// Records activity, leaving the idle state if necessary.
+    #[inline]
+    pub fn mark_active(&self, lease: &Lease, time: &Time) {
+        if !self.is_busy.load(Relaxed) {
+            self.leave_idle(lease, time);
+        }
+    }
+
+    #[cold]
+    fn leave_idle(&self, lease: &Lease, time: &Time) {
+        let _turn = self.lock.lock();
+        if self.is_idle.swap(false, SeqCst) {
+            lease.check_clocks(time);
+            self.wake.get().into_iter().for_each(|wake| wake());
+        }
+        self.is_busy.store(true, SeqCst);
+    }
+
+    /// Enters the idle state after [`IDLE_AFTER`] without activity. Called by worker 0 during maintenance.
+    pub fn enter_idle_if_due(&self, now: Duration) {
+        if self.is_busy.swap(false, SeqCst) {
+            self.busy_ms.store(millis(now), Relaxed);
+            return;
+        }
+        let idle_ms = millis(now).saturating_sub(self.busy_ms.load(Relaxed));
+        if idle_ms < IDLE_AFTER.as_millis() as u64 || self.is_idle() {
+            return;
+        }
+        let _turn = self.lock.lock();
+        // Check again under the lock, because work may have arrived in the meantime.
+        self.is_idle.store(!self.is_busy.load(SeqCst), SeqCst);
+    }
 }
 
 impl std::fmt::Debug for Idleness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Idleness").field("is_idle", &self.is_idle).finish_non_exhaustive()
-    }
-}
-
-impl Node {
-    /// Registers `wake` to be called, on any thread, whenever the node leaves the idle state. Only the first
-    /// registration takes effect.
-    pub fn on_activity(&self, wake: Wake) {
-        let _ = self.idleness.wake.set(wake);
-    }
-
-    /// Returns `true` if the node is idle, so that [`Node::maintain`] can be called less often.
-    pub fn is_idle(&self) -> bool {
-        self.idleness.is_idle.load(SeqCst)
-    }
-
-    /// Records activity, leaving the idle state if necessary.
-    #[inline]
-    pub(crate) fn mark_active(&self) {
-        if !self.idleness.is_busy.load(Relaxed) {
-            self.leave_idle();
-        }
-    }
-
-    #[cold]
-    fn leave_idle(&self) {
-        let _turn = self.idleness.lock.lock();
-        if self.idleness.is_idle.swap(false, SeqCst) {
-            self.check_clocks();
-            self.idleness.wake.get().into_iter().for_each(|wake| wake());
-        }
-        self.idleness.is_busy.store(true, SeqCst);
-    }
-
-    /// Enters the idle state after [`IDLE_AFTER`] without activity. Called by worker 0 during maintenance.
-    pub(super) fn enter_idle_if_due(&self, now: Duration) {
-        if self.idleness.is_busy.swap(false, SeqCst) {
-            self.idleness.busy_ms.store(millis(now), Relaxed);
-            return;
-        }
-        let idle_ms = millis(now).saturating_sub(self.idleness.busy_ms.load(Relaxed));
-        if idle_ms < IDLE_AFTER.as_millis() as u64 || self.is_idle() {
-            return;
-        }
-        let _turn = self.idleness.lock.lock();
-        // Check again under the lock, because work may have arrived in the meantime.
-        self.idleness.is_idle.store(!self.idleness.is_busy.load(SeqCst), SeqCst);
     }
 }

@@ -1,0 +1,35 @@
+//! The settings that a node is created with.
+
+use crate::time::Clock;
+use dcache_cluster::failover::Member;
+use dcache_protocol::{Incarnation, NodeId};
+
+/// Node settings that are fixed for the lifetime of the process.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The node's id.
+    pub id: NodeId,
+    /// Identifies this run of the node's process.
+    pub incarnation: Incarnation,
+    /// Number of threads that drive sessions. Workers are numbered from 0 to `workers - 1`.
+    pub workers: usize,
+    /// The cache's memory limit, including keys and overhead.
+    pub memory_bytes: u64,
+    /// The source of time.
+    pub clock: Clock,
+    /// Maximum number of connected clients.
+    pub clients_max: usize,
+    /// Seed for non-cryptographic randomness. Any value is valid.
+    pub seed: u64,
+    /// Fills a buffer with cryptographically secure random bytes.
+    pub fill_secret: fn(&mut [u8]),
+    /// The operating system's process id, for `INFO`.
+    pub process_id: u32,
+}
+
+impl Config {
+    /// Returns this process's identity in the cluster.
+    pub fn member(&self) -> Member {
+        Member { node: self.id, incarnation: self.incarnation }
+    }
+}

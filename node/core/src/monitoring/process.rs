@@ -1,0 +1,59 @@
+//! The process's memory and CPU usage. The I/O layer measures them, and `INFO` and `MEMORY` show them.
+
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+/// The latest measurements of the process.
+#[derive(Debug, Default)]
+pub struct ProcessUsage {
+    peak_bytes: AtomicU64,
+    /// System and user CPU time, in microseconds.
+    cpu_us: [AtomicU64; 2],
+    resident_bytes: AtomicU64,
+    /// The machine's memory or the process's memory limit, or 0 if unknown.
+    system_bytes: AtomicU64,
+    buffer_bytes: AtomicU64,
+}
+
+impl ProcessUsage {
+    /// Records the process's system and user CPU time, for `INFO`.
+    pub fn set_cpu_time(&self, system: Duration, user: Duration) {
+        for (place, time) in self.cpu_us.iter().zip([system, user]) {
+            place.store(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
+        }
+    }
+
+    pub(crate) fn cpu_seconds(&self) -> [f64; 2] {
+        self.cpu_us.each_ref().map(|us| us.load(Relaxed) as f64 / 1e6)
+    }
+
+    /// Records the amount of memory available to the process, for `INFO`.
+    pub fn set_system_memory(&self, bytes: u64) {
+        self.system_bytes.store(bytes, Relaxed);
+    }
+
+    /// Records the process's resident memory and client buffer usage in bytes, for `INFO`. This crate cannot measure
+    /// them itself.
+    pub fn set_process_memory(&self, resident_bytes: u64, buffer_bytes: u64) {
+        self.resident_bytes.store(resident_bytes, Relaxed);
+        self.buffer_bytes.store(buffer_bytes, Relaxed);
+    }
+
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        self.resident_bytes.load(Relaxed)
+    }
+
+    pub(crate) fn buffer_bytes(&self) -> u64 {
+        self.buffer_bytes.load(Relaxed)
+    }
+
+    /// Updates the peak memory usage of entries and tables with the current usage `used`, and returns the peak.
+    pub(crate) fn note_peak(&self, used: u64) -> u64 {
+        self.peak_bytes.fetch_max(used, Relaxed).max(used)
+    }
+
+    pub(crate) fn system_bytes(&self) -> u64 {
+        self.system_bytes.load(Relaxed)
+    }
+}
