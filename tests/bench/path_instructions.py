@@ -20,7 +20,7 @@ from restarts import Node, Wire, wait_until
 # that long, so its count would depend on the machine's speed. This one always runs on a script thread.
 SCRIPT = b"for i = 1, 20 do redis.call('INCR', KEYS[1]) end return 1"
 TIMED_WORK = re.compile(r"sampled|WorkerSampler|Node::maintain|shrink_cache|worker::run::|::tend::|Pulse|check_burst")
-SERVES_REQUESTS = re.compile(r"Invocation::run|Session::advance|keyspace::string::|Machine>::run_next")
+SERVES_REQUESTS = re.compile(r"Invocation::run|Session::advance|keyspace::string::|LuaVm>::run_next")
 REQUESTS, WINDOWS = 400, 9
 
 

@@ -65,7 +65,7 @@ impl Deciders {
 
 /// A node's position on the last round that it has seen in a lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Stance {
+pub(crate) enum Vote {
     /// The node accepts steps and a commit from the coordinator.
     #[default]
     Open,
@@ -78,7 +78,7 @@ pub(crate) enum Stance {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ballot {
     pub seq: u64,
-    pub stance: Stance,
+    pub vote: Vote,
 }
 
 impl Ballot {
@@ -87,37 +87,37 @@ impl Ballot {
     pub fn observe(&mut self, seq: u64) -> Ordering {
         let order = seq.cmp(&self.seq);
         if order.is_gt() {
-            *self = Ballot { seq, stance: Stance::Open };
+            *self = Ballot { seq, vote: Vote::Open };
         }
         order
     }
 
     /// Handles the coordinator's commit.
     pub fn commit(&mut self, cut: Cut) {
-        if self.stance == Stance::Open || is_broken(Rule::PromisesAreKept) {
-            self.stance = Stance::Decided(cut);
+        if self.vote == Vote::Open || is_broken(Rule::PromisesAreKept) {
+            self.vote = Vote::Decided(cut);
         }
     }
 
     /// Promises not to commit, unless the outcome is already known.
     pub fn promise(&mut self) {
-        if self.stance == Stance::Open {
-            self.stance = Stance::Promised;
+        if self.vote == Vote::Open {
+            self.vote = Vote::Promised;
         }
     }
 
     /// Adopts an outcome that the deciders have reached.
     pub fn learn(&mut self, cut: Cut) {
-        if !matches!(self.stance, Stance::Decided(_)) {
-            self.stance = Stance::Decided(cut);
+        if !matches!(self.vote, Vote::Decided(_)) {
+            self.vote = Vote::Decided(cut);
         }
     }
 
     pub fn status(self) -> Status {
-        match self.stance {
-            Stance::Open => Status::Open,
-            Stance::Promised => Status::Promised,
-            Stance::Decided(cut) => Status::Decided(cut),
+        match self.vote {
+            Vote::Open => Status::Open,
+            Vote::Promised => Status::Promised,
+            Vote::Decided(cut) => Status::Decided(cut),
         }
     }
 }

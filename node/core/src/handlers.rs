@@ -35,7 +35,7 @@ use dcache_protocol::resp::reply::Reply;
 
 /// The execution context of a node, client or cluster command. Keyspace commands get a [`dcache_keyspace::Context`]
 /// instead.
-pub struct Context<'a> {
+pub struct CommandContext<'a> {
     /// The node that runs the command.
     pub node: &'a Node,
     /// The cluster view that the command runs under.
@@ -59,7 +59,7 @@ pub struct Context<'a> {
     pub reply: Reply<'a>,
 }
 
-impl<'a> Context<'a> {
+impl<'a> CommandContext<'a> {
     /// Returns the argument at `index`, or an empty slice if there is none. The arity check guarantees that required
     /// arguments exist.
     pub fn arg(&self, index: usize) -> &'a [u8] {

@@ -36,7 +36,7 @@ mod options;
 pub(crate) mod stats;
 
 use crate::command::{self, Categories, Command, Find, Flags, Gateway, Handler, KeySpec, Run};
-use crate::handlers::Context;
+use crate::handlers::CommandContext;
 use crate::monitoring::memcached::{DetailOp, MemcachedCounter, MemcachedStats};
 use crate::view::View;
 use dcache_engine::{Guard, NamespaceId, ValueRef};
@@ -197,7 +197,7 @@ pub(crate) fn memlimit_reply(reply: &[u8]) -> String {
 }
 
 /// Runs a memcached request.
-pub(crate) fn run(context: &mut Context<'_>) -> Result<(), WireError> {
+pub(crate) fn run(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let flag = context.reply.buffered();
     let ran = Item::new(context).run();
     match ran {
@@ -247,7 +247,7 @@ struct FoundItem<'a> {
 }
 
 impl<'a> Item<'a> {
-    fn new(context: &'a mut Context<'_>) -> Item<'a> {
+    fn new(context: &'a mut CommandContext<'_>) -> Item<'a> {
         let stats = &context.node.memcached;
         let replica_view = context.node.replication().allows_replica_reads().then_some(context.view);
         let context = context.keys();

@@ -4,8 +4,8 @@
 //! pipeline.rs   atomic.rs   script/attempt.rs    what to run, and when to retry
 //!          └── coordinator.rs ──┘                one attempt: waves of steps, then the outcome
 //!                    │ commit/message.rs
-//!              participant.rs ─ recovery.rs      a node's shares; finishing them without the coordinator
-//!                 share.rs                       intents, deferred calls and undo data
+//!              serve.rs ─ recovery.rs      a node's shares; finishing them without the coordinator
+//!                 participant.rs                       intents, deferred calls and undo data
 //! ```
 //!
 //! A round is driven by a task on a worker (`tasks.rs`), so it finishes even if its client disconnects.
@@ -21,7 +21,7 @@ pub(crate) mod plan;
 mod recovery;
 pub(crate) mod retry;
 mod scratch;
-pub(crate) mod share;
+pub(crate) mod serve;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;
@@ -48,7 +48,7 @@ pub(crate) struct Rounds {
     executors: Box<[tasks::Executor]>,
     /// The lanes of the rounds that this node coordinates.
     lanes: Mutex<Lanes>,
-    ledger: participant::Ledger,
+    ledger: serve::Ledger,
     recovery: Mutex<recovery::Recovery>,
     pings: inquiry::Pings,
     stamps: calls::Stamps,

@@ -1,10 +1,10 @@
 //! Lua scripting (`EVAL`, `FCALL` and related commands): the jobs, limits and script cache that all threads share.
 //!
 //! ```text
-//! session or link ─ EVAL ─► Job ─► intents ─► a script thread's Machine ─► reply ─► wakes the connection
+//! session or link ─ EVAL ─► Job ─► intents ─► a script thread's LuaVm ─► reply ─► wakes the connection
 //! ```
 //!
-//! Scripts can run for a long time, so they run on dedicated script threads ([`Machine::run_next`]), each with its own
+//! Scripts can run for a long time, so they run on dedicated script threads ([`LuaVm::run_next`]), each with its own
 //! Lua state. While a script holds a slot, nothing else runs on that slot (see `attempt.rs`); other slots are unaffected.
 //! As a fast path, the worker that received a script runs it directly (`session/scripts.rs`) if its slots are free and
 //! it has repeatedly finished quickly. If it then takes too long or has to wait, it is undone and restarts on a thread.
@@ -39,7 +39,7 @@ mod unlocked;
 
 pub use change::Proposal;
 pub use job::{Job, JobReply};
-pub use machine::{Machine, Outside};
+pub use machine::{LuaVm, Outside};
 
 use crate::clients::Wake;
 use crate::clients::memory::ClientMemory;

@@ -52,7 +52,7 @@ use crate::monitoring::held::HeldRequest;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::script::Machine;
+use crate::script::LuaVm;
 use crate::session::batch::{Batch, NextInBatch};
 use crate::view::View;
 use dcache_engine::TagHash;
@@ -132,7 +132,7 @@ pub enum Step {
     Pause,
     /// The next request is waiting for its keys or for an earlier request. Call again with the same input when the
     /// client is woken or an earlier request completes.
-    BlockedByScript,
+    Waiting,
     /// Write the pending output, then close the connection.
     Close,
     /// Write the pending output, send a dump file of all keys, then close the connection.
@@ -205,7 +205,7 @@ impl Session {
     pub fn advance_with(
         &mut self,
         node: &Node,
-        machine: Option<&mut Machine>,
+        machine: Option<&mut LuaVm>,
         input: &[u8],
         out: &mut Vec<u8>,
     ) -> Advance {
@@ -223,7 +223,7 @@ impl Session {
     fn advance_resp(
         &mut self,
         node: &Node,
-        mut machine: Option<&mut Machine>,
+        mut machine: Option<&mut LuaVm>,
         input: &[u8],
         out: &mut ReplyBuffer,
     ) -> Advance {
@@ -262,9 +262,9 @@ impl Session {
             if self.state.unfinished_exec.is_some() {
                 match self.resume_exec(node, &view, out) {
                     Executed::NotServing(_) => break Step::Pause,
-                    Executed::BlockedByScript => break Step::BlockedByScript,
+                    Executed::Waiting => break Step::Waiting,
                     Executed::Forwarded(fanout) => break Step::Forward(fanout.followed(&self.state.order)),
-                    Executed::Waits(blocked) => break Step::Wait(blocked),
+                    Executed::Blocked(blocked) => break Step::Wait(blocked),
                     Executed::Refused | Executed::Queued | Executed::Replied { .. } | Executed::Traced { .. } => {
                         span.skip();
                         continue;
@@ -332,10 +332,10 @@ impl Session {
             if self.state.has_open_requests() && request.is_out_of_order(&self.state) {
                 // Release this client's place in the queues, because the earlier request that it must wait
                 // for may be queued behind it.
-                self.state.ticket = None;
+                self.state.queued_claim = None;
                 consumed -= ahead.bytes();
                 self.batch.put_back();
-                break Step::BlockedByScript;
+                break Step::Waiting;
             }
             let is_asleep = ahead.command.is_some_and(|command| command.flags.has(command::Flags::ADMIN))
                 && !request.is_refused(&self.state)
@@ -343,13 +343,13 @@ impl Session {
             let is_paused = is_watched && request.is_paused(&self.state);
             if is_asleep || is_paused {
                 self.client.is_paused.store(is_paused, Relaxed);
-                self.state.ticket = None;
+                self.state.queued_claim = None;
                 stalls = true;
                 consumed -= ahead.bytes();
                 self.batch.put_back();
                 break Step::Pause;
             }
-            if is_watched && self.state.ticket.is_none() && self.paused_since.is_none() {
+            if is_watched && self.state.queued_claim.is_none() && self.paused_since.is_none() {
                 request.show(&self.state);
             }
             let reply_at = out.len();
@@ -359,11 +359,11 @@ impl Session {
                 self.paused_since = None;
             }
             match executed {
-                Executed::BlockedByScript => {
+                Executed::Waiting => {
                     consumed -= ahead.bytes();
                     self.batch.put_back();
                     stalls = true;
-                    break Step::BlockedByScript;
+                    break Step::Waiting;
                 }
                 Executed::NotServing(why) => {
                     let since = *self.paused_since.get_or_insert(span.since);
@@ -382,7 +382,7 @@ impl Session {
                     span.skip();
                 }
                 Executed::Forwarded(fanout) => break Step::Forward(fanout.followed(&self.state.order)),
-                Executed::Waits(blocked) => break Step::Wait(blocked),
+                Executed::Blocked(blocked) => break Step::Wait(blocked),
                 Executed::Refused => span.skip(),
                 Executed::Replied { .. } | Executed::Traced { .. } | Executed::Queued => {
                     let reply_bytes = out.len().saturating_sub(reply_at);
@@ -475,8 +475,8 @@ impl Session {
 
     /// Releases the session's place (ticket) in the queues of intents. Call this if the next request will not run
     /// soon, so that other jobs can proceed.
-    pub fn let_go(&mut self) {
-        self.state.ticket = None;
+    pub fn release_claim(&mut self) {
+        self.state.queued_claim = None;
     }
 
     /// Returns whether [`Session::advance`] must be called again to complete requests that have begun to take effect.
@@ -491,7 +491,7 @@ impl Session {
 
     /// Makes the session start no further request.
     pub fn close(&mut self) {
-        (self.state.closing, self.state.ticket) = (true, None);
+        (self.state.closing, self.state.queued_claim) = (true, None);
     }
 
     /// Returns the client's entry in the node's registry.

@@ -8,7 +8,7 @@
 mod node;
 
 use dcache_core::command::{Arg, COMMANDS, Command};
-use dcache_core::script::{Machine, Outside};
+use dcache_core::script::{LuaVm, Outside};
 use dcache_core::{ListenerKind, Session, Step};
 use dcache_protocol::resp::value::skip_value;
 use libfuzzer_sys::fuzz_target;
@@ -175,7 +175,7 @@ fn commands() -> &'static [&'static Command] {
 }
 
 thread_local! {
-    static MACHINE: RefCell<Machine> = RefCell::new(Machine::new(node(), 0, Outside { pause: |_| (), log: |_, _| () }));
+    static MACHINE: RefCell<LuaVm> = RefCell::new(LuaVm::new(node(), 0, Outside { pause: |_| (), log: |_, _| () }));
 }
 
 fuzz_target!(|input: &[u8]| {
@@ -224,7 +224,7 @@ fuzz_target!(|input: &[u8]| {
                 }
             }
             // The node's clock is frozen, so a wait such as `CLIENT PAUSE` would never end.
-            Step::Pause | Step::BlockedByScript | Step::Wait(_) => break,
+            Step::Pause | Step::Waiting | Step::Wait(_) => break,
         }
     }
     let mut rest = &out[..];

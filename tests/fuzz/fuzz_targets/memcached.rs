@@ -94,7 +94,7 @@ fuzz_target!(|input: (u8, &[u8])| {
                 fanout.finish(node, Vec::new(), &mut out);
             }
             Step::Forward(_) => panic!("a single node never forwards"),
-            Step::Pause | Step::BlockedByScript | Step::Wait(_) => panic!("a single node never waits"),
+            Step::Pause | Step::Waiting | Step::Wait(_) => panic!("a single node never waits"),
         }
     }
     match is_binary {

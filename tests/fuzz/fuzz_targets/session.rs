@@ -57,7 +57,7 @@ fuzz_target!(|input: (bool, bool, &[u8])| {
                 assert!(matches!(fanout.finish(node, Vec::new(), &mut out), FanoutOutcome::Done(..)));
             }
             // The node's clock is frozen, so a wait such as `CLIENT PAUSE` would never end.
-            Step::Pause | Step::BlockedByScript | Step::Wait(_) => break,
+            Step::Pause | Step::Waiting | Step::Wait(_) => break,
         }
     }
     let mut rest = &out[..];

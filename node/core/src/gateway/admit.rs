@@ -12,8 +12,8 @@ use crate::isolation::Admission;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::round::participant;
-use crate::round::tasks::Context;
+use crate::round;
+use crate::round::tasks::RoundContext;
 use crate::script::PEER_WAITS;
 use crate::script::job::{EncodedRequest, Job, JobState, Kind};
 use crate::transaction::{self, Footprint};
@@ -35,15 +35,15 @@ enum Way<'a> {
 
 /// Runs a forwarded request, or returns the job that will. `is_own` is set if this node is the request's gateway.
 pub(super) fn serve_in_turn(
-    cx: &Context<'_>,
+    cx: &RoundContext<'_>,
     (header, is_own): (DataHeader, bool),
     request: &[u8],
     out: &mut ReplyBuffer,
 ) -> Served {
     if Message::is_one(request) {
-        return participant::serve(cx, header, request, out).map_or(Served::Now(DataStatus::Replied), Served::Later);
+        return round::serve::serve(cx, header, request, out).map_or(Served::Now(DataStatus::Replied), Served::Later);
     }
-    let Context { node, view, thread, .. } = *cx;
+    let RoundContext { node, view, thread, .. } = *cx;
     node.stats().worker(thread).served_for_peers.add(u64::from(!is_own));
     let served = with_forwarded(header, request, out, |args, out| {
         let _turn = match way_of(cx, header, is_own, args) {
@@ -52,7 +52,7 @@ pub(super) fn serve_in_turn(
             Way::Admitted(Admission::Queued(claim)) => {
                 let (job, wake) = Job::parked(header, request, cx.now);
                 claim.wait(cx.now + PEER_WAITS, false, wake);
-                *job.ticket.lock() = Some(claim);
+                *job.queued_claim.lock() = Some(claim);
                 return Served::Later(job);
             }
             Way::Admitted(Admission::Denied(Denial::Busy(text))) => {
@@ -76,8 +76,8 @@ pub(super) fn serve_in_turn(
     served.unwrap_or(Served::Now(DataStatus::Replied))
 }
 
-fn way_of<'a>(cx: &Context<'a>, header: DataHeader, is_own: bool, args: Args<'_>) -> Way<'a> {
-    let (Context { node, view, thread, .. }, database) = (*cx, header.context.database);
+fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Args<'_>) -> Way<'a> {
+    let (RoundContext { node, view, thread, .. }, database) = (*cx, header.context.database);
     let admit = |command, args| Way::Admitted(node.admit(view, thread, command, args, database));
     // Any owner of one of the keys can coordinate a round.
     let may_coordinate = |has_key: bool| is_own || has_key;
@@ -154,13 +154,13 @@ impl Node {
     pub(super) fn result_of(&self, worker: usize, job: &Job) -> Result<JobState, Arc<Job>> {
         let Kind::Parked(header) = job.kind else { return Ok(job.reply.take()) };
         let (view, request, mut reply) = (self.view(), &job.request().bytes, ReplyBuffer::default());
-        let cx = Context::new(self, &view, worker);
+        let cx = RoundContext::new(self, &view, worker);
         self.check_lease(cx.now);
         job.begin(cx.now);
-        let ticket = job.ticket.lock().take();
-        let status = match ticket.map(|claim| self.resume(worker, claim)) {
+        let queued_claim = job.queued_claim.lock().take();
+        let status = match queued_claim.map(|claim| self.resume(worker, claim)) {
             // The claim of a step belongs to its share.
-            None => participant::serve(&cx, header, request, &mut reply).map_or(Ok(DataStatus::Replied), Err)?,
+            None => round::serve::serve(&cx, header, request, &mut reply).map_or(Ok(DataStatus::Replied), Err)?,
             Some(Admission::Now(_turn)) => super::serve(self, &view, worker, header, request, &mut reply),
             Some(Admission::Denied(busy @ Denial::Busy(_))) => return Ok(JobState::Refused(busy.into())),
             Some(_) => DataStatus::NotOwner,

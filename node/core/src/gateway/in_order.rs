@@ -146,14 +146,14 @@ impl CompletedFanout<'_> {
                     let mut parser = Parser::new(Limits::default());
                     let args: Vec<&[u8]> = own_request(&mut parser, &self.sub_requests[index].request).iter().collect();
                     let Some(_turn) = self.node.enter_keys(self.view, self.origin.worker, 0, &args[1..2]) else {
-                        again.sub_requests.push(self.in_a_moment(index));
+                        again.sub_requests.push(self.readdress_to_self(index));
                         responses.push(OrderedReply::OfSubRequest(again.sub_requests.len() - 1));
                         continue;
                     };
                     match again.place(self.node, self.view, &args) {
                         Ok(fragment) => responses.push(fragment),
                         Err(WireError::NotServing | WireError::NoLease) => {
-                            again.sub_requests.push(self.in_a_moment(index));
+                            again.sub_requests.push(self.readdress_to_self(index));
                             responses.push(OrderedReply::OfSubRequest(again.sub_requests.len() - 1));
                         }
                         Err(error) => {

@@ -14,7 +14,7 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::command::Merge;
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::round::tasks::Context;
+use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
 use crate::script::job::EncodedRequest;
 use crate::view::View;
@@ -73,24 +73,24 @@ impl CompletedFanout<'_> {
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }
             _ => {
-                let cx = Context::new(self.node, self.view, worker);
+                let cx = RoundContext::new(self.node, self.view, worker);
                 let header = origin.header();
                 Ok(match serve_in_turn(&cx, (header, true), request, out) {
                     Served::Later(job) => Some(Fanout::script(origin, job, true)),
                     Served::Now(DataStatus::Replied) => None,
-                    Served::Now(DataStatus::NotOwner) => Some(self.whole_in_a_moment()),
+                    Served::Now(DataStatus::NotOwner) => Some(self.retry_whole_locally()),
                 })
             }
         }
     }
 
-    fn whole_in_a_moment(&self) -> Fanout {
-        let sub_requests = vec![self.in_a_moment(0)];
+    fn retry_whole_locally(&self) -> Fanout {
+        let sub_requests = vec![self.readdress_to_self(0)];
         Fanout { sub_requests, barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(self.retried(), FanoutPlan::Whole) }
     }
 
     /// Readdresses a sub-request to this node, which owns its slot but cannot serve it yet. This causes another retry.
-    pub(super) fn in_a_moment(&self, sub_request: usize) -> SubRequest {
+    pub(super) fn readdress_to_self(&self, sub_request: usize) -> SubRequest {
         SubRequest { to: self.view.me, ..self.sub_requests[sub_request].clone() }
     }
 

@@ -10,7 +10,7 @@ use crate::handlers::run::{CallSite, RunMode};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::round::tasks::Context;
+use crate::round::tasks::RoundContext;
 use crate::script;
 use crate::transaction::{LocalTransaction, with_args};
 use crate::view::View;
@@ -63,7 +63,7 @@ impl Node {
     ) -> Served {
         self.mark_active();
         let view = self.view_of_worker(worker);
-        let cx = Context::new(self, &view, worker);
+        let cx = RoundContext::new(self, &view, worker);
         self.check_lease(cx.now);
         ReplyBuffer::with_parts(out, commit_waits, |out| serve_in_turn(&cx, (header, false), request, out))
     }
@@ -123,7 +123,7 @@ pub(super) fn dispatch(
     let result = match args.get(0).and_then(PeerCommand::of) {
         Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
         Some(PeerCommand::ReplicaRead) => {
-            zone::replica::respond(&Context::new(node, view, worker), args, &mut state, out)
+            zone::replica::respond(&RoundContext::new(node, view, worker), args, &mut state, out)
         }
         Some(PeerCommand::Acts) => apply_barrier::respond(node, version, args, out),
         Some(PeerCommand::Script) => scripts::respond(node, version, args, out),

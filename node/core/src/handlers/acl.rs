@@ -4,7 +4,7 @@
 //! (`script/change.rs`), and reply once all nodes have applied them. `ACL LOG` is local to each node. `ACL CAT` is in
 //! [`super::docs`], because it describes the command table.
 
-use super::Context;
+use super::CommandContext;
 use crate::access::AclStore;
 use crate::access::acl_log::AclLogEntry;
 use crate::access::permissions::{Denied, Permissions, Scope, check_command};
@@ -30,7 +30,7 @@ fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())
 }
 
-pub fn acl_whoami(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_whoami(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     match context.client.access.user() {
         Some(user) => context.reply.bulk(user.name.as_bytes()),
         None => context.reply.null(),
@@ -38,13 +38,13 @@ pub fn acl_whoami(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn acl_users(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_users(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.array(context.view.users.iter().count());
     context.view.users.iter().for_each(|user| context.reply.bulk(user.name.as_bytes()));
     Ok(())
 }
 
-pub fn acl_list(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.array(context.view.users.iter().count());
     for user in context.view.users.iter() {
         context.reply.bulk(format!("user {} {}", user.name, user.account.rules));
@@ -58,7 +58,7 @@ fn named<'v>(view: &'v View, name: &[u8]) -> Option<&'v Arc<Permissions>> {
 }
 
 /// Handles `ACL GETUSER name`.
-pub fn acl_getuser(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_getuser(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let Some(user) = named(context.view, context.arg(2)) else {
         context.reply.null();
         return Ok(());
@@ -156,7 +156,7 @@ pub(crate) fn change_of_password(password: &[u8]) -> Change {
 
 /// Rejects `ACL SETUSER`, `DELUSER`, `LOAD` and `SAVE` inside an atomic transaction. Otherwise the session passes them
 /// to a script thread without calling this handler.
-pub fn acl_change(_: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_change(_: &mut CommandContext<'_>) -> Result<(), WireError> {
     Err(other("ERR users cannot be changed inside an atomic transaction"))
 }
 
@@ -178,7 +178,7 @@ pub(crate) fn save_to_file(node: &Node, store: Option<&dyn AclStore>) -> Result<
 }
 
 /// Handles `ACL DRYRUN user command [argument ...]`.
-pub fn acl_dryrun(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_dryrun(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let shown = |arg: &[u8]| dcache_keyspace::text(arg, 128);
     let name = context.arg(2);
     let user = named(context.view, name).ok_or_else(|| other(format!("ERR User '{}' not found", shown(name))))?;
@@ -260,7 +260,7 @@ const PASSWORD_BITS_MAX: usize = 4096;
 
 /// Handles `ACL GENPASS [bits]`, which returns a random password in hexadecimal. It uses the secure random source,
 /// because the node's general-purpose generator is seeded and predictable.
-pub fn acl_genpass(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_genpass(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let bits = match context.args.get(2) {
         None => Some(PASSWORD_BITS),
         Some(_) if context.args.len() > 3 => {
@@ -284,7 +284,7 @@ pub fn acl_genpass(context: &mut Context<'_>) -> Result<(), WireError> {
 const ENTRIES: usize = 10;
 
 /// Handles `ACL LOG [count|RESET]`.
-pub fn acl_log(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_log(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let log = &context.node.acl_log;
     let most = match context.args.get(2) {
         _ if context.args.len() > 3 => return Err(unknown_subcommand_or_arity("ACL", context.arg(1))),
@@ -329,7 +329,7 @@ fn write_log_entry(reply: &mut Reply<'_>, entry: &AclLogEntry, now_ms: u64) {
 }
 
 /// Authenticates the client as `name`. Called by `AUTH` and `HELLO`.
-pub(super) fn log_in(context: &mut Context<'_>, name: &[u8], password: &[u8]) -> Result<(), WireError> {
+pub(super) fn log_in(context: &mut CommandContext<'_>, name: &[u8], password: &[u8]) -> Result<(), WireError> {
     let command = context.arg(0);
     match context.client.authenticate(context.node, context.view, command, name, password) {
         true => Ok(()),
@@ -337,7 +337,7 @@ pub(super) fn log_in(context: &mut Context<'_>, name: &[u8], password: &[u8]) ->
     }
 }
 
-pub fn acl_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     help::of(
         &mut context.reply,
         "ACL",

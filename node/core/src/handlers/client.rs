@@ -4,7 +4,7 @@
 //! On the gateway port, `LIST`, `KILL` and `UNBLOCK` cover the clients of all nodes. Tracking covers keys on all nodes,
 //! whichever node the client is connected to.
 
-use super::Context;
+use super::CommandContext;
 use super::pubsub::broadcast;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::memory::Charge;
@@ -55,7 +55,7 @@ struct Filter<'a> {
 }
 
 impl<'a> Filter<'a> {
-    fn parse(context: &Context<'a>, first: usize) -> Result<Filter<'a>, WireError> {
+    fn parse(context: &CommandContext<'a>, first: usize) -> Result<Filter<'a>, WireError> {
         let mut filter = Filter::default();
         let mut at = first;
         while at < context.args.len() {
@@ -113,12 +113,12 @@ impl<'a> Filter<'a> {
 
 /// Returns whether `id` can name a client of this node. An ID from before the node joined a cluster is not unique, so
 /// it applies only to the node that receives the command.
-fn may_be_here(context: &Context<'_>, id: u64) -> bool {
+fn may_be_here(context: &CommandContext<'_>, id: u64) -> bool {
     context.listener_kind != ListenerKind::Peer || id >> ID_TAG_SHIFT != 0
 }
 
 /// Passes a request from the gateway port on to all other nodes. Returns `false` if there is none to ask.
-fn ask_other_nodes(context: &mut Context<'_>, policy: ReplyPolicy) -> bool {
+fn ask_other_nodes(context: &mut CommandContext<'_>, policy: ReplyPolicy) -> bool {
     if context.listener_kind == ListenerKind::Gateway {
         context.client.broadcast = context.view.broadcast(&context.args.encoded(), policy);
     }
@@ -138,7 +138,7 @@ fn id_of(value: &[u8], first: usize) -> Result<u64, WireError> {
 const LIST_FIRST: usize = 2;
 
 /// Handles `CLIENT LIST`, with the optional filters `ID`, `TYPE`, `USER`, `ADDR`, `LADDR`, `MAXAGE` and `SKIPME`.
-pub fn client_list(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let filter = Filter::parse(context, LIST_FIRST)?;
     let (now, me) = (context.node.now(), context.client.context.client);
     let clients = context.node.clients().list();
@@ -150,19 +150,19 @@ pub fn client_list(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn client_info(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_info(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let line = context.client.client.as_ref().map(|client| line_of(context, client)).unwrap_or_default();
     context.reply.verbatim("txt", &line);
     Ok(())
 }
 
-fn line_of(context: &Context<'_>, client: &Client) -> String {
+fn line_of(context: &CommandContext<'_>, client: &Client) -> String {
     client.line(context.node.now(), name_of)
 }
 
 /// Handles `CLIENT KILL`, with either an address or the filters of `CLIENT LIST`. The filter form skips the calling
 /// client unless `SKIPME no` is given.
-pub fn client_kill(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_kill(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if context.args.len() == 3 {
         let address = context.arg(2);
         let clients = context.node.clients().list();
@@ -189,7 +189,7 @@ pub fn client_kill(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Closes a client's connection. The calling client is closed only after it has received its reply.
-fn kill(context: &mut Context<'_>, client: &Arc<Client>) {
+fn kill(context: &mut CommandContext<'_>, client: &Arc<Client>) {
     if client.id == context.client.context.client {
         context.client.closing = true;
     } else {
@@ -198,7 +198,7 @@ fn kill(context: &mut Context<'_>, client: &Arc<Client>) {
 }
 
 /// Handles `CLIENT PAUSE timeout [WRITE|ALL]`. Only this node's clients are paused.
-pub fn client_pause(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_pause(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if context.args.len() > 4 {
         return Err(unknown_subcommand_or_arity("CLIENT", context.arg(1)));
     }
@@ -226,14 +226,14 @@ pub fn client_pause(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn client_unpause(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_unpause(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.node.pause.unpause();
     context.reply.ok();
     Ok(())
 }
 
 /// Handles `CLIENT UNBLOCK id [TIMEOUT|ERROR]`, which wakes a blocked client with a timeout reply or an error.
-pub fn client_unblock(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_unblock(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if context.args.get(3).is_some_and(|reason| !is(reason, "timeout") && !is(reason, "error")) {
         return Err(other("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
@@ -252,7 +252,7 @@ pub fn client_unblock(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `MONITOR`, which streams the commands that run on this node to the client.
-pub fn monitor(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn monitor(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if let Some(client) = &context.client.client {
         client.is_monitor.store(true, Relaxed);
         context.node.interests.monitors.lock().insert(client.id, Arc::clone(client));
@@ -263,7 +263,7 @@ pub fn monitor(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
-pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_tracking(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let Some(client) = context.client.client.clone() else { return Err(WireError::Syntax) };
     let mut requested = parse_tracking(context)?;
     let on = context.arg(2);
@@ -327,7 +327,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn parse_tracking(context: &Context<'_>) -> Result<Mode, WireError> {
+fn parse_tracking(context: &CommandContext<'_>) -> Result<Mode, WireError> {
     let mut mode = Mode::default();
     let mut args = context.args.iter().skip(3);
     while let Some(arg) = args.next() {
@@ -375,7 +375,7 @@ fn check_prefixes(requested: &[Box<[u8]>], known: &[Box<[u8]>]) -> Result<(), Wi
 }
 
 /// Handles `CLIENT CACHING YES|NO`, which applies to the next request.
-pub fn client_caching(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_caching(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let mode = context.client.tracking.as_deref_mut().filter(|mode| mode.opts_in || mode.opts_out);
     let Some(mode) = mode else {
         let text = "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled";
@@ -395,10 +395,10 @@ pub fn client_caching(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Handles `CLIENT TRACEPARENT 00-…`, which sets the parent span of the next request other than `CLIENT`. If that
 /// request begins a transaction, the parent applies to the transaction.
-pub fn client_traceparent(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_traceparent(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let parent = TraceParent::parse(context.arg(2)).map_err(|why| {
         other(format!(
-            "ERR invalid traceparent: {why}; expected 00-<trace id>-<span id>-<flags>, as in W3C Trace Context"
+            "ERR invalid traceparent: {why}; expected 00-<trace id>-<span id>-<flags>, as in W3C Trace CommandContext"
         ))
     })?;
     // Ignore the parent if the trace is not sampled or span reporting is off.
@@ -409,13 +409,13 @@ pub fn client_traceparent(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn client_getredir(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_getredir(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let redirection = context.client.client.as_ref().map_or(-1, |client| client.redirection());
     context.reply.integer(redirection);
     Ok(())
 }
 
-pub fn client_trackinginfo(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_trackinginfo(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let redirection = context.client.client.as_ref().map_or(-1, |client| client.redirection());
     let is_broken = context.client.client.as_ref().is_some_and(|client| client.redirect_broken.load(Relaxed));
     let mode = context.client.tracking.as_deref();
@@ -450,7 +450,7 @@ pub fn client_trackinginfo(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn client_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     help::of(
         &mut context.reply,
         "CLIENT",
@@ -495,7 +495,7 @@ pub fn client_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Returns `true` if the client's listener presents the node as part of a cluster, which all but the gateway listener
 /// do.
-pub(super) fn is_cluster(context: &Context<'_>) -> bool {
+pub(super) fn is_cluster(context: &CommandContext<'_>) -> bool {
     context.listener_kind != ListenerKind::Gateway
 }
 

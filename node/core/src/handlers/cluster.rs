@@ -12,7 +12,7 @@
 //! Subcommands that would change the cluster return an error that names the equivalent `dcache` command. The gateway
 //! port presents a standalone server and rejects all of these commands.
 
-use super::Context;
+use super::CommandContext;
 use crate::clients::listener_kind::ListenerKind;
 use crate::view::{Owner, ViewNode};
 use dcache_keyspace::{help, number};
@@ -108,7 +108,7 @@ fn is_hostname(host: &str) -> bool {
 }
 
 /// Returns an error on the gateway and memcached listeners, which present a standalone server.
-fn require_cluster(context: &Context<'_>) -> Result<(), WireError> {
+fn require_cluster(context: &CommandContext<'_>) -> Result<(), WireError> {
     match context.listener_kind {
         ListenerKind::Gateway | ListenerKind::Memcached => {
             Err(WireError::Other("ERR This instance has cluster support disabled".into()))
@@ -119,7 +119,7 @@ fn require_cluster(context: &Context<'_>) -> Result<(), WireError> {
 
 /// Performs the [`require_cluster`] check, and also returns an error until the node has received the cluster metadata.
 /// Otherwise a client would conclude that the cluster has no slots.
-fn require_topology(context: &Context<'_>) -> Result<(), WireError> {
+fn require_topology(context: &CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     match context.view.nodes() {
         [] => Err(WireError::Other("LOADING dcache does not know its cluster yet".into())),
@@ -127,21 +127,21 @@ fn require_topology(context: &Context<'_>) -> Result<(), WireError> {
     }
 }
 
-pub fn cluster_slots(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_slots(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_topology(context)?;
     let view = context.view;
     context.reply.raw(view.topology.slots.of(context.reply.version(), |reply| encode_slots(view.nodes(), reply)));
     Ok(())
 }
 
-pub fn cluster_shards(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_shards(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_topology(context)?;
     let view = context.view;
     context.reply.raw(view.topology.shards.of(context.reply.version(), |reply| encode_shards(view.nodes(), reply)));
     Ok(())
 }
 
-pub fn cluster_nodes(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_nodes(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_topology(context)?;
     let view = context.view;
     let lines = || view.nodes().iter().map(|node| node_line(node, view.epoch(), view.me)).collect();
@@ -151,7 +151,7 @@ pub fn cluster_nodes(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Handles `CLUSTER INFO`. The state is `ok` as long as any slot is served, as in Redis with
 /// `cluster-require-full-coverage no`.
-pub fn cluster_info(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_info(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     let view = context.view;
     let count = |node: &ViewNode| node.slots.iter().map(SlotRange::len).sum::<usize>();
@@ -180,24 +180,24 @@ pub fn cluster_info(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn cluster_myid(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_myid(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     context.reply.bulk(context.view.me.redis_id().as_bytes());
     Ok(())
 }
 
 /// Handles `CLUSTER MYSHARDID`. Every node is its own shard, so the shard ID is the node ID.
-pub fn cluster_myshardid(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_myshardid(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     cluster_myid(context)
 }
 
-pub fn cluster_keyslot(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_keyslot(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     context.reply.integer(i64::from(slot_of(context.arg(2)).number()));
     Ok(())
 }
 
-pub fn cluster_countkeysinslot(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_countkeysinslot(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     let slot = slot_arg(context.arg(2), "Invalid slot")?;
     let count = match context.view.is_mine(slot) {
@@ -209,7 +209,7 @@ pub fn cluster_countkeysinslot(context: &mut Context<'_>) -> Result<(), WireErro
     Ok(())
 }
 
-pub fn cluster_getkeysinslot(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_getkeysinslot(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     let slot = slot_arg(context.arg(2), "Invalid slot or number of keys")?;
     let most = number::parse_integer(context.arg(3)).ok_or(WireError::NotInteger)?;
@@ -226,7 +226,7 @@ pub fn cluster_getkeysinslot(context: &mut Context<'_>) -> Result<(), WireError>
 }
 
 /// Returns up to `most` of the keys in `slot` that the client's user is allowed to see.
-fn keys_shown(context: &mut Context<'_>, slot: Slot, most: usize) -> Vec<Vec<u8>> {
+fn keys_shown(context: &mut CommandContext<'_>, slot: Slot, most: usize) -> Vec<Vec<u8>> {
     let keys = context.keys();
     let shown = keys.shown();
     let visited = if shown.is_everything() { most } else { KEYS_MAX };
@@ -244,7 +244,7 @@ fn slot_arg(arg: &[u8], error: &str) -> Result<Slot, WireError> {
 
 /// Handles `CLUSTER REPLICAS`. The list is always empty, because replicas are not shown to clients. An unknown node ID
 /// is an error.
-pub fn cluster_replicas(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_replicas(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     let id = String::from_utf8_lossy(context.arg(2)).into_owned();
     if !context.view.nodes().iter().any(|node| node.id.redis_id() == id) {
@@ -256,7 +256,7 @@ pub fn cluster_replicas(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Rejects `CLUSTER MEET`, `ADDSLOTS`, `SETSLOT` and the other commands that change the cluster. The error names the
 /// `dcache` command to use.
-pub fn cluster_operator(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_operator(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let name = String::from_utf8_lossy(context.arg(0)).to_ascii_uppercase();
     if name != "CLUSTER" {
         return Err(WireError::UseVerb { what: name, verb: STATUS_COMMAND });
@@ -287,7 +287,7 @@ const OPERATOR_VERBS: &[(&str, &str)] = &[
     ("SETSLOT", "dcache cluster status -o wide"),
 ];
 
-pub fn cluster_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn cluster_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     help::of(
         &mut context.reply,
@@ -310,7 +310,7 @@ pub fn cluster_help(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Handles `ASKING`, which clients send during a Redis slot migration. It has no effect, because a slot always has
 /// exactly one owner.
-pub fn asking(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn asking(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     context.reply.ok();
     Ok(())
@@ -318,14 +318,14 @@ pub fn asking(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Handles `READONLY`, which lets sufficiently up-to-date local replicas serve the client's reads. Reads that they
 /// cannot serve are forwarded.
-pub fn readonly(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn readonly(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     context.client.reads_replicas = true;
     context.reply.ok();
     Ok(())
 }
 
-pub fn readwrite(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn readwrite(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     context.client.reads_replicas = false;
     context.reply.ok();

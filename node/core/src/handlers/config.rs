@@ -4,7 +4,7 @@
 //! `maxmemory-policy` apply to the namespace of the client's database. For a setting that only operators can change,
 //! `CONFIG SET` returns an error that names the `dcache` command to use.
 
-use super::Context;
+use super::CommandContext;
 use super::client::is_cluster;
 use super::pubsub::broadcast;
 use crate::command::{COMMANDS, Command, Gateway};
@@ -46,7 +46,7 @@ const BY_ITSELF: &str = "a separate CONFIG SET request with only this setting, o
 const ALWAYS: &str = "dcache node start (values are always freed in the background)";
 
 /// Returns all the settings that `CONFIG GET` supports, sorted by name.
-fn settings<'a>(context: &Context<'a>) -> Vec<ConfigParameter<'a>> {
+fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
     use ChangedBy::Operator;
     let (host, port) = super::info::my_address(context);
     let node = context.node;
@@ -107,7 +107,7 @@ fn settings<'a>(context: &Context<'a>) -> Vec<ConfigParameter<'a>> {
 }
 
 /// Returns whether a directive's value from the start still describes the node.
-fn is_current(context: &Context<'_>, name: &str, value: &str) -> bool {
+fn is_current(context: &CommandContext<'_>, name: &str, value: &str) -> bool {
     let view = context.view;
     match name {
         "maxmemory" => {
@@ -130,7 +130,7 @@ fn password_of(view: &View) -> String {
 }
 
 /// Handles `CONFIG GET pattern [pattern ...]`.
-pub fn config_get(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn config_get(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let is_requested = |setting: &ConfigParameter<'_>| {
         context.args.iter().skip(2).any(|pattern| glob::matches(pattern, setting.name.as_bytes(), Case::Insensitive))
     };
@@ -145,7 +145,7 @@ pub fn config_get(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Handles `CONFIG SET name value [name value ...]`. If any setting is invalid, none is changed. An operator-only
 /// setting is accepted if the value equals its current value.
-pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if !context.args.len().is_multiple_of(2) {
         return Err(WireError::Syntax);
     }
@@ -340,13 +340,13 @@ fn is_already(setting: &ConfigParameter<'_>, value: &[u8]) -> bool {
 }
 
 /// Rejects `CONFIG REWRITE`, because dcache never modifies a node's configuration file.
-pub fn config_rewrite(_: &mut Context<'_>) -> Result<(), WireError> {
+pub fn config_rewrite(_: &mut CommandContext<'_>) -> Result<(), WireError> {
     Err(WireError::Other("ERR The server is running without a config file".into()))
 }
 
 /// Handles `CONFIG RESETSTAT` by recording a new baseline for `INFO`. The underlying counters are not reset, so metrics
 /// and reports are unaffected.
-pub fn config_resetstat(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn config_resetstat(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let node = context.node;
     let commands = COMMANDS.iter().map(|command| {
         let id = usize::from(command.id);
@@ -364,7 +364,7 @@ pub fn config_resetstat(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn config_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn config_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     help::of(
         &mut context.reply,
         "CONFIG",

@@ -4,7 +4,7 @@
 //! All of them run on the node that receives them. Commands that affect other clients are in [`super::client`], and a
 //! client's identity is managed in `access.rs`.
 
-use super::{Context, acl, pubsub};
+use super::{CommandContext, acl, pubsub};
 use crate::access::AccessChecks;
 use crate::clients::listener_kind::ListenerKind;
 use crate::handlers::Replies;
@@ -32,7 +32,7 @@ fn is(arg: &[u8], argument: &str) -> bool {
 
 /// Handles `HELLO [protover [AUTH username password] [SETNAME name]]`. Nothing changes unless the whole request is
 /// valid.
-pub fn hello(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn hello(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let mut version = context.client.context.version;
     if context.args.len() > 1 {
         let requested = number::parse_integer(context.arg(1))
@@ -88,7 +88,7 @@ pub fn hello(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn auth(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn auth(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     match context.args.len() {
         2 if context.view.users.find(DEFAULT_USER).is_some_and(|user| user.account.rules.is_open) => Err(other(
             "ERR AUTH <password> called without any password configured for the default user. \
@@ -104,7 +104,7 @@ pub fn auth(context: &mut Context<'_>) -> Result<(), WireError> {
     }
 }
 
-pub fn ping(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn ping(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if pubsub::is_in_subscriber_mode(context) {
         if context.args.len() > 2 {
             return Err(WireError::WrongArity { command: "ping".into() });
@@ -122,12 +122,12 @@ pub fn ping(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn echo(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn echo(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.bulk(context.arg(1));
     Ok(())
 }
 
-pub fn quit(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn quit(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.client.closing = true;
     // Unregister now, so that other clients see this one as gone before its connection has actually closed.
     context.node.clients().unregister(context.client.context.client);
@@ -136,7 +136,7 @@ pub fn quit(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `RESET`, which restores the connection to its initial state.
-pub fn reset(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn reset(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if let Some(client) = &context.client.client {
         client.names.lock().name.clear();
         client.no_evict.store(false, Relaxed);
@@ -158,7 +158,7 @@ pub fn reset(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn select(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn select(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let index = number::parse_integer(context.arg(1)).ok_or(WireError::NotInteger)?;
     if context.listener_kind != ListenerKind::Gateway && index != 0 {
         return Err(other("ERR SELECT is not allowed in cluster mode"));
@@ -168,12 +168,12 @@ pub fn select(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn client_id(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_id(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.integer(i64::try_from(context.client.context.client).unwrap_or(i64::MAX));
     Ok(())
 }
 
-pub fn client_getname(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_getname(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let name = context.client.client.as_ref().map(|client| client.names.lock().name.clone()).unwrap_or_default();
     if name.is_empty() {
         context.reply.null()
@@ -183,7 +183,7 @@ pub fn client_getname(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn client_setname(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_setname(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let name = client_name(context.arg(2))?;
     if let Some(client) = &context.client.client {
         client.names.lock().name = name;
@@ -192,7 +192,7 @@ pub fn client_setname(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn client_setinfo(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_setinfo(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let attribute = context.arg(2);
     let is_name = is(attribute, "lib-name");
     if !is_name && !is(attribute, "lib-ver") {
@@ -232,7 +232,7 @@ fn switch(arg: &[u8]) -> Result<bool, WireError> {
 }
 
 /// Handles `CLIENT NO-EVICT`. Clients are never evicted to free memory, so the flag is only recorded for `CLIENT LIST`.
-pub fn client_no_evict(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_no_evict(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let on = switch(context.arg(2))?;
     if let Some(client) = &context.client.client {
         client.no_evict.store(on, Relaxed);
@@ -242,7 +242,7 @@ pub fn client_no_evict(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `CLIENT NO-TOUCH`.
-pub fn client_no_touch(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_no_touch(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let on = switch(context.arg(2))?;
     context.client.context.no_touch = on;
     if let Some(client) = &context.client.client {
@@ -257,7 +257,7 @@ pub fn client_no_touch(context: &mut Context<'_>) -> Result<(), WireError> {
 ///
 /// The options select an address format and are ignored: the pushes use the addresses from `CLUSTER SLOTS`. The gateway
 /// port has no topology to report, so it treats the subcommand as unknown.
-pub fn client_maint_notifications(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_maint_notifications(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if context.listener_kind == ListenerKind::Gateway {
         let name = String::from_utf8_lossy(context.arg(1));
         return Err(other(format!("ERR unknown subcommand '{name}'. Try CLIENT HELP.")));
@@ -275,7 +275,7 @@ pub fn client_maint_notifications(context: &mut Context<'_>) -> Result<(), WireE
 }
 
 /// Handles `CLIENT REPLY`. This only records the mode; the session discards the unwanted replies.
-pub fn client_reply(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_reply(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let mode = context.arg(2);
     if is(mode, "on") {
         context.client.replies = Replies::All;
@@ -293,7 +293,7 @@ pub fn client_reply(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `CLIENT CAPA`. Capabilities are accepted and ignored.
-pub fn client_capa(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn client_capa(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.ok();
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Handlers for the `DEBUG` subcommands that test suites need. They are only available on nodes started with
 //! `--debug-commands`.
 
-use super::Context;
+use super::CommandContext;
 use dcache_keyspace::help;
 use dcache_keyspace::key::encoding_of;
 use dcache_keyspace::number::parse_integer;
@@ -16,7 +16,7 @@ fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())
 }
 
-fn check(context: &Context<'_>) -> Result<(), WireError> {
+fn check(context: &CommandContext<'_>) -> Result<(), WireError> {
     if context.node.has_debug.load(Relaxed) {
         return Ok(());
     }
@@ -31,7 +31,7 @@ pub(crate) fn sleep_of(seconds: &[u8]) -> Option<Duration> {
 }
 
 /// Replies to `DEBUG SLEEP`. The session has already done the waiting, with this node's other clients paused.
-pub fn debug_sleep(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn debug_sleep(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     check(context)?;
     sleep_of(context.arg(2)).ok_or(WireError::NotFloat)?;
     context.reply.ok();
@@ -39,7 +39,7 @@ pub fn debug_sleep(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `DEBUG SET-ACTIVE-EXPIRE 0|1`, which controls whether expired entries are removed in the background.
-pub fn debug_set_active_expire(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn debug_set_active_expire(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     check(context)?;
     let on = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)? != 0;
     context.node.expires.store(on, Relaxed);
@@ -47,7 +47,7 @@ pub fn debug_set_active_expire(context: &mut Context<'_>) -> Result<(), WireErro
     Ok(())
 }
 
-pub fn debug_object(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn debug_object(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     check(context)?;
     let key = context.arg(2);
     let mut context = context.keys();
@@ -64,13 +64,13 @@ pub fn debug_object(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Rejects a `DEBUG` subcommand that dcache does not support.
-pub fn debug_refused(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn debug_refused(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     check(context)?;
     let name = String::from_utf8_lossy(context.arg(1)).to_ascii_uppercase();
     Err(other(format!("ERR DEBUG {name} is not supported")))
 }
 
-pub fn debug_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn debug_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     help::of(
         &mut context.reply,
         "DEBUG",

@@ -1,7 +1,7 @@
 //! Resolves the [`Handler`] that a row of the command table names.
 
 use super::{
-    Context, acl, client, cluster, config, connection, debug, docs, function, info, invalidate, latency, memory,
+    CommandContext, acl, client, cluster, config, connection, debug, docs, function, info, invalidate, latency, memory,
     pubsub, scripting, server, sync, transaction,
 };
 use crate::command::Handler;
@@ -9,7 +9,7 @@ use crate::memcached;
 use dcache_protocol::error::WireError;
 
 /// Returns the function that `handler` names.
-pub(super) fn resolve(handler: Handler) -> fn(&mut Context<'_>) -> Result<(), WireError> {
+pub(super) fn resolve(handler: Handler) -> fn(&mut CommandContext<'_>) -> Result<(), WireError> {
     match handler {
         Handler::AclWhoami => acl::acl_whoami,
         Handler::AclList => acl::acl_list,

@@ -1,7 +1,7 @@
 //! Handlers for `COMMAND` and `ACL CAT`, which expose the command table to clients. The reply formats match Redis 7.2
 //! in RESP2 and RESP3.
 
-use super::Context;
+use super::CommandContext;
 use crate::command::{
     Arg, COMMANDS, Categories, Command, Find, KeySpec, actual_flags, key_indexes, lookup, lookup_subcommand, resolve,
 };
@@ -13,22 +13,22 @@ use dcache_protocol::resp::reply::Reply;
 
 /// Returns an arity error. This is the placeholder handler for commands that have subcommands, because their requests
 /// always resolve to a subcommand's handler.
-pub fn container(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn container(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     Err(WireError::WrongArity { command: dcache_keyspace::text(context.arg(0), 128).to_ascii_lowercase() })
 }
 
 /// Handles `COMMAND`, which describes every command and its subcommands.
-pub fn command(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn command(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     all_infos(&mut context.reply);
     Ok(())
 }
 
-pub fn command_count(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn command_count(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.integer(commands().count() as i64);
     Ok(())
 }
 
-pub fn command_info(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn command_info(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let names = context.args.from(2);
     let reply = &mut context.reply;
     if names.is_empty() {
@@ -45,7 +45,7 @@ pub fn command_info(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn command_docs(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn command_docs(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let names = context.args.from(2);
     let wanted: Vec<&Command> =
         if names.is_empty() { commands().collect() } else { names.iter().filter_map(named).collect() };
@@ -54,7 +54,7 @@ pub fn command_docs(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn command_getkeys(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn command_getkeys(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let request = context.args.from(2);
     let command = command_with_keys(request)?;
     let indexes = key_indexes(command, request);
@@ -63,7 +63,7 @@ pub fn command_getkeys(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn command_getkeysandflags(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn command_getkeysandflags(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let request = context.args.from(2);
     let command = command_with_keys(request)?;
     context.reply.array(key_indexes(command, request).count());
@@ -91,7 +91,7 @@ fn command_with_keys(request: Args<'_>) -> Result<&'static Command, WireError> {
     }
 }
 
-pub fn command_list(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn command_list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let filter = context.args.from(2);
     let is = |index: usize, word: &str| filter.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
     let value = filter.get(2).unwrap_or_default();
@@ -113,7 +113,7 @@ pub fn command_list(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn command_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn command_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     help::of(
         &mut context.reply,
         "COMMAND",
@@ -131,7 +131,7 @@ pub fn command_help(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `ACL CAT`, which lists the categories or the commands in one category.
-pub fn acl_cat(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn acl_cat(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let names: Vec<&str> = match context.args.len() {
         2 => Categories::ALL.names().collect(),
         3 => {

@@ -3,7 +3,7 @@
 //! Changes to libraries are proposed to the metadata log by a script thread (`script/change.rs`). `FCALL` also runs on
 //! a script thread (`script/functions.rs`).
 
-use super::Context;
+use super::CommandContext;
 use super::scripting::killed;
 use crate::clients::millis;
 use dcache_cluster::metadata::libraries::{Libraries, Library};
@@ -19,11 +19,11 @@ fn other(text: impl Into<String>) -> WireError {
 
 /// Rejects a library change that is run inline. The session normally proposes it to the metadata log without calling
 /// this handler.
-pub fn change(_: &mut Context<'_>) -> Result<(), WireError> {
+pub fn change(_: &mut CommandContext<'_>) -> Result<(), WireError> {
     Err(other("ERR function libraries cannot be changed inside a transaction"))
 }
 
-pub fn list(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let (mut has_code, mut pattern) = (false, None);
     let mut args = context.args.iter().skip(2);
     while let Some(arg) = args.next() {
@@ -46,7 +46,7 @@ pub fn list(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn write_library(context: &mut Context<'_>, name: &str, library: &Library, has_code: bool) {
+fn write_library(context: &mut CommandContext<'_>, name: &str, library: &Library, has_code: bool) {
     let reply = &mut context.reply;
     reply.map(if has_code { 4 } else { 3 });
     reply.bulk("library_name");
@@ -84,7 +84,7 @@ pub fn bytes(libraries: &Libraries) -> u64 {
     libraries.values().map(|library| library.bytes() as u64).sum()
 }
 
-pub fn stats(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn stats(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.map(2);
     context.reply.bulk("running_script");
     match context.node.scripts.running_function() {
@@ -119,18 +119,18 @@ pub fn stats(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn dump(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let libraries = &context.view.metadata.libraries;
     let codes = libraries.values().map(|library| library.code.as_bytes());
     context.reply.bulk(payload::of_libraries(codes));
     Ok(())
 }
 
-pub fn kill(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn kill(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     killed(context, true)
 }
 
-pub fn help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     const LINES: &[&str] = &[
         "FUNCTION <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "LOAD [REPLACE] <FUNCTION CODE>",

@@ -11,7 +11,7 @@
 pub(crate) mod joined;
 
 use super::server::served_keys;
-use super::{Context, function};
+use super::{CommandContext, function};
 use crate::access::acl_log::DenialReason;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::subscribed::SubscriptionKind;
@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
 
-type WriteSection = fn(&Context<'_>, &mut InfoLines);
+type WriteSection = fn(&CommandContext<'_>, &mut InfoLines);
 
 /// The sections in output order, each with its name, whether it is a default section, and its writer.
 const SECTIONS: &[(&str, bool, WriteSection)] = &[
@@ -57,7 +57,7 @@ impl InfoLines {
 }
 
 /// Handles `INFO [section ...]`. `all` and `everything` select every section, and unknown names are ignored.
-pub fn info(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn info(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let requested: Vec<&[u8]> = context.args.iter().skip(1).collect();
     let wants = |name: &str| requested.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
     let everything = wants("all") || wants("everything");
@@ -74,12 +74,12 @@ pub fn info(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn my_record<'a>(context: &Context<'a>) -> Option<&'a NodeRecord> {
+fn my_record<'a>(context: &CommandContext<'a>) -> Option<&'a NodeRecord> {
     context.view.metadata.nodes.get(&context.view.me)
 }
 
 /// Returns the advertised host and port for the client's listener: the gateway address or the cluster address.
-pub(super) fn my_address<'a>(context: &Context<'a>) -> (&'a str, &'a str) {
+pub(super) fn my_address<'a>(context: &CommandContext<'a>) -> (&'a str, &'a str) {
     let address = my_record(context).map_or("", |record| match context.listener_kind {
         ListenerKind::Gateway | ListenerKind::Memcached => record.addresses.gateway.as_str(),
         ListenerKind::Cluster | ListenerKind::Peer => record.addresses.cluster.as_str(),
@@ -87,7 +87,7 @@ pub(super) fn my_address<'a>(context: &Context<'a>) -> (&'a str, &'a str) {
     address.rsplit_once(':').unwrap_or((address, "0"))
 }
 
-fn server_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn server_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let record = my_record(context);
     let uptime = context.node.uptime().as_secs();
     let run_id =
@@ -113,7 +113,7 @@ fn server_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("availability_zone", record.map_or("", |record| record.zone.as_str()));
 }
 
-fn clients_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn clients_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let clients = context.node.clients().list();
     let count = |is: &dyn Fn(&crate::clients::Client) -> bool| clients.iter().filter(|client| is(client)).count();
     lines.add("connected_clients", clients.len());
@@ -139,7 +139,7 @@ fn clients_section(context: &Context<'_>, lines: &mut InfoLines) {
 }
 
 /// Writes the `SSL` section. Redis has no such section, so the field names come from managed Redis services.
-fn ssl_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn ssl_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let certificate = context.node.certificate.lock().clone();
     lines.add("ssl_enabled", if certificate.is_some() { "yes" } else { "no" });
     let Some(certificate) = certificate else { return };
@@ -152,7 +152,7 @@ fn ssl_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("tls_mode_connected_tls_clients", encrypted);
 }
 
-fn memory_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn memory_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let used = context.node.engine().used_bytes();
     let resident = context.node.process().resident_bytes();
     let limit = memory_limit(context);
@@ -207,17 +207,17 @@ fn memory_section(context: &Context<'_>, lines: &mut InfoLines) {
 }
 
 /// Returns the namespace of the keys in the client's database that match no namespace prefix.
-fn namespace<'a>(context: &Context<'a>) -> &'a NamespaceSpec {
+fn namespace<'a>(context: &CommandContext<'a>) -> &'a NamespaceSpec {
     context.view.namespace(context.view.namespace_of(context.database, b""))
 }
 
 /// Returns the Redis name of the eviction policy of the client's namespace.
-pub(super) fn policy(context: &Context<'_>) -> &'static str {
+pub(super) fn policy(context: &CommandContext<'_>) -> &'static str {
     namespace(context).maxmemory_policy()
 }
 
 /// Returns the memory limit of the client's namespace on this node, in bytes.
-pub(super) fn memory_limit(context: &Context<'_>) -> u64 {
+pub(super) fn memory_limit(context: &CommandContext<'_>) -> u64 {
     let limit = context.node.engine().limit_bytes();
     namespace(context).memory_max_bytes.map_or(limit, |most| most.min(limit))
 }
@@ -233,7 +233,7 @@ pub(super) fn human(bytes: u64) -> String {
 
 /// Writes the `Persistence` section. dcache does not use Redis's RDB or AOF persistence, so it never reports loading or
 /// saving.
-fn persistence_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn persistence_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let traffic = context.node.traffic();
     lines.add("rdb_changes_since_last_save", traffic.sets + traffic.deletes);
     let never = [
@@ -262,7 +262,7 @@ fn persistence_section(context: &Context<'_>, lines: &mut InfoLines) {
         .for_each(|field| lines.add(field, "ok"));
 }
 
-fn stats_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn stats_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let node = context.node;
     let base = node.info_base.lock();
     let now = node.traffic();
@@ -319,7 +319,7 @@ fn stats_section(context: &Context<'_>, lines: &mut InfoLines) {
 
 /// Writes the `Replication` section. dcache's own replication is not exposed, so every node appears as a master without
 /// replicas.
-fn replication_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn replication_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("role", "master");
     lines.add("connected_slaves", 0);
     lines.add("master_failover_state", "no-failover");
@@ -334,7 +334,7 @@ fn replication_section(context: &Context<'_>, lines: &mut InfoLines) {
 }
 
 /// Writes the `CPU` section: the CPU time used by the whole process.
-fn cpu_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn cpu_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let [system, user] = context.node.process().cpu_seconds();
     lines.add("used_cpu_sys", format_args!("{system:.6}"));
     lines.add("used_cpu_user", format_args!("{user:.6}"));
@@ -343,9 +343,9 @@ fn cpu_section(context: &Context<'_>, lines: &mut InfoLines) {
 }
 
 /// Writes the empty `Modules` section. Clients check that the section exists.
-fn modules_section(_: &Context<'_>, _: &mut InfoLines) {}
+fn modules_section(_: &CommandContext<'_>, _: &mut InfoLines) {}
 
-fn commandstats_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn commandstats_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let base = context.node.info_base.lock();
     for command in &COMMANDS {
         let before = base.commands.get(&command.id).map(|(totals, _)| *totals).unwrap_or_default();
@@ -365,7 +365,7 @@ fn commandstats_section(context: &Context<'_>, lines: &mut InfoLines) {
     }
 }
 
-fn latencystats_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn latencystats_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let base = context.node.info_base.lock();
     for command in &COMMANDS {
         let Some(mut latencies) = context.node.stats().latencies(usize::from(command.id)) else { continue };
@@ -382,7 +382,7 @@ fn latencystats_section(context: &Context<'_>, lines: &mut InfoLines) {
 
 /// Returns the number of error replies since the last `CONFIG RESETSTAT`, by error code. An error that aborts a script
 /// is counted once.
-fn errors_since(base: &InfoBase, context: &Context<'_>) -> Vec<(Box<str>, u64)> {
+fn errors_since(base: &InfoBase, context: &CommandContext<'_>) -> Vec<(Box<str>, u64)> {
     let since = |(code, count): (Box<str>, u64)| {
         let before = base.errors.get(&code).copied().unwrap_or(0);
         (code, count.saturating_sub(before))
@@ -390,14 +390,14 @@ fn errors_since(base: &InfoBase, context: &Context<'_>) -> Vec<(Box<str>, u64)> 
     context.node.stats().errors().into_iter().map(since).collect()
 }
 
-fn errorstats_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn errorstats_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let base = context.node.info_base.lock();
     for (code, count) in errors_since(&base, context).into_iter().filter(|(_, count)| *count > 0) {
         write!(lines.0, "errorstat_{code}:count={count}\r\n").expect("writing to a String cannot fail");
     }
 }
 
-fn cluster_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn cluster_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("cluster_enabled", u8::from(context.listener_kind != ListenerKind::Gateway));
 }
 
@@ -409,7 +409,7 @@ const TTL_SAMPLES_MAX: usize = 16;
 ///
 /// The scan starts at the first slots, which are a representative sample because keys are spread evenly. It stops once
 /// it has sampled each of `databases`.
-fn mean_ttls(context: &Context<'_>, databases: &[u16]) -> BTreeMap<u16, u64> {
+fn mean_ttls(context: &CommandContext<'_>, databases: &[u16]) -> BTreeMap<u16, u64> {
     let mut sums: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
     let mut cursor = 0;
     for _ in 0..TTL_SAMPLES_MAX {
@@ -429,7 +429,7 @@ fn mean_ttls(context: &Context<'_>, databases: &[u16]) -> BTreeMap<u16, u64> {
     sums.into_iter().map(|(database, (sum, count))| (database, sum / count)).cold_collect()
 }
 
-fn keyspace_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn keyspace_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let inside = (0..DATABASES).map(|database| context.view.database(database));
     let expiring: Vec<u16> = inside.filter(|inside| context.node.engine().count_expiring(*inside) > 0).collect();
     let ttls = mean_ttls(context, &expiring);
@@ -447,7 +447,7 @@ fn keyspace_section(context: &Context<'_>, lines: &mut InfoLines) {
 }
 
 /// Writes the `Namespaces` section: one line per namespace, in the style of the `Keyspace` section.
-fn namespaces_section(context: &Context<'_>, lines: &mut InfoLines) {
+fn namespaces_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     for stats in context.node.namespace_stats() {
         let max = stats.memory_max_bytes.unwrap_or(0);
         let policy = stats.chosen.first().map_or(stats.eviction, |choice| choice.policy);

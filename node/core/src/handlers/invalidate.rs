@@ -3,7 +3,7 @@
 //! By the time the client gets its reply, the values are invalid on all nodes, or stale if `SOFT` was given. This
 //! module only parses the request; [`crate::invalidation`] carries it out.
 
-use super::Context;
+use super::CommandContext;
 use dcache_engine::InvalidationTarget;
 use dcache_keyspace::tag::hashes_of;
 use dcache_protocol::error::WireError;
@@ -32,7 +32,7 @@ fn error(text: impl std::fmt::Display) -> WireError {
     WireError::Other(format!("ERR {text}"))
 }
 
-pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn invalidate(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let metadata = &context.view.metadata;
     if !metadata.nodes.contains_key(&context.view.me) {
         return Err(WireError::ClusterDown { reason: "this node has not joined its cluster yet".into() });

@@ -1,7 +1,7 @@
 //! Handlers for `SLOWLOG`, `COMMANDLOG` and `LATENCY`, which report this node's slow and large requests and its command
 //! latencies.
 
-use super::Context;
+use super::CommandContext;
 use crate::command::{COMMANDS, Command, lookup, lookup_subcommand};
 use crate::monitoring::slow::{SlowEntry, SlowLogKind};
 use crate::monitoring::stats::Latencies;
@@ -15,7 +15,7 @@ fn other(text: impl Into<String>) -> WireError {
 }
 
 /// Handles `SLOWLOG GET [count]`. A count of -1 returns all entries.
-pub fn slowlog_get(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn slowlog_get(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let most = match context.args.get(2) {
         None => 10,
         Some(count) => parse_integer(count).unwrap_or(-2),
@@ -30,7 +30,7 @@ pub fn slowlog_get(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn show(context: &mut Context<'_>, log: SlowLogKind, most: i64) {
+fn show(context: &mut CommandContext<'_>, log: SlowLogKind, most: i64) {
     let entries = context.node.slow.entries(log, usize::try_from(most).unwrap_or(usize::MAX));
     context.reply.array(entries.len());
     for SlowEntry { id, unix_ms, value, args, remote, name, .. } in entries {
@@ -45,18 +45,18 @@ fn show(context: &mut Context<'_>, log: SlowLogKind, most: i64) {
     }
 }
 
-pub fn slowlog_len(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn slowlog_len(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.integer(context.node.slow.len(SlowLogKind::Slow) as i64);
     Ok(())
 }
 
-pub fn slowlog_reset(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn slowlog_reset(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.node.slow.clear(SlowLogKind::Slow);
     context.reply.ok();
     Ok(())
 }
 
-pub fn slowlog_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn slowlog_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     help::of(
         &mut context.reply,
         "SLOWLOG",
@@ -74,7 +74,7 @@ fn log_of(arg: &[u8]) -> Result<SlowLogKind, WireError> {
     found.ok_or_else(|| other("ERR type should be one of the following: slow, large-request, large-reply"))
 }
 
-pub fn commandlog_get(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn commandlog_get(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let most = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     if most < -1 {
         return Err(other("ERR count should be greater than or equal to -1"));
@@ -84,18 +84,18 @@ pub fn commandlog_get(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn commandlog_len(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn commandlog_len(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.integer(context.node.slow.len(log_of(context.arg(2))?) as i64);
     Ok(())
 }
 
-pub fn commandlog_reset(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn commandlog_reset(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.node.slow.clear(log_of(context.arg(2))?);
     context.reply.ok();
     Ok(())
 }
 
-pub fn commandlog_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn commandlog_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     help::of(
         &mut context.reply,
         "COMMANDLOG",
@@ -111,7 +111,7 @@ pub fn commandlog_help(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn latency_latest(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn latency_latest(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let latencies = context.node.slow.latencies();
     context.reply.array(latencies.len());
     for (kind, latency) in latencies {
@@ -125,7 +125,7 @@ pub fn latency_latest(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn latency_history(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn latency_history(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let latencies = context.node.slow.latencies();
     let requested = latencies.iter().find(|(kind, _)| kind.as_bytes() == context.arg(2));
     let samples = requested.map(|(_, latency)| latency.samples.clone()).unwrap_or_default();
@@ -138,14 +138,14 @@ pub fn latency_history(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn latency_reset(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn latency_reset(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let kinds: Vec<&[u8]> = context.args.iter().skip(2).collect();
     context.reply.integer(context.node.slow.forget_latencies(&kinds) as i64);
     Ok(())
 }
 
 /// Handles `LATENCY GRAPH`, which draws one bar per sample, oldest first, with a length proportional to its latency.
-pub fn latency_graph(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn latency_graph(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     const WIDTH: u64 = 60;
     let latencies = context.node.slow.latencies();
     let requested = latencies.iter().find(|(kind, _)| kind.as_bytes() == context.arg(2));
@@ -166,7 +166,7 @@ fn most_of(latency: &crate::monitoring::slow::LatencySpikes) -> u64 {
     latency.samples.iter().map(|(_, ms)| *ms).max().unwrap_or(0)
 }
 
-pub fn latency_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn latency_doctor(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let bound = context.node.slow.latency_bound_ms();
     let latencies = context.node.slow.latencies();
     let mut text = String::new();
@@ -190,7 +190,7 @@ pub fn latency_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Handles `LATENCY HISTOGRAM [command ...]`. For each command that was called, it returns cumulative call counts in
 /// power-of-two microsecond buckets.
-pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn latency_histogram(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let names: Vec<&[u8]> = context.args.iter().skip(2).collect();
     let is_requested = |command: &Command| {
         names.is_empty()
@@ -241,7 +241,7 @@ pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn latency_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn latency_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     help::of(
         &mut context.reply,
         "LATENCY",

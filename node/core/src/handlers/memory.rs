@@ -2,7 +2,7 @@
 
 use super::info::human;
 use super::server::served_keys;
-use super::{Context, function};
+use super::{CommandContext, function};
 use dcache_keyspace::help;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
@@ -11,7 +11,7 @@ use dcache_protocol::namespace::DATABASES;
 const OVERHEAD_BYTES: u64 = 17;
 
 /// Handles `MEMORY STATS`, which returns a breakdown of the node's memory usage.
-pub fn memory_stats(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn memory_stats(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let node = context.node;
     let (used, resident) = (node.engine().used_bytes(), node.process().resident_bytes());
     let peak = node.process().note_peak(used);
@@ -64,7 +64,7 @@ pub fn memory_stats(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn memory_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn memory_doctor(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let node = context.node;
     let (used, limit, resident) =
         (node.engine().used_bytes(), node.engine().limit_bytes(), node.process().resident_bytes());
@@ -83,19 +83,19 @@ pub fn memory_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `MEMORY PURGE`, which has no effect because unused memory is released automatically.
-pub fn memory_purge(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn memory_purge(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.ok();
     Ok(())
 }
 
-pub fn memory_malloc_stats(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn memory_malloc_stats(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context
         .reply
         .verbatim("txt", "Entries and tables are stored in pages that the node manages itself. See MEMORY STATS.\n");
     Ok(())
 }
 
-pub fn memory_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn memory_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let usage = ("USAGE <key> [SAMPLES <count>]", "Return the bytes charged for <key>. <count> is ignored.");
     help::of(
         &mut context.reply,

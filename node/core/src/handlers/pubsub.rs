@@ -5,7 +5,7 @@
 //! subscribers, as in Redis Cluster. A client can subscribe to a shard channel on the owner of its slot or on any
 //! gateway port.
 
-use super::Context;
+use super::CommandContext;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::Command;
@@ -17,19 +17,19 @@ use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
 
-pub fn subscribe(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn subscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     begin(context, SubscriptionKind::Channel)
 }
 
-pub fn psubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn psubscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     begin(context, SubscriptionKind::Pattern)
 }
 
-pub fn ssubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn ssubscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     begin(context, SubscriptionKind::Shard)
 }
 
-fn begin(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
+fn begin(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let Some(client) = context.client.client.clone() else { return Err(needs_connection()) };
     let node = context.node;
     let mut additions = Vec::new();
@@ -68,20 +68,20 @@ fn needs_connection() -> WireError {
     WireError::Other("ERR subscriptions require a client connection".into())
 }
 
-pub fn unsubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn unsubscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     end(context, SubscriptionKind::Channel)
 }
 
-pub fn punsubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn punsubscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     end(context, SubscriptionKind::Pattern)
 }
 
-pub fn sunsubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn sunsubscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     end(context, SubscriptionKind::Shard)
 }
 
 /// Unsubscribes from the names in the request, or from all names of this `kind` if none are given.
-fn end(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
+fn end(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let Some(client) = context.client.client.clone() else { return Err(needs_connection()) };
     let word = kind.words().1;
     let names: Vec<Box<[u8]>> = match context.args.len() {
@@ -98,15 +98,15 @@ fn end(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireErro
     Ok(())
 }
 
-pub fn publish(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn publish(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     spread(context, SubscriptionKind::Channel)
 }
 
-pub fn spublish(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn spublish(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     spread(context, SubscriptionKind::Shard)
 }
 
-fn spread(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
+fn spread(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let (channel, message) = (context.arg(1), context.arg(2));
     let (count, requests) = context.node.notifier().publish_message(context.view, kind, channel, message);
     context.reply.integer(count as i64);
@@ -116,21 +116,21 @@ fn spread(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireE
 }
 
 /// Schedules requests to other nodes, which the session sends before it replies to the client.
-pub(super) fn broadcast(context: &mut Context<'_>, broadcast: Broadcast) {
+pub(super) fn broadcast(context: &mut CommandContext<'_>, broadcast: Broadcast) {
     if !broadcast.requests.is_empty() {
         context.client.broadcast = Some(Box::new(broadcast));
     }
 }
 
-pub fn pubsub_channels(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn pubsub_channels(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     names(context, SubscriptionKind::Channel)
 }
 
-pub fn pubsub_shardchannels(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn pubsub_shardchannels(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     names(context, SubscriptionKind::Shard)
 }
 
-fn names(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
+fn names(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     if context.args.len() > 3 {
         return Err(unknown_subcommand_or_arity("PUBSUB", context.arg(1)));
     }
@@ -140,22 +140,22 @@ fn names(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
     Ok(())
 }
 
-pub fn pubsub_numsub(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn pubsub_numsub(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     counts(context, SubscriptionKind::Channel)
 }
 
-pub fn pubsub_shardnumsub(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn pubsub_shardnumsub(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     counts(context, SubscriptionKind::Shard)
 }
 
-fn counts(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
+fn counts(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let names = context.args.iter().skip(2);
     context.node.notifier().subscribed_counts(kind, names.clone(), &mut context.reply);
     query_all(context, &[b"counts", kind.words().0.as_bytes()], names, ReplyPolicy::Counts);
     Ok(())
 }
 
-pub fn pubsub_numpat(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn pubsub_numpat(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let requests = requests_for_all(context, &[b"names", SubscriptionKind::Pattern.words().0.as_bytes()], None);
     if requests.is_empty() {
         context.reply.integer(context.node.interests.subscriptions.count_names(SubscriptionKind::Pattern) as i64);
@@ -168,7 +168,7 @@ pub fn pubsub_numpat(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Schedules a query for the other nodes' subscriptions, whose results are merged into the reply.
 fn query_all<'a>(
-    context: &mut Context<'_>,
+    context: &mut CommandContext<'_>,
     question: &[&'a [u8]],
     more: impl IntoIterator<Item = &'a [u8]>,
     policy: ReplyPolicy,
@@ -178,7 +178,7 @@ fn query_all<'a>(
 }
 
 fn requests_for_all<'a>(
-    context: &Context<'_>,
+    context: &CommandContext<'_>,
     question: &[&'a [u8]],
     more: impl IntoIterator<Item = &'a [u8]>,
 ) -> PeerRequests {
@@ -189,7 +189,7 @@ fn requests_for_all<'a>(
     }
 }
 
-pub fn pubsub_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn pubsub_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     const LINES: &[&str] = &[
         "PUBSUB <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "CHANNELS [<pattern>]",
@@ -227,7 +227,7 @@ pub(crate) fn is_for_subscribers(command: &Command) -> bool {
 }
 
 /// Returns `true` if the client uses RESP2 and has subscriptions, which changes the format of some replies.
-pub(super) fn is_in_subscriber_mode(context: &Context<'_>) -> bool {
+pub(super) fn is_in_subscriber_mode(context: &CommandContext<'_>) -> bool {
     let is_resp2 = context.client.context.version == dcache_protocol::resp::reply::Version::Resp2;
     is_resp2 && context.client.is_special && context.client.client.as_ref().is_some_and(|c: &Arc<_>| c.is_subscriber())
 }

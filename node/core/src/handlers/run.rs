@@ -8,7 +8,7 @@
 //! is the fast path of a node without replicas (`session/plain.rs`). Permissions are checked, and reads are tracked, on
 //! the client's node before a request is routed, because it may run elsewhere.
 
-use super::{Context, dispatch};
+use super::{CommandContext, dispatch};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::keys_of;
 use crate::command::{Command, InternalFlags, Run};
@@ -179,9 +179,9 @@ impl<'a> Invocation<'a> {
     }
 
     #[inline]
-    fn context<'c>(&'c self, client: &'c mut ClientState, out: &'c mut Vec<u8>) -> Context<'c> {
+    fn context<'c>(&'c self, client: &'c mut ClientState, out: &'c mut Vec<u8>) -> CommandContext<'c> {
         let reply = Reply::new(out, client.context.version);
-        Context {
+        CommandContext {
             node: self.site.node,
             view: self.site.view,
             client,

@@ -1,6 +1,6 @@
 //! Handlers for the `SCRIPT` subcommands, and the placeholder handler for the `EVAL` family.
 
-use super::Context;
+use super::CommandContext;
 use crate::script::Killed;
 use crate::script::cache;
 use dcache_keyspace::help;
@@ -8,7 +8,7 @@ use dcache_protocol::error::WireError;
 
 /// Rejects a script call that is run inline. The session normally hands it to a script thread without calling this
 /// handler.
-pub fn eval(_: &mut Context<'_>) -> Result<(), WireError> {
+pub fn eval(_: &mut CommandContext<'_>) -> Result<(), WireError> {
     Err(other("ERR This Redis command is not allowed from script"))
 }
 
@@ -16,7 +16,7 @@ fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())
 }
 
-pub fn script_load(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn script_load(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let text = context.arg(2);
     if text.len() > cache::SCRIPT_BYTES_MAX {
         return Err(other("ERR the script is too long"));
@@ -29,7 +29,7 @@ pub fn script_load(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn script_exists(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn script_exists(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.array(context.args.len() - 2);
     let cache = context.node.scripts.cache.lock();
     for sum in context.args.iter().skip(2) {
@@ -39,7 +39,7 @@ pub fn script_exists(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn script_flush(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn script_flush(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let is_mode = |arg: &[u8]| [&b"sync"[..], b"async"].iter().any(|mode| arg.eq_ignore_ascii_case(mode));
     if context.args.len() > 3 || context.args.get(2).is_some_and(|arg| !is_mode(arg)) {
         return Err(other("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
@@ -49,12 +49,12 @@ pub fn script_flush(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn script_kill(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn script_kill(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     killed(context, false)
 }
 
 /// Stops the long-running functions if `functions` is set, and otherwise the long-running scripts.
-pub(super) fn killed(context: &mut Context<'_>, functions: bool) -> Result<(), WireError> {
+pub(super) fn killed(context: &mut CommandContext<'_>, functions: bool) -> Result<(), WireError> {
     match context.node.scripts.kill(functions, context.node.now()) {
         Killed::Yes => {
             context.reply.ok();
@@ -69,11 +69,11 @@ pub(super) fn killed(context: &mut Context<'_>, functions: bool) -> Result<(), W
     }
 }
 
-pub fn script_debug(_: &mut Context<'_>) -> Result<(), WireError> {
+pub fn script_debug(_: &mut CommandContext<'_>) -> Result<(), WireError> {
     Err(other("ERR script debugging is not supported"))
 }
 
-pub fn script_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn script_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     const LINES: &[&str] = &[
         "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "EXISTS <sha1> [<sha1> ...]",

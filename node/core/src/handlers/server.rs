@@ -4,13 +4,13 @@
 //! `INFO` is in [`super::info`], `CONFIG` in [`super::config`], `MEMORY` in [`super::memory`] and `ACL` in
 //! [`super::acl`].
 
-use super::Context;
+use super::CommandContext;
 use dcache_keyspace::{help, key, number};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::{REDIS_VERSION, Slot, VERSION};
 
-pub fn dbsize(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn dbsize(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let count = match has_limits(context) {
         true => key::count_shown(&context.keys()),
         false => served_keys(context, context.database),
@@ -21,13 +21,13 @@ pub fn dbsize(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Returns `true` if the user is restricted to certain namespaces, so that database-wide commands must cover only
 /// those.
-fn has_limits(context: &Context<'_>) -> bool {
+fn has_limits(context: &CommandContext<'_>) -> bool {
     context.client.access.database_limits.is_some()
 }
 
 /// Returns the number of keys in `database` that this node serves. Replica keys are excluded, because their primaries
 /// count them.
-pub(super) fn served_keys(context: &Context<'_>, database: u16) -> u64 {
+pub(super) fn served_keys(context: &CommandContext<'_>, database: u16) -> u64 {
     match context.view.has_replicas() {
         false => context.node.engine().count(database),
         true => context
@@ -37,7 +37,7 @@ pub(super) fn served_keys(context: &Context<'_>, database: u16) -> u64 {
     }
 }
 
-pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn flushdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     check_flush_type(context)?;
     if has_limits(context) {
         key::clear_shown(&context.keys())?;
@@ -60,7 +60,7 @@ pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Deletes the keys that this node is primary for, on their replicas too. Keys that this node holds as a replica are
 /// left alone.
-fn clear_own(context: &Context<'_>, database: Option<u16>) -> Result<(), WireError> {
+fn clear_own(context: &CommandContext<'_>, database: Option<u16>) -> Result<(), WireError> {
     let is_alone =
         |slot: &Slot| context.view.is_mine(*slot) && !context.view.is_replicated(context.view.partition_of(*slot));
     let clears = |slot: u16| Slot::new(slot).is_some_and(|slot| is_alone(&slot));
@@ -68,7 +68,7 @@ fn clear_own(context: &Context<'_>, database: Option<u16>) -> Result<(), WireErr
     context.node.replicator().clear_replicated(context.view, database)
 }
 
-pub fn flushall(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn flushall(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     check_flush_type(context)?;
     if has_limits(context) {
         for database in (0..DATABASES).map(|number| context.view.database(number)) {
@@ -88,7 +88,7 @@ pub fn flushall(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Validates the optional `ASYNC` or `SYNC` argument. In both modes, the keys are gone before the reply is sent.
-fn check_flush_type(context: &Context<'_>) -> Result<(), WireError> {
+fn check_flush_type(context: &CommandContext<'_>) -> Result<(), WireError> {
     let known = |arg: &[u8]| arg.eq_ignore_ascii_case(b"async") || arg.eq_ignore_ascii_case(b"sync");
     if context.args.len() > 2 || !context.args.iter().skip(1).all(known) {
         return Err(WireError::Syntax);
@@ -96,7 +96,7 @@ fn check_flush_type(context: &Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn time(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn time(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     // Read the clock for every request, and never return the same value twice, because clients use the result for
     // measurements and unique names.
     let now_us = context.node.time.unix_us(context.node.now());
@@ -107,7 +107,7 @@ pub fn time(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn role(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn role(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.array(3);
     context.reply.bulk(b"master");
     context.reply.integer(0);
@@ -116,7 +116,7 @@ pub fn role(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `WAIT` in a cluster without replicas. Otherwise `gateway::replica_wait` handles it.
-pub fn wait(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn wait(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     number::parse_integer(context.arg(1)).ok_or(WireError::NotInteger)?;
     let timeout = number::parse_integer(context.arg(2));
     match timeout {
@@ -130,7 +130,7 @@ pub fn wait(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `WAITAOF numlocal numreplicas timeout`. dcache has no AOF, so it replies immediately.
-pub fn waitaof(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let other = |text: &str| WireError::Other(format!("ERR {text}"));
     let number = |index: usize| number::parse_integer(context.arg(index)).ok_or(WireError::NotInteger);
     let (local, replicas, timeout) = (number(1)?, number(2)?, number(3)?);
@@ -152,13 +152,13 @@ pub fn waitaof(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn lolwut(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn lolwut(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.verbatim("txt", &format!("dcache ver. {VERSION}, Redis ver. {REDIS_VERSION}\n"));
     Ok(())
 }
 
 /// Handles `LASTSAVE` by returning the node's start time, as Redis does if it has not saved since startup.
-pub fn lastsave(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn lastsave(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let uptime_ms = crate::clients::millis(context.node.uptime());
     let started = context.node.wall_ms().saturating_sub(uptime_ms) / 1000;
     context.reply.integer(i64::try_from(started).unwrap_or(i64::MAX));
@@ -166,18 +166,18 @@ pub fn lastsave(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `MODULE LIST`. The list is always empty, because modules are not supported.
-pub fn module_list(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn module_list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.array(0);
     Ok(())
 }
 
-pub fn module_help(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn module_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     help::of(&mut context.reply, "MODULE", &[("LIST", "Return a list of loaded modules, which is empty.")]);
     Ok(())
 }
 
 /// Rejects an administrative command with an error that names the dcache equivalent.
-pub fn refused(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn refused(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let name = String::from_utf8_lossy(context.arg(0)).to_ascii_uppercase();
     let verb = match name.as_str() {
         "SHUTDOWN" => "SIGTERM to stop the node, optionally after dcache cluster drain NODE",
@@ -191,7 +191,7 @@ pub fn refused(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Handles `SWAPDB`. Only swapping a database with itself succeeds, because several nodes cannot swap databases
 /// atomically.
-pub fn swapdb(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn swapdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     for index in [1, 2] {
         let which = if index == 1 { "first" } else { "second" };
         let number = number::parse_integer(context.arg(index))

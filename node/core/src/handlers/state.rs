@@ -77,7 +77,7 @@ pub struct ClientState {
     /// The partitions that the client has written to, for `WAIT`.
     pub(crate) written: WrittenPartitions,
     /// The next request's place in the queues for its keys.
-    pub(crate) ticket: Option<Claim>,
+    pub(crate) queued_claim: Option<Claim>,
     /// The client's outstanding requests, or `None` for a request from another node.
     pub(crate) order: Option<Arc<RequestOrder>>,
 }
@@ -135,7 +135,7 @@ impl ClientState {
             unfinished_exec: None,
             client: None,
             written: WrittenPartitions::default(),
-            ticket: None,
+            queued_claim: None,
             order: None,
         }
     }

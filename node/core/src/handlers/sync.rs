@@ -6,7 +6,7 @@
 //! No replication stream follows the file, so a Redis server cannot be a replica. One that tries is rejected early,
 //! because it would otherwise request the full file over and over.
 
-use super::Context;
+use super::CommandContext;
 use crate::clients::listener_kind::ListenerKind;
 use dcache_protocol::error::WireError;
 
@@ -27,7 +27,7 @@ pub struct FileRequest {
 }
 
 /// Handles `REPLCONF option value ...`.
-pub fn replconf(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn replconf(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let args: Vec<&[u8]> = context.args.iter().skip(1).collect();
     let (pairs, rest) = args.as_chunks::<2>();
     if !rest.is_empty() || pairs.is_empty() {
@@ -54,7 +54,7 @@ pub fn replconf(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Handles `SYNC` by recording the request. The RDB file takes the place of a reply.
-pub fn sync(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn sync(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if context.client.file.is_server {
         return Err(no_replica());
     }

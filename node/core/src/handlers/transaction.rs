@@ -1,6 +1,6 @@
 //! Handlers for `MULTI`, `DISCARD`, `WATCH` and `UNWATCH`. `EXEC` is implemented in [`crate::transaction`].
 
-use super::Context;
+use super::CommandContext;
 use crate::clients::memory::Charge;
 use crate::transaction::{Transaction, WatchedKeys, number_of};
 use dcache_protocol::error::WireError;
@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::Relaxed;
 /// Maximum number of keys that one client can watch.
 const WATCHED_MAX: usize = 1 << 16;
 
-pub fn multi(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn multi(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let transaction = transaction_of(context);
     if transaction.is_open {
         return Err(WireError::Other("ERR MULTI calls can not be nested".into()));
@@ -24,7 +24,7 @@ pub fn multi(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-pub fn discard(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn discard(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if !context.client.transaction.as_ref().is_some_and(|transaction| transaction.is_open) {
         return Err(WireError::Other("ERR DISCARD without MULTI".into()));
     }
@@ -34,11 +34,11 @@ pub fn discard(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Rejects an `EXEC` without `MULTI`. Inside a transaction, the session runs `EXEC` without calling this handler.
-pub fn exec(_: &mut Context<'_>) -> Result<(), WireError> {
+pub fn exec(_: &mut CommandContext<'_>) -> Result<(), WireError> {
     Err(WireError::Other("ERR EXEC without MULTI".into()))
 }
 
-pub fn unwatch(context: &mut Context<'_>) -> Result<(), WireError> {
+pub fn unwatch(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.client.transaction.take_if(|transaction| !transaction.is_open);
     note_watched(context, 0);
     context.reply.ok();
@@ -46,7 +46,7 @@ pub fn unwatch(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Publishes the number of watched keys for `CLIENT LIST`.
-fn note_watched(context: &Context<'_>, count: usize) {
+fn note_watched(context: &CommandContext<'_>, count: usize) {
     if let Some(client) = &context.client.client {
         client.watched.store(count as u32, Relaxed);
     }
@@ -54,8 +54,8 @@ fn note_watched(context: &Context<'_>, count: usize) {
 
 /// Handles `WATCH`. Fingerprints of local keys are recorded immediately, and the session fetches those of remote keys
 /// from their owners.
-pub fn watch(context: &mut Context<'_>) -> Result<(), WireError> {
-    let Context { node, view, database, args, .. } = *context;
+pub fn watch(context: &mut CommandContext<'_>) -> Result<(), WireError> {
+    let CommandContext { node, view, database, args, .. } = *context;
     context.client.is_special = true;
     let transaction = transaction_of(context);
     if transaction.is_open {
@@ -99,7 +99,7 @@ pub fn watch(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 /// Returns the client's transaction state, and creates it if necessary.
-fn transaction_of<'a>(context: &'a mut Context<'_>) -> &'a mut Transaction {
+fn transaction_of<'a>(context: &'a mut CommandContext<'_>) -> &'a mut Transaction {
     let state = &mut *context.client;
     state.transaction.get_or_insert_with(|| {
         let charge = Charge::new(context.node.clients().memory(), state.client.as_ref());

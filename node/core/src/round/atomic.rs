@@ -8,8 +8,8 @@
 
 use super::coordinator::{Part, Round, poll_batches};
 use super::plan::Plan;
-use super::retry::{Retries, Setback};
-use super::tasks::{Context, Task};
+use super::retry::{AbortCause, Retries};
+use super::tasks::{RoundContext, Task};
 use crate::clients::memory::BufferCharge;
 use crate::command::{self, Command, Gateway, InternalFlags, keys_of};
 use crate::commit::Cut;
@@ -78,7 +78,7 @@ struct Survey {
 impl Survey {
     fn add(
         &mut self,
-        cx: &Context<'_>,
+        cx: &RoundContext<'_>,
         database: u16,
         command: &'static Command,
         args: Args<'_>,
@@ -110,7 +110,7 @@ impl AtomicRequest {
         }
     }
 
-    fn survey(&mut self, cx: &Context<'_>) -> Result<Survey, WireError> {
+    fn survey(&mut self, cx: &RoundContext<'_>) -> Result<Survey, WireError> {
         let (view, request, mut survey) = (cx.view, self.job.request(), Survey::default());
         let database = view.database(request.context.database % DATABASES);
         let surveyed = with_args(&request.bytes, |args| {
@@ -136,7 +136,7 @@ impl AtomicRequest {
     }
 
     /// Plans the next attempt, or returns `None` if it must wait.
-    fn begin(&mut self, cx: &Context<'_>) -> Result<Option<Attempt>, WireError> {
+    fn begin(&mut self, cx: &RoundContext<'_>) -> Result<Option<Attempt>, WireError> {
         if !self.retries.is_due(cx) || (self.only_reads && lacks_buffer_space(cx)) {
             return Ok(None);
         }
@@ -173,7 +173,7 @@ impl AtomicRequest {
     }
 
     /// Returns the reply, or `None` while the request is in progress.
-    fn advance(&mut self, cx: &Context<'_>) -> Result<Option<ReplyBuffer>, WireError> {
+    fn advance(&mut self, cx: &RoundContext<'_>) -> Result<Option<ReplyBuffer>, WireError> {
         loop {
             if self.attempt.is_none() {
                 self.attempt = self.begin(cx)?;
@@ -185,23 +185,25 @@ impl AtomicRequest {
             };
 
             self.attempt.take().and_then(|attempt| attempt.round).into_iter().for_each(|round| round.detach(cx));
-            let setback = match result {
+            let abort_cause = match result {
                 Ok(reply) => return Ok(Some(reply)),
-                Err(Setback::Changed) => return Ok(Some(ReplyBuffer::null_array(self.job.request().context.version))),
-                Err(Setback::Failed(WireError::Other(text))) if self.is_transaction => {
+                Err(AbortCause::Changed) => {
+                    return Ok(Some(ReplyBuffer::null_array(self.job.request().context.version)));
+                }
+                Err(AbortCause::Failed(WireError::Other(text))) if self.is_transaction => {
                     return Err(WireError::Other(format!("EXECABORT Transaction discarded because of: {text}")));
                 }
-                Err(setback) => setback,
+                Err(abort_cause) => abort_cause,
             };
-            self.may_read_unlocked &= setback != Setback::Conflict;
-            self.may_undo &= setback != Setback::CannotUndo;
-            self.retries.note(cx, setback)?;
+            self.may_read_unlocked &= abort_cause != AbortCause::Conflict;
+            self.may_undo &= abort_cause != AbortCause::CannotUndo;
+            self.retries.note(cx, abort_cause)?;
         }
     }
 }
 
 impl Task for AtomicRequest {
-    fn poll(&mut self, cx: &Context<'_>) -> bool {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let Some(result) = self.advance(cx).transpose() else { return false };
         let result = result.map_err(|error| self.doubt.take().unwrap_or(error));
         self.job.complete(result.map_or_else(JobState::Refused, JobState::Finished));
@@ -212,22 +214,22 @@ impl Task for AtomicRequest {
 impl Attempt {
     fn poll(
         &mut self,
-        cx: &Context<'_>,
+        cx: &RoundContext<'_>,
         is_transaction: bool,
         doubt: &mut Option<WireError>,
-    ) -> Option<Result<ReplyBuffer, Setback>> {
+    ) -> Option<Result<ReplyBuffer, AbortCause>> {
         let (version, is_tentative) = (self.header.context.version, self.mode.1 == Timing::Tentative);
         let Some(round) = &mut self.round else {
             return poll_batches(cx, self.header, &mut self.plan.parts).then(|| self.unlocked_result(cx));
         };
         let mut bytes = Vec::new();
         if round.is_open() {
-            round.poll_wave(cx, self.header, self.mode, &mut self.plan.parts).then_some(())?;
-            if is_tentative && !is_transaction && round.setback.is_none() {
+            round.poll_prepare(cx, self.header, self.mode, &mut self.plan.parts).then_some(())?;
+            if is_tentative && !is_transaction && round.abort_cause.is_none() {
                 // A command that fails on one node must not take effect on the others.
                 self.plan.merge(cx, version, &mut Vec::new(), |_, reply| {
                     let text = reply.strip_prefix(b"-").map(|text| String::from_utf8_lossy(text.trim_ascii_end()));
-                    round.setback = text.map(|text| Setback::Failed(WireError::Other(text.into())));
+                    round.abort_cause = text.map(|text| AbortCause::Failed(WireError::Other(text.into())));
                 });
             }
             round.finish(cx, Cut::COMMIT);
@@ -247,18 +249,18 @@ impl Attempt {
         }
         Some(Err(match ended {
             None if !round.is_overdue(cx) => return None,
-            Some(Cut::ABORT) if round.doubt.is_none() => round.setback.take().unwrap_or(Setback::Abandoned),
-            _ if !self.plan.writes() => Setback::Abandoned,
+            Some(Cut::ABORT) if round.doubt.is_none() => round.abort_cause.take().unwrap_or(AbortCause::Abandoned),
+            _ if !self.plan.writes() => AbortCause::Abandoned,
             Some(_) if self.is_repeatable => {
                 *doubt = Some(round.unconfirmed(cx));
-                Setback::Abandoned
+                AbortCause::Abandoned
             }
-            _ => Setback::Failed(round.unconfirmed(cx)),
+            _ => AbortCause::Failed(round.unconfirmed(cx)),
         }))
     }
 
     /// Charges the replies that wait for those of other nodes, which are expected to be about as large.
-    fn charge_replies(&mut self, cx: &Context<'_>) {
+    fn charge_replies(&mut self, cx: &RoundContext<'_>) {
         let responses = self.plan.parts.iter().filter_map(|part| part.result.as_ref()?.as_ref().ok());
         let largest = responses.map(|response| response.replies.len()).max().unwrap_or(0);
         if largest < CHARGED_REPLY_BYTES {
@@ -269,28 +271,28 @@ impl Attempt {
         self.large_replies = Some((charge, Arc::clone(&cx.node.rounds.large_reads)));
     }
 
-    fn unlocked_result(&self, cx: &Context<'_>) -> Result<ReplyBuffer, Setback> {
-        self.plan.parts.iter().find_map(Part::setback).map_or(Ok(()), Err)?;
+    fn unlocked_result(&self, cx: &RoundContext<'_>) -> Result<ReplyBuffer, AbortCause> {
+        self.plan.parts.iter().find_map(Part::abort_cause).map_or(Ok(()), Err)?;
         // The margin covers a difference in the rates of the nodes' clocks.
         let took = cx.since(self.began).as_micros() * 17 / 16 + 2;
         let is_recent = |part: &Part| matches!(part.result, Some(Ok(Response { status: Status::Ran(age), .. })) if u128::from(age) <= took);
         if self.plan.parts.iter().any(is_recent) && !is_broken(Rule::ReadsCheckStamps) {
-            return Err(Setback::Conflict);
+            return Err(AbortCause::Conflict);
         }
         let mut reply = ReplyBuffer::default();
-        self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {}).ok_or(Setback::Conflict)?;
+        self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {}).ok_or(AbortCause::Conflict)?;
         Ok(reply)
     }
 }
 
 /// Returns whether a read must wait, because others are still collecting large replies and the buffers are full.
-fn lacks_buffer_space(cx: &Context<'_>) -> bool {
+fn lacks_buffer_space(cx: &RoundContext<'_>) -> bool {
     let memory = cx.node.clients().memory();
     Arc::strong_count(&cx.node.rounds.large_reads) > 1 && memory.buffered() > memory.limit()
 }
 
 /// Counts a command of a transaction. `SELECT` is counted when the session repeats it.
-fn count(cx: &Context<'_>, command: &'static Command, reply: &[u8]) {
+fn count(cx: &RoundContext<'_>, command: &'static Command, reply: &[u8]) {
     let outcome = if reply.starts_with(b"-") { CommandOutcome::Failed } else { CommandOutcome::Replied };
     if outcome == CommandOutcome::Failed {
         cx.node.record_error(cx.thread, reply, Some(command), None);

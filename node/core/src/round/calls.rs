@@ -1,6 +1,6 @@
 //! Parses and runs the calls that a coordinator sends to their owner, and serves batches, which need no round.
 
-use super::tasks::Context;
+use super::tasks::RoundContext;
 use crate::command::{self, Categories, Command, Flags, Gateway};
 use crate::commit::message::{Status, calls_in};
 use crate::handlers::ClientState;
@@ -56,7 +56,7 @@ pub(super) struct Calls {
 
 impl Calls {
     /// Parses encoded calls. Returns `None` if one of them is not a command that can be forwarded.
-    pub fn parse(cx: &Context<'_>, encoded: &[u8]) -> Option<Calls> {
+    pub fn parse(cx: &RoundContext<'_>, encoded: &[u8]) -> Option<Calls> {
         let empty = || Calls { bytes: Vec::new(), parser: Parser::new(Limits::default()), list: Vec::new() };
         let mut calls = SPARES.with_borrow_mut(Vec::pop).unwrap_or_else(empty);
         calls.bytes.extend_from_slice(encoded);
@@ -108,7 +108,7 @@ impl Calls {
     }
 
     /// Iterates over the calls, and prefetches their keys a few calls ahead.
-    pub fn prefetched<'a>(&'a self, cx: &'a Context<'_>) -> impl Iterator<Item = &'a ParsedCall> {
+    pub fn prefetched<'a>(&'a self, cx: &'a RoundContext<'_>) -> impl Iterator<Item = &'a ParsedCall> {
         let prefetch = |calls: &&[ParsedCall]| {
             let (mut keys, mut count) = ([(0, 0); PREFETCHED_MAX], 0);
             for place in calls.iter().filter_map(|call| call.place) {
@@ -135,7 +135,7 @@ impl Calls {
     }
 
     #[inline]
-    pub fn is_mine(&self, cx: &Context<'_>, call: &ParsedCall) -> bool {
+    pub fn is_mine(&self, cx: &RoundContext<'_>, call: &ParsedCall) -> bool {
         let is_mine = match call.only_place() {
             Some(place) => cx.view.is_mine(place.slot),
             None => route::is_all_mine(cx.view, call.command, self.args(call), call.database),
@@ -150,7 +150,7 @@ impl Calls {
     }
 
     /// Estimates the size of the reply to a single-key call, or returns `None` if the reply is always short.
-    pub fn reply_bytes(&self, cx: &Context<'_>, call: &ParsedCall, now_ms: u64) -> Option<usize> {
+    pub fn reply_bytes(&self, cx: &RoundContext<'_>, call: &ParsedCall, now_ms: u64) -> Option<usize> {
         let (args, command) = (self.args(call), call.command);
         if command.is_absolute(args) || command.groups.has(Categories::KEYSPACE) && command.name != "dump" {
             return None;
@@ -180,7 +180,7 @@ fn is_forwardable(command: &Command) -> bool {
 }
 
 /// Returns the state in which a client's calls run, or `None` if this node's metadata is too old for them.
-pub(super) fn state_of(cx: &Context<'_>, header: DataHeader) -> Option<ClientState> {
+pub(super) fn state_of(cx: &RoundContext<'_>, header: DataHeader) -> Option<ClientState> {
     if cx.view.epoch().0 < header.epoch {
         return None;
     }
@@ -214,7 +214,12 @@ pub(super) fn put_reply<B: AsMut<Vec<u8>>>(
 }
 
 /// Runs calls in order until one would have to wait. Returns the status and the number of calls that ran.
-pub(super) fn run_batch(cx: &Context<'_>, header: DataHeader, encoded: &[u8], out: &mut ReplyBuffer) -> (Status, u64) {
+pub(super) fn run_batch(
+    cx: &RoundContext<'_>,
+    header: DataHeader,
+    encoded: &[u8],
+    out: &mut ReplyBuffer,
+) -> (Status, u64) {
     let (Some(calls), Some(mut state)) = (Calls::parse(cx, encoded), state_of(cx, header)) else {
         return (Status::NotServing, 0);
     };

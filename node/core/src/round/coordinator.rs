@@ -1,7 +1,7 @@
 //! The coordinator's side of one round.
 //!
 //! ```text
-//! poll_wave, once or more ─► commit or abort ─► poll_outcome ─► poll_end
+//! poll_prepare, once or more ─► commit or abort ─► poll_outcome ─► poll_end
 //!  a step for each owner      ask the deciders                   every share applies the outcome
 //! ```
 //!
@@ -9,9 +9,9 @@
 
 use super::PROBE_AFTER;
 use super::inquiry::{Inquiry, holder_of};
-use super::retry::Setback;
-use super::share::Share;
-use super::tasks::{Confirmation, Context, RemoteCall, Task};
+use super::participant::Participant;
+use super::retry::AbortCause;
+use super::tasks::{Confirmation, RemoteCall, RoundContext, Task};
 use crate::commit::message::{Locking, Message, Response, Status, Step, Timing, Work, calls_in};
 use crate::commit::{Anchor, Cut, Deciders, LaneId, RoundId};
 use crate::intent::Holder;
@@ -53,20 +53,20 @@ impl Part {
         &mut parts[index].work
     }
 
-    pub fn setback(&self) -> Option<Setback> {
-        Setback::of(self.node, self.result.as_ref()?)
+    pub fn abort_cause(&self) -> Option<AbortCause> {
+        AbortCause::of(self.node, self.result.as_ref()?)
     }
 
     pub fn replies(&self) -> &[u8] {
         self.result.iter().flatten().next().map_or(&[], |response| &response.replies)
     }
 
-    fn send(&mut self, cx: &Context<'_>, call: Arc<RemoteCall>) {
+    fn send(&mut self, cx: &RoundContext<'_>, call: Arc<RemoteCall>) {
         cx.node.stats().worker(cx.thread).forwarded.add(calls_in(&self.work.calls).count() as u64);
         self.sent = Some((call, cx.now));
     }
 
-    fn collect(&mut self, cx: &Context<'_>) {
+    fn collect(&mut self, cx: &RoundContext<'_>) {
         self.result = self.sent.as_ref().and_then(|(call, _)| call.take());
         if let Some(Err(_)) = self.result {
             cx.node.stats().worker(cx.thread).forward_errors.add(1);
@@ -75,7 +75,7 @@ impl Part {
 }
 
 /// Runs each part as a batch, outside any round. Returns `true` once all have a result.
-pub(super) fn poll_batches(cx: &Context<'_>, header: DataHeader, parts: &mut [Part]) -> bool {
+pub(super) fn poll_batches(cx: &RoundContext<'_>, header: DataHeader, parts: &mut [Part]) -> bool {
     if parts.iter().all(|part| part.sent.is_none()) {
         cx.count_round_trip();
     }
@@ -119,7 +119,7 @@ enum Stage {
 pub(crate) struct Round {
     id: Option<RoundId>,
     pub deciders: Option<Deciders>,
-    pub local: Share,
+    pub local: Participant,
     local_replies: Vec<u8>,
     remotes: Vec<Remote>,
     stage: Stage,
@@ -131,13 +131,13 @@ pub(crate) struct Round {
     /// A node that may have kept changes of the round even if it was aborted.
     pub doubt: Option<NodeId>,
     /// The reason for an abort.
-    pub setback: Option<Setback>,
+    pub abort_cause: Option<AbortCause>,
 }
 
 impl Round {
     pub fn new(node: &Node, holder: Holder, now: Duration, probe_timeout: Duration) -> Round {
-        let (id, deciders, local_replies, remotes, allowance, doubt, setback) = Default::default();
-        let (local, stage) = (Share::new(node, holder), Stage::Open);
+        let (id, deciders, local_replies, remotes, allowance, doubt, abort_cause) = Default::default();
+        let (local, stage) = (Participant::new(node, holder), Stage::Open);
         Round {
             id,
             deciders,
@@ -149,7 +149,7 @@ impl Round {
             allowance,
             since: now,
             doubt,
-            setback,
+            abort_cause,
         }
     }
 
@@ -165,7 +165,7 @@ impl Round {
     }
 
     /// Makes the round strong. It must have no deciders yet, and must later use `partition`.
-    pub fn anchor_in(&mut self, cx: &Context<'_>, partition: PartitionId) {
+    pub fn anchor_in(&mut self, cx: &RoundContext<'_>, partition: PartitionId) {
         let (id, anchor) =
             (self.id(cx.node), Anchor { partition, term: cx.view.metadata.table[partition.index()].term });
         self.deciders = Some(Deciders::Anchor(anchor));
@@ -188,9 +188,9 @@ impl Round {
 
     /// Sends a step to the node of each part. Returns `true` once all have a result, or once one has a setback, which
     /// is then the round's. The setbacks of a pipeline's parts are left to the caller.
-    pub fn poll_wave(
+    pub fn poll_prepare(
         &mut self,
-        cx: &Context<'_>,
+        cx: &RoundContext<'_>,
         header: DataHeader,
         mode: (Locking, Timing),
         parts: &mut [Part],
@@ -239,11 +239,11 @@ impl Round {
                     cx.count_round_trip();
                 }
             }
-            match part.setback() {
+            match part.abort_cause() {
                 // The pipeline is cut before this node's calls, so its share, if it has one, never runs.
                 Some(_) if locking == Locking::Prefix => self.remotes.retain(|remote| remote.node != part.node),
-                Some(setback) => {
-                    self.setback = Some(setback);
+                Some(abort_cause) => {
+                    self.abort_cause = Some(abort_cause);
                     return true;
                 }
                 None if part.result.is_none() && locking == Locking::Ordered => return false,
@@ -253,7 +253,7 @@ impl Round {
         is_done
     }
 
-    fn is_silent(&mut self, cx: &Context<'_>, node: NodeId, sent: Duration) -> bool {
+    fn is_silent(&mut self, cx: &RoundContext<'_>, node: NodeId, sent: Duration) -> bool {
         let Some(waited) = cx.since(sent).checked_sub(PROBE_AFTER) else { return false };
         // The longer a round has run, the more a needless abort costs.
         let probe_timeout = self.probe_timeout + self.allowance + sent.saturating_sub(self.since) / 4;
@@ -263,15 +263,15 @@ impl Round {
     }
 
     /// Asks the deciders to commit the calls before `cut`, or aborts if the round has had a setback.
-    pub fn finish(&mut self, cx: &Context<'_>, cut: Cut) {
+    pub fn finish(&mut self, cx: &RoundContext<'_>, cut: Cut) {
         self.since = cx.now;
         let has_asked = self.remotes.iter().any(|remote| remote.call.is_some());
         let is_strong = self.anchor().is_some() && !self.is_alone();
         let mut is_prepared = || self.local.is_intact(cx.node) && (!is_strong || self.local.enlist(cx).is_ok());
-        if self.setback.is_none() && !has_asked && !is_prepared() {
-            self.setback = Some(Setback::NotServing(cx.view.me));
+        if self.abort_cause.is_none() && !has_asked && !is_prepared() {
+            self.abort_cause = Some(AbortCause::NotServing(cx.view.me));
         }
-        if self.setback.is_some() || cut == Cut::ABORT {
+        if self.abort_cause.is_some() || cut == Cut::ABORT {
             return self.decide(cx, Cut::ABORT);
         }
         if is_strong {
@@ -295,13 +295,13 @@ impl Round {
         self.stage = Stage::Deciding(inquiry);
     }
 
-    fn decide(&mut self, cx: &Context<'_>, cut: Cut) {
+    fn decide(&mut self, cx: &RoundContext<'_>, cut: Cut) {
         self.id.iter().for_each(|id| cx.node.rounds.lanes.lock().decide(*id, cut));
         self.stage = Stage::Decided(cut);
     }
 
     /// Returns the outcome once it is known.
-    pub fn poll_outcome(&mut self, cx: &Context<'_>) -> Option<Cut> {
+    pub fn poll_outcome(&mut self, cx: &RoundContext<'_>) -> Option<Cut> {
         self.collect_answers();
         let anchor = self.anchor();
         let cut = match &mut self.stage {
@@ -340,14 +340,14 @@ impl Round {
                 _ => self.doubt = Some(remote.node),
             }
             if vote == Some(Status::Promised) {
-                self.setback = Setback::of(remote.node, &answer);
+                self.abort_cause = AbortCause::of(remote.node, &answer);
             }
             (remote.call, remote.answer) = (None, Some(answer));
         }
     }
 
     /// Applies the outcome everywhere. Returns it once there is nothing left to wait for.
-    pub fn poll_end(&mut self, cx: &Context<'_>) -> Option<Cut> {
+    pub fn poll_end(&mut self, cx: &RoundContext<'_>) -> Option<Cut> {
         let cut = self.poll_outcome(cx)?;
         for remote in self.remotes.iter_mut().filter(|remote| remote.call.is_none() && !remote.is_told) {
             remote.is_told = true;
@@ -391,7 +391,7 @@ impl Round {
     }
 
     /// Returns whether the client has waited long enough for the outcome.
-    pub fn is_overdue(&self, cx: &Context<'_>) -> bool {
+    pub fn is_overdue(&self, cx: &RoundContext<'_>) -> bool {
         cx.node.busy_nodes().has_timed_out(
             None,
             cx.since(self.since),
@@ -400,7 +400,7 @@ impl Round {
     }
 
     /// Returns the error for a round whose outcome or replies are unknown.
-    pub fn unconfirmed(&self, cx: &Context<'_>) -> WireError {
+    pub fn unconfirmed(&self, cx: &RoundContext<'_>) -> WireError {
         let is_silent =
             |remote: &&Remote| !matches!(remote.answer, Some(Ok(Response { status: Status::Ended(_), .. })));
         let node = self.remotes.iter().find(is_silent).map_or(cx.view.me, |remote| remote.node);
@@ -415,7 +415,7 @@ impl Round {
     }
 
     /// Replaces the result of each part with the replies to its deferred calls. A node that has not sent them has none.
-    pub fn take_deferred(&mut self, cx: &Context<'_>, parts: &mut [Part]) {
+    pub fn take_deferred(&mut self, cx: &RoundContext<'_>, parts: &mut [Part]) {
         for part in parts {
             part.result = match self.remotes.iter_mut().find(|remote| remote.node == part.node) {
                 Some(remote) => remote.answer.take().inspect(|answer| {
@@ -432,7 +432,7 @@ impl Round {
     }
 
     /// Lets the round end in the background, unless it already has.
-    pub fn detach(self, cx: &Context<'_>) {
+    pub fn detach(self, cx: &RoundContext<'_>) {
         if !matches!(self.stage, Stage::Closed(_)) {
             cx.spawn(self);
         }
@@ -440,7 +440,7 @@ impl Round {
 }
 
 impl Task for Round {
-    fn poll(&mut self, cx: &Context<'_>) -> bool {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         self.poll_end(cx).is_some()
     }
 }

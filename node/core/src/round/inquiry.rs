@@ -1,6 +1,6 @@
 //! Questions to other nodes: the outcome of a round, and whether a node is alive.
 
-use super::tasks::{Context, RemoteCall};
+use super::tasks::{RemoteCall, RoundContext};
 use super::{PROBE_TIMEOUT, RETRY_INTERVAL};
 use crate::commit::message::Message;
 use crate::commit::{Anchor, Cut, Deciders, RoundId, Tally};
@@ -23,7 +23,7 @@ pub(super) struct Inquiry {
 
 impl Inquiry {
     /// The caller must have promised not to commit, if it is a decider itself.
-    pub fn new(cx: &Context<'_>, id: RoundId, deciders: &Deciders) -> Inquiry {
+    pub fn new(cx: &RoundContext<'_>, id: RoundId, deciders: &Deciders) -> Inquiry {
         let others = match deciders {
             Deciders::Nodes(nodes) => nodes.iter().copied().filter(|node| *node != cx.view.me).collect(),
             Deciders::Anchor(_) => Vec::new(),
@@ -32,7 +32,7 @@ impl Inquiry {
     }
 
     /// Returns the outcome once it is known. Nodes for which `is_asked` is true get no question for now.
-    pub fn poll(&mut self, cx: &Context<'_>, is_asked: impl Fn(NodeId) -> bool) -> Option<Cut> {
+    pub fn poll(&mut self, cx: &RoundContext<'_>, is_asked: impl Fn(NodeId) -> bool) -> Option<Cut> {
         let mut known = None;
         self.calls.retain(|call| {
             let Some(result) = call.take() else { return true };
@@ -58,7 +58,7 @@ impl Inquiry {
 }
 
 /// Returns the current primary of an anchor's partition.
-pub(super) fn holder_of(cx: &Context<'_>, anchor: Anchor) -> Option<NodeId> {
+pub(super) fn holder_of(cx: &RoundContext<'_>, anchor: Anchor) -> Option<NodeId> {
     let table = &cx.view.metadata.table;
     (anchor.partition.index() < table.len())
         .then(|| table[anchor.partition.index()].primary)?
@@ -84,7 +84,7 @@ impl Ping {
         }
     }
 
-    fn repeat(&mut self, cx: &Context<'_>, node: NodeId) -> Duration {
+    fn repeat(&mut self, cx: &RoundContext<'_>, node: NodeId) -> Duration {
         if self.call.is_none() && cx.since(self.sent) >= RETRY_INTERVAL {
             (self.call, self.sent) = (Some(cx.send(node, &self.message)), cx.now);
             self.silent_since.get_or_insert(cx.now);
@@ -95,7 +95,7 @@ impl Ping {
 
 impl Pings {
     /// Keeps pinging `node`, and returns for how long it has not answered. Any round's ID serves as the payload.
-    pub fn silence(&self, cx: &Context<'_>, node: NodeId, id: RoundId) -> Duration {
+    pub fn silence(&self, cx: &RoundContext<'_>, node: NodeId, id: RoundId) -> Duration {
         let mut pings = self.0.lock();
         let fresh = Ping { message: Message::Probe(id), call: None, sent: Duration::ZERO, silent_since: None };
         let ping = pings.entry(node).or_insert(fresh);
@@ -104,7 +104,7 @@ impl Pings {
     }
 
     /// Returns whether `node` has stopped answering. New rounds wait for it before they take any intent.
-    pub fn is_silent(&self, cx: &Context<'_>, node: NodeId) -> bool {
+    pub fn is_silent(&self, cx: &RoundContext<'_>, node: NodeId) -> bool {
         self.0.lock().get_mut(&node).is_some_and(|ping| {
             ping.collect();
             ping.silent_since.is_some() && ping.repeat(cx, node) >= cx.node.failure_timeout().scale(PROBE_TIMEOUT)

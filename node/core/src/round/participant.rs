@@ -1,217 +1,363 @@
-//! Serves the messages of other nodes' rounds, and keeps this node's shares of them.
+//! One node's share of a round: its intents, and the calls that it has deferred or run tentatively.
 
-use super::calls::run_batch;
-use super::share::Share;
-use super::tasks::Context;
-use crate::commit::message::{Locking, Message, Status, Step, Timing, calls_in};
-use crate::commit::{Anchor, Ballot, Cut, Deciders, LaneId, RoundId, Stance};
-use crate::intent::Holder;
+use super::calls::{Calls, ParsedCall, REPLY_BYTES_MAX, put_reply, state_of};
+use super::tasks::{RoundContext, Task};
+use crate::blocking::WaitedKey;
+use crate::command::keys_of;
+use crate::commit::message::{Locking, Status, Timing, Work, put_bytes};
+use crate::commit::{Anchor, Cut, RoundId};
+use crate::handlers::ClientState;
+use crate::handlers::run::{CallSite, Invocation, RunMode};
+use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
+use crate::node::Node;
+use crate::replication::commit_wait::CommitWait;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::script::Job;
+use crate::replication::undo::{Ending, UndoLog};
+use crate::transaction::number_of;
+use crate::view::View;
+use dcache_keyspace::events::{KeyEvent, hold_back};
+use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
-use parking_lot::{Mutex, RwLock};
-use std::cmp::Ordering;
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
+use dcache_protocol::{PartitionId, Slot};
 
-/// The lanes that this node has seen. LOCK: a lane is locked before the engine, the partitions and the intents.
-#[derive(Default)]
-pub(super) struct Ledger(pub RwLock<BTreeMap<LaneId, Arc<Mutex<Lane>>>>);
+#[derive(Debug)]
+pub(crate) struct Participant {
+    pub claim: Claim,
+    /// Whether the last step is waiting for its intents.
+    is_waiting: bool,
+    /// The partitions in use, in ascending order, each with this node's tenure at its first use.
+    tenures: Vec<(PartitionId, u64)>,
+    /// The slots to stamp if the round commits.
+    pub stamped: Vec<u16>,
+    deferred: Option<(Calls, DataHeader)>,
+    undo: Option<Box<UndoLog>>,
+    /// The events of the tentative changes, and the changed keys on which clients are blocked.
+    events: Vec<KeyEvent>,
+    ready: Vec<WaitedKey>,
+    /// The time that all tentative calls see.
+    now_ms: Option<u64>,
+    /// The log entries on which the results so far depend.
+    pub commit_waits: Vec<CommitWait>,
+}
 
-impl Ledger {
-    fn lane(&self, id: LaneId) -> Arc<Mutex<Lane>> {
-        let known = self.0.read().get(&id).cloned();
-        known.unwrap_or_else(|| Arc::clone(self.0.write().entry(id).or_default()))
+impl Participant {
+    pub fn new(node: &Node, holder: Holder) -> Participant {
+        let (is_waiting, tenures, stamped, deferred, undo, events, ready, now_ms, commit_waits) = Default::default();
+        let claim = node.intents.claim(holder);
+        Participant { claim, is_waiting, tenures, stamped, deferred, undo, events, ready, now_ms, commit_waits }
     }
-}
 
-/// This node's part in the last round of a lane.
-#[derive(Default)]
-pub(super) struct Lane {
-    pub ballot: Ballot,
-    pub held: Option<Box<HeldShare>>,
-    /// The response to the share's end, if that happened before the coordinator asked for it.
-    pub unclaimed: Option<(Status, ReplyBuffer)>,
-    /// Time of the last message about the round.
-    pub heard: Duration,
-}
+    /// Logs all further undo data in the partitions.
+    pub fn log_as(&mut self, id: RoundId, anchor: Option<Anchor>) {
+        self.undo.get_or_insert_default().logged_as = Some((id, anchor));
+    }
 
-pub(super) struct HeldShare {
-    share: Share,
-    pub deciders: Deciders,
-    pub probe_timeout: Duration,
-    pub began: Duration,
-    had_lease: bool,
-    /// Whether a step has succeeded, so that the coordinator may count on this share.
-    pub is_ready: bool,
-    /// Whether a task is checking on the coordinator.
-    pub is_watched: bool,
-}
+    pub fn has_changes(&self) -> bool {
+        self.undo.as_ref().is_some_and(|undo| !undo.is_empty())
+    }
 
-/// Handles a message and appends the response. If the message must wait for intents, appends nothing and returns a job
-/// that repeats it.
-pub(crate) fn serve(cx: &Context<'_>, header: DataHeader, bytes: &[u8], out: &mut ReplyBuffer) -> Option<Arc<Job>> {
-    let rounds = &cx.node.rounds;
-    let in_lane = |id: RoundId, act: &mut dyn FnMut(&mut Lane) -> Status| {
-        let lane = rounds.ledger.lane(id.lane);
-        let mut lane = lane.lock();
-        if lane.observe(cx, id.seq) { act(&mut lane) } else { Status::Decided(Cut::ABORT) }
-    };
-    let (served, mut parked) = (&cx.node.stats().worker(cx.thread).served_for_peers, None);
-    let status = match Message::decode(bytes) {
-        Some(Message::Batch(calls)) => {
-            let (status, count) = run_batch(cx, header, calls, out);
-            served.add(count);
-            status
+    pub fn is_undo_full(&self) -> bool {
+        self.undo.as_ref().is_some_and(|undo| undo.is_full)
+    }
+
+    pub fn partitions(&self) -> usize {
+        self.tenures.len()
+    }
+
+    /// Returns whether this node is still the primary of all partitions in use.
+    pub fn is_intact(&self, node: &Node) -> bool {
+        self.tenures.iter().all(|(partition, tenure)| node.replication().tenure(*partition) == *tenure)
+    }
+
+    /// Returns whether none of the partitions in use is parked or has inherited rounds.
+    pub fn is_served(&self, node: &Node) -> bool {
+        self.tenures.iter().all(|(partition, _)| node.replication().is_open(*partition))
+    }
+
+    /// Returns whether a new primary may have kept changes that this share can no longer undo.
+    pub fn has_leaked(&self, node: &Node) -> bool {
+        self.undo.as_ref().is_some_and(|undo| undo.has_unlogged()) && !self.is_intact(node)
+    }
+
+    fn holds(tenures: &[(PartitionId, u64)], node: &Node, partition: PartitionId) -> bool {
+        let found = tenures.binary_search_by_key(&partition, |(number, _)| *number);
+        found.ok().is_none_or(|at| tenures[at].1 == node.replication().tenure(partition))
+    }
+
+    /// Records that the share uses a slot on which it has an intent.
+    pub fn touch(&mut self, node: &Node, view: &View, slot: u16) {
+        let Some(partition) = Slot::new(slot).filter(|slot| view.is_mine(*slot)).map(|slot| view.partition_of(slot))
+        else {
+            return;
+        };
+        if let Err(at) = self.tenures.binary_search_by_key(&partition, |(number, _)| *number) {
+            self.tenures.insert(at, (partition, node.replication().tenure(partition)));
         }
-        Some(Message::Step(step)) => in_lane(step.id, &mut |lane| {
-            let status = lane.step(cx, header, &step, out);
-            match (status, &lane.held) {
-                (None, Some(held)) => {
-                    let (job, wake) = Job::parked(header, bytes, cx.now);
-                    held.share.claim.wait(cx.now + cx.node.failure_timeout().gateway_retry(), false, wake);
-                    parked = Some(job);
+    }
+
+    /// Logs the round in every replicated partition in use, and adds its records to the commit waits.
+    pub fn enlist(&mut self, cx: &RoundContext<'_>) -> Result<(), WireError> {
+        let Some(undo) = &mut self.undo else { return Ok(()) };
+        let mut replicated = self.tenures.iter().filter(|(partition, _)| cx.view.is_replicated(*partition));
+        replicated.try_for_each(|(partition, _)| undo.enlist(cx.node.replication(), *partition))?;
+        self.commit_waits.extend(undo.take_waits());
+        if self.is_intact(cx.node) { Ok(()) } else { Err(WireError::NotServing) }
+    }
+
+    /// Takes the intents of `work`, checks it, and runs or defers its calls. Returns `None` if the claim is waiting; the
+    /// same step must then be repeated. After any status but `Ready`, the round must abort.
+    pub fn step(
+        &mut self,
+        cx: &RoundContext<'_>,
+        header: DataHeader,
+        (locking, timing): (Locking, Timing),
+        work: Work<&[u8]>,
+        out: &mut Vec<u8>,
+    ) -> Option<Status> {
+        let start = out.len();
+        self.try_step(cx, header, (locking, timing), work, out).unwrap_or_else(|error| {
+            out.truncate(start);
+            Some(match error {
+                _ if self.is_undo_full() => Status::TooLarge,
+                WireError::NotServing | WireError::NoLease => Status::NotServing,
+                error => {
+                    out.extend_from_slice(error.to_string().as_bytes());
+                    Status::Failed
                 }
-                _ => served.add(calls_in(step.work.calls).count() as u64),
-            }
-            status.unwrap_or(Status::Open)
-        }),
-        Some(Message::Commit(id, None, cut)) => in_lane(id, &mut |lane| lane.commit(cx, cut, out)),
-        Some(Message::Commit(id, Some(anchor), _)) => in_lane(id, &mut |lane| lane.record(cx, id, anchor, out)),
-        Some(Message::Finish(id, cut)) => in_lane(id, &mut |lane| {
-            lane.ballot.learn(cut);
-            lane.end(cx, out)
-        }),
-        Some(Message::Query(id, anchor)) => in_lane(id, &mut |lane| {
-            lane.ballot.promise();
-            let Some(anchor) = anchor else { return lane.ballot.status() };
-            let Ok((is_committed, wait)) = cx.node.replication().is_committed(anchor, id) else {
-                return Status::NotServing;
-            };
-            out.commit_waits.extend(wait);
-            Status::Decided(if is_committed { Cut::COMMIT } else { Cut::ABORT })
-        }),
-        Some(Message::Probe(id)) if id.lane.incarnation == cx.node.config().incarnation => {
-            rounds.lanes.lock().status(id)
-        }
-        Some(Message::Probe(_)) | None => Status::NotServing,
-    };
-    if parked.is_none() {
-        status.encode(out);
+            })
+        })
     }
-    parked
-}
 
-impl Lane {
-    /// Notes a message about round `seq`. Returns `false` if a later round has replaced that one.
-    fn observe(&mut self, cx: &Context<'_>, seq: u64) -> bool {
-        match self.ballot.observe(seq) {
-            Ordering::Less => return false,
-            Ordering::Equal => {}
-            Ordering::Greater => {
-                self.unclaimed = None;
-                self.drop_share(cx);
+    fn try_step(
+        &mut self,
+        cx: &RoundContext<'_>,
+        header: DataHeader,
+        (locking, timing): (Locking, Timing),
+        work: Work<&[u8]>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Status>, WireError> {
+        let node = cx.node;
+        let resumed = self.is_waiting.then(|| self.claim.grant());
+        if resumed == Some(Grant::Waiting) {
+            return Ok(None);
+        }
+        let mut calls = Calls::parse(cx, work.calls).ok_or(WireError::Syntax)?;
+        let mut state = state_of(cx, header).ok_or(WireError::NotServing)?;
+        if cx.view.has_lost_since(header.epoch) {
+            return Err(WireError::NotServing);
+        }
+
+        let now_ms = node.time.entry_ms(cx.now);
+        let on_conflict = match locking {
+            Locking::Prefix => {
+                let cut = self.take_prefix(cx, &mut calls, now_ms);
+                self.deferred = Some((calls, header));
+                return Ok(Some(Status::Ready(cut)));
+            }
+            Locking::Try => OnConflict::Fail,
+            Locking::Ordered => OnConflict::Queue,
+            Locking::Overtake => OnConflict::Overtake,
+        };
+        let mut intents: Vec<Intent> = work.slots().map(Intent::on_slot).collect();
+        intents.extend(work.watched().map(|(database, key, _)| node.intent_on(cx.view, database, key, true)));
+        let is_mine = |intent: &Intent| Slot::new(intent.slot).is_some_and(|slot| cx.view.is_mine(slot));
+        if !intents.iter().all(is_mine) || !calls.list.iter().all(|call| calls.is_mine(cx, call)) {
+            return Err(WireError::NotServing);
+        }
+        for call in &calls.list {
+            intents.extend(node.intents_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine));
+        }
+        let grant = resumed.unwrap_or_else(|| self.claim.acquire(&intents, on_conflict));
+        self.is_waiting = grant == Grant::Waiting;
+        match grant {
+            Grant::Granted => node.intents.await_announced(cx.thread),
+            Grant::Waiting => return Ok(None),
+            Grant::Denied(Denial::Conflict | Denial::TimedOut) => return Ok(Some(Status::Conflict)),
+            Grant::Denied(denial) => return Err(denial.into()),
+        }
+        intents.iter().for_each(|intent| self.touch(node, cx.view, intent.slot));
+        self.stamped.extend(intents.iter().filter(|intent| !intent.is_shared).map(|intent| intent.slot));
+        if !self.is_intact(node) || !self.is_served(node) {
+            return Err(WireError::NotServing);
+        }
+        if work.watched().any(|(database, key, fingerprint)| number_of(node, cx.view, database, key) != fingerprint) {
+            return Ok(Some(Status::Changed));
+        }
+        // A script gets such errors as the replies to its calls.
+        for call in calls.list.iter().filter(|_| locking != Locking::Overtake) {
+            check(cx, &calls, call)?;
+            if node.is_out_of_memory_for(cx.view, call.command, calls.args(call), call.database) {
+                return Err(WireError::OutOfMemory);
             }
         }
-        self.heard = cx.now;
+        if timing == Timing::Deferred {
+            self.deferred = Some((calls, header));
+            return Ok(Some(Status::Ready(Cut::COMMIT)));
+        }
+        let now_ms = *self.now_ms.get_or_insert(now_ms);
+        for call in calls.prefetched(cx) {
+            let invocation = calls.invocation(cx.call_site(now_ms), call, RunMode::Admitted);
+            if !put_reply(&mut state, out, |state, out| self.run(&invocation, timing, state, out)) {
+                return Err(WireError::NotServing);
+            }
+        }
+        calls.recycle();
+        Ok(Some(Status::Ready(Cut::COMMIT)))
+    }
+
+    /// Takes the intents of a pipeline's leading calls, drops the other calls, and returns the first dropped index.
+    fn take_prefix(&mut self, cx: &RoundContext<'_>, calls: &mut Calls, now_ms: u64) -> Cut {
+        let (mut intents, mut request_bytes, mut reply_bytes) = (Vec::with_capacity(calls.list.len()), 0, 0);
+        for call in calls.list.iter().take_while(|call| calls.is_mine(cx, call)) {
+            let Some(place) = call.place.filter(|_| reply_bytes < REPLY_BYTES_MAX) else { break };
+            // An earlier call may store the value that this one returns.
+            reply_bytes += calls.reply_bytes(cx, call, now_ms).map_or(0, |bytes| bytes + request_bytes);
+            request_bytes = request_bytes.max(call.length);
+            let is_shared = call.command.is_read();
+            intents.push(match call.database {
+                0 => Intent { slot: place.slot.number(), key: place.hash, is_shared },
+                other => cx.node.intent_on(
+                    cx.view,
+                    other,
+                    call.command.first_key(calls.args(call)).unwrap_or_default(),
+                    is_shared,
+                ),
+            });
+        }
+        let held = self.claim.acquire_prefix(&intents);
+        cx.node.intents.await_announced(cx.thread);
+        self.tenures.reserve(held);
+        intents[..held].iter().for_each(|intent| self.touch(cx.node, cx.view, intent.slot));
+        let count = calls.list[..held].iter().take_while(|call| check(cx, calls, call).is_ok()).count();
+        calls.list.drain(count..).next().map_or(Cut::COMMIT, |call| Cut(call.index))
+    }
+
+    /// Runs a command on keys that the share holds, before the round has committed.
+    #[inline]
+    pub fn run(
+        &mut self,
+        invocation: &Invocation<'_>,
+        timing: Timing,
+        state: &mut ClientState,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
+        let Invocation { site: CallSite { node, .. }, command, .. } = *invocation;
+        let mut run = || ReplyBuffer::with_parts(out, &mut self.commit_waits, |out| invocation.run(state, out));
+        let result = match timing == Timing::Tentative && command.is_write() {
+            true if node.keyspace.events.has_subscribers() => {
+                hold_back(&mut self.events, || UndoLog::record(node.clients().memory(), &mut self.undo, run))
+            }
+            true => UndoLog::record(node.clients().memory(), &mut self.undo, run),
+            false => run(),
+        };
+        self.ready.append(&mut state.ready);
+        match result {
+            // The command ran in part, which the undo will reverse.
+            Err(WireError::TryAgain { .. }) if timing == Timing::Tentative => Err(WireError::NotServing),
+            _ if self.is_undo_full() => Err(WireError::NotServing),
+            result => result,
+        }
+    }
+
+    /// Applies the round's outcome and releases the intents. Appends the replies of the deferred calls before `cut`.
+    /// Returns `false` if a partition accepts no changes at the moment, in which case it must be called again.
+    pub fn end(&mut self, cx: &RoundContext<'_>, cut: Cut, has_deciders: bool, out: &mut Vec<u8>) -> bool {
+        let (node, tenures) = (cx.node, &self.tenures);
+        let holds = |partition| Participant::holds(tenures, node, partition);
+        let is_paused =
+            |(partition, _): &(PartitionId, u64)| !node.replication().accepts_changes(*partition) && holds(*partition);
+        if self.deferred.is_some() && cut != Cut::ABORT && tenures.iter().any(is_paused) {
+            return false;
+        }
+        if let Some(undo) = &mut self.undo {
+            let ending = match cut {
+                Cut::ABORT => Ending::Abort,
+                _ if has_deciders => Ending::Commit,
+                _ => Ending::CommitAlone,
+            };
+            let mut waits = Vec::new();
+            let ended = undo.end(node.replicator(), cx.view, ending, holds, &mut waits);
+            if matches!(undo.logged_as, Some((_, Some(_)))) {
+                self.commit_waits.append(&mut waits);
+            }
+            if ended.is_err() {
+                return false;
+            }
+        }
+        if cut != Cut::ABORT {
+            let mut waits = std::mem::take(&mut self.commit_waits);
+            ReplyBuffer::with_parts(out, &mut waits, |out| self.run_deferred(cx, cut, out));
+            self.commit_waits = waits;
+
+            if has_deciders && !self.stamped.is_empty() {
+                node.rounds.stamps.set(&self.stamped, node.now());
+            }
+            self.publish_events(node);
+        }
+        if !self.ready.is_empty() {
+            let _turn = node.intents.act_for(cx.thread, &self.claim);
+            node.wake_blocked(cx.view, cx.thread, &mut self.ready);
+        }
+        self.claim.release();
         true
     }
 
-    /// Aborts the share. The round must be unable to commit it.
-    pub fn drop_share(&mut self, cx: &Context<'_>) {
-        if let Some(held) = self.held.take() {
-            held.share.abort(cx);
+    /// Ends the share of an aborted round, in the background if necessary.
+    pub fn abort(mut self, cx: &RoundContext<'_>) {
+        if !self.poll(cx) {
+            cx.spawn(self);
         }
     }
 
-    fn step(&mut self, cx: &Context<'_>, header: DataHeader, step: &Step<'_>, out: &mut ReplyBuffer) -> Option<Status> {
-        // A decider that is down in this node's view would count as having promised.
-        let knows_deciders = match &step.deciders {
-            Deciders::Nodes(nodes) => nodes.iter().all(|node| cx.view.process_of(*node).is_some()),
-            Deciders::Anchor(_) => true,
-        };
-        let mut status = if self.ballot.stance == Stance::Open { Status::NotServing } else { Status::Promised };
-        if self.ballot.stance == Stance::Open && knows_deciders && (step.is_first || self.held.is_some()) {
-            let held = self.held.get_or_insert_with(|| HeldShare::new(cx, step));
-            held.probe_timeout = step.probe_timeout;
-            status = held.share.step(cx, header, (step.locking, step.timing), step.work, out)?;
-            if matches!(status, Status::Ready(_)) && step.deciders.anchor().is_some() && held.share.enlist(cx).is_err()
-            {
-                status = Status::NotServing;
+    fn run_deferred(&mut self, cx: &RoundContext<'_>, cut: Cut, out: &mut ReplyBuffer) {
+        let Some((calls, header)) = self.deferred.take() else { return };
+        let Some(mut state) = state_of(cx, header) else { return };
+        let (node, now_ms, is_intact) = (cx.node, cx.node.time.entry_ms(cx.now), self.is_intact(cx.node));
+        let _turn = node.intents.act_for(cx.thread, &self.claim);
+        for call in calls.prefetched(cx).take_while(|call| call.index < cut.0) {
+            let ParsedCall { command, database, .. } = *call;
+            let args = calls.args(call);
+            let holds =
+                |key| Participant::holds(&self.tenures, node, cx.view.partition_of(cx.view.slot_in(database, key)));
+            // The lease was checked when the intents were taken. Losing it since must not split the round.
+            let is_guarded = call.place.is_none() || node.spread_of(cx.view, command, args, database).strong.is_some();
+            let mode = if is_guarded { RunMode::Admitted } else { RunMode::Committed };
+            let invocation = calls.invocation(cx.call_site(now_ms), call, mode);
+            let run = |state: &mut ClientState, out: &mut ReplyBuffer| invocation.run(state, out);
+            if !((is_intact || keys_of(command, args).all(holds)) && put_reply(&mut state, out, run)) {
+                put_bytes(&[], out);
             }
-            if let Status::Ready(cut) = status {
-                held.is_ready = true;
-                out.commit_waits.append(&mut held.share.commit_waits);
-                return Some(if step.commits { self.commit(cx, cut, out) } else { status });
-            }
-        }
-        self.ballot.promise();
-        self.drop_share(cx);
-        Some(status)
-    }
-
-    fn commit(&mut self, cx: &Context<'_>, cut: Cut, out: &mut ReplyBuffer) -> Status {
-        // Once its lease has expired, this node may have been marked down and counted as having promised.
-        let may_commit =
-            |held: &HeldShare| held.share.is_intact(cx.node) && (!held.had_lease || cx.node.has_lease(cx.now));
-        if self.held.as_deref().is_some_and(may_commit) {
-            self.ballot.commit(cut)
-        } else {
-            self.ballot.promise()
-        }
-        self.end(cx, out)
-    }
-
-    /// Writes the commit record of a strong round. The share ends later, once the record is known to be committed.
-    fn record(&mut self, cx: &Context<'_>, id: RoundId, anchor: Anchor, out: &mut ReplyBuffer) -> Status {
-        let mut trial = self.ballot;
-        trial.commit(Cut::COMMIT);
-        if trial.stance != Stance::Decided(Cut::COMMIT) || self.held.is_none() && id.lane.node != cx.view.me {
-            return Status::Decided(Cut::ABORT);
-        }
-        // The coordinator asks only once, so a round whose record is not written now has aborted.
-        let Ok(wait) = cx.node.replication().log_commit(anchor, id) else { return Status::Decided(Cut::ABORT) };
-        out.commit_waits.extend(wait);
-        Status::Decided(Cut::COMMIT)
-    }
-
-    /// Ends the share if the outcome is known, and appends the replies of its deferred calls.
-    pub fn end(&mut self, cx: &Context<'_>, out: &mut ReplyBuffer) -> Status {
-        if let Some((status, replies)) = self.unclaimed.take() {
-            out.append_reply(&replies);
-            return status;
-        }
-        if let Stance::Decided(cut) = self.ballot.stance
-            && let Some(held) = self.held.take_if(|held| held.share.end(cx, cut, true, out))
-        {
-            out.commit_waits.extend(&held.share.commit_waits);
-            if held.share.is_intact(cx.node) {
-                return Status::Ended(cut);
+            // Only a pipeline, which stamps nothing, serves blocked clients between its commands.
+            if self.stamped.is_empty() {
+                node.wake_blocked(cx.view, cx.thread, &mut state.ready);
+            } else {
+                self.ready.append(&mut state.ready);
             }
         }
-        self.ballot.status()
+        calls.recycle();
+    }
+
+    fn publish_events(&mut self, node: &Node) {
+        let count = self.events.len();
+        for (event, number) in self.events.drain(..).zip(1..) {
+            node.keyspace.events.note(event);
+            if number == count || node.keyspace.events.are_many() {
+                node.notifier().publish_key_events();
+            }
+        }
     }
 }
 
-impl HeldShare {
-    fn new(cx: &Context<'_>, step: &Step<'_>) -> Box<HeldShare> {
-        let is_brief = matches!(step.locking, Locking::Try | Locking::Prefix);
-        let mut share = Share::new(cx.node, if is_brief { Holder::Brief } else { Holder::Round });
-        // The coordinator may retry after this node fails, so a new primary must be able to undo the share.
-        if step.timing == Timing::Tentative {
-            share.log_as(step.id, step.deciders.anchor());
-        }
-        let (deciders, probe_timeout, had_lease) =
-            (step.deciders.clone(), step.probe_timeout, cx.node.has_lease(cx.now));
-        Box::new(HeldShare {
-            share,
-            deciders,
-            probe_timeout,
-            began: cx.now,
-            had_lease,
-            is_ready: false,
-            is_watched: false,
-        })
+/// Retries the abort until it succeeds.
+impl Task for Participant {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
+        self.end(cx, Cut::ABORT, true, &mut Vec::new())
     }
+}
+
+/// Checks the lease, the term and the replicas for a call, without running it.
+fn check(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), WireError> {
+    let (RoundContext { node, view, now, .. }, ParsedCall { command, database, place, .. }) = (*cx, *call);
+    node.replication().check_replica_memory(node.engine(), view, command, calls.args(call), database)?;
+    node.replicator().guard(view, now, command, calls.args(call), database, place).begin().map(drop)
 }

@@ -6,7 +6,7 @@
 
 use super::coordinator::{Part, Round, poll_batches};
 use super::retry::Retries;
-use super::tasks::{Context, Task};
+use super::tasks::{RoundContext, Task};
 use crate::commit::Cut;
 use crate::commit::message::{Locking, Response, Status, Timing, calls_in};
 use crate::intent::Holder;
@@ -41,7 +41,7 @@ impl Pipeline {
     }
 
     /// Returns [`PipelineReplies::attempted`] once the replies are in the parts.
-    fn advance(&mut self, cx: &Context<'_>) -> Option<Cut> {
+    fn advance(&mut self, cx: &RoundContext<'_>) -> Option<Cut> {
         if !self.needs_round {
             poll_batches(cx, self.header, &mut self.parts).then_some(())?;
             let is_lost =
@@ -56,7 +56,7 @@ impl Pipeline {
             .round
             .get_or_insert_with(|| Box::new(Round::new(cx.node, Holder::Brief, cx.now, first.probe_timeout(cx))));
         if round.is_open() {
-            round.poll_wave(cx, self.header, (Locking::Prefix, Timing::Deferred), &mut self.parts).then_some(())?;
+            round.poll_prepare(cx, self.header, (Locking::Prefix, Timing::Deferred), &mut self.parts).then_some(())?;
             let reserved = |part: &Part| match part.result {
                 Some(Ok(Response { status: Status::Ready(cut), .. })) => cut.0,
                 _ => calls_in(&part.work.calls).next().map_or(0, |call| call.index),
@@ -76,7 +76,7 @@ impl Pipeline {
 }
 
 impl Task for Pipeline {
-    fn poll(&mut self, cx: &Context<'_>) -> bool {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let Some(attempted) = self.advance(cx) else { return false };
         self.job.complete(JobState::Pipelined(PipelineReplies { parts: std::mem::take(&mut self.parts), attempted }));
         true

@@ -1,7 +1,7 @@
 //! Splits commands into calls for the owners of their keys, and merges the replies.
 
 use super::coordinator::Part;
-use super::tasks::Context;
+use super::tasks::RoundContext;
 use crate::command::{Command, Gateway, Gather, Merge, keys_of};
 use crate::commit::message::{Call, Work, take_bytes};
 use crate::gateway::merge;
@@ -113,7 +113,7 @@ impl Plan {
     /// Appends the reply to each command, and passes it to `merged`. Returns `None` if a node's reply is missing.
     pub fn merge(
         &self,
-        cx: &Context<'_>,
+        cx: &RoundContext<'_>,
         version: Version,
         out: &mut Vec<u8>,
         mut merged: impl FnMut(&'static Command, &[u8]),

@@ -2,10 +2,10 @@
 
 use super::PROBE_AFTER;
 use super::inquiry::Inquiry;
-use super::participant::Lane;
-use super::tasks::{Context, RemoteCall, Task};
+use super::serve::Lane;
+use super::tasks::{RemoteCall, RoundContext, Task};
 use crate::commit::message::{Message, Status};
-use crate::commit::{Anchor, Cut, Deciders, RoundId, Stance};
+use crate::commit::{Anchor, Cut, Deciders, RoundId, Vote};
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::round_records::CommitCleanup;
@@ -83,7 +83,7 @@ struct Watch {
 }
 
 impl Task for Watch {
-    fn poll(&mut self, cx: &Context<'_>) -> bool {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let Some(mut lane) = self.lane.try_lock() else { return false };
         let Lane { ballot, held: Some(held), heard, .. } = &mut *lane else { return true };
         if ballot.seq != self.id.seq {
@@ -111,9 +111,9 @@ impl Task for Watch {
             }
             _ => {}
         }
-        if ballot.stance == Stance::Promised {
+        if ballot.vote == Vote::Promised {
             if !held.is_ready || is_broken(Rule::SharesAskDeciders) {
-                lane.drop_share(cx);
+                lane.abort_participant(cx);
                 return true;
             }
             let inquiry = self.inquiry.get_or_insert_with(|| Inquiry::new(cx, self.id, &held.deciders));
@@ -135,7 +135,7 @@ struct Inherited {
 }
 
 impl Task for Inherited {
-    fn poll(&mut self, cx: &Context<'_>) -> bool {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let outcome = self.anchor.map_or(Some(Cut::ABORT), |anchor| {
             self.inquiry.get_or_insert_with(|| Inquiry::new(cx, self.id, &Deciders::Anchor(anchor))).poll(cx, |_| false)
         });

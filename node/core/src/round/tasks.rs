@@ -21,12 +21,12 @@ use std::time::Duration;
 
 pub(crate) trait Task: Send {
     /// Makes as much progress as possible. Returns `true` once the task has finished.
-    fn poll(&mut self, cx: &Context<'_>) -> bool;
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool;
 }
 
 /// The surroundings in which a round makes progress.
 #[derive(Clone, Copy)]
-pub(crate) struct Context<'a> {
+pub(crate) struct RoundContext<'a> {
     pub node: &'a Node,
     pub view: &'a View,
     /// The calling worker or script thread.
@@ -36,9 +36,9 @@ pub(crate) struct Context<'a> {
     pub wake: Option<&'a Wake>,
 }
 
-impl<'a> Context<'a> {
-    pub fn new(node: &'a Node, view: &'a View, thread: usize) -> Context<'a> {
-        Context { node, view, thread, now: node.now(), wake: None }
+impl<'a> RoundContext<'a> {
+    pub fn new(node: &'a Node, view: &'a View, thread: usize) -> RoundContext<'a> {
+        RoundContext { node, view, thread, now: node.now(), wake: None }
     }
 
     pub fn waker(&self) -> Wake {
@@ -88,7 +88,7 @@ impl<'a> Context<'a> {
     /// Returns the site for running another node's commands, which see the wall-clock time `now_ms`.
     #[inline]
     pub fn call_site(&self, now_ms: u64) -> CallSite<'a> {
-        let Context { node, view, thread, now, .. } = *self;
+        let RoundContext { node, view, thread, now, .. } = *self;
         CallSite { node, view, worker: thread, listener_kind: ListenerKind::Peer, now, now_ms }
     }
 }
@@ -132,13 +132,13 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    pub fn new(cx: &Context<'_>, mut waits: Vec<CommitWait>) -> Confirmation {
+    pub fn new(cx: &RoundContext<'_>, mut waits: Vec<CommitWait>) -> Confirmation {
         waits.iter_mut().for_each(|wait| (wait.start, wait.end) = (0, 0));
         Confirmation { held: HeldReplies::new(Vec::new(), waits, cx.node.replication(), &cx.waker()), since: cx.now }
     }
 
     /// Returns whether all entries were committed, once that is known or the wait has timed out.
-    pub fn poll(&mut self, cx: &Context<'_>) -> Option<bool> {
+    pub fn poll(&mut self, cx: &RoundContext<'_>) -> Option<bool> {
         if self.held.settle(cx.node.replication()) {
             // A lost entry puts an error in place of the empty reply.
             return Some(self.held.bytes.is_empty());
@@ -157,11 +157,11 @@ struct Loopback {
 }
 
 impl Task for Loopback {
-    fn poll(&mut self, cx: &Context<'_>) -> bool {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let (response, confirmation) = self.response.get_or_insert_with(|| {
             let request = &self.call.sub_request;
             let mut out = ReplyBuffer::default();
-            super::participant::serve(cx, request.header(0), &request.request, &mut out);
+            super::serve::serve(cx, request.header(0), &request.request, &mut out);
             (out.bytes, Confirmation::new(cx, out.commit_waits))
         });
         let Some(is_confirmed) = confirmation.poll(cx) else { return false };
@@ -256,7 +256,7 @@ impl Node {
     }
 
     /// Returns whether `worker` has rounds in progress.
-    pub fn has_rounds(&self, worker: usize) -> bool {
+    pub fn has_open_rounds(&self, worker: usize) -> bool {
         let executor = self.rounds.executor(worker);
         let tasks = executor.tasks.lock();
         tasks.free.len() < tasks.places.len() || executor.inbox.mail.lock().is_expected
@@ -272,7 +272,7 @@ impl Node {
         let view = self.view();
         for index in woken.drain(..) {
             let (Some(task), wake) = &mut tasks.places[index] else { continue };
-            let cx = Context { wake: Some(wake), ..Context::new(self, &view, worker) };
+            let cx = RoundContext { wake: Some(wake), ..RoundContext::new(self, &view, worker) };
             self.check_lease(cx.now);
             if task.poll(&cx) {
                 tasks.places[index].0 = None;

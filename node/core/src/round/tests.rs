@@ -30,7 +30,7 @@ fn move_partitions(cluster: &Cluster, from: usize, to: usize) {
 }
 
 fn await_release(cluster: &Cluster) {
-    cluster.run_until(|| cluster.nodes.iter().all(|node| !node.has_intents() && !node.has_rounds(0)));
+    cluster.run_until(|| cluster.nodes.iter().all(|node| !node.has_intents() && !node.has_open_rounds(0)));
 }
 
 #[test]

@@ -22,8 +22,8 @@ use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::coordinator::{Part, Round};
 use crate::round::plan::Plan;
-use crate::round::retry::{Retries, Setback};
-use crate::round::tasks::{Context, Task};
+use crate::round::retry::{AbortCause, Retries};
+use crate::round::tasks::{RoundContext, Task};
 use crate::transaction::with_request;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
@@ -61,14 +61,14 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    fn new(cx: &Context<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
+    fn new(cx: &RoundContext<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
         let round = Round::new(cx.node, job.holder(), cx.now, history.retries.probe_timeout(cx));
         let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
         Box::new(Attempt { round, held, timing, history, messages: Vec::new(), message_charge: None, remote_calls: 0 })
     }
 
     /// Starts the first attempt by asking for the job's declared local slots.
-    pub(super) fn first(cx: &Context<'_>, job: &Job, on_conflict: OnConflict) -> (Box<Attempt>, Grant) {
+    pub(super) fn first(cx: &RoundContext<'_>, job: &Job, on_conflict: OnConflict) -> (Box<Attempt>, Grant) {
         let held: Vec<u16> = job.slots.iter().copied().filter(|slot| is_mine(cx, *slot)).collect();
         // Such a job meets no conflict after its first write, so it needs no undo data. A worker, which never queues, must
         // also be able to stop a loop.
@@ -88,7 +88,7 @@ impl Attempt {
     }
 
     /// Prepares to run, once the attempt holds its slots.
-    pub(super) fn begin(&mut self, cx: &Context<'_>) {
+    pub(super) fn begin(&mut self, cx: &RoundContext<'_>) {
         cx.node.intents.await_announced(cx.thread);
         self.held.iter().for_each(|slot| self.round.local.touch(cx.node, cx.view, *slot));
         // A write to a parked partition fails, and the earlier writes must then be undone.
@@ -107,7 +107,7 @@ impl Attempt {
     }
 
     /// Aborts an attempt that has had no effect.
-    pub(super) fn discard(mut self: Box<Attempt>, cx: &Context<'_>) {
+    pub(super) fn discard(mut self: Box<Attempt>, cx: &RoundContext<'_>) {
         self.round.finish(cx, Cut::ABORT);
         self.round.poll_end(cx);
         self.round.detach(cx);
@@ -115,15 +115,20 @@ impl Attempt {
 
     /// Commits the attempt, or restarts the job after a setback. Returns `true` if the job's result has been set, in
     /// which case the caller must wake it.
-    pub(super) fn conclude(mut self: Box<Attempt>, cx: &Context<'_>, job: &Arc<Job>, mut result: JobState) -> bool {
-        if self.round.setback.is_some() && !self.can_undo(job) && self.round.is_alone() {
-            let reason = match self.round.setback.take() {
-                Some(Setback::Conflict) => "keys are held by other transactions: part of the script ran",
+    pub(super) fn conclude(
+        mut self: Box<Attempt>,
+        cx: &RoundContext<'_>,
+        job: &Arc<Job>,
+        mut result: JobState,
+    ) -> bool {
+        if self.round.abort_cause.is_some() && !self.can_undo(job) && self.round.is_alone() {
+            let reason = match self.round.abort_cause.take() {
+                Some(AbortCause::Conflict) => "keys are held by other transactions: part of the script ran",
                 _ => "Hash slot is changing hands: part of the script ran",
             };
             result = JobState::Refused(WireError::TryAgain { reason: reason.into() });
         }
-        if self.remote_calls > 0 && self.round.setback.is_none() {
+        if self.remote_calls > 0 && self.round.abort_cause.is_none() {
             with_request(&job.request().bytes, |command, args| {
                 if command.gateway == Gateway::Script {
                     cx.node.scripts.remote_calls.record(keys_of(command, args), self.remote_calls, cx.now);
@@ -134,7 +139,7 @@ impl Attempt {
         // A parked partition serves eventual reads after a while, although its successor may have committed rounds.
         let is_spread = !is_alone || self.round.local.partitions() > 1;
         if is_spread && self.can_undo(job) && !self.round.local.is_served(cx.node) {
-            self.round.setback.get_or_insert(Setback::NotServing(cx.view.me));
+            self.round.abort_cause.get_or_insert(AbortCause::NotServing(cx.view.me));
         }
         if !is_alone && job.has_written() {
             self.round.local.stamped.extend(&self.held);
@@ -148,7 +153,7 @@ impl Attempt {
     }
 }
 
-fn is_mine(cx: &Context<'_>, slot: u16) -> bool {
+fn is_mine(cx: &RoundContext<'_>, slot: u16) -> bool {
     Slot::new(slot).is_some_and(|slot| cx.view.is_mine(slot))
 }
 
@@ -156,7 +161,7 @@ impl Node {
     /// Queues a job for its declared local slots, and then for a script thread.
     pub(super) fn queue_for_thread(&self, thread: usize, job: &Arc<Job>) {
         let view = self.view();
-        let cx = Context::new(self, &view, thread);
+        let cx = RoundContext::new(self, &view, thread);
         let (attempt, grant) = Attempt::first(&cx, job, OnConflict::Queue);
         let wait = attempt.round.local.claim.waiter();
         *job.attempt.lock() = Some(attempt);
@@ -189,7 +194,7 @@ struct Ending {
 
 impl Ending {
     /// Returns `true` once the job has its result or has been restarted.
-    fn advance(&mut self, cx: &Context<'_>) -> bool {
+    fn advance(&mut self, cx: &RoundContext<'_>) -> bool {
         let (job, Some(attempt)) = (&self.job, &mut self.attempt) else { return true };
         let can_undo = attempt.can_undo(job);
         let Attempt { round, messages, history, held, .. } = &mut **attempt;
@@ -216,7 +221,7 @@ impl Ending {
             None if !round.is_overdue(cx) => return false,
             Some(Cut::ABORT) if !job.has_written() || can_undo && round.doubt.is_none() => {
                 history.slots.extend(held.drain(..));
-                restart(cx, job, std::mem::take(history), round.setback.take().unwrap_or(Setback::Abandoned));
+                restart(cx, job, std::mem::take(history), round.abort_cause.take().unwrap_or(AbortCause::Abandoned));
             }
             _ if can_undo => job.reply.settle(JobState::Refused(round.unconfirmed(cx))),
             _ if matches!(self.result, JobState::Refused(WireError::TryAgain { .. })) => {
@@ -232,7 +237,7 @@ impl Ending {
 }
 
 impl Task for Ending {
-    fn poll(&mut self, cx: &Context<'_>) -> bool {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let is_done = self.advance(cx);
         self.job.wake_if_settled();
         is_done
@@ -240,16 +245,16 @@ impl Task for Ending {
 }
 
 /// Schedules another attempt, or sets the job's result.
-fn restart(cx: &Context<'_>, job: &Arc<Job>, mut history: History, setback: Setback) {
+fn restart(cx: &RoundContext<'_>, job: &Arc<Job>, mut history: History, abort_cause: AbortCause) {
     job.set_written(false);
-    history.is_exclusive |= setback == Setback::CannotUndo;
-    let noted = match setback {
-        Setback::Changed => {
+    history.is_exclusive |= abort_cause == AbortCause::CannotUndo;
+    let noted = match abort_cause {
+        AbortCause::Changed => {
             return job.reply.settle(JobState::Finished(ReplyBuffer::null_array(job.request().context.version)));
         }
         // The gateway routes the request again.
-        Setback::NotServing(node) if node == cx.view.me => Err(WireError::NotServing),
-        setback => history.retries.note(cx, setback),
+        AbortCause::NotServing(node) if node == cx.view.me => Err(WireError::NotServing),
+        abort_cause => history.retries.note(cx, abort_cause),
     };
     match noted {
         Ok(()) => cx.spawn(Restart { job: Arc::clone(job), history, begun: None }),
@@ -265,7 +270,7 @@ struct Restart {
 }
 
 impl Restart {
-    fn begin(&mut self, cx: &Context<'_>) -> Result<(), WireError> {
+    fn begin(&mut self, cx: &RoundContext<'_>) -> Result<(), WireError> {
         let (history, job, mut plan) = (&mut self.history, &self.job, Plan::default());
         let mut slots: BTreeSet<u16> = history.slots.iter().chain(&job.slots).copied().collect();
         if history.is_exclusive || history.retries.conflicts >= CONFLICTS_MAX {
@@ -288,7 +293,7 @@ impl Restart {
 }
 
 impl Task for Restart {
-    fn poll(&mut self, cx: &Context<'_>) -> bool {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         if self.begun.is_none()
             && self.history.retries.is_due(cx)
             && let Err(error) = self.begin(cx)
@@ -298,10 +303,10 @@ impl Task for Restart {
         }
         let header = self.job.request().header(cx.view, false);
         let is_done = |(attempt, parts): &mut (Box<Attempt>, Vec<Part>)| {
-            attempt.round.poll_wave(cx, header, (Locking::Ordered, attempt.timing), parts)
+            attempt.round.poll_prepare(cx, header, (Locking::Ordered, attempt.timing), parts)
         };
         let Some((attempt, _)) = self.begun.take_if(is_done) else { return false };
-        if attempt.round.setback.is_none() {
+        if attempt.round.abort_cause.is_none() {
             *self.job.attempt.lock() = Some(attempt);
             cx.node.scripts.run_soon(&self.job);
         } else if attempt.conclude(cx, &self.job, JobState::Waiting) {

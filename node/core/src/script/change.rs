@@ -9,7 +9,7 @@
 
 use super::functions::{LOAD_TIMEOUT, head_of};
 use super::job::{EncodedRequest, Job, JobState, Kind};
-use super::machine::Machine;
+use super::machine::LuaVm;
 use super::repeats::Repeats;
 use super::run::ScriptOutcome;
 use super::{Scripts, WakeCell};
@@ -164,7 +164,7 @@ impl Node {
     }
 }
 
-impl Machine {
+impl LuaVm {
     /// Validates a command that changes the metadata. Returns the change to propose, or an immediate reply.
     pub(super) fn run_change(
         &mut self,

@@ -19,8 +19,8 @@ use crate::intent::{Denial, Grant, Intent, OnConflict};
 use crate::isolation::Spread;
 use crate::round::compose::Composed;
 use crate::round::plan::{Plan, owner_of};
-use crate::round::retry::Setback;
-use crate::round::tasks::Context;
+use crate::round::retry::AbortCause;
+use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
 use crate::transaction::with_request;
 use crate::view::View;
@@ -72,14 +72,14 @@ impl<'a> Execution<'a> {
         let is_contained =
             || self.attempt.timing == Timing::Irreversible && route::implied_slot(command, database).is_some();
         if flushes && !self.attempt.history.is_exclusive && self.attempt.can_undo(self.job) && !is_contained() {
-            return self.fail(Setback::CannotUndo);
+            return self.fail(AbortCause::CannotUndo);
         }
         match route {
             Route::Local => self.run_here(command, args, out),
             _ if self.attempt.held.iter().filter_map(|slot| Slot::new(*slot)).any(|slot| !self.view.is_mine(slot)) => {
-                self.fail(Setback::NotServing(self.view.me))
+                self.fail(AbortCause::NotServing(self.view.me))
             }
-            _ if self.host.is_worker() => self.fail(Setback::Conflict),
+            _ if self.host.is_worker() => self.fail(AbortCause::Conflict),
             Route::Together | Route::InTurn => {
                 let (view, version) = (self.view, self.state.context.version);
                 let wave = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
@@ -101,7 +101,7 @@ impl<'a> Execution<'a> {
         let memory = self.host.node.clients().memory();
         let charge = self.attempt.message_charge.get_or_insert_with(|| Charge::new(memory, None));
         if charge.try_grow(channel.len() + message.len() + 64).is_err() || charge.bytes() > MESSAGE_BYTES_MAX {
-            return self.fail(Setback::CannotUndo);
+            return self.fail(AbortCause::CannotUndo);
         }
         self.attempt.messages.push((kind, channel.to_vec(), message.to_vec()));
         Ok(self.host.node.notifier().count_receivers(kind, channel))
@@ -120,7 +120,7 @@ impl<'a> Execution<'a> {
     /// Stops the attempt if `error` reports an unavailable key, so that the job does not commit without that key.
     pub fn stop_if_down(&mut self, error: WireError) -> WireError {
         if matches!(error, WireError::ClusterDown { .. }) && self.attempt.can_undo(self.job) {
-            self.attempt.round.setback.get_or_insert(Setback::Failed(error));
+            self.attempt.round.abort_cause.get_or_insert(AbortCause::Failed(error));
             return WireError::NotServing;
         }
         error
@@ -132,21 +132,21 @@ impl<'a> Execution<'a> {
         self.execute(route, command, args, out)
     }
 
-    fn fail<T>(&mut self, setback: Setback) -> Result<T, WireError> {
-        self.attempt.round.setback.get_or_insert(setback);
+    fn fail<T>(&mut self, abort_cause: AbortCause) -> Result<T, WireError> {
+        self.attempt.round.abort_cause.get_or_insert(abort_cause);
         Err(WireError::NotServing)
     }
 
     /// Blocks the thread until `poll` returns a result or the script is aborted.
     pub fn block_on<T>(
         &mut self,
-        mut poll: impl FnMut(&mut Attempt, &Context<'_>) -> Option<T>,
+        mut poll: impl FnMut(&mut Attempt, &RoundContext<'_>) -> Option<T>,
     ) -> Result<T, WireError> {
         let (host, mut is_blocked) = (self.host, false);
         let result = loop {
             let result = poll(
                 self.attempt,
-                &Context { wake: Some(&host.wake), ..Context::new(&host.node, self.view, host.worker) },
+                &RoundContext { wake: Some(&host.wake), ..RoundContext::new(&host.node, self.view, host.worker) },
             );
             if result.is_some() || self.job.end() != AbortReason::Not {
                 break result;
@@ -160,7 +160,7 @@ impl<'a> Execution<'a> {
         if is_blocked {
             host.node.scripts.set_blocked(false);
         }
-        result.map_or_else(|| self.fail(Setback::Failed(WireError::Other(stopped(self.job).into()))), Ok)
+        result.map_or_else(|| self.fail(AbortCause::Failed(WireError::Other(stopped(self.job).into()))), Ok)
     }
 
     /// Makes the round strong if the key is.
@@ -176,10 +176,10 @@ impl<'a> Execution<'a> {
         self.attempt.history.slots.insert(self.view.slot_in(database, key).number());
         // The shares on other nodes rely on the deciders that they were given.
         if self.attempt.round.deciders.is_some() || self.host.is_worker() {
-            return self.fail(Setback::Conflict);
+            return self.fail(AbortCause::Conflict);
         }
         self.keep_undo_data();
-        self.attempt.round.anchor_in(&Context::new(&self.host.node, self.view, self.host.worker), partition);
+        self.attempt.round.anchor_in(&RoundContext::new(&self.host.node, self.view, self.host.worker), partition);
         Ok(())
     }
 
@@ -193,7 +193,7 @@ impl<'a> Execution<'a> {
     #[inline]
     pub fn hold(&mut self, slot: Slot) -> Result<(), WireError> {
         if !self.view.is_mine(slot) {
-            return self.fail(Setback::NotServing(self.view.me));
+            return self.fail(AbortCause::NotServing(self.view.me));
         }
         self.attempt.held.binary_search(&slot.number()).map(drop).or_else(|at| self.acquire(slot.number(), at))
     }
@@ -219,8 +219,8 @@ impl<'a> Execution<'a> {
         self.attempt.held.insert(at, slot);
         match grant {
             Grant::Granted => node.intents.await_announced(self.host.worker),
-            Grant::Denied(Denial::Draining) => return self.fail(Setback::NotServing(self.view.me)),
-            _ => return self.fail(Setback::Conflict),
+            Grant::Denied(Denial::Draining) => return self.fail(AbortCause::NotServing(self.view.me)),
+            _ => return self.fail(AbortCause::Conflict),
         }
         self.attempt.round.local.touch(node, self.view, slot);
         Ok(())
@@ -243,10 +243,10 @@ impl<'a> Execution<'a> {
         let invocation = Invocation::new(site, command, args, database, place, RunMode::Admitted);
         let had_written = self.job.set_written(self.job.has_written() || command.is_write());
         match self.attempt.round.local.run(&invocation, self.attempt.timing, self.state, out) {
-            Err(_) if self.attempt.round.local.is_undo_full() => self.fail(Setback::CannotUndo),
+            Err(_) if self.attempt.round.local.is_undo_full() => self.fail(AbortCause::CannotUndo),
             Err(why @ (WireError::NotServing | WireError::NoLease)) => {
                 self.job.set_written(had_written || self.attempt.round.local.has_changes());
-                self.fail(Setback::Failed(why))
+                self.fail(AbortCause::Failed(why))
             }
             result => result,
         }
@@ -269,10 +269,10 @@ impl<'a> Execution<'a> {
         }
         self.attempt.remote_calls += 1;
         self.run_plan(&mut plan)?;
-        let cx = Context::new(&self.host.node, self.view, self.host.worker);
+        let cx = RoundContext::new(&self.host.node, self.view, self.host.worker);
         let merged =
             plan.merge(&cx, self.state.context.version, &mut Vec::new(), |_, reply| replies.push(reply.to_vec()));
-        merged.map_or_else(|| self.fail(Setback::Abandoned), |()| Ok(replies))
+        merged.map_or_else(|| self.fail(AbortCause::Abandoned), |()| Ok(replies))
     }
 
     fn run_plan(&mut self, plan: &mut Plan) -> Result<(), WireError> {
@@ -294,8 +294,8 @@ impl<'a> Execution<'a> {
         let mut header = job.request().header(view, plan.covers_nodes());
         header.context.version = self.state.context.version;
         self.block_on(|attempt, cx| {
-            attempt.round.poll_wave(cx, header, (Locking::Overtake, attempt.timing), &mut plan.parts).then_some(())
+            attempt.round.poll_prepare(cx, header, (Locking::Overtake, attempt.timing), &mut plan.parts).then_some(())
         })?;
-        if self.attempt.round.setback.is_some() { Err(WireError::NotServing) } else { Ok(()) }
+        if self.attempt.round.abort_cause.is_some() { Err(WireError::NotServing) } else { Ok(()) }
     }
 }

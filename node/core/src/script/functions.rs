@@ -5,7 +5,7 @@
 //! library when one of its functions is first called, and reloads it after it changes.
 
 use super::library::{reply_error, text_of};
-use super::machine::{Interpreter, Machine, ScriptHost, ScriptRules, ScriptTarget};
+use super::machine::{Interpreter, LuaVm, ScriptHost, ScriptRules, ScriptTarget};
 use super::run::{Ready, count_of_keys};
 use crate::node::Node;
 use dcache_cluster::metadata::libraries::{self, FUNCTIONS_MAX, Function, FunctionFlag, Libraries, Library, is_name};
@@ -91,7 +91,7 @@ fn rules_of(function: &Function) -> ScriptRules {
 
 pub(crate) const NOT_FOUND: &str = "ERR Function not found";
 
-impl Machine {
+impl LuaVm {
     /// Runs a library's code, which can only register functions, and returns them without caching them.
     pub(super) fn load(&mut self, code: &str, timeout: Duration) -> std::result::Result<RegisteredFunctions, String> {
         let (_, code) = head_of(code)?;

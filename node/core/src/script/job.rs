@@ -94,7 +94,7 @@ pub struct Job {
     /// The attempt that waits for its intents or for a thread.
     pub(super) attempt: Mutex<Option<Box<Attempt>>>,
     /// The claim of a parked request.
-    pub(crate) ticket: Mutex<Option<Claim>>,
+    pub(crate) queued_claim: Mutex<Option<Claim>>,
     /// The client's outstanding requests, and whether this job was queued behind one of them.
     line: OnceLock<Arc<RequestOrder>>,
     follows: AtomicBool,
@@ -178,7 +178,7 @@ impl Node {
 
 impl Job {
     pub(crate) fn new(kind: Kind, request: EncodedRequest, now: Duration) -> Job {
-        let (script, slots, spread, attempt, ticket, line, follows) = Default::default();
+        let (script, slots, spread, attempt, queued_claim, line, follows) = Default::default();
         let (reply, wake, has_started, began, has_written, end, function) = Default::default();
         Job {
             kind,
@@ -187,7 +187,7 @@ impl Job {
             slots,
             spread,
             attempt,
-            ticket,
+            queued_claim,
             line,
             follows,
             submitted: now,

@@ -29,7 +29,7 @@ use crate::clients::Wake;
 use crate::clients::memory::{ClientMemory, EXHAUSTED};
 use crate::handlers::ClientState;
 use crate::node::Node;
-use crate::round::retry::Setback;
+use crate::round::retry::AbortCause;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::state::{GcIncParams, GcMode};
@@ -225,7 +225,7 @@ impl ScriptHost {
             && let Some(attempt) = self.attempt.borrow_mut().as_mut()
             && attempt.can_undo(&running.job)
         {
-            attempt.round.setback.get_or_insert(Setback::Failed(WireError::Other(EXHAUSTED.into())));
+            attempt.round.abort_cause.get_or_insert(AbortCause::Failed(WireError::Other(EXHAUSTED.into())));
             self.is_abandoned.set(true);
         }
     }
@@ -237,7 +237,7 @@ impl ScriptHost {
             return;
         }
         if let Some(attempt) = self.attempt.borrow_mut().as_mut().filter(|attempt| attempt.can_undo(job)) {
-            attempt.round.setback.get_or_insert(Setback::Conflict);
+            attempt.round.abort_cause.get_or_insert(AbortCause::Conflict);
             return self.is_abandoned.set(true);
         }
         // Check the time limit here, because this worker may be the one that would run the sweep.
@@ -321,7 +321,7 @@ pub(super) struct Interpreter {
 }
 
 /// A per-thread executor that takes jobs and runs them.
-pub struct Machine {
+pub struct LuaVm {
     pub(super) host: Rc<ScriptHost>,
     pub(super) thread: usize,
     state: Option<Interpreter>,
@@ -335,18 +335,18 @@ pub(super) enum ScriptTarget {
     Function(Function),
 }
 
-impl Machine {
+impl LuaVm {
     /// Creates the machine for script thread number `thread`.
-    pub fn new(node: &Arc<Node>, thread: usize, outside: Outside) -> Machine {
-        Machine::make(node, thread, node.config().workers.max(1) + thread, outside)
+    pub fn new(node: &Arc<Node>, thread: usize, outside: Outside) -> LuaVm {
+        LuaVm::make(node, thread, node.config().workers.max(1) + thread, outside)
     }
 
     /// Creates the machine that `worker` uses to run short scripts.
-    pub fn of_worker(node: &Arc<Node>, worker: usize, outside: Outside) -> Machine {
-        Machine::make(node, THREADS_MAX + worker, worker, outside)
+    pub fn of_worker(node: &Arc<Node>, worker: usize, outside: Outside) -> LuaVm {
+        LuaVm::make(node, THREADS_MAX + worker, worker, outside)
     }
 
-    fn make(node: &Arc<Node>, thread: usize, worker: usize, outside: Outside) -> Machine {
+    fn make(node: &Arc<Node>, thread: usize, worker: usize, outside: Outside) -> LuaVm {
         let current = std::thread::current();
         let host = ScriptHost {
             node: Arc::clone(node),
@@ -366,7 +366,7 @@ impl Machine {
             attempt: RefCell::default(),
             wake: Arc::new(move || current.unpark()),
         };
-        Machine { host: Rc::new(host), thread, state: None }
+        LuaVm { host: Rc::new(host), thread, state: None }
     }
 
     pub(super) fn state_if_any(&mut self) -> Option<&mut Interpreter> {

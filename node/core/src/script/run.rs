@@ -6,7 +6,7 @@
 use super::attempt::Attempt;
 use super::cache::{self, Script};
 use super::job::{EncodedRequest, Job, JobState};
-use super::machine::{Machine, RunningScript, ScriptRules, ScriptTarget, first_line};
+use super::machine::{LuaVm, RunningScript, ScriptRules, ScriptTarget, first_line};
 use super::stack::ScriptArgs;
 use crate::access::Access;
 use crate::clients::memory::BufferCharge;
@@ -18,8 +18,8 @@ use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::round::retry::Setback;
-use crate::round::tasks::Context;
+use crate::round::retry::AbortCause;
+use crate::round::tasks::RoundContext;
 use crate::route;
 use crate::transaction::{self, LocalTransaction, QueuedRequest, with_args};
 use crate::view::View;
@@ -96,7 +96,7 @@ pub(crate) fn is_read_only(node: &Node, view: &View, command: &Command, args: Ar
     }
 }
 
-impl Machine {
+impl LuaVm {
     /// Runs the next job. Returns `false` if there is none, in which case the thread must sleep until it is woken.
     pub fn run_next(&mut self) -> bool {
         let node = Arc::clone(&self.host.node);
@@ -136,7 +136,7 @@ impl Machine {
         self.attempt_here(&node, job).is_some_and(|attempt| self.run_attempt(&node, job, attempt, None))
     }
 
-    /// Like [`Machine::run_here`], for a script that the session has just parsed and will time itself. Returns its reply.
+    /// Like [`LuaVm::run_here`], for a script that the session has just parsed and will time itself. Returns its reply.
     pub(crate) fn run_in_batch(
         &mut self,
         node: &Node,
@@ -158,7 +158,7 @@ impl Machine {
             return None;
         }
         let thread = self.host.worker;
-        let cx = Context { node, view: &node.view_of_worker(thread), thread, now: job.submitted, wake: None };
+        let cx = RoundContext { node, view: &node.view_of_worker(thread), thread, now: job.submitted, wake: None };
         let (attempt, grant) = Attempt::first(&cx, job, OnConflict::Fail);
         (grant == Grant::Granted && attempt.held.len() == job.slots.len()).then_some(attempt)
     }
@@ -178,7 +178,7 @@ impl Machine {
         let (thread, now) = (self.host.worker, if in_batch.is_some() { job.submitted } else { node.now() });
         node.scripts.begin(self.thread, job, now);
         let (view, database) = (node.view_of_worker(thread), job.request().context.database);
-        attempt.begin(&Context { node, view: &view, thread, now, wake: None });
+        attempt.begin(&RoundContext { node, view: &view, thread, now, wake: None });
         // The database may have been pinned or unpinned since the request was planned.
         let is_outdated = view.database(database % DATABASES) != database;
         drop(view);
@@ -192,7 +192,7 @@ impl Machine {
         node.scripts.end(self.thread);
         let Some(mut attempt) = self.host.attempt.take() else { return false };
         let view = node.view_of_worker(thread);
-        let cx = Context {
+        let cx = RoundContext {
             node,
             view: &view,
             thread,
@@ -224,7 +224,7 @@ impl Machine {
                 return false;
             }
             ScriptOutcome::Refused(error) => {
-                attempt.round.setback.get_or_insert(Setback::Failed(error));
+                attempt.round.abort_cause.get_or_insert(AbortCause::Failed(error));
                 JobState::Waiting
             }
         };
@@ -244,7 +244,7 @@ impl Machine {
             Ok(command) if command.gateway == Gateway::Script => {
                 let started = job.began();
                 let came = self.run_script(node, job, request.context.database, command, args);
-                Machine::note_duration(node, job, command, args, started);
+                LuaVm::note_duration(node, job, command, args, started);
                 came
             }
             Ok(command) if needs_consensus(command, args, node.view().metadata.level) => {

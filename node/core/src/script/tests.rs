@@ -4,7 +4,7 @@ mod functions;
 mod here;
 mod turns;
 
-use super::{Machine, Outside, STACK_BYTES};
+use super::{LuaVm, Outside, STACK_BYTES};
 use crate::clients::listener_kind::ListenerKind;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of, pass};
@@ -256,14 +256,14 @@ fn request_on_script_slot_waits_then_gets_busy() {
     node.submit(0, &job, Arc::new(|| {}));
 
     let (rest, step, out) = begin(&mut two, &["GET", "k"]);
-    assert!(matches!(step, Step::BlockedByScript) && out.is_empty(), "{step:?}");
+    assert!(matches!(step, Step::Waiting) && out.is_empty(), "{step:?}");
     assert_eq!(two.woken.load(std::sync::atomic::Ordering::Relaxed), 0);
     let (behind, step, _) = begin(&mut one, &["GET", "of another slot"]);
-    assert!(matches!(step, Step::BlockedByScript), "the request waits for the same client's script: {step:?}");
+    assert!(matches!(step, Step::Waiting), "the request waits for the same client's script: {step:?}");
     let (_, other, out) = begin(&mut cluster.client(0, ListenerKind::Gateway), &["GET", "of another slot"]);
     assert!(matches!(other, Step::NeedInput { .. }) && out == b"$-1\r\n", "{other:?}");
 
-    let mut machine = Machine::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
+    let mut machine = LuaVm::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
     while machine.run_next() {}
     assert_eq!(two.woken.load(std::sync::atomic::Ordering::Relaxed), 1);
     let mut out = Vec::new();
@@ -281,7 +281,7 @@ fn request_on_script_slot_waits_then_gets_busy() {
     node.scripts().begin(0, &taken, node.now());
     assert_eq!(two.request("SCRIPT KILL"), "-NOTBUSY No scripts in execution right now.|");
     let (rest, step, _) = begin(&mut two, &["GET", "k"]);
-    assert!(matches!(step, Step::BlockedByScript), "{step:?}");
+    assert!(matches!(step, Step::Waiting), "{step:?}");
     pass(Duration::from_secs(6));
     node.maintain(0, 1);
     let mut out = Vec::new();
@@ -306,7 +306,7 @@ fn time_limit_aborts_script_despite_pcall() {
     node.submit(0, &job, Arc::new(|| {}));
     // Request the abort in advance, because the script will occupy this thread.
     job.end_by(super::job::AbortReason::TimeLimit);
-    let mut machine = Machine::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
+    let mut machine = LuaVm::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
     while machine.run_next() {}
     let mut out = Vec::new();
     cluster.finish(&node, fanout, &mut out);
@@ -469,7 +469,7 @@ fn no_script_escapes_the_time_limit() {
         let job = fanout.job().expect("a script");
         node.submit(0, job, Arc::new(|| {}));
         let outside = Outside { pause: |_| (), log: |_, _| pass(Duration::from_secs(60)) };
-        let mut machine = Machine::new(node, 0, outside);
+        let mut machine = LuaVm::new(node, 0, outside);
         // A separate thread enforces the time limit, as on a real node.
         std::thread::scope(|scope| {
             let scripts = node.scripts();

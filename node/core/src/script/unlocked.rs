@@ -37,7 +37,7 @@ impl Execution<'_> {
             };
             job.set_written(job.has_written() || !has_not_run && command.is_write());
             // A script that cannot restart keeps retrying.
-            if !has_not_run || attempt.round.setback.is_some() || attempt.can_undo(job) && node.now() >= deadline {
+            if !has_not_run || attempt.round.abort_cause.is_some() || attempt.can_undo(job) && node.now() >= deadline {
                 return result;
             }
             out.truncate(start);

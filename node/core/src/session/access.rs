@@ -90,7 +90,7 @@ impl Request<'_> {
     }
 
     /// Writes an error and returns the outcome if the client may not run the request. Returns `None` if it is allowed.
-    pub(super) fn refuse_without_right(
+    pub(super) fn check_permissions(
         &self,
         command: &'static Command,
         state: &mut ClientState,

@@ -17,7 +17,7 @@ impl<'a> Request<'a> {
     /// Runs the request once no other holds its keys, and discards the reply if the client has suppressed it.
     #[inline]
     pub(super) fn execute(&self, state: &mut ClientState, out: &mut ReplyBuffer) -> Executed {
-        let admission = match state.ticket.take() {
+        let admission = match state.queued_claim.take() {
             Some(claim) => Some(self.node.resume(self.worker, claim)),
             None => self.admit(state),
         };
@@ -28,8 +28,8 @@ impl<'a> Request<'a> {
                 let (client, deadline) =
                     (state.client.clone(), self.started + self.node.failure_timeout().gateway_retry());
                 claim.wait(deadline, true, Arc::new(move || client.iter().for_each(|client| client.wake())));
-                state.ticket = Some(claim);
-                return Executed::BlockedByScript;
+                state.queued_claim = Some(claim);
+                return Executed::Waiting;
             }
             Some(Admission::Denied(denial)) => return self.deny(denial, state, out),
         };

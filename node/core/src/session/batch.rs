@@ -32,7 +32,7 @@ const ARGS_MAX: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct Batch {
     parser: Parser,
-    requests: Vec<Ahead>,
+    requests: Vec<ParsedRequest>,
     /// Slot and hash of each request's first key.
     keys: Vec<(u16, u64)>,
     /// Index of the next request to run.
@@ -53,7 +53,7 @@ pub(crate) struct Batch {
 
 /// A request that has been parsed ahead.
 #[derive(Debug)]
-pub(crate) struct Ahead {
+pub(crate) struct ParsedRequest {
     /// Bytes of empty input before the request.
     skipped: usize,
     /// Length of the request in bytes.
@@ -64,10 +64,10 @@ pub(crate) struct Ahead {
     pub place: Option<KeyPlace>,
 }
 
-impl Ahead {
+impl ParsedRequest {
     /// Creates an entry for a request that does not come from the client's current input.
-    pub fn apart(command: &'static Command, place: Option<KeyPlace>) -> Ahead {
-        Ahead { skipped: 0, length: 0, kept: ArgsLocation::default(), command: Some(command), place }
+    pub fn apart(command: &'static Command, place: Option<KeyPlace>) -> ParsedRequest {
+        ParsedRequest { skipped: 0, length: 0, kept: ArgsLocation::default(), command: Some(command), place }
     }
 
     /// Returns the number of input bytes that running this request consumes.
@@ -148,7 +148,7 @@ impl Batch {
 
     /// Advances to the next request if it has already been parsed and satisfies `is_such`.
     #[inline(always)]
-    pub fn next_if(&mut self, is_such: impl Fn(&Ahead) -> bool) -> bool {
+    pub fn next_if(&mut self, is_such: impl Fn(&ParsedRequest) -> bool) -> bool {
         let is_continuation = matches!(self.requests.get(self.next), Some(next) if is_such(next));
         self.next += usize::from(is_continuation);
         is_continuation
@@ -156,7 +156,7 @@ impl Batch {
 
     /// Returns the current request and its arguments. `input` must be the slice that was passed to [`Batch::next`].
     #[inline]
-    pub fn request<'a>(&'a self, input: &'a [u8]) -> (&'a Ahead, Args<'a>) {
+    pub fn request<'a>(&'a self, input: &'a [u8]) -> (&'a ParsedRequest, Args<'a>) {
         let ahead = &self.requests[self.next - 1];
         (ahead, self.parser.args_of(ahead.kept, input.get(ahead.skipped..).unwrap_or_default()))
     }
@@ -180,7 +180,10 @@ impl Batch {
 
     /// Returns the current request and those behind it, each with its arguments and its bytes.
     #[inline]
-    pub fn remaining<'a>(&'a self, mut input: &'a [u8]) -> impl Iterator<Item = (&'a Ahead, Args<'a>, &'a [u8])> {
+    pub fn remaining<'a>(
+        &'a self,
+        mut input: &'a [u8],
+    ) -> impl Iterator<Item = (&'a ParsedRequest, Args<'a>, &'a [u8])> {
         self.requests[self.position()..].iter().map(move |ahead| {
             let request = &input[ahead.skipped..ahead.bytes()];
             input = &input[ahead.bytes()..];
@@ -233,7 +236,7 @@ impl Batch {
                     if let Some(place) = place {
                         self.keys.push((place.slot.number(), place.hash));
                     }
-                    self.requests.push(Ahead { skipped: at - start, length: consumed, kept, command, place });
+                    self.requests.push(ParsedRequest { skipped: at - start, length: consumed, kept, command, place });
                     at += consumed;
                     start = at;
                 }

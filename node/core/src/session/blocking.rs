@@ -100,7 +100,7 @@ impl Request<'_> {
                 self.stats.forwarded.add(fanout.sub_requests.len() as u64);
                 Ok(Executed::Forwarded(fanout))
             }
-            NextAttempt::Wait(blocked) => Ok(Executed::Waits(blocked)),
+            NextAttempt::Wait(blocked) => Ok(Executed::Blocked(blocked)),
             NextAttempt::Done => Ok(Executed::Replied { command, outcome: CommandOutcome::Replied }),
         }
     }
@@ -141,7 +141,7 @@ impl Request<'_> {
         blocked.park();
         // Catch writes that happened between the attempt and the registration.
         self.node.serve_waiters_from(self.view, self.worker, keys, from);
-        Ok(Executed::Waits(blocked))
+        Ok(Executed::Blocked(blocked))
     }
 
     /// Creates the waiter for a client that is about to block. Returns `None` if the client is not connected to this

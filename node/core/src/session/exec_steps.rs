@@ -4,7 +4,7 @@ use super::Session;
 use super::request::{Executed, Request};
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::session::batch::Ahead;
+use crate::session::batch::ParsedRequest;
 use crate::transaction::steps::ExecStep;
 use crate::transaction::{self};
 use crate::view::View;
@@ -39,8 +39,7 @@ impl Session {
         let after = std::mem::replace(&mut self.state.replies, replies);
         let executed = self.run_queued(node, view, &request, out);
         self.state.replies = after;
-        if let (Executed::NotServing(_) | Executed::BlockedByScript, Some(rest)) =
-            (&executed, &mut self.state.unfinished_exec)
+        if let (Executed::NotServing(_) | Executed::Waiting, Some(rest)) = (&executed, &mut self.state.unfinished_exec)
         {
             rest.put_back(ExecStep::Run(request));
         }
@@ -56,13 +55,13 @@ impl Session {
         state.may_wait = false;
         let ran = transaction::with_request(queued, |command, args| {
             let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), view.pins(), database, key));
-            let ahead = Ahead::apart(command, place);
+            let ahead = ParsedRequest::apart(command, place);
             let (started, now_ms) = (node.now(), node.unix_ms());
             let queue = Duration::ZERO;
             let ahead = &ahead;
             let request = Request { node, view, stats, listener_kind, worker, args, ahead, started, queue, now_ms };
             if state.has_open_requests() && request.is_out_of_order(state) {
-                return Executed::BlockedByScript;
+                return Executed::Waiting;
             }
             let since = *self.paused_since.get_or_insert(started);
             match request.execute(state, out) {

@@ -152,7 +152,7 @@ impl Session {
                 }
             };
             if self.state.has_open_requests() && self.is_memcached_out_of_order(&view, &request) {
-                break Step::BlockedByScript;
+                break Step::Waiting;
             }
             let (begun, start) = (node.now(), out.len());
             let outcome = match &request.frame {

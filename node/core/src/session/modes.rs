@@ -80,11 +80,11 @@ impl Request<'_> {
                 fanout.trace(request);
                 Executed::Forwarded(fanout)
             }
-            Executed::Waits(blocked) => {
+            Executed::Blocked(blocked) => {
                 blocked.trace(*request);
-                Executed::Waits(blocked)
+                Executed::Blocked(blocked)
             }
-            executed @ (Executed::NotServing(_) | Executed::BlockedByScript) => {
+            executed @ (Executed::NotServing(_) | Executed::Waiting) => {
                 // The request will be retried, so restore its trace parent.
                 (state.parent, state.is_special) = (Some(parent), true);
                 executed

@@ -4,7 +4,7 @@
 //! it copies the reply of each request that has one, and runs any other in the ordinary way. Local reads, the request at
 //! which a round was cut, and retries after a failure therefore need no code of their own.
 
-use super::batch::Ahead;
+use super::batch::ParsedRequest;
 use super::plain::Common;
 use super::request::Request;
 use super::{OUTPUT_BYTES_MAX, Replies, Session, Step};
@@ -105,7 +105,7 @@ impl Session {
     ) -> Pipelined {
         if self.pipelining.sent.iter().flat_map(|sent| &sent.job).any(|job| !job.reply.is_settled()) {
             self.batch.put_back();
-            return Pipelined::Stop(Step::BlockedByScript);
+            return Pipelined::Stop(Step::Waiting);
         }
         let Some(mut sent) = self.pipelining.sent.take() else { return self.forward_run(common, &input[*consumed..]) };
         if let Some(JobState::Pipelined(replies)) = sent.job.take().map(|job| job.reply.take()) {
@@ -138,7 +138,7 @@ impl Session {
 
     fn forward_run(&mut self, common: &Common<'_>, input: &[u8]) -> Pipelined {
         let (Common { node, view, bounds, .. }, state, first) = (*common, &self.state, self.batch.position());
-        let is_usual = !state.is_special && state.replies == Replies::All && state.ticket.is_none();
+        let is_usual = !state.is_special && state.replies == Replies::All && state.queued_claim.is_none();
         // These need every request on its own.
         let is_observed = node.keyspace.events.are_requests_watched() || bounds.are_exact() || node.tracer.is_on();
         if first < self.batch.forwards_from || !is_usual || is_observed || self.paused_since.is_some() {
@@ -159,7 +159,7 @@ impl Session {
         }
         if state.has_open_requests() {
             self.batch.put_back();
-            return Pipelined::Stop(Step::BlockedByScript);
+            return Pipelined::Stop(Step::Waiting);
         }
         let (mut parts, database) = (Vec::with_capacity(4), state.context.database);
         for ((owner, (_, _, request)), index) in owners.iter().zip(self.batch.remaining(input)).zip(0..) {
@@ -290,7 +290,7 @@ impl Session {
 
     /// Reports a completed request to the error counters, the large-request log and the sampler.
     #[inline]
-    pub(super) fn observe(&self, common: &Common<'_>, ahead: &Ahead, args: Args<'_>, reply: &[u8]) {
+    pub(super) fn observe(&self, common: &Common<'_>, ahead: &ParsedRequest, args: Args<'_>, reply: &[u8]) {
         if let (Some(b'-'), Some(command)) = (reply.first(), ahead.command) {
             common.stats.fail(command.id.into(), 1);
             common.node.record_error(self.worker, reply, Some(command), Some(&self.client));
@@ -303,7 +303,7 @@ impl Session {
         }
     }
 
-    pub(super) fn request_of<'a>(&self, common: &Common<'a>, ahead: &'a Ahead, args: Args<'a>) -> Request<'a> {
+    pub(super) fn request_of<'a>(&self, common: &Common<'a>, ahead: &'a ParsedRequest, args: Args<'a>) -> Request<'a> {
         let (Common { node, view, stats, .. }, Session { listener_kind, worker, .. }) = (*common, self);
         let (started, queue, listener_kind, worker) = (node.now(), Duration::ZERO, *listener_kind, *worker);
         let now_ms = node.time.entry_ms(started);

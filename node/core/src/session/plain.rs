@@ -10,14 +10,14 @@ use super::{OUTPUT_BYTES_MAX, Replies, Session};
 use crate::access::AccessChecks;
 use crate::access::permissions::Scope;
 use crate::command::{Command, Flags, Gateway, InternalFlags, Run};
-use crate::handlers::Context;
+use crate::handlers::CommandContext;
 use crate::handlers::run::RunMode;
 use crate::monitoring::slow::Bounds;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::monitoring::usage::sampler::WorkerSampler;
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::session::batch::Ahead;
+use crate::session::batch::ParsedRequest;
 use crate::view::View;
 use dcache_protocol::resp::reply::Reply;
 use std::sync::atomic::Ordering::Relaxed;
@@ -48,7 +48,7 @@ impl Command {
 
 /// Returns whether a request runs `command` on a key of this node.
 #[inline(always)]
-fn is_local_call(ahead: &Ahead, command: &Command, view: &View, database: u16) -> bool {
+fn is_local_call(ahead: &ParsedRequest, command: &Command, view: &View, database: u16) -> bool {
     match (&ahead.place, ahead.command) {
         (Some(place), Some(next)) => {
             std::ptr::eq(next, command) && place.database == database && view.is_mine(place.slot)
@@ -77,7 +77,7 @@ impl Session {
         let Run::Keys(run) = command.run else { return false };
         let is_usual = !state.is_special
             && state.replies == Replies::All
-            && state.ticket.is_none()
+            && state.queued_claim.is_none()
             && !state.has_open_requests()
             && self.paused_since.is_none();
         if !is_usual || !is_local_call(first, command, view, database) {
@@ -120,7 +120,7 @@ impl Session {
             let result = if is_guarded {
                 request().invocation(command, state, RunMode::Standalone).run(state, out)
             } else {
-                let mut context = Context {
+                let mut context = CommandContext {
                     node,
                     view,
                     client: &mut *state,

@@ -19,7 +19,7 @@ use crate::replication::disk_writes::Until;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::written::WrittenPartitions;
 use crate::route::{self, Route};
-use crate::session::batch::Ahead;
+use crate::session::batch::ParsedRequest;
 use crate::sub_request::{Broadcast, ReplyPolicy};
 use crate::view::{Owner, View};
 use dcache_keyspace::KeyPlace;
@@ -39,7 +39,7 @@ pub(super) struct Request<'a> {
     pub(super) listener_kind: ListenerKind,
     pub(super) worker: usize,
     pub(super) args: Args<'a>,
-    pub(super) ahead: &'a Ahead,
+    pub(super) ahead: &'a ParsedRequest,
     pub(super) started: Duration,
     /// Time the request was queued before `started`.
     pub(super) queue: Duration,
@@ -63,11 +63,11 @@ pub(super) enum Executed {
     Refused,
     Forwarded(Fanout),
     /// The command found no data, and the client blocks.
-    Waits(Blocked),
+    Blocked(Blocked),
     /// Nothing ran, because the slot is moving or this node has no lease.
     NotServing(WireError),
     /// Nothing ran, because another request holds one of the keys. The client will be woken.
-    BlockedByScript,
+    Waiting,
 }
 
 impl Request<'_> {
@@ -106,7 +106,7 @@ impl Request<'_> {
             return self.refuse(state, out);
         };
         if !matches!(state.access.limits, AccessChecks::None)
-            && let Some(executed) = self.refuse_without_right(command, state, out)
+            && let Some(executed) = self.check_permissions(command, state, out)
         {
             return executed;
         }
@@ -332,7 +332,7 @@ impl Request<'_> {
         // Redis treats the `DEBUG` subcommand as an argument, so a permission error takes precedence.
         let name = self.args.get(0).unwrap_or_default();
         if let Some(debug) = command::lookup(name).filter(|row| row.name == "debug")
-            && let Some(executed) = self.refuse_without_right(debug, state, out)
+            && let Some(executed) = self.check_permissions(debug, state, out)
         {
             return executed;
         }

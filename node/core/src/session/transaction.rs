@@ -12,7 +12,7 @@ use crate::handlers::ClientState;
 use crate::handlers::run::RunMode;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::script::Job;
-use crate::session::batch::Ahead;
+use crate::session::batch::ParsedRequest;
 use crate::transaction::steps::{PartialReply, UnfinishedExec};
 use crate::transaction::{self, LocalTransaction, RequestPlace, Transaction, TransactionPlace};
 use dcache_keyspace::KeyPlace;
@@ -144,7 +144,7 @@ impl Request<'_> {
                 let place = command
                     .first_key(args)
                     .map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), state.context.database, key));
-                let ahead = Ahead::apart(command, place);
+                let ahead = ParsedRequest::apart(command, place);
                 let request = Request { args, ahead: &ahead, ..*self };
                 if let Some(client) = state.client.clone() {
                     request.remember(command, state, &client);

@@ -333,7 +333,7 @@ impl<'a> Caller<'a> {
                 Step::Pause => pass(crate::session::PAUSE),
                 Step::Forward(fanout) => self.blocked = self.cluster.finish(&self.node, fanout, &mut replies),
                 Step::Wait(blocked) => self.blocked = Some(blocked),
-                Step::BlockedByScript => {
+                Step::Waiting => {
                     let before = self.woken.load(Relaxed);
                     self.cluster.run_until(|| self.woken.load(Relaxed) > before);
                 }

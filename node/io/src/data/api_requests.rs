@@ -52,7 +52,7 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
         consumed += advance.consumed;
         worker.flush_replication();
         match advance.step {
-            Step::Pause | Step::BlockedByScript => sleep(PAUSE).await,
+            Step::Pause | Step::Waiting => sleep(PAUSE).await,
             Step::Forward(fanout) => {
                 let waits = carry(worker, fanout, &mut out, &wakeup, &wake).await;
                 if !session.has_unfinished_work() {

@@ -307,7 +307,7 @@ impl Connection {
                 && self.is_blocked(&self.input[self.input_start..])
             {
                 // Release the ticket for the next request, so that a client that does not read its replies cannot block others.
-                self.session.let_go();
+                self.session.release_claim();
             }
 
             match event {
@@ -598,7 +598,7 @@ impl Connection {
                     });
                     return (consumed, NextWait::Unblock);
                 }
-                Step::BlockedByScript => {
+                Step::Waiting => {
                     self.waits = true;
                     self.gathers_until = gathers_until.or_else(|| (consumed > 0).then(|| Instant::now() + GATHER_FOR));
                     return (consumed, NextWait::Unblock);

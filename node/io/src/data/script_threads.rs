@@ -7,7 +7,7 @@
 //! the others never create a Lua state.
 
 use crate::state::Shared;
-use dcache_core::script::{Machine, Outside, STACK_BYTES, THREADS_MAX};
+use dcache_core::script::{LuaVm, Outside, STACK_BYTES, THREADS_MAX};
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeSet;
 use std::io;
@@ -67,7 +67,7 @@ pub fn start(shared: &Arc<Shared>) -> io::Result<()> {
 pub const OUTSIDE: Outside = Outside { pause: std::thread::park_timeout, log };
 
 fn run(shared: &Arc<Shared>, index: usize, parked: &ParkedThreads) {
-    let mut machine = Machine::new(&shared.core, index, OUTSIDE);
+    let mut machine = LuaVm::new(&shared.core, index, OUTSIDE);
     loop {
         parked.sleep(index);
         while shared.watchdog.watch_script(index, || machine.run_next()) {

@@ -18,7 +18,7 @@ use crate::sys::waker::TaskNotify;
 use crate::sys::{process, threads};
 use dcache_core::ListenerKind;
 use dcache_core::clients::Wake;
-use dcache_core::script::{Job, Machine, STACK_BYTES};
+use dcache_core::script::{Job, LuaVm, STACK_BYTES};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
@@ -71,7 +71,7 @@ pub struct Worker {
     /// The current batch of requests whose keys are prefetched together.
     pub round: Round,
     /// The script machine for scripts that are known to be short, which run inline on this worker.
-    pub machine: RefCell<Machine>,
+    pub machine: RefCell<LuaVm>,
     /// Signalled when there are writes to send to replicas.
     changed: Notify,
     is_flush_scheduled: Cell<bool>,
@@ -317,7 +317,7 @@ fn run(
 ) {
     shared.watchdog.attach_worker(index);
 
-    let machine = Machine::of_worker(&shared.core, index, script_threads::OUTSIDE);
+    let machine = LuaVm::of_worker(&shared.core, index, script_threads::OUTSIDE);
     let worker = Rc::new(Worker {
         index,
         shared,
@@ -395,7 +395,7 @@ fn run(
 
         worker.stop();
         let ended = async {
-            while !worker.connections.borrow().is_empty() || worker.shared.core.has_rounds(index) {
+            while !worker.connections.borrow().is_empty() || worker.shared.core.has_open_rounds(index) {
                 worker.shared.core.maintain_rounds(index);
                 event_loop::sleep(Duration::from_millis(5)).await;
             }

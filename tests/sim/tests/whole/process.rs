@@ -20,7 +20,7 @@ use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::repair::{Repair, Task};
 use dcache_core::clients::Wake;
-use dcache_core::script::Machine;
+use dcache_core::script::LuaVm;
 use dcache_core::{Clock, Config, Node};
 use dcache_node_io::persist::Store;
 use dcache_node_raft::{LogOptions, MetadataLog, ProposeError, Transport, TransportError};
@@ -56,7 +56,7 @@ pub struct Process {
     flush_due: Signal,
     is_flush_scheduled: Cell<bool>,
     /// The worker's machine for short scripts.
-    pub machine: RefCell<Machine>,
+    pub machine: RefCell<LuaVm>,
     /// Notified when a script thread may be able to continue.
     pub scripts_due: Signal,
     world: Weak<World>,
@@ -157,7 +157,7 @@ impl Process {
             index,
             flush_due: Signal::default(),
             is_flush_scheduled: Cell::new(false),
-            machine: RefCell::new(Machine::of_worker(&core, 0, OUTSIDE)),
+            machine: RefCell::new(LuaVm::of_worker(&core, 0, OUTSIDE)),
             scripts_due: Signal::default(),
             core,
             log,

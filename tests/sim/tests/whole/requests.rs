@@ -61,7 +61,7 @@ impl Process {
             self.schedule_flush();
             match advance.step {
                 Step::Pause => sleep(PAUSE).await,
-                Step::BlockedByScript => woken.wait().await,
+                Step::Waiting => woken.wait().await,
                 Step::Forward(fanout) => commit_waits.extend(self.finish_forwarded(world, fanout, &mut out).await),
                 _ => return self.settle(world, out, commit_waits).await,
             }

@@ -10,7 +10,7 @@ use crate::net::{self, ClockSnapshot};
 use crate::process::Process;
 use crate::world::World;
 use dcache_core::Node;
-use dcache_core::script::{Machine, Outside, STACK_BYTES};
+use dcache_core::script::{LuaVm, Outside, STACK_BYTES};
 use std::cell::OnceCell;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl ScriptThread {
         let ((state_sender, states), (turns, turn_receiver)) = (channel(), channel());
         let spawned = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
             CHANNELS.with(|channels| channels.set((state_sender, turn_receiver))).expect("the thread is new");
-            let mut machine = Machine::new(&core, index, OUTSIDE);
+            let mut machine = LuaVm::new(&core, index, OUTSIDE);
             while end_turn(State::Idle) {
                 while machine.run_next() {}
             }

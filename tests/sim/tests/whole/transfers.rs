@@ -120,7 +120,7 @@ impl Scenario {
         self.is_healed.set(true);
 
         let processes = || world.nodes().filter_map(|node| world.process(node));
-        let is_idle = || processes().all(|process| !process.core.has_intents() && !process.core.has_rounds(0));
+        let is_idle = || processes().all(|process| !process.core.has_intents() && !process.core.has_open_rounds(0));
         wait_until(RELEASE_TIMEOUT, || clients.iter().all(|client| client.is_finished()) && is_idle()).await;
         if let Some(process) = processes().find(|process| process.core.has_intents()) {
             world.violate(format!("node {} has intents {RELEASE_TIMEOUT:?} after healing", process.index));

@@ -8,7 +8,7 @@ use crate::command::{Command, keys_of};
 use crate::gateway::{Fanout, FanoutPlan};
 use crate::handlers::ClientState;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::round::tasks::{Context, RemoteCall, Task};
+use crate::round::tasks::{RemoteCall, RoundContext, Task};
 use crate::script::job::{Job, JobState};
 use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::with_args;
@@ -105,7 +105,7 @@ impl Fanout {
 }
 
 impl Task for DetourTask {
-    fn poll(&mut self, cx: &Context<'_>) -> bool {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let mut is_done = true;
         for read in self.reads.lock().iter_mut() {
             if let Some(stage) = self.next_stage(cx, read) {
@@ -121,7 +121,7 @@ impl Task for DetourTask {
 }
 
 impl DetourTask {
-    fn next_stage(&self, cx: &Context<'_>, Read { request, stage }: &Read) -> Option<Stage> {
+    fn next_stage(&self, cx: &RoundContext<'_>, Read { request, stage }: &Read) -> Option<Stage> {
         let (stats, timeout) = (cx.node.stats().worker(cx.thread), cx.node.failure_timeout().forward());
         match stage {
             Stage::Planned(None) => {}
@@ -162,7 +162,7 @@ impl DetourTask {
     }
 }
 
-fn replica_request(cx: &Context<'_>, source: Source, read: &SubRequest) -> SubRequest {
+fn replica_request(cx: &RoundContext<'_>, source: Source, read: &SubRequest) -> SubRequest {
     let (max_lag, mut request) = (source.max_lag.as_micros().to_string(), Vec::with_capacity(read.request.len() + 64));
     encode_request(&[PeerCommand::ReplicaRead.word(), max_lag.as_bytes(), &read.request], &mut request);
     // Writes that this node ran as the primary are not recorded. A replica at this epoch has polled its successor, which

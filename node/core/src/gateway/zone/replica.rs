@@ -7,7 +7,7 @@ use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::memcached;
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::round::tasks::Context;
+use crate::round::tasks::RoundContext;
 use crate::transaction::with_args;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
@@ -46,7 +46,7 @@ impl Node {
 /// Handles a [`PeerCommand::ReplicaRead`].
 #[inline(never)]
 pub fn respond(
-    cx: &Context<'_>,
+    cx: &RoundContext<'_>,
     args: Args<'_>,
     state: &mut ClientState,
     out: &mut ReplyBuffer,
@@ -59,7 +59,7 @@ pub fn respond(
 
 /// Like [`Node::read_replicas`], for the arguments of a sub-request.
 pub(super) fn run(
-    cx: &Context<'_>,
+    cx: &RoundContext<'_>,
     args: Args<'_>,
     max_lag: Duration,
     state: &mut ClientState,

@@ -102,7 +102,7 @@ fn later_write_waits_for_zone_reads() {
             input = &input[advance.consumed..];
             advance.step
         });
-        assert!(matches!(steps, [Step::Forward(_), Step::Forward(_), Step::BlockedByScript]), "{steps:?}");
+        assert!(matches!(steps, [Step::Forward(_), Step::Forward(_), Step::Waiting]), "{steps:?}");
     }
 }
 

@@ -4,8 +4,8 @@ use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::command::{self, Flags};
 use crate::commit::message::{Call, Locking, Status, Timing, Work};
 use crate::intent::Holder;
-use crate::round::share::Share;
-use crate::round::tasks::Context;
+use crate::round::participant::Participant;
+use crate::round::tasks::RoundContext;
 use crate::tests::fixture::{Caller, Cluster};
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::value::encode_request;
@@ -87,7 +87,7 @@ fn run_and_undo(client: &mut Caller<'_>, lines: &[&str], dump: &[u8]) -> bool {
         encode_request(&args, &mut request);
         Call { index: 0, database: 0, request: &request }.encode(&mut work.calls);
     }
-    let (cx, mut share) = (Context::new(node, &view, 0), Share::new(node, Holder::Brief));
+    let (cx, mut share) = (RoundContext::new(node, &view, 0), Participant::new(node, Holder::Brief));
     let status = share.step(&cx, DataHeader::default(), (Locking::Try, Timing::Tentative), work.borrow(), &mut vec![]);
     assert!(matches!(status, Some(Status::Ready(_))), "{lines:?}: {status:?}");
     let has_changes = share.has_changes();

@@ -4,7 +4,7 @@ use super::begin;
 use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::FanoutOutcome;
 use crate::script::job::{AbortReason, Job};
-use crate::script::{BUSY_WITH_FUNCTION, Machine, Outside};
+use crate::script::{BUSY_WITH_FUNCTION, LuaVm, Outside};
 use crate::session::Step;
 use crate::tests::fixture::{Caller, Cluster, key_of, pass};
 use std::sync::Arc;
@@ -271,7 +271,7 @@ fn job_of(client: &mut Caller<'_>, args: &[&str]) -> Arc<Job> {
 }
 
 fn run_all(client: &Caller<'_>) {
-    let mut machine = Machine::new(&client.node, 0, Outside { pause: |_| (), log: |_, _| () });
+    let mut machine = LuaVm::new(&client.node, 0, Outside { pause: |_| (), log: |_, _| () });
     while machine.run_next() {}
 }
 

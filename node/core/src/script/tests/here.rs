@@ -4,7 +4,7 @@ use super::{begin, eval};
 use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
 use crate::script::job::Job;
-use crate::script::{Machine, Outside};
+use crate::script::{LuaVm, Outside};
 use crate::session::Step;
 use crate::tests::fixture::{Caller, Cluster, hold, pass};
 use dcache_protocol::resp::value::encode_request;
@@ -24,7 +24,7 @@ fn job_of(cluster: &Cluster, args: &[&str]) -> Arc<Job> {
 
 /// Tries to run a job on a worker. Returns the reply, or `None` if the job needs a script thread.
 fn run_here(cluster: &Cluster, job: &Arc<Job>) -> Option<String> {
-    let mut machine = Machine::of_worker(&cluster.nodes[0], 0, OUTSIDE);
+    let mut machine = LuaVm::of_worker(&cluster.nodes[0], 0, OUTSIDE);
     let has_run = machine.run_here(job);
     assert_eq!(has_run, job.reply.is_settled());
     has_run.then(|| match cluster.nodes[0].settled(0, job) {
@@ -38,7 +38,7 @@ fn run_on_a_thread(cluster: &Cluster, job: &Arc<Job>) -> String {
     cluster.nodes[0].submit(0, job, Arc::new(|| {}));
     cluster.nodes[0].poll_rounds(0);
     let outside = Outside { pause: |_| (), log: |_, _| pass(Duration::from_secs(5)) };
-    let mut machine = Machine::new(&cluster.nodes[0], 0, outside);
+    let mut machine = LuaVm::new(&cluster.nodes[0], 0, outside);
     while machine.run_next() {}
     match cluster.nodes[0].settled(0, job) {
         crate::Settled::Replied(_, reply, _) => String::from_utf8_lossy(&reply).into_owned(),
@@ -86,7 +86,7 @@ fn long_loop_is_undone_and_restarts_on_a_thread() {
 
 /// Passes a pipeline to a session that has a worker's machine, and returns its output.
 fn advance(client: &mut Caller<'_>, requests: &[&[&str]]) -> (String, Step) {
-    let (mut input, mut out, mut machine) = (Vec::new(), Vec::new(), Machine::of_worker(&client.node, 0, OUTSIDE));
+    let (mut input, mut out, mut machine) = (Vec::new(), Vec::new(), LuaVm::of_worker(&client.node, 0, OUTSIDE));
     requests.iter().for_each(|args| encode_request(args, &mut input));
     let step = client.session.advance_with(&client.node, Some(&mut machine), &input, &mut out).step;
     (String::from_utf8_lossy(&out).replace("\r\n", "|"), step)
@@ -116,7 +116,7 @@ fn restarted_script_is_not_overtaken() {
     let (_, step) = advance(&mut client, &[&["EVAL", script, "1", "k", "1e5"]]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let (_, step) = advance(&mut client, &[&["EVAL", script, "1", "k"]]);
-    assert!(matches!(step, Step::BlockedByScript), "{step:?}");
+    assert!(matches!(step, Step::Waiting), "{step:?}");
     assert_eq!(run_on_a_thread(&cluster, fanout.job().expect("a script")), ":65\r\n");
 }
 
@@ -211,7 +211,7 @@ fn keys_do_not_expire_during_script() {
         NODE.with_borrow(|node| node.iter().for_each(|node| _ = node.maintain(0, 1)));
     };
     cluster.nodes[0].submit(0, &job, Arc::new(|| {}));
-    let mut machine = Machine::new(&cluster.nodes[0], 0, Outside { pause: |_| (), log });
+    let mut machine = LuaVm::new(&cluster.nodes[0], 0, Outside { pause: |_| (), log });
     while machine.run_next() {}
     let crate::Settled::Replied(_, reply, _) = cluster.nodes[0].settled(0, &job) else { panic!("expected a reply") };
     assert_eq!(String::from_utf8_lossy(&reply), "*3\r\n$5\r\nfirst\r\n$1\r\nx\r\n$1\r\ny\r\n");

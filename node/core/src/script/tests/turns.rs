@@ -7,7 +7,7 @@ use crate::gateway::Served;
 use crate::gateway::tests::pinned::pinning;
 use crate::node::Node;
 use crate::script::job::Job;
-use crate::script::{Machine, Outside};
+use crate::script::{LuaVm, Outside};
 use crate::session::Step;
 use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Cluster, PARTITIONS, held_by, hold, key_of};
@@ -30,8 +30,8 @@ fn moved(metadata: &Metadata, slot: Slot, to: usize) -> Metadata {
     Metadata { table: table.collect(), epoch: Epoch(metadata.epoch.0 + 1), ..metadata.clone() }
 }
 
-fn machine(node: &Arc<Node>) -> Machine {
-    Machine::new(node, 0, Outside { pause: |_| (), log: |_, _| () })
+fn machine(node: &Arc<Node>) -> LuaVm {
+    LuaVm::new(node, 0, Outside { pause: |_| (), log: |_, _| () })
 }
 
 fn encoded(args: &[&str]) -> Vec<u8> {
@@ -113,7 +113,7 @@ fn flush_from_any_source_waits_for_scripts() {
     let advance = three.session.advance(&node, b"flush_all\r\n", &mut out);
     assert!(matches!(advance.step, Step::Pause), "{:?}", advance.step);
     let (rest, step, _) = begin(&mut two, &["FLUSHALL"]);
-    assert!(matches!(step, Step::BlockedByScript), "{step:?}");
+    assert!(matches!(step, Step::Waiting), "{step:?}");
     let header = DataHeader::default();
     let served = node.serve_peer(0, header, &encoded(&["FLUSHDB"]), &mut Vec::new(), &mut Vec::new());
     assert!(matches!(served, Served::Later(_)), "{served:?}");
@@ -201,7 +201,7 @@ fn slot_move_during_script_retries_or_returns_tryagain() {
         let Step::Forward(fanout) = step else { panic!("{step:?}") };
         node.submit(0, fanout.job().expect("a job"), Arc::new(|| {}));
         NEXT.set(Some((cluster.nodes.clone(), moved(&fixture::metadata(3), slot_of(key.as_bytes()), 2))));
-        let mut machine = Machine::new(&node, 0, Outside { pause: |_| (), log: publish_next });
+        let mut machine = LuaVm::new(&node, 0, Outside { pause: |_| (), log: publish_next });
         while machine.run_next() {}
         let mut out = Vec::new();
         cluster.finish(&node, fanout, &mut out);
@@ -219,11 +219,11 @@ fn later_request_does_not_overtake_restarted_script() {
     let script = "redis.call('get', ARGV[1]) return redis.call('incr', KEYS[1])";
     let fanout = client.start(&["EVAL", script, "1", "k", "other"]);
     let (rest, step, _) = begin(&mut client, &["GET", "k"]);
-    assert!(matches!(step, Step::BlockedByScript), "{step:?}");
+    assert!(matches!(step, Step::Waiting), "{step:?}");
     let mut machine = machine(&node);
     while machine.run_next() {}
     let step = client.session.advance(&node, &rest, &mut Vec::new()).step;
-    assert!(matches!(step, Step::BlockedByScript), "the script has released its slot, but has not run: {step:?}");
+    assert!(matches!(step, Step::Waiting), "the script has released its slot, but has not run: {step:?}");
     drop(other);
     assert_eq!(client.finish(fanout), ":1|");
     assert_eq!(client.send(&rest), b"$1\r\n1\r\n");
@@ -241,7 +241,7 @@ fn later_request_does_not_overtake_refused_script() {
     let mut machine = machine(&node);
     while machine.run_next() {}
     let step = client.session.advance(&node, &rest, &mut Vec::new()).step;
-    assert!(matches!(step, Step::BlockedByScript), "{step:?}");
+    assert!(matches!(step, Step::Waiting), "{step:?}");
     assert_eq!(client.finish(fanout), ":1|");
     assert_eq!(client.send(&rest), b"$1\r\n1\r\n");
 }

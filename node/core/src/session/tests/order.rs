@@ -23,7 +23,7 @@ fn in_progress(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, Strin
                 Some(line) => input.push_str(&line),
                 None => return (fanouts, input),
             },
-            Step::BlockedByScript => {
+            Step::Waiting => {
                 input.extend(unsent);
                 return (fanouts, input);
             }
