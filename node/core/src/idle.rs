@@ -67,8 +67,11 @@ impl Idleness {
         let _turn = self.lock.lock();
         if self.is_idle.swap(false, SeqCst) {
             lease.check_clocks(time);
-            self.wake.get().into_iter().for_each(|wake| wake());
+            if let Some(wake) = self.wake.get() {
+                wake();
+            }
         }
+
         self.is_busy.store(true, SeqCst);
     }
 

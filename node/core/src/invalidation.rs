@@ -173,7 +173,8 @@ impl Invalidator<'_> {
         out: &mut ReplyBuffer,
     ) -> Result<(), WireError> {
         let number = |index| args.get(index).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax);
-        let (logical_time, is_last) = (number(1)?, number(2)? == 1);
+        let logical_time = number(1)?;
+        let is_last = number(2)? == 1;
         if let Some(id) = args.get(3).and_then(|arg| arg.strip_prefix(b"i")) {
             self.note_done(id);
             Reply::new(out, version).ok();
@@ -184,7 +185,9 @@ impl Invalidator<'_> {
         let targets = targets.collect::<Option<Vec<_>>>().ok_or(WireError::Syntax)?.concat();
         let waits = if awaits_replicas { self.replication.await_deletions(view, &targets)? } else { Vec::new() };
         let own = self.record_invalidations(view, &targets, logical_time, is_last)?;
-        let (start, disk_writes) = (out.len(), &self.replication.disk_writes);
+
+        let start = out.len();
+        let disk_writes = &self.replication.disk_writes;
         let (suffix, until) = if disk_writes.is_failing() { (UNSAVED, Until::Attempted) } else { ("", Until::Written) };
         // Read the membership after storing the record, so that any node that comes up later fetches the record from
         // this node.
@@ -203,9 +206,10 @@ impl Invalidator<'_> {
         logical_time: u64,
         is_last: bool,
     ) -> Result<u64, WireError> {
-        targets
-            .iter()
-            .for_each(|target| self.replication.note_key_record(self.config.member(), view, target, logical_time));
+        for target in targets {
+            self.replication.note_key_record(self.config.member(), view, target, logical_time);
+        }
+
         let own = self.engine.invalidations().put(targets, logical_time, is_last, self.unix_ms()).map_err(busy)?;
         self.persist_targets(targets, logical_time);
         Ok(own)
@@ -219,9 +223,10 @@ impl Invalidator<'_> {
         at_least: u64,
     ) -> Result<u64, WireError> {
         let invalidations = self.engine.invalidations();
-        targets.iter().for_each(|target| {
-            self.replication.note_key_record(self.config.member(), view, target, invalidations.clock() + 1)
-        });
+        for target in targets {
+            self.replication.note_key_record(self.config.member(), view, target, invalidations.clock() + 1);
+        }
+
         let logical_time = invalidations.put_next(targets, at_least, self.unix_ms()).map_err(busy)?;
         self.persist_targets(targets, logical_time);
         Ok(logical_time)

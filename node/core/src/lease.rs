@@ -190,7 +190,9 @@ impl Lease {
     /// Returns `true` if the time for which the node may serve without a lease is over.
     #[cold]
     pub fn has_stopped_serving(&self, views: &Published) -> bool {
-        let (now, serves_until) = (self.now(), *self.serves_until.lock());
+        let now = self.now();
+        let serves_until = *self.serves_until.lock();
+
         // In a cluster of an older release, a new process may serve its empty partitions before its first lease.
         let is_over =
             serves_until.map_or_else(|| views.newest().metadata.invalidation_clock.is_some(), |until| now >= until);

@@ -444,26 +444,33 @@ impl Replication {
         let length = effect.len_max() + effect::tags_len(tags) + addressee.map_or(0, |_| effect::addressee_len());
         let large = (length > EFFECT_BUFFER_BYTES / 4).then(|| {
             let mut bytes = Vec::with_capacity(length);
-            addressee.into_iter().for_each(|node| effect::put_addressee(node, &mut bytes));
+            if let Some(node) = addressee {
+                effect::put_addressee(node, &mut bytes);
+            }
             effect::put_tags(tags, &mut bytes);
             effect.encode(&mut bytes);
             bytes.into()
         });
+
         let mut state = partition.state.lock();
         if partition.serving.load(Relaxed) == 0 {
             return None;
         }
+
         // The lease is not checked here, because the session checks it once per batch.
         let PartitionState { replica, buffer, tap, .. } = &mut *state;
         let bytes = large.unwrap_or_else(|| {
             if buffer.capacity() < length {
                 *buffer = BytesMut::with_capacity(EFFECT_BUFFER_BYTES);
             }
-            addressee.into_iter().for_each(|node| effect::put_addressee(node, buffer));
+            if let Some(node) = addressee {
+                effect::put_addressee(node, buffer);
+            }
             effect::put_tags(tags, buffer);
             effect.encode(buffer);
             buffer.split().freeze()
         });
+
         let replica = replica.as_mut()?;
         let tapped = tap.is_some().then(|| bytes.clone());
         let seq = replica.write(Duration::ZERO, key, bytes).ok()?;
@@ -471,6 +478,7 @@ impl Replication {
         let position = LogPosition { term: replica.configuration().term, seq };
         partition.is_unsettled.store(true, Relaxed);
         drop(state);
+
         partition.raise(&partition.is_busy);
         if key.is_some() || length > pacing::LARGE_BYTES {
             self.pacing.hurry();
@@ -496,6 +504,7 @@ impl Replication {
         if !self.has_changed() {
             return;
         }
+
         let now = (self.clock.monotonic)();
         self.pacing.on_flush(now);
         let changed = {
@@ -503,6 +512,7 @@ impl Replication {
             self.has_changed.store(false, Relaxed);
             std::mem::take(&mut *changed)
         };
+
         let outputs = &mut Vec::new();
         let prefetch =
             |numbers: &&[PartitionId]| prefetch::prefetch(numbers.iter().filter_map(|number| self.of(*number)));
@@ -513,10 +523,12 @@ impl Replication {
             let PartitionState { replica: Some(replica), waiters, checkpoints, .. } = &mut *state else {
                 continue;
             };
+
             replica.defer_resends(now, |peer| self.queues.of(peer.node).is_congested());
             replica.flush(now, outputs);
             stats::add_checkpoint(checkpoints, now, replica);
             self.hand_out(number, outputs, |_| unreachable!("flush only produces messages to send"));
+
             // If there is no in-sync replica, the flush has committed everything.
             partition.committed.store(replica.commit(), Release);
             wake_committed(waiters, replica.commit());
@@ -561,7 +573,9 @@ impl Replication {
                     let mut newest = self.proposals.newest.lock();
                     newest.insert(number, (version, change));
                     if newest.len() == 1 {
-                        self.proposals.waker.get().into_iter().for_each(|notify| notify());
+                        if let Some(notify) = self.proposals.waker.get() {
+                            notify();
+                        }
                     }
                 }
                 ReplicaOutput::ReadChunk { to, attempt, cursor } => {

@@ -146,7 +146,8 @@ impl Invalidator<'_> {
 
     /// Returns the names of the nodes that must recover or be removed before this node can serve.
     pub fn awaited_for_invalidations(&self) -> Vec<String> {
-        let (view, catch_up) = (self.view(), self.invalidations.catch_up.lock());
+        let view = self.view();
+        let catch_up = self.invalidations.catch_up.lock();
         catch_up.awaited.iter().filter_map(|id| view.node(*id)).map(|node| node.name.to_string()).collect()
     }
 
@@ -166,6 +167,7 @@ impl Invalidator<'_> {
         let Some(theirs) = reply.as_ref().ok().and_then(|reply| CatchUpReply::decode(reply)) else {
             return false;
         };
+
         let view = self.view();
         let mut catch_up = self.invalidations.catch_up.lock();
         if !self.lease.is_missing_invalidations() {
@@ -175,6 +177,7 @@ impl Invalidator<'_> {
             // The other node has an older view, so its invalidations may not wait for this node yet.
             return false;
         }
+
         let options = MergeOptions {
             holds_entries: self.lease.has_begun(),
             advances_records: view.metadata.invalidation_clock.is_none() || is_broken(Rule::RecordsKeepTheirTime),
@@ -186,10 +189,12 @@ impl Invalidator<'_> {
         if merged.has_unverified {
             self.replication.resync_replicas();
         }
-        merged.added.iter().for_each(|(target, logical_time)| {
-            self.replication.note_key_record(self.config.member(), &view, target, *logical_time)
-        });
+
+        for (target, logical_time) in &merged.added {
+            self.replication.note_key_record(self.config.member(), &view, target, *logical_time);
+        }
         self.persist_invalidations(merged.added, false);
+
         let is_complete =
             Completeness::required(&view, of).is_some_and(|required| theirs.records.completeness == Some(required));
         catch_up.merged.insert(
@@ -197,6 +202,7 @@ impl Invalidator<'_> {
             Standing { is_intact: theirs.is_intact, is_complete, is_log_unreadable: theirs.is_log_unreadable },
         );
         catch_up.replied.insert(of);
+
         match theirs.is_behind {
             true => self.review(&mut catch_up, &view),
             false => self.finish(&mut catch_up, &view, true),
@@ -248,16 +254,20 @@ impl Invalidator<'_> {
             // the entries that are written from now on.
             invalidations.raise(start);
         }
+
         self.set_completeness(Completeness::required(view, view.me).unwrap_or(Completeness::INTACT));
         catch_up.awaited.clear();
-        catch_up.lease_end.into_iter().for_each(|until| self.lease.extend_isolated_reads(until));
+        if let Some(until) = catch_up.lease_end {
+            self.lease.extend_isolated_reads(until);
+        }
         self.lease.begin();
         self.lease.set_missing_invalidations(false);
     }
 
     /// Handles a [`PeerCommand::ListInvalidations`] request from a node that is catching up.
     pub(crate) fn write_invalidations(&self, version: Version, out: &mut Vec<u8>) {
-        let (epoch, view) = (self.epoch_in_force.load(Acquire), self.view());
+        let epoch = self.epoch_in_force.load(Acquire);
+        let view = self.view();
         let catch_up = self.invalidations.catch_up.lock();
         let completeness = self.completeness();
         let is_current = match Completeness::required(&view, view.me) {

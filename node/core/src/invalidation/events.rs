@@ -26,15 +26,18 @@ impl DoneEvents {
 impl Invalidator<'_> {
     /// Returns `true` if the invalidation event `id` was processed within the last ten minutes.
     pub fn has_done(&self, id: &[u8]) -> bool {
-        let (now, mut done) = (self.now(), self.invalidations.done.lock());
+        let now = self.now();
+        let mut done = self.invalidations.done.lock();
         while done.queue.front().is_some_and(|(at, _)| now.saturating_sub(*at) >= DONE_FOR) {
             done.forget_first();
         }
+
         done.ids.contains(id)
     }
 
     pub(crate) fn note_done(&self, id: &[u8]) {
-        let (now, mut done) = (self.now(), self.invalidations.done.lock());
+        let now = self.now();
+        let mut done = self.invalidations.done.lock();
         if done.ids.insert(id.into()) {
             done.queue.push_back((now, id.into()));
         }

@@ -55,10 +55,12 @@ impl Invalidator<'_> {
     /// Returns the other voters if this node has no lease but is still serving, so that the caller can check whether
     /// they are running.
     pub fn voters_to_probe(&self) -> Vec<NodeId> {
-        let (now, serves_until) = (self.now(), self.lease.serves_until());
+        let now = self.now();
+        let serves_until = self.lease.serves_until();
         if !self.lease.may_lack_invalidations(now) || serves_until.is_none_or(|until| now >= until) {
             return Vec::new();
         }
+
         self.voters(&self.view()).into_iter().filter(|voter| *voter != self.config.id).collect()
     }
 
@@ -73,8 +75,9 @@ impl Invalidator<'_> {
 
     /// Returns the time after which no node that is marked down serves reads.
     pub(crate) fn isolated_reads_end(&self) -> Duration {
-        let (others, reads) =
-            (self.invalidations.isolation.others.lock(), self.lease.failure_timeout().isolated_reads());
+        let others = self.invalidations.isolation.others.lock();
+        let reads = self.lease.failure_timeout().isolated_reads();
+
         match others.nodes.is_empty() || is_broken(Rule::InvalidationsAwaitIsolatedNodes) {
             true => Duration::ZERO,
             false => others.since + reads + reads * DRIFT_PER_MILLE * 5 / 2 / 1000,

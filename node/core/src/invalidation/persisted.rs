@@ -16,7 +16,9 @@ impl Invalidator<'_> {
     /// Encodes all invalidations as the first entry of a log.
     pub fn encode_all_invalidations(&self) -> Vec<u8> {
         // Read both before the records, so that neither claims a record that is not included.
-        let (completeness, settled) = (self.completeness(), self.engine.invalidations().settled_clock());
+        let completeness = self.completeness();
+        let settled = self.engine.invalidations().settled_clock();
+
         let KnownInvalidations { invalidations, archived, .. } = self.engine.invalidations().all();
         let archived = if is_broken(Rule::ArchivedRecordsAreKept) { Vec::new() } else { archived };
         self.encode_log_entry([invalidations, archived].concat(), settled, Some(completeness))
@@ -76,17 +78,20 @@ impl Invalidator<'_> {
     /// Loads the entries of the log. Must be called at startup, before any other invalidation is known. Returns `false`
     /// if an entry is malformed.
     pub fn load_persisted_invalidations<'r>(&self, entries: impl Iterator<Item = &'r [u8]>) -> bool {
-        let (mut all, mut completeness) = (KnownInvalidations::default(), None);
+        let mut all = KnownInvalidations::default();
+        let mut completeness = None;
         for entry in entries {
             let Some(Records { known, completeness: marker }) = Records::decode(entry) else { return false };
             all.logical_time = all.logical_time.max(known.logical_time);
-            (all.floor, all.prefix_floor) = (all.floor.max(known.floor), all.prefix_floor.max(known.prefix_floor));
+            all.floor = all.floor.max(known.floor);
+            all.prefix_floor = all.prefix_floor.max(known.prefix_floor);
             completeness = marker.or(completeness);
             // No entry is in memory yet, so no prefix needs to be active.
             for record in known.invalidations {
                 if record.0.is_tag() { all.invalidations.push(record) } else { all.archived.push(record) }
             }
         }
+
         self.advance_invalidation_clock(0);
         let invalidations = self.engine.invalidations();
         invalidations.merge(&all, MergeOptions::default(), self.unix_ms());

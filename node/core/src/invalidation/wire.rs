@@ -17,11 +17,14 @@ use dcache_protocol::resp::value::{Value, parse_value};
 
 /// Encodes targets as request arguments: one for all keys, one for all tags of each kind, and one per prefix.
 pub(crate) fn to_args(targets: &[InvalidationTarget]) -> Vec<Vec<u8>> {
-    let (mut tags, mut soft, mut keys) = (vec![b't'], vec![b'T'], vec![b'k']);
+    let mut tags = vec![b't'];
+    let mut soft = vec![b'T'];
+    let mut keys = vec![b'k'];
     let mut args = Vec::new();
     let mut prefix = |kind: &[u8], database: &u16, bytes: &[u8]| {
         args.push([kind, &database.to_le_bytes(), bytes].concat());
     };
+
     for target in targets {
         match target {
             InvalidationTarget::Tag(TagHash(hash)) => tags.extend_from_slice(&hash.to_le_bytes()),
@@ -31,6 +34,7 @@ pub(crate) fn to_args(targets: &[InvalidationTarget]) -> Vec<Vec<u8>> {
             InvalidationTarget::SoftPrefix(database, bytes) => prefix(b"P", database, bytes),
         }
     }
+
     args.extend([tags, soft, keys].into_iter().filter(|hashes| hashes.len() > 1));
     args
 }
@@ -74,6 +78,7 @@ impl Records {
         let KnownInvalidations { logical_time, floor, prefix_floor, invalidations, archived } = &self.known;
         bytes.extend_from_slice(&logical_time.to_le_bytes());
         bytes.extend_from_slice(&floor.to_le_bytes());
+
         let mut record = |logical_time: u64, kind: &[u8], target: &[InvalidationTarget]| {
             let arg = to_args(target).concat();
             bytes.extend_from_slice(&logical_time.to_le_bytes());
@@ -81,8 +86,13 @@ impl Records {
             bytes.extend_from_slice(kind);
             bytes.extend_from_slice(&arg);
         };
-        invalidations.iter().for_each(|(target, time)| record(*time, b"", std::slice::from_ref(target)));
-        archived.iter().for_each(|(target, time)| record(*time, b"a", std::slice::from_ref(target)));
+
+        for (target, time) in invalidations {
+            record(*time, b"", std::slice::from_ref(target));
+        }
+        for (target, time) in archived {
+            record(*time, b"a", std::slice::from_ref(target));
+        }
         if *prefix_floor > 0 {
             record(*prefix_floor, b"f", &[]);
         }
@@ -93,9 +103,11 @@ impl Records {
 
     /// Returns `None` if the bytes are malformed.
     pub fn decode(mut bytes: &[u8]) -> Option<Records> {
-        let (logical_time, floor) = (take_number(&mut bytes)?, take_number(&mut bytes)?);
+        let logical_time = take_number(&mut bytes)?;
+        let floor = take_number(&mut bytes)?;
         let mut known = KnownInvalidations { logical_time, floor, ..KnownInvalidations::default() };
         let mut completeness = None;
+
         while !bytes.is_empty() {
             let time = take_number(&mut bytes)?;
             let (length, rest) = bytes.split_first_chunk::<4>()?;
@@ -109,6 +121,7 @@ impl Records {
             }
             bytes = rest;
         }
+
         Some(Records { known, completeness })
     }
 }
@@ -153,9 +166,12 @@ impl CatchUpReply {
     pub fn decode(reply: &[u8]) -> Option<CatchUpReply> {
         let Ok(Some((Value::Bulk(bytes), _))) = parse_value(reply, &Default::default()) else { return None };
         let mut rest = &bytes[..];
-        let (epoch, intact) = (take_number(&mut rest)?, take_number(&mut rest)?);
+        let epoch = take_number(&mut rest)?;
+        let intact = take_number(&mut rest)?;
         let (flags, rest) = rest.split_first()?;
-        let (is_behind, is_intact) = (flags & 1 != 0, intact > 0 || flags & 2 != 0);
+        let is_behind = flags & 1 != 0;
+        let is_intact = intact > 0 || flags & 2 != 0;
+
         Some(CatchUpReply {
             epoch,
             is_behind,

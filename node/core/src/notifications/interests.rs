@@ -225,17 +225,21 @@ impl Notifier<'_> {
     /// Schedules a flush of the keys visible to memcached clients on every other node.
     pub(crate) fn have_others_flush(&self, view: &View) {
         let mut peers = self.interests.peers.lock();
-        others(view).for_each(|id| peers.entry(id).or_default().must_flush = true);
+        for id in others(view) {
+            peers.entry(id).or_default().must_flush = true;
+        }
         drop(peers);
         self.interests.wake();
     }
 
     /// Returns the requests to send to peers now. Each peer has at most one request in flight.
     pub fn interest_requests(&self, invalidator: Invalidator<'_>) -> Vec<SubRequest> {
-        let (view, now) = (self.view(), self.now());
+        let view = self.view();
+        let now = self.now();
         let own = self.interests.own.lock();
         let generation = own.generation;
         let mut interest = None;
+
         let mut peers = self.interests.peers.lock();
         let mut parts = Vec::new();
         for id in others(&view) {
@@ -243,9 +247,11 @@ impl Notifier<'_> {
             for token in self.blocking.take_gone(id) {
                 peer.put([b"x", &token.to_le_bytes(), b""]);
             }
+
             let Some(process) = view.process_of(id).filter(|_| peer.sending.is_none() && now >= peer.not_before) else {
                 continue;
             };
+
             let request = if let Some(question) = invalidator.invalidations_request(id) {
                 peer.sending = Some(Sending::Invalidations);
                 question
@@ -271,9 +277,11 @@ impl Notifier<'_> {
             } else {
                 continue;
             };
+
             let epoch = if matches!(peer.sending, Some(Sending::Flush)) { view.epoch_named() } else { 0 };
             parts.push(SubRequest { epoch, ..SubRequest::new(id, RequestContext::default(), request) });
         }
+
         parts
     }
 
@@ -295,6 +303,7 @@ impl Notifier<'_> {
         let now = self.now();
         let mut peers = self.interests.peers.lock();
         let Some(peer) = peers.get_mut(&to) else { return };
+
         let is_new = match (peer.sending.take(), reply) {
             (Some(Sending::Interest(process, generation)), Ok(_)) => {
                 let is_new = peer.confirmed.is_none_or(|(known, _)| known != process);
@@ -333,6 +342,7 @@ impl Notifier<'_> {
             (Some(Sending::Batch), Ok(_)) | (None, _) => false,
         };
         drop(peers);
+
         if is_new && self.interests.tracking.lock().count() > 0 {
             // The peer's current process has not been reporting key changes until now, so invalidate the tracked keys
             // that it owns.
@@ -351,8 +361,10 @@ impl Notifier<'_> {
         let arg = |index: usize| args.get(index).unwrap_or_default();
         let text = |index: usize| std::str::from_utf8(arg(index)).unwrap_or_default();
         let number = |index: usize| parse_integer(arg(index)).and_then(|n| u64::try_from(n).ok()).ok_or_else(malformed);
+
         let from: NodeId = text(1).parse().map_err(|_| malformed())?;
         let mut reply = Reply::new(out, version);
+
         match arg(2) {
             b"publish" => {
                 let kind = if arg(3) == b"shard" { SubscriptionKind::Shard } else { SubscriptionKind::Channel };
@@ -375,13 +387,16 @@ impl Notifier<'_> {
             }
             b"interest" => {
                 let incarnation: Incarnation = text(3).parse().map_err(|_| malformed())?;
-                let (generation, tracks) = (number(4)?, number(5)? == 1);
+                let generation = number(4)?;
+                let tracks = number(5)? == 1;
                 let wanted = EventFilter(u32::try_from(number(6)?).map_err(|_| malformed())?);
                 self.learn_wanted(wanted, number(7)?);
+
                 let bits = arg(8);
-                if !bits.is_empty() && bits.len() != BUCKETS / 8 || args.len() > 9 + PREFIXES_MAX {
+                if (!bits.is_empty() && bits.len() != BUCKETS / 8) || args.len() > 9 + PREFIXES_MAX {
                     return Err(malformed());
                 }
+
                 let prefixes = args.iter().skip(9).map(Box::from).collect();
                 let interest = Interest { bits: bits.to_vec(), prefixes, tracks };
                 self.interests.peers.lock().entry(from).or_default().learn(incarnation.0, generation, interest);
@@ -414,6 +429,7 @@ impl Notifier<'_> {
                     self.all_stale_here();
                     self.blocking.may_have_turns(from);
                 }
+
                 let token = |index: usize| arg(index).try_into().map(u64::from_le_bytes).map_err(|_| malformed());
                 let mut stale = Vec::new();
                 for at in (4..args.len()).step_by(3) {
@@ -430,6 +446,7 @@ impl Notifier<'_> {
             }
             _ => return Err(malformed()),
         }
+
         reply.ok();
         Ok(())
     }

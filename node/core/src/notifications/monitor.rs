@@ -45,10 +45,9 @@ impl Notifier<'_> {
         line.extend_from_slice(b"\r\n");
         let push = Push::Plain(Payload::new(line));
         let monitors: Vec<Arc<Client>> = self.interests.monitors.lock().values().cloned().collect();
-        monitors
-            .iter()
-            .filter(|monitor| Some(monitor.id) != except)
-            .for_each(|monitor| self.post(monitor, push.clone()));
+        for monitor in monitors.iter().filter(|monitor| Some(monitor.id) != except) {
+            self.post(monitor, push.clone());
+        }
     }
 
     pub(crate) fn end_monitor(&self, client: &Client) {

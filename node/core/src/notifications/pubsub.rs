@@ -112,9 +112,12 @@ impl Subscriptions {
         let mut count = 0;
         let mut send = |receivers: &Receivers, args: &[&[u8]]| {
             let push = Push::Versioned(push(args));
-            receivers.values().for_each(|client| post(client, push.clone()));
+            for client in receivers.values() {
+                post(client, push.clone());
+            }
             count += receivers.len();
         };
+
         let by_name = |kind: SubscriptionKind| &tables.by_name[kind as usize];
         if kind == SubscriptionKind::Shard {
             if let Some(receivers) = by_name(SubscriptionKind::Shard).get(channel) {
@@ -172,7 +175,10 @@ pub(crate) fn push(args: &[&[u8]]) -> Arc<Payload> {
     let mut bytes = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
     let mut reply = Reply::new(&mut bytes, Version::Resp3);
     reply.push(args.len());
-    args.iter().for_each(|arg| reply.bulk(arg));
+    for arg in args {
+        reply.bulk(arg);
+    }
+
     Payload::new(bytes)
 }
 

@@ -52,7 +52,10 @@ impl TopologyPushes {
         let kept = self.kept.lock();
         let count = self.count();
         let missed = usize::try_from(count - sent).unwrap_or(KEPT_MAX).min(kept.len());
-        kept.iter().skip(kept.len() - missed).for_each(|push| out.extend_from_slice(push));
+
+        for push in kept.iter().skip(kept.len() - missed) {
+            out.extend_from_slice(push);
+        }
         count
     }
 }
@@ -62,6 +65,7 @@ pub(crate) fn between(before: &View, next: &View) -> Option<Vec<u8>> {
     if next.nodes().iter().all(|node| node.is_up) {
         return None;
     }
+
     let mut moved: BTreeMap<(NodeId, NodeId), Vec<SlotRange>> = BTreeMap::new();
     for range in next.common_ranges(before) {
         let (Owner::Other(from) | Owner::Down(from)) = before.owner(range.first) else { continue };
@@ -77,6 +81,7 @@ pub(crate) fn between(before: &View, next: &View) -> Option<Vec<u8>> {
     if moved.is_empty() {
         return None;
     }
+
     let address = |id| next.node(id).map(|ViewNode { host, port, .. }| format!("{host}:{port}")).unwrap_or_default();
     let mut push = Vec::new();
     let mut reply = Reply::new(&mut push, Version::Resp3);
@@ -84,6 +89,7 @@ pub(crate) fn between(before: &View, next: &View) -> Option<Vec<u8>> {
     reply.bulk(b"SMIGRATED");
     reply.integer(i64::try_from(next.epoch().0).unwrap_or(i64::MAX));
     reply.array(moved.len());
+
     for ((from, to), slots) in moved {
         let ranges: Vec<String> = SlotRange::join(slots).iter().map(ToString::to_string).collect();
         reply.array(3);
@@ -91,6 +97,7 @@ pub(crate) fn between(before: &View, next: &View) -> Option<Vec<u8>> {
         reply.bulk(address(to));
         reply.bulk(ranges.join(","));
     }
+
     Some(push)
 }
 

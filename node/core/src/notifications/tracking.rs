@@ -188,11 +188,17 @@ impl Tracking {
                     notices.extend(tracker.notify(Invalidated::Keys(&stale), find));
                 }
             };
+
             match tracker.prefixes.is_empty() {
                 true => notify(b""),
-                false => tracker.prefixes.iter().for_each(|prefix| notify(prefix)),
+                false => {
+                    for prefix in &tracker.prefixes {
+                        notify(prefix);
+                    }
+                }
             }
         }
+
         notices
     }
 
@@ -284,7 +290,9 @@ fn write_stale(reply: &mut Reply<'_>, stale: Invalidated<'_>) {
     match stale {
         Invalidated::Keys(keys) => {
             reply.array(keys.len());
-            keys.iter().for_each(|key| reply.bulk(key));
+            for key in keys {
+                reply.bulk(key);
+            }
         }
         Invalidated::Everything => reply.null(),
     }

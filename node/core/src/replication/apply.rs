@@ -229,7 +229,9 @@ impl Replicator<'_> {
         inventory: &mut Option<Inventory>,
     ) -> Stored {
         let view = self.view();
-        let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
+        let me = self.config.id;
+        let now_ms = self.unix_ms();
+        let stagings = partition.stagings.lock();
         let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
         applier.stagings.note_term(after.term);
 
@@ -330,11 +332,14 @@ impl Replicator<'_> {
             return;
         }
         self.replication.throttle.spend(bytes);
+
         let slots = partition.slots;
-        let (first, end) = (Engine::cursor_of(slots.first.number()), Engine::cursor_of(slots.last.number() + 1));
+        let first = Engine::cursor_of(slots.first.number());
+        let end = Engine::cursor_of(slots.last.number() + 1);
         // The cursor's upper bits locate a part within an entry, so mask them off.
         let place = |cursor: u64| cursor & ((1 << 38) - 1);
         let read = next.map_or(100, |next| place(next).saturating_sub(first) * 100 / (end - first).max(1));
+
         // Unreplicated keys are read in a second pass, which makes up the second half of the progress.
         let percent = if self.replication.has_uncopied() { 50 * half + read / 2 } else { read };
         partition.progress.fetch_max(percent.min(99) as u8, Relaxed);
@@ -357,8 +362,11 @@ impl Replicator<'_> {
         if !partition.state.lock().replica.as_ref().is_some_and(|replica| replica.wants_unreplicated(rest.to)) {
             return;
         }
-        let (first, end) = (partition.slots.first.number(), partition.slots.last.number() + 1);
-        let (mut is_reported, mut bytes) = (true, 0);
+
+        let first = partition.slots.first.number();
+        let end = partition.slots.last.number() + 1;
+        let mut is_reported = true;
+        let mut bytes = 0;
         let view = self.view();
         let wanted = |database, key: &[u8]| !self.replication.is_replicated(view.namespace_of(database, key));
         let next = self.replication.has_uncopied().then(|| {
@@ -374,12 +382,14 @@ impl Replicator<'_> {
                     self.replication.append(rest.partition, partition, None, Some(rest.to.node), tagged).is_some();
             })
         });
+
         if !is_reported {
             // The partition is briefly not accepting writes. Restart from the beginning, because the receiver discards
             // a value if one of its parts is repeated.
             self.replication.unreplicated.lock().push_back(UnreplicatedChunk { cursor: None, ..rest });
             return;
         }
+
         self.note_read(partition, next.flatten(), bytes, 1);
         self.step(rest.partition, partition, |replica, _, out| replica.carried(rest.to, next.flatten(), out));
     }
@@ -394,20 +404,24 @@ impl Replicator<'_> {
                 return;
             }
         }
+
         let cursor = chunk.cursor.unwrap_or_else(|| Engine::cursor_of(partition.slots.first.number()));
         let end_slot = partition.slots.last.number() + 1;
         let view = self.view();
         let wanted = |database, key: &[u8]| self.replication.is_replicated(view.namespace_of(database, key));
+
         // LOCK: take the comparison out of `state`, because the stripe locks must be taken before `state`.
         let mut comparison = partition.state.lock().comparing.take_for(&chunk);
         let mut bytes = Vec::new();
         let next = walk::walk(self.engine, cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
             // Skip invalidated entries, whose records the replica may have discarded.
             if !is_dead && !comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
-                let (retired, mut time) = (self.engine.invalidations().newest_retired(), Default::default());
+                let retired = self.engine.invalidations().newest_retired();
+                let mut time = Default::default();
                 effect::push_to_chunk((tagged.0.or_time(retired, &mut time), tagged.1), &mut bytes);
             }
         });
+
         if chunk.cursor.is_none() {
             partition.state.lock().rounds.push_to_chunk(&mut bytes);
         }
@@ -415,6 +429,7 @@ impl Replicator<'_> {
             bytes = comparison.chunk(&bytes, next.is_none());
             partition.state.lock().comparing.comparisons.extend(next.map(|_| comparison));
         }
+
         self.note_read(partition, next, bytes.len(), 0);
         self.step(chunk.partition, partition, |replica, now, out| {
             replica.send_chunk(now, chunk.to, chunk.attempt, bytes.into(), next, out);

@@ -71,7 +71,10 @@ impl HeldReplies {
     /// Holds the replies in `bytes`. `wake` is called whenever the result of [`HeldReplies::settle`] may have changed.
     pub fn new(bytes: Vec<u8>, commit_waits: Vec<CommitWait>, replication: &Replication, wake: &Wake) -> HeldReplies {
         let awaited = commit_waits.last().copied();
-        awaited.iter().for_each(|wait| replication.wait_for(wait, wake.clone()));
+        if let Some(wait) = &awaited {
+            replication.wait_for(wait, wake.clone());
+        }
+
         HeldReplies { bytes, commit_waits, settled: 0, wake: wake.clone(), awaited, requests: Vec::new() }
     }
 

@@ -58,10 +58,14 @@ impl Fingerprinter {
         else {
             return None;
         };
+
         self.bytes.clear();
         effect.encode(&mut self.bytes);
         let length = self.bytes.len() as u64;
-        tags.hashes().for_each(|tag| self.bytes.extend(tag.0.to_le_bytes()));
+        for tag in tags.hashes() {
+            self.bytes.extend(tag.0.to_le_bytes());
+        }
+
         let mut hasher = SipHasher13::new_with_keys(self.seed, length);
         hasher.write(&self.bytes);
         Some(hasher.finish())
@@ -95,18 +99,21 @@ impl Inventory {
     /// Builds the inventory by scanning the whole partition, so it must not run on a worker. Returns `None` if there
     /// are no entries to compare, or too many.
     pub(super) fn take(engine: &Engine, partition: &Partition, me: Member, logical_time: u64) -> Option<Inventory> {
-        let (mut fingerprinter, mut entries) = (Fingerprinter::new(me), Vec::new());
+        let mut fingerprinter = Fingerprinter::new(me);
+        let mut entries = Vec::new();
         if partition.slots().map(|slot| engine.count_in_slot_of_all(slot)).sum::<u64>() > ENTRIES_MAX as u64 {
             return None;
         }
-        let (mut next, end) =
-            (Some(Engine::cursor_of(partition.slots.first.number())), partition.slots.last.number() + 1);
+
+        let mut next = Some(Engine::cursor_of(partition.slots.first.number()));
+        let end = partition.slots.last.number() + 1;
         while let Some(cursor) = next {
             next = walk::walk(engine, cursor, end, CHUNK_BYTES, &|_, _| true, &mut |_, tagged| {
                 let key = tagged.1.place().map(|(database, _, key)| engine.hash(database, key));
                 entries.extend(fingerprinter.of(tagged).zip(key));
             });
         }
+
         entries.sort_unstable();
         let (fingerprints, keys): (Vec<u64>, Vec<u64>) = entries.into_iter().unzip();
         (!keys.is_empty()).then_some(Inventory { logical_time, fingerprints, sent: None, keys, written: None })
@@ -246,7 +253,8 @@ pub(super) struct Comparison {
 
 impl Comparison {
     pub(super) fn new(learner: Member, logical_time: u64, fingerprints: Vec<u64>) -> Comparison {
-        let (fingerprinter, kept) = (Fingerprinter::new(learner), vec![0; fingerprints.len().div_ceil(8)]);
+        let fingerprinter = Fingerprinter::new(learner);
+        let kept = vec![0; fingerprints.len().div_ceil(8)];
         Comparison { learner, logical_time, fingerprinter, fingerprints, kept, attempt: None }
     }
 

@@ -25,10 +25,12 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 impl Replicator<'_> {
     /// Returns the partitions that this process has been chosen to recover and can load now.
     pub fn pending_disk_recoveries(&self) -> Vec<(PartitionId, DiskRecovery)> {
-        let (view, me) = (self.view(), self.config.member());
-        if self.lease.is_missing_invalidations() || view.metadata.is_formed() && !self.lease.is_held(self.now()) {
+        let view = self.view();
+        let me = self.config.member();
+        if self.lease.is_missing_invalidations() || (view.metadata.is_formed() && !self.lease.is_held(self.now())) {
             return Vec::new();
         }
+
         let disk_recovery = |number: PartitionId| view.metadata.table[number.index()].disk_recovery;
         let numbers = (0..view.metadata.partitions).map(PartitionId);
         let own = numbers.filter_map(|number| Some((number, disk_recovery(number).filter(|by| by.member == me)?)));
@@ -60,7 +62,9 @@ impl Replicator<'_> {
         let view = self.view();
         let Some(partition) = self.replication.of(number) else { return Omissions::None };
         let _order = partition.order.lock();
-        let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
+        let me = self.config.id;
+        let now_ms = self.unix_ms();
+        let stagings = partition.stagings.lock();
         let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
 
         // Like Redis, a standalone node loads its files even if it saves nothing.

@@ -74,7 +74,8 @@ impl DiskWrites {
     /// Returns a wait for all writes that are queued now, for the reply at `range`. Returns `None` if the reply can be
     /// sent.
     pub(crate) fn wait(&self, until: Until, Range { start, end }: Range<usize>) -> Option<CommitWait> {
-        let (term, seq) = (until as u64, self.queued.load(Acquire));
+        let term = until as u64;
+        let seq = self.queued.load(Acquire);
         let wait = CommitWait { partition: DISK, term, seq, start, end, is_read: false };
         (self.state(&wait) != CommitState::Ready && !is_broken(Rule::RepliesAwaitTheDisk)).then_some(wait)
     }

@@ -19,7 +19,8 @@ impl Marks {
 
     #[inline]
     fn set(&self, index: usize) {
-        let (word, bit) = (&self.0[index / 64], 1 << (index % 64));
+        let word = &self.0[index / 64];
+        let bit = 1 << (index % 64);
         if word.load(SeqCst) & bit == 0 {
             word.fetch_or(bit, SeqCst);
         }

@@ -321,6 +321,7 @@ impl<'a> Effect<'a> {
         let (kind, rest) = bytes.split_first()?;
         let (database, rest) = rest.split_first_chunk::<2>()?;
         let database = u16::from_le_bytes(*database);
+
         match kind {
             1 => {
                 let (slot, rest) = slot_of(rest)?;
@@ -348,7 +349,9 @@ impl<'a> Effect<'a> {
                 let (offset, rest) = rest.split_first_chunk::<8>()?;
                 let (length, rest) = rest.split_first_chunk::<4>()?;
                 let (key, bytes) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-                let (total, offset) = (u64::from_le_bytes(*total), u64::from_le_bytes(*offset));
+
+                let total = u64::from_le_bytes(*total);
+                let offset = u64::from_le_bytes(*offset);
                 let is_within = offset.checked_add(bytes.len() as u64)? <= total;
                 is_within.then_some(Effect::Part { database, slot, key, expires_at_ms, total, offset, bytes })
             }
@@ -363,7 +366,10 @@ impl<'a> Effect<'a> {
                 let (expires_at_ms, rest) = expiry_of(rest)?;
                 let ([kind, which], rest) = rest.split_first_chunk::<2>()?;
                 let (key, ops) = key_of(rest)?;
-                let (kind, is_first, is_last) = (Kind::of_number(*kind)?.number(), which & 1 != 0, which & 2 != 0);
+
+                let kind = Kind::of_number(*kind)?.number();
+                let is_first = which & 1 != 0;
+                let is_last = which & 2 != 0;
                 Some(Effect::Elements { database, slot, key, expires_at_ms, kind, is_first, is_last, ops })
             }
             9 => {

@@ -112,11 +112,13 @@ impl Replicator<'_> {
 
     /// Sends the freshness queries that are due. Returns `true` while polling is active.
     pub(super) fn query_freshness(&self) -> bool {
-        let (freshness, now) = (&self.replication.freshness, self.now());
+        let freshness = &self.replication.freshness;
+        let now = self.now();
         let wanted_at = freshness.wanted_at.load(Relaxed);
         if wanted_at == 0 || micros(now) > wanted_at.saturating_add(micros(WANTED_FOR)) {
             return false;
         }
+
         let view = self.view();
         let mut last_queries = freshness.last_queries.lock();
         last_queries.retain(|node, _| view.node(*node).is_some());
@@ -129,6 +131,7 @@ impl Replicator<'_> {
                 self.replication.queues.of(node.id).push(|out| super::wire::encode_freshness_query(micros(now), out));
             }
         }
+
         true
     }
 
@@ -138,7 +141,9 @@ impl Replicator<'_> {
         // The serving state and the lease are checked after the query arrived, which proves that no other node had been
         // promoted when it was sent.
         let Some(partitions) = self.replication.partitions.get() else { return };
-        let (mut levels, mut outputs, now) = (Vec::new(), Vec::new(), self.now());
+        let mut levels = Vec::new();
+        let mut outputs = Vec::new();
+        let now = self.now();
         let has_zone_reads = self.replication.kinds.iter().any(|kind| kind.load(Relaxed) & ZONE_REPLICA != 0);
         for (number, partition) in partitions.list.iter().enumerate() {
             if partition.serving.load(Relaxed) == 0 {
@@ -148,7 +153,8 @@ impl Replicator<'_> {
             let Some(replica) = &mut state.replica else { continue };
             let configuration = replica.configuration();
             if partition.serving.load(Relaxed) == configuration.term && configuration.in_sync.contains(&from) {
-                let (partition, term) = (PartitionId(number as u16), configuration.term);
+                let partition = PartitionId(number as u16);
+                let term = configuration.term;
                 levels.push(Level { partition, term, seq: replica.last().seq });
                 if has_zone_reads {
                     // A replica applies only committed entries, and the writer's reads leave its zone until then.

@@ -97,12 +97,15 @@ impl GuardedRequest<'_> {
     pub fn begin(&self) -> Result<StrongKeys, WireError> {
         Replication::begin_command();
         let mut begun = StrongKeys::default();
-        if let ([spec], Some(place), Some(key)) = (self.command.keys, self.place, self.args.get(1))
+        if let [spec] = self.command.keys
+            && let Some(place) = self.place
+            && let Some(key) = self.args.get(1)
             && spec.is_first_argument()
             && place.database == self.database
         {
             return self.begin_key(key, place, &mut begun).map(|()| begun);
         }
+
         for (index, key) in command::keys_of(self.command, self.args).enumerate() {
             let known = self.place.filter(|place| index == 0 && place.database == self.database);
             let place = known.unwrap_or_else(|| KeyPlace::new(self.engine, self.view.pins(), self.database, key));
@@ -122,6 +125,7 @@ impl GuardedRequest<'_> {
         if !self.view.is_replicated(partition) {
             return Ok(());
         }
+
         let namespace = self.view.namespace_of(self.database, key);
         let kind = self.replication.kind(namespace);
         let is_strong = kind & STRONG != 0;
@@ -134,6 +138,7 @@ impl GuardedRequest<'_> {
             {
                 return Err(WireError::NoLease);
             }
+
             if !self.replication.is_primary(partition) || self.replication.has_inherited(partition) {
                 return Err(WireError::NotServing);
             }
@@ -142,12 +147,14 @@ impl GuardedRequest<'_> {
             if begun.read.is_some_and(|first| first != partition && (is_parked(first) || is_parked(partition))) {
                 return Err(WireError::NotServing);
             }
+
             match begun.read {
                 None => begun.read = Some(partition),
                 Some(_) => begun.more_read.push(partition),
             }
             return Ok(());
         }
+
         if kind & MINORITY == 0 && !self.lease.is_held(self.now) && !is_broken(Rule::ServesUnderLease) {
             return Err(WireError::NoLease);
         }
@@ -155,18 +162,21 @@ impl GuardedRequest<'_> {
         if term == 0 || self.replication.has_inherited(partition) {
             return Err(WireError::NotServing);
         }
+
         if self.command.is_write()
             && let Some(least) = self.view.namespace(namespace).min_in_sync
             && self.replication.in_sync(partition) < least
         {
             return Err(WireError::TooFewReplicas);
         }
+
         if is_strong {
             if begun.first.is_none() && !is_broken(Rule::ServesUnderLease) {
                 // The lease may have been renewed since the batch began, or may have expired since the request arrived.
                 self.lease.check(self.engine, self.now);
                 begun.shown_since = Some(self.engine.invalidations().shown_since().ok_or(WireError::NoLease)?);
             }
+
             let is_confirmed = kind & CONFIRM != 0;
             let key = GuardedKey { partition, term, hash: place.hash, is_confirmed };
             match begun.first {
@@ -174,6 +184,7 @@ impl GuardedRequest<'_> {
                 Some(_) => begun.more.push(key),
             }
         }
+
         Ok(())
     }
 
@@ -199,9 +210,11 @@ impl GuardedRequest<'_> {
             // Any other error can reveal what was read, just like a successful reply.
             Err(_) | Ok(()) => {}
         }
+
         if !begun.read.iter().chain(&begun.more_read).all(|partition| replication.is_primary(*partition)) {
             return Err(WireError::NotServing);
         }
+
         // Retry if tagged entries were hidden during a read, because the miss could later turn into a hit. A write that
         // treated a hidden entry as missing has replaced it, which is equivalent to an eviction.
         if !has_recorded
@@ -210,6 +223,7 @@ impl GuardedRequest<'_> {
         {
             return Err(WireError::NotServing);
         }
+
         for key in begun.first.iter().chain(&begun.more) {
             let state = match key.is_confirmed {
                 false => replication.key_commit_state(key.partition, key.term, key.hash),
@@ -244,6 +258,7 @@ impl GuardedRequest<'_> {
                 CommitState::Lost => return Err(WireError::NotServing),
             }
         }
+
         result
     }
 }

@@ -42,11 +42,14 @@ impl PartitionState {
     pub(super) fn review_deletions(&mut self, me: Member) -> Option<u64> {
         let replica = self.replica.as_ref();
         let replica = replica.filter(|replica| replica.has_data() && replica.configuration().in_sync.contains(&me))?;
-        let (applied, last) = (replica.applied().seq, replica.last().seq);
+
+        let applied = replica.applied().seq;
+        let last = replica.last().seq;
         self.deletions.retain_mut(|deletion| {
             deletion.seq = deletion.seq.min(last);
             deletion.seq > applied && !replica.is_primary()
         });
+
         Some(last)
     }
 }

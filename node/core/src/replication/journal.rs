@@ -25,7 +25,8 @@ impl Journal for Replication {
     }
 
     fn stale(&self, database: u16, key: &[u8]) {
-        let (class, database) = (EventClass::STALE, database & !PINNED);
+        let class = EventClass::STALE;
+        let database = database & !PINNED;
         if database < DATABASES && self.events.is_of_use(class) {
             self.events.note(KeyEvent { class, name: "stale", database, key: key.into(), by: 0 });
         }
@@ -62,7 +63,8 @@ impl Replication {
         take: impl FnOnce(NamespaceId, u64, (Tags<'_>, Effect<'_>)) -> bool,
     ) -> bool {
         let mut ops = Vec::new();
-        let (mut tags_of_value, mut time) = (Tags::NONE, Default::default());
+        let mut tags_of_value = Tags::NONE;
+        let mut time = Default::default();
         let (namespace, key, effect) = match change {
             EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace } => {
                 tags_of_value = tags.or_time(self.invalidations.newest_retired(), &mut time);
@@ -108,6 +110,7 @@ impl Replication {
             }
             return serves;
         }
+
         if role == BACKUP {
             // A replica reports only evictions, which it makes when it runs out of memory. It now lacks data that the
             // primary has.
@@ -118,11 +121,13 @@ impl Replication {
             }
             return true;
         }
+
         let kind = self.kinds[usize::from(namespace.0)].load(Relaxed);
         let is_expiry = cause == Some(Cause::Expired);
         if is_expiry && is_broken(Rule::ExpiryIsLogged) {
             return true;
         }
+
         if kind & REPLICATED == 0 {
             return match partition.addressee.load(Acquire) {
                 0 => {
@@ -135,6 +140,7 @@ impl Replication {
                 node => self.append(number, partition, None, Some(NodeId(node)), effect).is_some(),
             };
         }
+
         let is_strong = kind & STRONG != 0;
         let Some(position) = self.append(number, partition, is_strong.then_some(key), None, effect) else {
             return false;
@@ -142,6 +148,7 @@ impl Replication {
         if is_strong && cause != Some(Cause::Evicted) {
             RECORDED.with_borrow_mut(|recorded| recorded.push((number, position)));
         }
+
         true
     }
 }

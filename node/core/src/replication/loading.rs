@@ -14,12 +14,17 @@ impl Replicator<'_> {
     /// Loads a chunk. If `only` is set, keys in other namespaces are skipped. Returns `false` if the data did not fit
     /// in memory.
     pub fn load(&self, number: PartitionId, chunk: &[u8], only: Option<&str>) -> bool {
-        let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
-        let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
+        let view = self.view();
+        let Some(partition) = self.replication.of(number) else { return false };
+
+        let me = self.config.id;
+        let now_ms = self.unix_ms();
+        let stagings = partition.stagings.lock();
         let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
         let is_wanted = |(database, _, key): (u16, u16, &[u8])| {
             only.is_none_or(|only| view.namespace(view.namespace_of(database, key)).name == only)
         };
+
         let mut has_capacity = true;
         for (tags, effect) in effect::decode_chunk(chunk) {
             if effect.place().is_none_or(is_wanted) {

@@ -41,11 +41,9 @@ impl Replication {
     }
 
     pub(crate) fn persist_invalidations(&self, record: &[u8]) {
-        self.persistence_hook
-            .0
-            .get()
-            .into_iter()
-            .for_each(|persistence_hook| persistence_hook.record_invalidation(record));
+        if let Some(persistence_hook) = self.persistence_hook.0.get() {
+            persistence_hook.record_invalidation(record);
+        }
     }
 
     /// Marks the keys of `databases` as invalid in the file of one partition, or in all files. `None` stands for all

@@ -14,7 +14,11 @@ impl Replication {
         let partitions = slots.filter_map(|slot| Some(self.of_slot(slot)?.1));
         match writes {
             true => prefetch(partitions),
-            false => partitions.for_each(|partition| prefetch_address(std::ptr::from_ref(partition).addr())),
+            false => {
+                for partition in partitions {
+                    prefetch_address(std::ptr::from_ref(partition).addr());
+                }
+            }
         }
     }
 }
@@ -24,9 +28,12 @@ pub(super) fn prefetch<'a>(partitions: impl Iterator<Item = &'a Partition> + Clo
     for partition in partitions.clone() {
         prefetch_bytes(std::ptr::from_ref(partition).addr(), size_of::<Partition>());
     }
+
     for state in partitions.filter_map(|partition| partition.state.try_lock()) {
         let PartitionState { replica: Some(replica), checkpoints, buffer, .. } = &*state else { continue };
-        replica.hot_memory().into_iter().for_each(|(address, bytes)| prefetch_bytes(address, bytes));
+        for (address, bytes) in replica.hot_memory() {
+            prefetch_bytes(address, bytes);
+        }
         if replica.is_primary() {
             prefetch_address(checkpoints.as_slices().0.as_ptr().addr());
             // The newest effect ends here, and the next one starts here.
@@ -37,5 +44,8 @@ pub(super) fn prefetch<'a>(partitions: impl Iterator<Item = &'a Partition> + Clo
 
 #[inline]
 pub(super) fn prefetch_bytes(address: usize, bytes: usize) {
-    (address & !(CACHE_LINE_BYTES - 1)..address + bytes).step_by(CACHE_LINE_BYTES).for_each(prefetch_address);
+    let first_line = address & !(CACHE_LINE_BYTES - 1);
+    for line in (first_line..address + bytes).step_by(CACHE_LINE_BYTES) {
+        prefetch_address(line);
+    }
 }

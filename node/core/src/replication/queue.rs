@@ -122,9 +122,15 @@ impl Queues {
         if let Some(queue) = self.all.read().get(&node) {
             return Arc::clone(queue);
         }
+
         let empty = || {
-            let (bytes, is_filled, lost, clearings) = Default::default();
-            Arc::new(ReplicationQueue { bytes, bytes_max: self.bytes_max, is_filled, lost, clearings })
+            Arc::new(ReplicationQueue {
+                bytes: Default::default(),
+                bytes_max: self.bytes_max,
+                is_filled: Default::default(),
+                lost: Default::default(),
+                clearings: Default::default(),
+            })
         };
         Arc::clone(self.all.write().entry(node).or_insert_with(empty))
     }

@@ -82,8 +82,11 @@ impl RoundRecords {
     /// Appends all records to a full-sync chunk, after its effects.
     pub fn push_to_chunk(&self, chunk: &mut Vec<u8>) {
         for (id, round) in &self.open {
-            round.undo.iter().for_each(|(index, undo)| put_bytes(&undo_record(*id, round.anchor, *index, undo), chunk));
+            for (index, undo) in &round.undo {
+                put_bytes(&undo_record(*id, round.anchor, *index, undo), chunk);
+            }
         }
+
         for (&lane, &(seq, _)) in &self.committed {
             put_bytes(&record(COMMIT, RoundId { lane, seq }, None), chunk);
         }
@@ -107,14 +110,20 @@ impl Partition {
     /// Applies the records in a full-sync chunk.
     pub(super) fn load_records(&self, mut chunk: &[u8]) {
         let items = std::iter::from_fn(|| take_bytes(&mut chunk));
-        items.filter(|item| is_record(item)).for_each(|record| self.receive_record(record));
+        for record in items.filter(|item| is_record(item)) {
+            self.receive_record(record);
+        }
     }
 
     /// Records that this node is no longer the primary, so its shares may no longer change the partition.
     pub(super) fn end_tenure(&self, keeps_data: bool) {
         self.tenure.fetch_add(1, Release);
         self.change_records(&mut self.state.lock(), |records| match keeps_data {
-            true => records.open.values_mut().for_each(|round| round.is_inherited = true),
+            true => {
+                for round in records.open.values_mut() {
+                    round.is_inherited = true;
+                }
+            }
             false => *records = RoundRecords::default(),
         });
     }
@@ -234,12 +243,15 @@ impl Replication {
     }
 
     fn log(&self, number: PartitionId, record: Vec<u8>, only_in_term: Option<u64>, commits: bool) -> Logged {
-        let (partition, record) = (self.of(number).ok_or(WireError::NotServing)?, Bytes::from(record));
+        let partition = self.of(number).ok_or(WireError::NotServing)?;
+        let record = Bytes::from(record);
+
         let mut state = partition.state.lock();
         let term = partition.serving.load(Relaxed);
         if term == 0 || only_in_term.is_some_and(|only| only != term) {
             return Err(WireError::NotServing);
         }
+
         let written = state.replica.as_mut().map(|replica| replica.write(Duration::ZERO, None, record.clone()));
         let seq = written.transpose().map_err(|_| WireError::NotServing)?;
         partition.change_records(&mut state, |records| _ = records.apply(&record, false));
@@ -249,6 +261,7 @@ impl Replication {
         }
         partition.is_unsettled.store(true, Relaxed);
         drop(state);
+
         partition.raise(&partition.is_busy);
         self.note_changed(number, partition);
         Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false }))

@@ -129,9 +129,12 @@ impl Partition {
         let _roles = self.roles.lock();
         self.state.lock().tap.get_or_insert_default().0.insert(save, TapBuffer::default());
         self.is_tapped.store(true, Release);
+
         if self.role.load(Relaxed) == NOTHING {
             // The engine does not otherwise report changes to the slots of a partition without replicas.
-            self.slots().for_each(|slot| engine.set_role(slot, SlotRole::Journaled));
+            for slot in self.slots() {
+                engine.set_role(slot, SlotRole::Journaled);
+            }
         }
     }
 
@@ -140,7 +143,9 @@ impl Partition {
         let _roles = self.roles.lock();
         {
             let mut state = self.state.lock();
-            if let (Some(Tap(buffers)), Some(save)) = (&mut state.tap, save) {
+            if let Some(Tap(buffers)) = &mut state.tap
+                && let Some(save) = save
+            {
                 buffers.remove(&save);
                 if !buffers.is_empty() {
                     return;
@@ -148,8 +153,11 @@ impl Partition {
             }
             state.tap = None;
         }
+
         if self.is_tapped.swap(false, Relaxed) && self.role.load(Relaxed) == NOTHING {
-            self.slots().for_each(|slot| engine.set_role(slot, SlotRole::Own));
+            for slot in self.slots() {
+                engine.set_role(slot, SlotRole::Own);
+            }
         }
     }
 }
@@ -162,7 +170,9 @@ impl Replication {
 
     /// Aborts the saves in progress for `partitions`.
     pub(super) fn close_taps<'p>(&self, engine: &Engine, partitions: impl Iterator<Item = &'p Partition>) {
-        partitions.for_each(|partition| partition.close_tap(engine, None));
+        for partition in partitions {
+            partition.close_tap(engine, None);
+        }
     }
 }
 
@@ -191,12 +201,14 @@ impl Replicator<'_> {
     /// Returns the last applied log position, or the last logged one if `is_final`, because unapplied entries may have
     /// been acknowledged. Returns `None` if this node's data is incomplete.
     fn position_of(&self, metadata: &Metadata, number: PartitionId, is_final: bool) -> Option<Position> {
-        let (partition, config) = (self.replication.of(number)?, metadata.table.get(number.index())?);
+        let partition = self.replication.of(number)?;
+        let config = metadata.table.get(number.index())?;
         let me = self.config.member();
         if !config.is_replicated() {
             // An unreplicated partition has no log. Its only holder still owns the data while it is marked down.
             return (config.in_sync == [me]).then_some(Position { term: config.term, seq: 0 });
         }
+
         let state = partition.state.lock();
         let replica = state.replica.as_ref().filter(|replica| replica.has_data() && !replica.is_lossy())?;
         let position = || if is_final { replica.last() } else { replica.applied() };
@@ -248,9 +260,11 @@ impl Replicator<'_> {
 
     /// Appends the next part of the save to `out`, in the format of a full-sync chunk.
     pub fn save_on(&self, saving: &mut Saving, out: &mut Vec<u8>) -> SavingStep {
-        let (view, Some(partition)) = (self.view(), self.replication.of(saving.number)) else {
+        let view = self.view();
+        let Some(partition) = self.replication.of(saving.number) else {
             return SavingStep::Discarded;
         };
+
         let generation = view.metadata.table.get(saving.number.index()).map(|config| config.generation);
         if generation != Some(saving.generation) {
             return SavingStep::Discarded;

@@ -109,7 +109,9 @@ impl Stagings {
     /// Applies a splice to the received parts of a staged string.
     pub fn splice(&mut self, database: u16, key: &[u8], at: u64, bytes: &[u8]) {
         let staging = self.list.iter_mut().find(|staging| staging.is_of(database, key));
-        staging.into_iter().for_each(|staging| staging.staged.splice(at, bytes));
+        if let Some(staging) = staging {
+            staging.staged.splice(at, bytes);
+        }
     }
 
     /// Applies operations to a staged collection. Returns `false` if memory ran out, in which case the staging is
@@ -168,6 +170,7 @@ impl Stagings {
             return self.apply_elements(tagged, engine, view, now_ms);
         }
         let Effect::Part { database, slot, key, expires_at_ms, total, offset, bytes } = effect else { return true };
+
         let begun = self.list.iter().position(|staging| staging.is_of(database, key));
         // Take the staging out of the list, so that any failure below drops it.
         let begun = begun.map(|index| self.list.swap_remove(index));
@@ -183,6 +186,7 @@ impl Stagings {
             },
             _ => return true,
         };
+
         let added = staged.and_then(|mut staged| {
             staged.move_to(namespace);
             engine.fill(&mut staged, bytes, now_ms).map(|()| staged)
@@ -195,6 +199,7 @@ impl Stagings {
             }
             Err(OutOfMemory) => false,
         };
+
         if !stored {
             // The write failed, so remove the outdated value.
             let _ = engine.lock(slot).remove(database, key, now_ms);

@@ -63,7 +63,11 @@ impl Replicator<'_> {
             partition.begin_dropping(true, false);
             return;
         }
-        partition.slots().for_each(|slot| _ = self.engine.clear_slot(slot));
+
+        for slot in partition.slots() {
+            _ = self.engine.clear_slot(slot);
+        }
+
         let mut stale = partition.stale.lock();
         *stale = None;
         partition.has_stale.store(false, Release);

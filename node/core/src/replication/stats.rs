@@ -69,7 +69,8 @@ impl Replicator<'_> {
     /// Returns the replica lag of the partitions that this node serves, and this node's promotion and sync counters.
     pub fn replication_stats(&self) -> ReplicationStats {
         let replication = self.replication;
-        let (view, now) = (self.view(), self.now());
+        let view = self.view();
+        let now = self.now();
         let mut links: BTreeMap<NodeId, LinkLag> = BTreeMap::new();
         let mut stats = ReplicationStats {
             taken_over: replication.taken_over.load(Relaxed),
@@ -136,7 +137,9 @@ impl Replicator<'_> {
         if !partition.state.lock().replica.as_ref().is_some_and(Replica::has_data) {
             return None;
         }
-        let (mut digest, end) = (0u64, partition.slots.last.number() + 1);
+
+        let mut digest = 0u64;
+        let end = partition.slots.last.number() + 1;
         let mut next = Some(Engine::cursor_of(partition.slots.first.number()));
         while let Some(cursor) = next {
             let view = self.view();
@@ -145,10 +148,13 @@ impl Replicator<'_> {
                 let mut hasher = DefaultHasher::new();
                 effect.hash(&mut hasher);
                 // Hash only the tags, because each node refreshes invalidation times independently.
-                tags.hashes().for_each(|tag| tag.hash(&mut hasher));
+                for tag in tags.hashes() {
+                    tag.hash(&mut hasher);
+                }
                 digest ^= hasher.finish();
             });
         }
+
         Some(digest)
     }
 }

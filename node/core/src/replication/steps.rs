@@ -73,7 +73,9 @@ impl Replicator<'_> {
         if !metadata.is_formed() {
             if metadata.nodes.contains_key(&self.config.id) {
                 let alone = self.replication.standalone.get_or_init(all);
-                alone.list.iter().for_each(|partition| partition.alone.store(1, Release));
+                for partition in &alone.list {
+                    partition.alone.store(1, Release);
+                }
             }
             return;
         }
@@ -157,7 +159,8 @@ impl Replicator<'_> {
                 reservations.on_caught_up();
             }
 
-            let (before, committed) = (&replica.configuration().in_sync, replica.commit());
+            let before = &replica.configuration().in_sync;
+            let committed = replica.commit();
             let left = before.iter().find(|member| **member != me && !config.in_sync.contains(member)).copied();
             replica.configure(now, config, config.learners(registry), out);
             if let Some(left) = left.filter(|_| replica.commit() > committed) {
@@ -178,12 +181,14 @@ impl Replicator<'_> {
     fn serve_alone(&self, number: PartitionId, partition: &Partition, config: &Configuration) {
         // Resolve the pending commit waits: each entry is either committed now or can never be confirmed.
         self.step(number, partition, |replica, now, out| replica.configure(now, config, Vec::new(), out));
+
         let _order = partition.order.lock();
         self.drop_all_stale(partition);
         partition.is_goal.store(false, Relaxed);
         partition.alone.store(config.generation, Release);
         // Nothing is appended to the log after this point.
         self.set_role(partition, NOTHING);
+
         let mut state = partition.state.lock();
         if let Some(replica) = state.replica.take() {
             state.ended = (replica.configuration().term, replica.commit().max(replica.last().seq));
@@ -191,11 +196,14 @@ impl Replicator<'_> {
         state.comparing = Comparing::default();
         state.reservations.release(None, &self.replication.reserved_bytes);
         self.replication.trim(partition, None);
+
         partition.in_sync.store(1, Relaxed);
         partition.addressee.store(0, Release);
         partition.is_unsettled.store(false, Release);
         partition.serving.store(config.term, Release);
-        std::mem::take(&mut state.waiters).into_iter().for_each(|(_, wake)| wake());
+        for (_, wake) in std::mem::take(&mut state.waiters) {
+            wake();
+        }
     }
 
     fn drop_replica(&self, partition: &Partition) {
@@ -205,13 +213,16 @@ impl Replicator<'_> {
         partition.addressee.store(0, Release);
         partition.serving.store(0, Release);
         partition.end_tenure(false);
+
         let mut state = partition.state.lock();
         if state.replica.take().is_some() {
             state.comparing = Comparing::default();
             state.reservations.release(None, &self.replication.reserved_bytes);
             self.replication.trim(partition, None);
             partition.fresh_at.store(0, Relaxed);
-            std::mem::take(&mut state.waiters).into_iter().for_each(|(_, wake)| wake());
+            for (_, wake) in std::mem::take(&mut state.waiters) {
+                wake();
+            }
             drop(state);
             partition.stagings.lock().clear();
             self.set_role(partition, NOTHING);
@@ -224,13 +235,16 @@ impl Replicator<'_> {
             if role == BACKUP {
                 partition.end_tenure(true);
             }
+
             let of_slots = match role {
                 PRIMARY => SlotRole::Journaled,
                 BACKUP => SlotRole::Kept,
                 _ if partition.is_tapped.load(Relaxed) => SlotRole::Journaled,
                 _ => SlotRole::Own,
             };
-            partition.slots().for_each(|slot| self.engine.set_role(slot, of_slots));
+            for slot in partition.slots() {
+                self.engine.set_role(slot, of_slots);
+            }
         }
     }
 
@@ -256,10 +270,12 @@ impl Replicator<'_> {
         let PartitionState {
             replica, waiters, ended, checkpoints, awaited_level, tap, comparing, reservations, ..
         } = &mut *state;
-        let (replica, outputs) = (replica.as_mut()?, &mut Vec::new());
+        let replica = replica.as_mut()?;
+        let outputs = &mut Vec::new();
         let before = (replica.configuration().term, replica.is_primary(), replica.commit());
         let was_moving = replica.addressee().is_some();
-        let (discarded, was_lossy) = (replica.discarded(), replica.is_lossy());
+        let discarded = replica.discarded();
+        let was_lossy = replica.is_lossy();
         replica.drain_before_parking();
         let now = self.now();
         let result = step(replica, reservations, now, outputs);
@@ -298,7 +314,9 @@ impl Replicator<'_> {
             awaited_level.take_if(|(_, seq)| replica.applied().seq >= *seq).map(|(requested_at, _)| requested_at);
         if !is_same {
             checkpoints.clear();
-            std::mem::take(waiters).into_iter().for_each(|(_, wake)| wake());
+            for (_, wake) in std::mem::take(waiters) {
+                wake();
+            }
         } else if replica.commit() != before.2 {
             wake_committed(waiters, replica.commit());
         }
@@ -312,8 +330,8 @@ impl Replicator<'_> {
                 _ => *tap = None,
             }
         }
-        let (is_primary, after) =
-            (replica.is_primary(), After { term: replica.applied().term, has_data: replica.has_data() });
+        let is_primary = replica.is_primary();
+        let after = After { term: replica.applied().term, has_data: replica.has_data() };
         if replica.configuration().moving.is_some() != partition.is_moving.load(Relaxed) {
             partition.is_moving.store(replica.configuration().moving.is_some(), Relaxed);
             partition.progress.store(0, Relaxed);
@@ -335,7 +353,9 @@ impl Replicator<'_> {
             if !state.deletions.is_empty() {
                 state.review_deletions(self.config.member());
             }
-            fresh_at.into_iter().for_each(|requested_at| partition.note_fresh(requested_at));
+            if let Some(requested_at) = fresh_at {
+                partition.note_fresh(requested_at);
+            }
             return Some(result);
         }
         partition.is_applying.store(true, Relaxed);
@@ -400,9 +420,10 @@ impl Replicator<'_> {
     }
 
     pub(super) fn receive_replication_frame(&self, from: Member, frame: &[u8]) -> bool {
-        wire::logical_time_of(frame)
-            .into_iter()
-            .for_each(|logical_time| self.engine.invalidations().raise(logical_time));
+        if let Some(logical_time) = wire::logical_time_of(frame) {
+            self.engine.invalidations().raise(logical_time);
+        }
+
         let Some((number, message)) = wire::decode(from, frame) else {
             match wire::decode_of_all(frame) {
                 Some(NodeMessage::FreshnessQuery { requested_at }) => self.report_freshness(from, requested_at),
@@ -454,7 +475,9 @@ impl Replicator<'_> {
         }
         if stepped.is_none() {
             self.replication.discard(Some(number), &discarded);
-            wanted.into_iter().for_each(|partition| partition.note_call(from));
+            if let Some(partition) = wanted {
+                partition.note_call(from);
+            }
         }
         true
     }
@@ -487,7 +510,8 @@ impl Replicator<'_> {
         is_over: &dyn Fn() -> bool,
     ) -> bool {
         let Some(partitions) = self.replication.partitions.get() else { return false };
-        let (mut is_busy, now) = (false, self.now());
+        let mut is_busy = false;
+        let now = self.now();
         for (number, partition) in
             partitions.due(worker, workers).filter(|(_, partition)| partition.is_busy.load(Relaxed))
         {
@@ -514,7 +538,9 @@ impl Replicator<'_> {
     pub fn hand_over(&self, number: PartitionId) {
         let Some(partition) = self.replication.of(number) else { return };
         self.idleness.mark_active(self.lease, self.time);
-        let (me, view) = (self.config.member(), self.view());
+
+        let me = self.config.member();
+        let view = self.view();
         // Avoid nodes that are stopping, draining or in maintenance, because they would only have to switch over again.
         let reluctance = |member: &Member| {
             view.metadata.nodes.get(&member.node).map(|node| {
@@ -522,6 +548,7 @@ impl Replicator<'_> {
                 (node.is_stopping, leaves)
             })
         };
+
         self.step(number, partition, |replica, now, out| {
             let others = replica.configuration().in_sync.iter().copied().filter(|member| *member != me);
             let successor =
@@ -547,7 +574,9 @@ impl Replicator<'_> {
                 return Err(WireError::NotServing);
             };
             partition.serving.store(0, Release);
-            let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
+            let me = self.config.id;
+            let now_ms = self.unix_ms();
+            let stagings = partition.stagings.lock();
             let mut applier = Applier { engine: self.engine, view, now_ms, partition, me, stagings };
             applier.apply((Tags::NONE, Effect::Clear { database }));
             let state = partition.state.lock();

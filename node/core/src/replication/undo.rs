@@ -124,19 +124,23 @@ impl UndoLog {
             EntryChange::Remove { .. } => (true, 0),
             _ => (false, 0),
         };
+
         self.is_full |= self.bytes + bytes > self.bytes_max;
         if self.is_full {
             return self.is_best_effort;
         }
+
         replication.with_effect(slot, undo, |namespace, hash, tagged| {
             let is_saved = if is_whole { !self.saved_keys.insert(hash) } else { self.saved_keys.contains(&hash) };
             if is_saved {
                 return true;
             }
+
             let start = self.effects.len();
             effect::push_to_chunk(tagged, &mut self.effects);
             self.bytes += (self.effects.len() - start) as u64;
             self.count += 1;
+
             let Some((id, anchor)) = self.logged_as.filter(|_| replication.is_replicated(namespace)) else {
                 return true;
             };
@@ -144,6 +148,7 @@ impl UndoLog {
             if partition.role.load(Relaxed) != PRIMARY && !self.logged.contains_key(&number) {
                 return true;
             }
+
             let logged = replication.log_undo(number, id, anchor, self.count, &self.effects[start + 4..]);
             self.effects.truncate(start);
             logged.map(|wait| self.logged.insert(number, wait)).is_ok()
@@ -161,12 +166,15 @@ impl UndoLog {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
         // The logged changes are the later ones, so they are undone first.
-        while let (Some((id, _)), Some(first)) = (self.logged_as, self.logged.first_entry()) {
+        while let Some((id, _)) = self.logged_as
+            && let Some(first) = self.logged.first_entry()
+        {
             if is_held(*first.key()) {
                 commit_waits.extend(replicator.end_logged_round(view, *first.key(), id, ending)?);
             }
             first.remove();
         }
+
         if ending == Ending::Abort {
             let mut chunk = &self.effects[..];
             let effects: Vec<&[u8]> = std::iter::from_fn(|| take_bytes(&mut chunk)).collect();
@@ -202,12 +210,14 @@ impl Replicator<'_> {
         if saves_undo() {
             return run(out);
         }
+
         let lane = LaneId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };
         let id = RoundId { lane, seq: self.replication.local_rounds.fetch_add(1, Relaxed) };
         let mut log =
             Some(Box::new(UndoLog { logged_as: Some((id, None)), is_best_effort: true, ..UndoLog::default() }));
         let start = out.checkpoint();
         let mut result = UndoLog::record(self.clients.memory(), &mut log, || run(out));
+
         for (&number, begun) in log.iter().flat_map(|log| &log.logged) {
             let is_same_term = begun.is_none_or(|begun| begun.term == self.replication.serving(number));
             match is_same_term.then(|| self.replication.log_end(number, id, true)) {
@@ -219,6 +229,7 @@ impl Replicator<'_> {
                 }
             }
         }
+
         // No part of the reply is valid unless all of it is.
         out.hold_as_one(start);
         let waits = out.waits_since(start);
@@ -251,6 +262,7 @@ impl Replicator<'_> {
         let Some(number) = Slot::new(slot).map(|slot| view.partition_of(slot)) else { return Ok(()) };
         let unconfigured = self.replication.of(number).is_none().then(|| Partition::new(PartitionId(0).slots(1)));
         let Some(partition) = self.replication.of(number).or(unconfigured.as_ref()) else { return Ok(()) };
+
         // This lock keeps the partition's role from changing.
         let _order = partition.order.lock();
         if !is_held(number) {
@@ -259,7 +271,9 @@ impl Replicator<'_> {
         if !self.replication.accepts_changes(number) {
             return Err(WireError::NotServing);
         }
-        let (engine, now_ms) = (self.engine, self.unix_ms());
+
+        let engine = self.engine;
+        let now_ms = self.unix_ms();
         // A write without a reservation can reuse the entry's place, so it often succeeds even on a full node.
         let overwrite = |value, expires_at_ms| {
             let mut guard = engine.lock(slot);
@@ -272,6 +286,7 @@ impl Replicator<'_> {
             Effect::Block { block, expires_at_ms, .. } => overwrite(ValueRef::Packed(block), expires_at_ms),
             _ => false,
         };
+
         let mut applier = Applier { engine, view, now_ms, partition, me: view.me, stagings: partition.stagings.lock() };
         if !is_done && applier.apply_within(dcache_engine::Overdraft::Large, (tags, effect)) != Stored::All {
             self.lost_keys.add(LossCause::NoMemory, 1);

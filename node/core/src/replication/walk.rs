@@ -40,10 +40,15 @@ pub(super) fn in_parts_of(
     emit: &mut dyn FnMut(bool, (Tags<'_>, Effect<'_>)),
 ) -> Option<u64> {
     engine.copy_slots(cursor, end_slot, (bytes_max, part_bytes), wanted, &mut |entry, part| {
-        let (database, slot, key, expires_at_ms) = (entry.database, entry.slot, entry.key, entry.expires_at_ms);
+        let database = entry.database;
+        let slot = entry.slot;
+        let key = entry.key;
+        let expires_at_ms = entry.expires_at_ms;
+
         let effect = match (entry.value, part) {
             (ValueRef::String(value), EntryPart::Bytes(range)) if range.len() != value.len() => {
-                let (total, offset) = (value.len() as u64, range.start as u64);
+                let total = value.len() as u64;
+                let offset = range.start as u64;
                 Effect::Part { database, slot, key, expires_at_ms, total, offset, bytes: &value[range] }
             }
             (ValueRef::String(value), _) => Effect::Set { database, slot, key, value, expires_at_ms },

@@ -81,7 +81,9 @@ impl Replicator<'_> {
     /// is not enough: after a full outage, it may name a primary that no longer exists.
     pub fn to_return(&self) -> Vec<PartitionId> {
         let Some(partitions) = self.replication.partitions.get() else { return Vec::new() };
-        let (view, mut due) = (self.view(), Vec::new());
+
+        let view = self.view();
+        let mut due = Vec::new();
         self.replication.files.lock().retain(|number, _| {
             let awaited = partitions.list.get(number.index()).and_then(|partition| *partition.awaited.lock());
             let called_by = awaited.and_then(|awaited| awaited.called_by);
@@ -91,6 +93,7 @@ impl Replicator<'_> {
             }
             awaited.is_some()
         });
+
         due
     }
 
@@ -106,14 +109,18 @@ impl Replicator<'_> {
     /// Loads a chunk that was written by [`Replicator::save_on`]. Returns `false` if the rest of the file should be
     /// skipped.
     pub fn load_persisted_chunk(&self, number: PartitionId, logical_time: u64, chunk: &[u8]) -> bool {
-        let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
+        let view = self.view();
+        let Some(partition) = self.replication.of(number) else { return false };
         let _order = partition.order.lock();
         if partition.awaited.lock().is_none_or(|awaited| awaited.is_spoilt) {
             return false;
         }
+
         // The replica role makes the engine report evictions.
         self.set_role(partition, BACKUP);
-        let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
+        let me = self.config.id;
+        let now_ms = self.unix_ms();
+        let stagings = partition.stagings.lock();
         let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
         effect::decode_chunk(chunk).all(|tagged| {
             let loaded = applier.apply_saved(tagged, logical_time, false);
@@ -151,8 +158,11 @@ impl Replicator<'_> {
                 replica.set_failure_timeout(self.lease.failure_timeout());
                 partition.serving.store(0, Release);
                 let mut state = partition.state.lock();
-                (state.replica, state.comparing.inventory) = (Some(replica), inventory);
-                logical_time.into_iter().for_each(|saved_at| state.await_deletions_after(saved_at));
+                state.replica = Some(replica);
+                state.comparing.inventory = inventory;
+                if let Some(saved_at) = logical_time {
+                    state.await_deletions_after(saved_at);
+                }
                 drop(state);
                 self.set_role(partition, BACKUP);
             }

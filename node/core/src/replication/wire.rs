@@ -118,10 +118,10 @@ pub fn encode_inventory(partition: PartitionId, logical_time: u64, fingerprints:
 /// valid inventory.
 pub fn decode_inventory(bytes: &[u8]) -> Option<(PartitionId, u64, Vec<u64>)> {
     let mut rest = UnreadEffect(bytes);
-    let (partition, [INVENTORY], logical_time) = (u16::from_le_bytes(rest.take()?), rest.take()?, rest.number()?)
-    else {
-        return None;
-    };
+    let partition = u16::from_le_bytes(rest.take()?);
+    let [INVENTORY] = rest.take()? else { return None };
+    let logical_time = rest.number()?;
+
     let (fingerprints @ [_, ..], []) = rest.0.as_chunks::<8>() else { return None };
     let parse = || fingerprints.iter().copied().map(u64::from_le_bytes).collect();
     (fingerprints.len() <= ENTRIES_MAX).then(|| (PartitionId(partition), logical_time, parse()))
@@ -131,6 +131,7 @@ pub fn decode_inventory(bytes: &[u8]) -> Option<(PartitionId, u64, Vec<u64>)> {
 pub fn encode(partition: PartitionId, message: &Message, logical_time: Option<u64>, out: &mut Vec<u8>) {
     let mut put = |bytes: &[u8]| out.extend_from_slice(bytes);
     put(&partition.0.to_le_bytes());
+
     let kind: u8 = match &message.body {
         Body::Append { .. } if logical_time.is_some() => APPEND_WITH_CLOCK,
         Body::Append { .. } => APPEND,
@@ -144,9 +145,12 @@ pub fn encode(partition: PartitionId, message: &Message, logical_time: Option<u6
     put(&[kind]);
     put(&message.generation.to_le_bytes());
     put(&message.term.to_le_bytes());
+
     match &message.body {
         Body::Append { previous, entries, commit, term_start } => {
-            logical_time.into_iter().for_each(|logical_time| put(&logical_time.to_le_bytes()));
+            if let Some(logical_time) = logical_time {
+                put(&logical_time.to_le_bytes());
+            }
             for number in [previous.term, previous.seq, *commit, *term_start] {
                 put(&number.to_le_bytes());
             }
@@ -200,9 +204,9 @@ const MEMORY_REPORT: u8 = 12;
 /// Returns the sender's invalidation clock, if the message is an append that carries one.
 pub fn logical_time_of(bytes: &[u8]) -> Option<u64> {
     let mut rest = UnreadEffect(bytes);
-    let ([_, _, APPEND_WITH_CLOCK], _generation, _term) = (rest.take()?, rest.number()?, rest.number()?) else {
-        return None;
-    };
+    let [_, _, APPEND_WITH_CLOCK] = rest.take()? else { return None };
+    let _generation = rest.number()?;
+    let _term = rest.number()?;
     rest.number()
 }
 
@@ -229,15 +233,19 @@ pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
     let mut rest = UnreadEffect(bytes);
     let partition = PartitionId(u16::from_le_bytes(rest.take()?));
     let [kind] = rest.take()?;
-    let (generation, term) = (rest.number()?, rest.number()?);
+    let generation = rest.number()?;
+    let term = rest.number()?;
+
     let body = match kind {
         APPEND | APPEND_WITH_CLOCK => {
             if kind == APPEND_WITH_CLOCK {
                 rest.number()?;
             }
             let previous = rest.position()?;
-            let (commit, term_start) = (rest.number()?, rest.number()?);
+            let commit = rest.number()?;
+            let term_start = rest.number()?;
             let count = u32::from_le_bytes(rest.take()?) as usize;
+
             // Each entry takes at least 12 bytes. Cap the allocation by the input length, in case the count is wrong.
             let mut entries = Vec::with_capacity(count.min(rest.0.len() / 12));
             // Copy the message once, and let all effects share that allocation.
@@ -250,10 +258,13 @@ pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
                 let seq = previous.seq.checked_add(1 + index)?;
                 entries.push(Entry { position: Position { term, seq }, effect: all.slice(start..start + length) });
             }
+
             Body::Append { previous, entries, commit, term_start }
         }
         2 => {
-            let (seq, applied, attempt) = (rest.number()?, rest.number()?, rest.number()?);
+            let seq = rest.number()?;
+            let applied = rest.number()?;
+            let attempt = rest.number()?;
             let [has_data] = rest.take()?;
             let config_version = if rest.0.is_empty() { None } else { Some(rest.number()?) };
             Body::Ack { seq, applied, attempt, has_data: has_data == 1, config_version }
@@ -265,8 +276,10 @@ pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
             Body::Behind { known: (is_known == 1).then_some(known), attempt }
         }
         4 => {
-            let (attempt, index) = (rest.number()?, rest.number()?);
-            let (start, as_of) = (rest.position()?, rest.number()?);
+            let attempt = rest.number()?;
+            let index = rest.number()?;
+            let start = rest.position()?;
+            let as_of = rest.number()?;
             let [has_end] = rest.take()?;
             let end = rest.number()?;
             let state = EffectBytes::copy_from_slice(std::mem::take(&mut rest.0));
@@ -277,6 +290,7 @@ pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
         7 => Body::GivenUp { attempt: rest.number()? },
         _ => return None,
     };
+
     rest.0.is_empty().then_some((partition, Message { from, generation, term, body }))
 }
 

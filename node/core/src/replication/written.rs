@@ -9,10 +9,12 @@ pub(crate) struct WrittenPartitions(Vec<u64>);
 impl WrittenPartitions {
     #[inline]
     pub fn note(&mut self, partition: PartitionId) {
-        let (word, bit) = (partition.index() / 64, partition.index() % 64);
+        let word = partition.index() / 64;
+        let bit = partition.index() % 64;
         if word >= self.0.len() {
             self.0.resize(word + 1, 0);
         }
+
         self.0[word] |= 1 << bit;
     }
 

@@ -39,7 +39,9 @@ impl Notifier<'_> {
     }
 
     pub(crate) fn post_all(&self, notices: Notices) {
-        notices.iter().for_each(|(client, push)| self.post(client, push.clone()));
+        for (client, push) in notices.iter() {
+            self.post(client, push.clone());
+        }
     }
 
     /// Delivers a message to local subscribers. Returns their number, and the requests for the other nodes that may
@@ -94,7 +96,9 @@ impl Notifier<'_> {
     pub(crate) fn subscribed_names(&self, kind: SubscriptionKind, pattern: Option<&[u8]>, reply: &mut Reply<'_>) {
         let names = self.interests.subscriptions.names(kind, pattern);
         reply.array(names.len());
-        names.iter().for_each(|name| reply.bulk(name));
+        for name in &names {
+            reply.bulk(name);
+        }
     }
 
     /// Writes each name followed by its number of local subscribers.
@@ -171,10 +175,14 @@ impl Notifier<'_> {
     fn spread(&self, channel: &[u8], message: &[u8]) -> usize {
         let count = self.deliver(SubscriptionKind::Channel, channel, message);
         let bucket = bucket_of(SubscriptionKind::Channel, channel);
+
         let mut peers = self.interests.peers.lock();
         let is_interested =
             |peer: &&mut Peer| peer.interest.is_some() && peer.may_want(SubscriptionKind::Channel, bucket, channel);
-        peers.values_mut().filter(is_interested).for_each(|peer| peer.put([b"e", channel, message]));
+        for peer in peers.values_mut().filter(is_interested) {
+            peer.put([b"e", channel, message]);
+        }
+
         count
     }
 
@@ -193,12 +201,10 @@ impl Notifier<'_> {
     /// Invalidates all keys for the tracking clients of this node and its peers.
     fn all_stale(&self) {
         self.all_stale_here();
-        self.interests
-            .peers
-            .lock()
-            .values_mut()
-            .filter(|peer| peer.tracks())
-            .for_each(|peer| peer.put([b"f", b"", b""]));
+
+        for peer in self.interests.peers.lock().values_mut().filter(|peer| peer.tracks()) {
+            peer.put([b"f", b"", b""]);
+        }
     }
 
     /// Returns `true` if any local client uses tracking.
@@ -251,8 +257,11 @@ impl Notifier<'_> {
     pub(crate) fn forget_client(&self, client: &Client) {
         for kind in SubscriptionKind::ALL {
             let names: Vec<Box<[u8]>> = client.subscribed.lock().names(kind).iter().cloned().collect();
-            names.iter().for_each(|name| self.end_subscription(client, kind, name));
+            for name in &names {
+                self.end_subscription(client, kind, name);
+            }
         }
+
         self.end_tracking(client);
         self.end_monitor(client);
     }

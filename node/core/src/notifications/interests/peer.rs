@@ -67,17 +67,21 @@ impl Peer {
 
     pub(super) fn learn(&mut self, incarnation: u64, generation: u64, interest: Interest) {
         if self.incarnation != incarnation {
-            (self.incarnation, self.generation) = (incarnation, 0);
+            self.incarnation = incarnation;
+            self.generation = 0;
             self.late.clear();
             self.forget_waiting();
         }
         if self.interest.is_some() && generation < self.generation {
             return;
         }
+
         self.generation = generation;
         self.late.retain(|(of, _)| *of > generation);
         let mut interest = interest;
-        self.late.iter().for_each(|(_, addition)| interest.add(addition));
+        for (_, addition) in &self.late {
+            interest.add(addition);
+        }
         self.interest = Some(interest);
     }
 
@@ -100,7 +104,9 @@ impl Peer {
             // A tracking peer must not miss any key change, so assume an interest in everything. Unwanted messages are
             // harmless.
             let mut interest = Interest { prefixes: BTreeSet::from([Box::default()]), ..Interest::default() };
-            self.late.iter().for_each(|(_, late)| interest.add(late));
+            for (_, late) in &self.late {
+                interest.add(late);
+            }
             self.interest = Some(interest);
         }
     }
