@@ -274,6 +274,7 @@ impl Client {
             number => command_name(number as usize - 1),
         };
         let (pushes, push_bytes) = self.pushes.size();
+
         format!(
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={idle} flags={} db={} sub={} psub={} ssub={} multi={} watch={} \
              qbuf={} \
@@ -323,7 +324,8 @@ impl Clients {
 
     /// Sets the tag that makes the IDs of new clients unique in the cluster.
     pub(crate) fn set_tag(&self, tag: u16) {
-        let (old, new) = (self.next_id.load(Relaxed) >> ID_TAG_SHIFT, u64::from(tag));
+        let old = self.next_id.load(Relaxed) >> ID_TAG_SHIFT;
+        let new = u64::from(tag);
         self.next_id.fetch_xor((old ^ new) << ID_TAG_SHIFT, Relaxed);
     }
 
@@ -371,6 +373,7 @@ impl Clients {
             traced: Mutex::default(),
             tls: OnceLock::new(),
         });
+
         self.open.lock().insert(client.id, Arc::clone(&client));
         self.total.fetch_add(1, Relaxed);
         client

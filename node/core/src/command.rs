@@ -651,10 +651,12 @@ impl KeySpec {
     /// Returns the range of argument indexes that contains this spec's keys.
     #[inline]
     fn range(&self, args: Args<'_>) -> Range<usize> {
-        let (first, count) = (usize::from(self.first), args.len());
+        let first = usize::from(self.first);
+        let count = args.len();
         if self.find != Find::Range {
             return self.found(args);
         }
+
         let end = match usize::try_from(self.last) {
             Ok(from_first) => first + from_first + 1,
             Err(_) => (count + 1).saturating_sub(usize::from(self.last.unsigned_abs())),

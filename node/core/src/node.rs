@@ -142,11 +142,13 @@ impl Node {
         });
         let started = (config.clock.monotonic)();
         let threads = config.workers.max(1) + script::THREADS_MAX;
+
         let mut namespace_ids = NamespaceIds::new();
         let ids = namespace_ids.assign(metadata.namespaces.keys());
         let view = View::new(metadata.clone(), None, config.member(), ids, None);
         configure(&engine, &view);
         configure_tags(&engine, None, &view);
+
         let events = Arc::new(Events::default());
         let replication = Arc::new(Replication::new(
             config.clock,
@@ -155,6 +157,7 @@ impl Node {
             Arc::clone(&events),
         ));
         engine.set_journal(replication.clone());
+
         let time = time::Time::new(&config.clock);
         let pause = PauseState::new(Arc::clone(&events), config.clock);
         let keyspace = Keyspace {
@@ -165,8 +168,10 @@ impl Node {
             unix: Arc::clone(&time.unix),
             monotonic: config.clock.monotonic,
         };
+
         let clients = Clients::new(config.clients_max, config.memory_bytes);
         let client_memory = Arc::clone(clients.memory());
+
         let node = Node {
             started,
             time,
@@ -212,6 +217,7 @@ impl Node {
             scratch: OnceLock::new(),
             config,
         };
+
         node.clients.set_tag(node.view().client_tag());
         node.act_on_settings(&BTreeMap::new(), node.view().metadata.settings.values());
         node
@@ -225,15 +231,18 @@ impl Node {
         if metadata.is_formed() {
             self.set_failure_timeout(metadata.failure_timeout());
         }
+
         let before = self.view();
         let mut next = {
             let mut ids = self.namespace_ids.lock();
             let ids = ids.assign(metadata.namespaces.keys());
             View::new(metadata.clone(), leader, self.config.member(), ids, Some(&before))
         };
+
         if before.metadata.partitions != next.metadata.partitions {
             self.stats.reset_partition_ops();
         }
+
         let now = self.now();
         if before.metadata.cluster_id != next.metadata.cluster_id {
             self.time.begin(now);
@@ -241,6 +250,7 @@ impl Node {
         if self.lease.has_been_held_for(view::HANDING_OVER, now) {
             next.follow(&before, now);
         }
+
         configure(self.engine(), &next);
         configure_tags(self.engine(), Some(&before), &next);
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
@@ -249,8 +259,10 @@ impl Node {
         self.replicator().configure_replication(&next);
         self.has_pins.fetch_or(!next.pins().is_empty(), Release);
         self.clients.set_tag(next.client_tag());
+
         let next = Arc::new(next);
         self.view.replace(Arc::clone(&next));
+
         self.scripts.repeats.follow(&before.metadata.libraries, &next.metadata.libraries, now);
         self.upkeep.published(&before, &next, now);
         self.notifier().interests_of_view(&before, &next);
@@ -258,12 +270,18 @@ impl Node {
         self.follow_users(&before, &next);
         self.act_on_settings(before.metadata.settings.values(), next.metadata.settings.values());
         self.invalidator().follow_members(&next);
+
         self.in_force.store(next.epoch().0, Release);
         self.mark_active();
         self.scripts.acts_on(next.epoch(), now, self.failure_timeout());
+
         if let Some(push) = topology::between(&before, &next) {
             self.topology_pushes.add(push);
-            self.clients.list().iter().filter(|client| client.wants_topology_pushes()).for_each(|client| client.wake());
+            for client in self.clients.list() {
+                if client.wants_topology_pushes() {
+                    client.wake();
+                }
+            }
         }
     }
 
@@ -392,13 +410,19 @@ impl Node {
         if most == 0 {
             return;
         }
+
         let now_ms = clients::millis(self.now());
         let is_idle = |client: &clients::Client| {
             let idle_ms = now_ms.saturating_sub(client.active_ms.load(Relaxed));
             let is_listening = client.is_subscriber() || client.is_monitor.load(Relaxed);
             idle_ms / 1000 > most && !is_listening && !client.is_blocked.load(Relaxed)
         };
-        self.clients.list().iter().filter(|client| is_idle(client)).for_each(|client| client.kill());
+
+        for client in self.clients.list() {
+            if is_idle(&client) {
+                client.kill();
+            }
+        }
     }
 
     /// Returns `true` if at least one slot is served by a reachable node.

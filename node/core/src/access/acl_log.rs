@@ -96,9 +96,11 @@ impl AclLog {
         now_ms: u64,
     ) {
         self.counts[reason as usize].fetch_add(1, Relaxed);
+
         let most = usize::try_from(self.length_max()).unwrap_or(usize::MAX);
         let object = &object[..object.len().min(TEXT_BYTES_MAX)];
         let user: String = user.chars().take(TEXT_BYTES_MAX / 4).collect();
+
         let mut entries = self.entries.lock();
         let is_alike = |entry: &AclLogEntry| {
             (entry.reason, entry.within) == (reason, within)
@@ -111,9 +113,10 @@ impl AclLog {
             entries.push_front(AclLogEntry { count: known.count + 1, client, updated_ms: now_ms, ..known });
             return;
         }
+
         if most > 0 {
             let id = self.next_id.fetch_add(1, Relaxed);
-            let (object, created_ms, updated_ms) = (object.to_vec(), now_ms, now_ms);
+            let object = object.to_vec();
             entries.push_front(AclLogEntry {
                 id,
                 count: 1,
@@ -122,10 +125,11 @@ impl AclLog {
                 object,
                 user,
                 client,
-                created_ms,
-                updated_ms,
+                created_ms: now_ms,
+                updated_ms: now_ms,
             });
         }
+
         entries.truncate(most);
     }
 

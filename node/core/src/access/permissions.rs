@@ -185,9 +185,12 @@ impl Permissions {
         let mut permissions = Permissions::new(DEFAULT_USER, Arc::new(Account::new(DEFAULT_NUMBER, all)));
         for command in &COMMANDS {
             if command.flags.has(Flags::ADMIN) || command.gateway == Gateway::Proposed {
-                permissions.selectors.iter_mut().for_each(|allowed| allowed.set(command, false));
+                for allowed in &mut permissions.selectors {
+                    allowed.set(command, false);
+                }
             }
         }
+
         Permissions { are_unlimited: false, ..permissions }
     }
 
@@ -278,13 +281,20 @@ impl Allowed {
     fn follow(&mut self, allows: bool, name: &str) {
         if let Some(category) = name.strip_prefix('@') {
             let Some(category) = Categories::named(category.as_bytes()) else { return };
-            COMMANDS.iter().filter(|row| row.categories().has(category)).for_each(|row| self.set(row, allows));
+            for row in &COMMANDS {
+                if row.categories().has(category) {
+                    self.set(row, allows);
+                }
+            }
             return;
         }
+
         match COMMANDS.iter().find(|row| row.name == name) {
             Some(command) => {
                 self.set(command, allows);
-                command.subcommands().iter().for_each(|row| self.set(row, allows));
+                for row in command.subcommands() {
+                    self.set(row, allows);
+                }
             }
             None => {
                 let Some((command, argument)) = name.split_once('|') else { return };
@@ -295,11 +305,14 @@ impl Allowed {
     }
 
     fn set(&mut self, command: &Command, allows: bool) {
-        let (word, bit) = (usize::from(command.id) / 64, 1 << (command.id % 64));
+        let word = usize::from(command.id) / 64;
+        let bit = 1 << (command.id % 64);
+
         match allows {
             true => self.commands[word] |= bit,
             false => self.commands[word] &= !bit,
         }
+
         self.first_arguments.retain(|(id, _)| *id != command.id);
     }
 
@@ -376,7 +389,9 @@ impl Allowed {
         let is_at = |at: usize, name: &str| args.get(at).is_some_and(|kind| kind.eq_ignore_ascii_case(name.as_bytes()));
         let at = 1 + usize::from(is_at(1, "soft"));
         let is = |name: &str| is_at(at, name);
-        let (is_key, is_prefix) = (is("key"), is("prefix") && self.rules.namespaces.is_empty());
+        let is_key = is("key");
+        let is_prefix = is("prefix") && self.rules.namespaces.is_empty();
+
         let is_allowed = |name: &[u8]| {
             let namespaces = scope.namespaces;
             let namespace = || &namespaces.spec(namespaces.of(scope.database, name)).name;
@@ -387,6 +402,7 @@ impl Allowed {
             (self.rules.has_all_keys || self.keys.iter().any(|keys| keys.may_write && is_within(keys)))
                 && (self.rules.namespaces.is_empty() || self.rules.namespaces.contains(namespace()))
         };
+
         let is_denied = |place: &usize| !(is_key || is_prefix) || !is_allowed(args.get(*place).unwrap_or_default());
         (at + 1..args.len()).find(is_denied).map_or(Ok(()), |place| Err(Denied::Key(place)))
     }

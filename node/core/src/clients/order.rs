@@ -87,7 +87,9 @@ impl RequestOrder {
 
     /// See [`InProgress::leave_line`].
     pub fn leave_line(&self) {
-        self.requests.lock().place.iter_mut().for_each(|place| *place = OrderedTarget::Several);
+        if let Some(place) = &mut self.requests.lock().place {
+            *place = OrderedTarget::Several;
+        }
     }
 
     /// Returns whether the outstanding requests are still queued in the order in which they were sent.

@@ -90,7 +90,9 @@ impl OutputLimits {
     pub fn set(&self, is_pubsub: bool, limit: OutputLimit) {
         let values = [limit.hard_bytes, limit.soft_bytes, limit.soft_seconds];
         let class = if is_pubsub { &self.pubsub } else { &self.normal };
-        class.iter().zip(values).for_each(|(place, value)| place.store(value, Relaxed));
+        for (place, value) in class.iter().zip(values) {
+            place.store(value, Relaxed);
+        }
     }
 }
 

@@ -63,7 +63,8 @@ impl TraceParent {
 impl TracedRequest {
     /// Starts tracking a request that began at the monotonic time `since`.
     pub fn new(parent: TraceParent, command: &'static Command, client: &Client, since: Duration) -> TracedRequest {
-        let (database, client) = (client.database.load(Relaxed), Arc::clone(&client.remote));
+        let database = client.database.load(Relaxed);
+        let client = Arc::clone(&client.remote);
         TracedRequest { parent, command, database, client, since, has_waited: false, error: None }
     }
 

@@ -69,7 +69,8 @@ pub static COMMANDS: [Command; count()] = numbered();
 /// having movable keys, cluster clients would need an extra round trip per request to find them.
 static SET_TAGSOF: Command = {
     const SET: Command = {
-        let (rows, mut at) = (numbered(), 0);
+        let rows = numbered();
+        let mut at = 0;
         while !matches!(rows[at].name.as_bytes(), b"set") {
             at += 1;
         }
@@ -213,7 +214,8 @@ const fn is_subcommand_of(name: &[u8], container: &[u8]) -> bool {
 }
 
 const fn count() -> usize {
-    let (mut count, mut group) = (0, 0);
+    let mut count = 0;
+    let mut group = 0;
     while group < GROUPS.len() {
         count += GROUPS[group].len();
         group += 1;
@@ -225,22 +227,29 @@ const fn count() -> usize {
 /// `uses` and `is_container`.
 const fn numbered() -> [Command; count()] {
     let mut rows = [GROUPS[0][0]; count()];
-    let (mut at, mut group, mut row) = (0, 0, 0);
+    let mut at = 0;
+    let mut group = 0;
+    let mut row = 0;
     while at < rows.len() {
         if row == GROUPS[group].len() {
-            (group, row) = (group + 1, 0);
+            group += 1;
+            row = 0;
             continue;
         }
+
         rows[at] = GROUPS[group][row];
         rows[at].id = at as u16;
         rows[at].uses = uses::of_specs(rows[at].keys);
-        (at, row) = (at + 1, row + 1);
+        at += 1;
+        row += 1;
     }
+
     at = 1;
     while at < rows.len() {
         rows[at - 1].is_container = is_subcommand_of(rows[at].name.as_bytes(), rows[at - 1].name.as_bytes());
         at += 1;
     }
+
     rows
 }
 

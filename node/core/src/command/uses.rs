@@ -52,7 +52,8 @@ impl Uses {
     }
 
     const fn of_flags(flags: &[&str]) -> Uses {
-        let (mut uses, mut at) = (0, 0);
+        let mut uses = 0;
+        let mut at = 0;
         while at < flags.len() {
             uses |= Uses::of_flag(flags[at]).0;
             at += 1;
@@ -62,7 +63,8 @@ impl Uses {
 }
 
 pub(super) const fn of_specs(specs: &[KeySpec]) -> KeyUses {
-    let (mut uses, mut at) = (NO_USES, 0);
+    let mut uses = NO_USES;
+    let mut at = 0;
     while at < specs.len() {
         uses[at] = Uses::of_flags(specs[at].flags);
         at += 1;

@@ -40,7 +40,9 @@ pub fn acl_whoami(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 pub fn acl_users(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.array(context.view.users.iter().count());
-    context.view.users.iter().for_each(|user| context.reply.bulk(user.name.as_bytes()));
+    for user in context.view.users.iter() {
+        context.reply.bulk(user.name.as_bytes());
+    }
     Ok(())
 }
 
@@ -63,16 +65,26 @@ pub fn acl_getuser(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         context.reply.null();
         return Ok(());
     };
-    let (rules, reply) = (&user.account.rules, &mut context.reply);
+
+    let rules = &user.account.rules;
+    let reply = &mut context.reply;
     let (own, others) = rules.selectors.split_first().ok_or_else(|| other("ERR the user has no rules"))?;
+
     reply.map(6 + usize::from(!own.namespaces.is_empty()));
     reply.bulk("flags");
     reply.set(rules.flags().count());
-    rules.flags().for_each(|flag| reply.bulk(flag));
+    for flag in rules.flags() {
+        reply.bulk(flag);
+    }
+
     reply.bulk("passwords");
     reply.array(rules.passwords.len());
-    rules.passwords.iter().for_each(|hash| reply.bulk(hash));
+    for hash in &rules.passwords {
+        reply.bulk(hash);
+    }
+
     write_selector(reply, own);
+
     reply.bulk("selectors");
     reply.array(others.len());
     for selector in others {
@@ -80,6 +92,7 @@ pub fn acl_getuser(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         write_selector(reply, selector);
         write_namespaces(reply, selector);
     }
+
     write_namespaces(reply, own);
     Ok(())
 }
@@ -208,7 +221,9 @@ pub(crate) fn dry_run(user: &Permissions, request: Args<'_>, scope: Scope<'_>) -
         _ => DryRun::NoCommand,
     })?;
     let Err(denied) = user.check(command, request, scope) else { return Ok(()) };
-    let (name, row) = (&user.name, command.name);
+
+    let name = &user.name;
+    let row = command.name;
     let at = |place: usize| dcache_keyspace::text(request.get(place).unwrap_or_default(), 1024);
     Err(DryRun::Denied(match denied {
         Denied::Command => format!("User {name} has no permissions to run the '{row}' command"),
@@ -296,10 +311,13 @@ pub fn acl_log(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         }
         Some(arg) => usize::try_from(parse_integer(arg).ok_or(WireError::NotInteger)?).unwrap_or(0),
     };
+
     let entries = log.entries(most);
     let now_ms = context.node.wall_ms();
     context.reply.array(entries.len());
-    entries.iter().for_each(|entry| write_log_entry(&mut context.reply, entry, now_ms));
+    for entry in &entries {
+        write_log_entry(&mut context.reply, entry, now_ms);
+    }
     Ok(())
 }
 

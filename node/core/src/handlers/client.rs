@@ -59,8 +59,10 @@ impl<'a> Filter<'a> {
         let mut filter = Filter::default();
         let mut at = first;
         while at < context.args.len() {
-            let (argument, value) = (context.arg(at), context.args.get(at + 1).ok_or(WireError::Syntax)?);
+            let argument = context.arg(at);
+            let value = context.args.get(at + 1).ok_or(WireError::Syntax)?;
             at += 2;
+
             if is(argument, "id") {
                 let ids = filter.ids.get_or_insert_default();
                 ids.insert(id_of(value, first)?);
@@ -95,7 +97,10 @@ impl<'a> Filter<'a> {
                 return Err(WireError::Syntax);
             }
         }
-        filter.ids.iter_mut().for_each(|ids| ids.retain(|id| may_be_here(context, *id)));
+
+        if let Some(ids) = &mut filter.ids {
+            ids.retain(|id| may_be_here(context, *id));
+        }
         Ok(filter)
     }
 
@@ -140,11 +145,13 @@ const LIST_FIRST: usize = 2;
 /// Handles `CLIENT LIST`, with the optional filters `ID`, `TYPE`, `USER`, `ADDR`, `LADDR`, `MAXAGE` and `SKIPME`.
 pub fn client_list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let filter = Filter::parse(context, LIST_FIRST)?;
-    let (now, me) = (context.node.now(), context.client.context.client);
+    let now = context.node.now();
+    let me = context.client.context.client;
     let clients = context.node.clients().list();
     let listed = clients.iter().filter(|client| filter.fits(client, now));
     let listed = listed.filter(|client| client.id != me || filter.skips_me != Some(true));
     let lines: String = listed.map(|client| line_of(context, client)).collect();
+
     context.reply.verbatim("txt", &lines);
     ask_other_nodes(context, ReplyPolicy::Lines);
     Ok(())
@@ -175,14 +182,20 @@ pub fn client_kill(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         context.reply.ok();
         return Ok(());
     }
+
     let filter = Filter::parse(context, LIST_FIRST).map_err(|error| match error {
         WireError::Other(text) if text.contains("Invalid client ID") => other("ERR client-id should be greater than 0"),
         error => error,
     })?;
-    let (now, me) = (context.node.now(), context.client.context.client);
+
+    let now = context.node.now();
+    let me = context.client.context.client;
     let mut doomed = context.node.clients().list();
     doomed.retain(|client| filter.fits(client, now) && (client.id != me || filter.skips_me == Some(false)));
-    doomed.iter().for_each(|client| kill(context, client));
+    for client in &doomed {
+        kill(context, client);
+    }
+
     context.reply.integer(doomed.len() as i64);
     ask_other_nodes(context, ReplyPolicy::AddedOfAll);
     Ok(())
@@ -358,11 +371,13 @@ fn parse_tracking(context: &CommandContext<'_>) -> Result<Mode, WireError> {
 fn check_prefixes(requested: &[Box<[u8]>], known: &[Box<[u8]>]) -> Result<(), WireError> {
     let overlaps = |one: &[u8], two: &[u8]| one.starts_with(two) || two.starts_with(one);
     let text = |one: &[u8], with: &str, two: &[u8]| {
-        let (one, two) = (shown(one), shown(two));
+        let one = shown(one);
+        let two = shown(two);
         other(format!(
             "ERR Prefix '{one}' overlaps with {with} prefix '{two}'. Prefixes for a single client must not overlap."
         ))
     };
+
     for (index, prefix) in requested.iter().enumerate() {
         if let Some(clash) = known.iter().find(|known| overlaps(known, prefix)) {
             return Err(text(prefix, "an existing", clash));
@@ -419,6 +434,7 @@ pub fn client_trackinginfo(context: &mut CommandContext<'_>) -> Result<(), WireE
     let redirection = context.client.client.as_ref().map_or(-1, |client| client.redirection());
     let is_broken = context.client.client.as_ref().is_some_and(|client| client.redirect_broken.load(Relaxed));
     let mode = context.client.tracking.as_deref();
+
     let mut flags = vec![if mode.is_some() { "on" } else { "off" }];
     if let Some(mode) = mode {
         let more = [
@@ -432,21 +448,29 @@ pub fn client_trackinginfo(context: &mut CommandContext<'_>) -> Result<(), WireE
         ];
         flags.extend(more.iter().filter(|(set, _)| *set).map(|(_, flag)| flag));
     }
+
     let mut prefixes = mode.map(|mode| mode.prefixes.clone()).unwrap_or_default();
     if prefixes.is_empty() && mode.is_some_and(|mode| mode.broadcasts) {
         // Report the empty prefix, which matches every key.
         prefixes.push(Box::default());
     }
+
     let reply = &mut context.reply;
     reply.map(3);
     reply.bulk("flags");
     reply.set(flags.len());
-    flags.iter().for_each(|flag| reply.bulk(flag));
+    for flag in &flags {
+        reply.bulk(flag);
+    }
+
     reply.bulk("redirect");
     reply.integer(redirection);
+
     reply.bulk("prefixes");
     reply.array(prefixes.len());
-    prefixes.iter().for_each(|prefix| reply.bulk(prefix));
+    for prefix in &prefixes {
+        reply.bulk(prefix);
+    }
     Ok(())
 }
 

@@ -53,6 +53,7 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
     let is_cluster = is_cluster(context);
     let setting = |name, value: String, verb| ConfigParameter { name, value, change: Operator(verb) };
     let yes = |is| if is { "yes" } else { "no" }.to_string();
+
     let mut settings = vec![
         setting("appendonly", "no".into(), NOT_ON_DISK),
         setting("bind", host.trim_start_matches('[').trim_end_matches(']').into(), NODE_START),
@@ -85,6 +86,7 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
         setting("slave-read-only", "yes".into(), "dcache cluster status"),
         setting("tracking-table-max-keys", crate::notifications::tracking::KEYS_MAX.to_string(), NODE_START),
     ];
+
     for (name, value) in node.directives.get().into_iter().flatten() {
         match settings.iter_mut().find(|setting| setting.name == name) {
             Some(setting) if is_current(context, name, value) => setting.value.clone_from(value),
@@ -92,6 +94,7 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
             None => settings.push(setting(name, value.clone(), "the node's redis.conf, and a restart")),
         }
     }
+
     // Skip the settings that have no Redis equivalent. Only operators can access those.
     for row in settings::ROWS.iter().filter(|row| !matches!(row.kind, SettingKind::Cluster(_))) {
         let value = row.read(node, &context.view.metadata);
@@ -102,6 +105,7 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
             change: ChangedBy::Cluster(row),
         }));
     }
+
     settings.cold_sort_by_key(|setting| setting.name);
     settings
 }
@@ -149,6 +153,7 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if !context.args.len().is_multiple_of(2) {
         return Err(WireError::Syntax);
     }
+
     let settings = settings(context);
     let mut found = Vec::new();
     for index in (2..context.args.len()).step_by(2) {
@@ -159,18 +164,22 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         };
         found.push((setting, context.arg(index + 1)));
     }
+
     let is_of_namespace = |setting: &ConfigParameter<'_>| OF_NAMESPACE.contains(&setting.name);
     let of_namespace = found.iter().filter(|(setting, _)| is_of_namespace(setting));
     let of_namespace: Vec<&[u8]> =
         of_namespace.flat_map(|(setting, value)| [setting.name.as_bytes(), *value]).collect();
     let namespace = namespace_with(context.node, context.database, &of_namespace);
     let namespace = namespace.map_err(|why| WireError::Other(format!("ERR {why}")))?;
-    let (mut changes, mut committed) = (Vec::new(), SettingValues::new());
+
+    let mut changes = Vec::new();
+    let mut committed = SettingValues::new();
     for (index, (setting, value)) in found.iter().enumerate() {
         let failed = |why: &str| WireError::Other(format!("ERR {}", failed(setting.name, why)));
         if found[..index].iter().any(|(before, _)| before.name == setting.name) {
             return Err(failed("duplicate parameter"));
         }
+
         match setting.change {
             ChangedBy::Cluster(row) => {
                 let value = String::from_utf8_lossy(value);
@@ -186,9 +195,11 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             }
         }
     }
+
     // This handler cannot wait for a commit. The changes apply on this node immediately, and on the other nodes once
     // the proposal is committed.
-    let (node, now) = (context.node, context.node.now());
+    let node = context.node;
+    let now = node.now();
     let user = context.client.access.user().map(|user| user.name.to_string()).unwrap_or_default();
     for change in changes {
         match change {
@@ -200,12 +211,14 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             change => node.set(change),
         }
     }
+
     if !committed.is_empty() && context.view.metadata.level >= SETTINGS {
         node.scripts.propose_detached(changed_settings(committed, &user), now);
     }
     if let Some(spec) = namespace {
         node.scripts.propose_detached(ClusterCommand::SetNamespace { spec: Box::new(spec) }, now);
     }
+
     context.reply.ok();
     Ok(())
 }
@@ -304,6 +317,7 @@ fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<N
         if args[..2 * index].chunks(2).any(|before| before[0].eq_ignore_ascii_case(pair[0])) {
             return Err(failed("duplicate parameter"));
         }
+
         match name.as_str() {
             "maxmemory" => {
                 let bytes = bytes_of(&value).or_else(|| parse_size(&value).ok());
@@ -322,6 +336,7 @@ fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<N
             _ => return Err(failed("not a namespace setting")),
         }
     }
+
     after.check()?;
     if after.level() > view.level() {
         return Err(failed("maxmemory-policy", "volatile policies are available once every node has been upgraded"));

@@ -39,7 +39,9 @@ pub fn hello(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             .ok_or_else(|| other("ERR Protocol version is not an integer or out of range"))?;
         version = u8::try_from(requested).ok().and_then(Version::from_number).ok_or(WireError::NoProto)?;
     }
-    let (mut name, mut login) = (None, None);
+
+    let mut name = None;
+    let mut login = None;
     let mut index = 2;
     while index < context.args.len() {
         let more = context.args.len() - 1 - index;
@@ -56,17 +58,22 @@ pub fn hello(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             return Err(other(format!("ERR Syntax error in HELLO option '{option}'")));
         }
     }
+
     if let Some((user, password)) = login {
         acl::log_in(context, user, password)?;
     }
     if matches!(context.client.access.limits, AccessChecks::Login) {
         return Err(other(HELLO_BEFORE_LOGIN));
     }
-    if let (Some(name), Some(client)) = (name, &context.client.client) {
+
+    if let Some(name) = name
+        && let Some(client) = &context.client.client
+    {
         client.names.lock().name = name;
     }
     context.client.set_version(version);
     context.reply.set_version(version);
+
     let mode = if context.listener_kind == ListenerKind::Gateway { "standalone" } else { "cluster" };
     let id = i64::try_from(context.client.context.client).unwrap_or(i64::MAX);
     let reply = &mut context.reply;

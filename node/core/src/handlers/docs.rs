@@ -49,8 +49,11 @@ pub fn command_docs(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let names = context.args.from(2);
     let wanted: Vec<&Command> =
         if names.is_empty() { commands().collect() } else { names.iter().filter_map(named).collect() };
+
     context.reply.map(wanted.len());
-    wanted.into_iter().for_each(|command| docs(&mut context.reply, command));
+    for command in wanted {
+        docs(&mut context.reply, command);
+    }
     Ok(())
 }
 
@@ -58,8 +61,11 @@ pub fn command_getkeys(context: &mut CommandContext<'_>) -> Result<(), WireError
     let request = context.args.from(2);
     let command = command_with_keys(request)?;
     let indexes = key_indexes(command, request);
+
     context.reply.array(indexes.clone().count());
-    indexes.for_each(|index| context.reply.bulk(&request[index]));
+    for index in indexes {
+        context.reply.bulk(&request[index]);
+    }
     Ok(())
 }
 
@@ -108,8 +114,11 @@ pub fn command_list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         }
         _ => return Err(WireError::Syntax),
     };
+
     context.reply.array(names.len());
-    names.iter().for_each(|name| context.reply.bulk(name));
+    for name in &names {
+        context.reply.bulk(name);
+    }
     Ok(())
 }
 
@@ -142,8 +151,11 @@ pub fn acl_cat(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         }
         _ => return Err(unknown_subcommand_or_arity("ACL", context.arg(1))),
     };
+
     context.reply.array(names.len());
-    names.iter().for_each(|name| context.reply.bulk(name));
+    for name in &names {
+        context.reply.bulk(name);
+    }
     Ok(())
 }
 
@@ -165,7 +177,9 @@ fn named(name: &[u8]) -> Option<&'static Command> {
 
 fn all_infos(reply: &mut Reply<'_>) {
     reply.array(commands().count());
-    commands().for_each(|command| info(reply, command));
+    for command in commands() {
+        info(reply, command);
+    }
 }
 
 /// Writes the `COMMAND INFO` entry for one command.
@@ -174,22 +188,35 @@ fn info(reply: &mut Reply<'_>, command: &Command) {
     reply.bulk(command.name);
     reply.integer(i64::from(command.arity));
     set_of(reply, command.flags.names());
+
     let (first, last, step) = command.legacy_keys();
     for number in [first, last, step] {
         reply.integer(number);
     }
+
     let categories = command.categories().names();
     reply.set(categories.clone().count());
-    categories.for_each(|name| reply.simple(&format!("@{name}")));
+    for name in categories {
+        reply.simple(&format!("@{name}"));
+    }
+
     reply.set(command.tips.len());
-    command.tips.iter().for_each(|tip| reply.bulk(tip));
+    for tip in command.tips {
+        reply.bulk(tip);
+    }
+
     reply.set(command.keys.len());
-    command.keys.iter().for_each(|spec| key_spec(reply, spec));
+    for spec in command.keys {
+        key_spec(reply, spec);
+    }
+
     match command.subcommands() {
         [] => reply.set(0),
         rows => {
             reply.array(rows.len());
-            rows.iter().for_each(|row| info(reply, row));
+            for row in rows {
+                info(reply, row);
+            }
         }
     }
 }
@@ -200,9 +227,13 @@ fn key_spec(reply: &mut Reply<'_>, spec: &KeySpec) {
         reply.bulk("notes");
         reply.bulk(notes);
     }
+
     reply.bulk("flags");
     set_of(reply, spec.flags.iter().copied());
-    let (first, last, step) = (i64::from(spec.first), i64::from(spec.last), i64::from(spec.step));
+
+    let first = i64::from(spec.first);
+    let last = i64::from(spec.last);
+    let step = i64::from(spec.step);
     reply.bulk("begin_search");
     match spec.find {
         Find::Word(word) => search_word(reply, word, first),
@@ -210,6 +241,7 @@ fn key_spec(reply: &mut Reply<'_>, spec: &KeySpec) {
         Find::Parts => search_word(reply, "TAGSOF", first),
         Find::Range | Find::Count => search(reply, "index", &[("index", first)]),
     }
+
     reply.bulk("find_keys");
     match spec.find {
         Find::Count | Find::Parts => search(reply, "keynum", &[("keynumidx", 0), ("firstkey", 1), ("keystep", step)]),
@@ -245,7 +277,9 @@ fn search(reply: &mut Reply<'_>, kind: &str, spec: &[(&str, i64)]) {
 fn set_of<'n>(reply: &mut Reply<'_>, names: impl IntoIterator<Item = impl AsRef<str> + 'n, IntoIter: Clone>) {
     let names = names.into_iter();
     reply.set(names.clone().count());
-    names.for_each(|name| reply.simple(name.as_ref()));
+    for name in names {
+        reply.simple(name.as_ref());
+    }
 }
 
 /// Writes a command's name followed by its `COMMAND DOCS` entry.
@@ -256,11 +290,16 @@ fn docs(reply: &mut Reply<'_>, command: &Command) {
         + 3 * usize::from(docs.deprecated.is_some())
         + usize::from(!docs.args.is_empty())
         + usize::from(!subcommands.is_empty());
+
     reply.bulk(command.name);
     reply.map(fields);
+
     let texts =
         [("summary", docs.summary), ("since", docs.since), ("group", docs.group), ("complexity", docs.complexity)];
-    texts.into_iter().for_each(|(name, text)| field(reply, name, text));
+    for (name, text) in texts {
+        field(reply, name, text);
+    }
+
     if let Some((since, instead)) = docs.deprecated {
         reply.bulk("doc_flags");
         set_of(reply, ["deprecated"]);
@@ -273,7 +312,9 @@ fn docs(reply: &mut Reply<'_>, command: &Command) {
     if !subcommands.is_empty() {
         reply.bulk("subcommands");
         reply.map(subcommands.len());
-        subcommands.iter().for_each(|row| self::docs(reply, row));
+        for row in subcommands {
+            self::docs(reply, row);
+        }
     }
 }
 
@@ -286,9 +327,11 @@ fn args(reply: &mut Reply<'_>, args: &[Arg]) {
         let is_leaf = arg.args.is_empty();
         let optional_fields =
             [arg.key_spec.is_some(), arg.token.is_some(), arg.since.is_some(), flags.clone().next().is_some()];
+
         reply.map(3 + optional_fields.into_iter().filter(|there| *there).count());
         field(reply, "name", arg.name);
         field(reply, "type", arg.kind);
+
         if is_leaf {
             field(reply, "display_text", arg.name);
         }

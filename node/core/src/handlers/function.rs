@@ -24,7 +24,8 @@ pub fn change(_: &mut CommandContext<'_>) -> Result<(), WireError> {
 }
 
 pub fn list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
-    let (mut has_code, mut pattern) = (false, None);
+    let mut has_code = false;
+    let mut pattern = None;
     let mut args = context.args.iter().skip(2);
     while let Some(arg) = args.next() {
         if !has_code && arg.eq_ignore_ascii_case(b"withcode") {
@@ -35,10 +36,12 @@ pub fn list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             return Err(other(format!("ERR Unknown argument {}", String::from_utf8_lossy(arg))));
         }
     }
+
     let is_requested =
         |name: &str| pattern.is_none_or(|pattern| glob::matches(pattern, name.as_bytes(), Case::Insensitive));
     let metadata = context.view.metadata.clone();
     let requested: Vec<_> = metadata.libraries.iter().filter(|(name, _)| is_requested(name)).collect();
+
     context.reply.array(requested.len());
     for (name, library) in requested {
         write_library(context, name, library, has_code);
@@ -53,6 +56,7 @@ fn write_library(context: &mut CommandContext<'_>, name: &str, library: &Library
     reply.bulk(name);
     reply.bulk("engine");
     reply.bulk("LUA");
+
     reply.bulk("functions");
     reply.array(library.functions.len());
     for (name, function) in &library.functions {
@@ -66,8 +70,11 @@ fn write_library(context: &mut CommandContext<'_>, name: &str, library: &Library
         }
         reply.bulk("flags");
         reply.set(function.flags.len());
-        function.flags.iter().for_each(|flag| reply.simple(flag.name()));
+        for flag in &function.flags {
+            reply.simple(flag.name());
+        }
     }
+
     if has_code {
         reply.bulk("library_code");
         reply.bulk(&*library.code);
@@ -96,17 +103,21 @@ pub fn stats(context: &mut CommandContext<'_>) -> Result<(), WireError> {
                 Ok(Progress::Request { .. }) => parser.args(bytes).iter().collect(),
                 _ => Vec::new(),
             };
+
             context.reply.map(3);
             context.reply.bulk("name");
             context.reply.bulk(job.function().unwrap_or_default());
             context.reply.bulk("command");
             context.reply.array(args.len());
-            args.iter().for_each(|arg| context.reply.bulk(arg));
+            for arg in &args {
+                context.reply.bulk(arg);
+            }
             context.reply.bulk("duration_ms");
             let ran = context.node.now().saturating_sub(job.began());
             context.reply.integer(i64::try_from(millis(ran)).unwrap_or(i64::MAX));
         }
     }
+
     let libraries = &context.view.metadata.libraries;
     context.reply.bulk("engines");
     context.reply.map(1);

@@ -156,10 +156,12 @@ fn memory_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let used = context.node.engine().used_bytes();
     let resident = context.node.process().resident_bytes();
     let limit = memory_limit(context);
+
     lines.add("used_memory", used);
     lines.add("used_memory_human", human(used));
     lines.add("used_memory_rss", resident);
     lines.add("used_memory_rss_human", human(resident));
+
     let peak = context.node.process().note_peak(used);
     lines.add("used_memory_peak", peak);
     lines.add("used_memory_peak_human", human(peak));
@@ -168,9 +170,11 @@ fn memory_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("used_memory_startup", 0);
     lines.add("used_memory_dataset", used);
     lines.add("used_memory_dataset_perc", "100.00%");
+
     let system = context.node.process().system_bytes();
     lines.add("total_system_memory", system);
     lines.add("total_system_memory_human", human(system));
+
     let lua = context.node.scripts.lua_bytes();
     let (scripts, bytes) = {
         let cache = context.node.scripts.cache.lock();
@@ -181,8 +185,10 @@ fn memory_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("used_memory_lua_human", human(lua));
     lines.add("used_memory_scripts_eval", bytes);
     lines.add("number_of_cached_scripts", scripts);
+
     let libraries = &context.view.metadata.libraries;
-    let (functions, bytes) = (function::count(libraries), bytes + function::bytes(libraries));
+    let functions = function::count(libraries);
+    let bytes = bytes + function::bytes(libraries);
     lines.add("number_of_functions", functions);
     lines.add("number_of_libraries", libraries.len());
     lines.add("used_memory_vm_functions", 0);
@@ -191,9 +197,11 @@ fn memory_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("used_memory_functions", function::bytes(libraries));
     lines.add("used_memory_scripts", bytes);
     lines.add("used_memory_scripts_human", human(bytes));
+
     lines.add("maxmemory", limit);
     lines.add("maxmemory_human", human(limit));
     lines.add("maxmemory_policy", policy(context));
+
     lines.add("mem_fragmentation_ratio", format_args!("{:.2}", resident as f64 / used.max(1) as f64));
     lines.add("mem_fragmentation_bytes", resident as i64 - used as i64);
     lines.add("mem_not_counted_for_evict", 0);
@@ -236,6 +244,7 @@ pub(super) fn human(bytes: u64) -> String {
 fn persistence_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let traffic = context.node.traffic();
     lines.add("rdb_changes_since_last_save", traffic.sets + traffic.deletes);
+
     let never = [
         "loading",
         "async_loading",
@@ -248,18 +257,22 @@ fn persistence_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
         "aof_rewrites",
         "module_fork_in_progress",
     ];
-    never.iter().for_each(|field| lines.add(field, 0));
-    [
+    for field in never {
+        lines.add(field, 0);
+    }
+
+    for field in [
         "rdb_last_bgsave_time_sec",
         "rdb_current_bgsave_time_sec",
         "aof_last_rewrite_time_sec",
         "aof_current_rewrite_time_sec",
-    ]
-    .iter()
-    .for_each(|field| lines.add(field, -1));
-    ["rdb_last_bgsave_status", "aof_last_bgrewrite_status", "aof_last_write_status"]
-        .iter()
-        .for_each(|field| lines.add(field, "ok"));
+    ] {
+        lines.add(field, -1);
+    }
+
+    for field in ["rdb_last_bgsave_status", "aof_last_bgrewrite_status", "aof_last_write_status"] {
+        lines.add(field, "ok");
+    }
 }
 
 fn stats_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
@@ -268,6 +281,7 @@ fn stats_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let now = node.traffic();
     let recent = node.history().lock().windows().into_iter().next().unwrap_or_default();
     let since = |of: fn(&Traffic) -> u64| of(&now).saturating_sub(of(&base.traffic));
+
     lines.add("total_connections_received", node.clients().total().saturating_sub(base.connections));
     lines.add("total_commands_processed", since(|t| t.commands));
     lines.add("instantaneous_ops_per_sec", recent.ops_per_second.round() as u64);
@@ -276,6 +290,7 @@ fn stats_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("instantaneous_input_kbps", format_args!("{:.2}", recent.bytes_in_per_second / 1024.0));
     lines.add("instantaneous_output_kbps", format_args!("{:.2}", recent.bytes_out_per_second / 1024.0));
     lines.add("rejected_connections", node.clients().rejected().saturating_sub(base.rejected));
+
     lines.add("expired_keys", since(|t| t.expirations));
     lines.add("evicted_keys", since(|t| t.evictions));
     let invalidated: u64 = node.namespace_stats().iter().map(|stats| stats.invalidations).sum();
@@ -285,10 +300,12 @@ fn stats_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("evicted_clients", node.clients().memory().evicted_clients());
     lines.add("keyspace_hits", since(|t| t.hits));
     lines.add("keyspace_misses", since(|t| t.misses));
+
     let subscriptions = &node.interests.subscriptions;
     lines.add("pubsub_channels", subscriptions.count_names(SubscriptionKind::Channel));
     lines.add("pubsub_patterns", subscriptions.count_names(SubscriptionKind::Pattern));
     lines.add("pubsubshard_channels", subscriptions.count_names(SubscriptionKind::Shard));
+
     for field in [
         "sync_full",
         "sync_partial_ok",
@@ -299,16 +316,19 @@ fn stats_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     ] {
         lines.add(field, 0);
     }
+
     let (keys, items) = node.interests.tracking.lock().size();
     lines.add("tracking_total_keys", keys);
     lines.add("tracking_total_items", items);
     lines.add("tracking_total_prefixes", node.interests.tracking.lock().prefixes());
+
     lines.add("unexpected_error_replies", 0);
     lines.add("client_output_buffer_limit_disconnections", node.interests.cut.load(Relaxed));
     for (field, reason) in ["auth", "cmd", "key", "channel"].into_iter().zip(DenialReason::ALL) {
         lines.add(&format!("acl_access_denied_{field}"), node.acl_log.count(reason));
     }
     lines.add("total_error_replies", errors_since(&base, context).iter().map(|(_, count)| count).sum::<u64>());
+
     lines.add("dcache_forwarded", since(|t| t.forwarded));
     lines.add("dcache_forward_errors", since(|t| t.forward_errors));
     lines.add("dcache_copy_reads", since(|t| t.replica_reads));

@@ -37,6 +37,7 @@ pub fn invalidate(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if !metadata.nodes.contains_key(&context.view.me) {
         return Err(WireError::ClusterDown { reason: "this node has not joined its cluster yet".into() });
     }
+
     let is_soft = context.arg(1).eq_ignore_ascii_case(b"soft");
     let mut at = 1 + usize::from(is_soft);
     let id = match context.arg(at).eq_ignore_ascii_case(b"id") {
@@ -46,10 +47,13 @@ pub fn invalidate(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         }
         false => None,
     };
-    let (kind, names) = (context.arg(at), || context.args.iter().skip(at + 1));
+
+    let kind = context.arg(at);
+    let names = || context.args.iter().skip(at + 1);
     if names().len() > NAMES_MAX {
         return Err(error(format_args!("at most {NAMES_MAX} names can be invalidated at once")));
     }
+
     let is = |name: &str| kind.eq_ignore_ascii_case(name.as_bytes()) && names().len() > 0;
     let invalidates = if is("tag") {
         let target = if is_soft { InvalidationTarget::SoftTag } else { InvalidationTarget::Tag };
@@ -75,6 +79,7 @@ pub fn invalidate(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     } else {
         return Err(WireError::Syntax);
     };
+
     context.client.invalidates = Some(invalidates);
     context.reply.ok();
     Ok(())

@@ -39,7 +39,9 @@ fn show(context: &mut CommandContext<'_>, log: SlowLogKind, most: i64) {
             context.reply.integer(i64::try_from(number).unwrap_or(i64::MAX));
         }
         context.reply.array(args.len());
-        args.iter().for_each(|arg| context.reply.bulk(arg));
+        for arg in &args {
+            context.reply.bulk(arg);
+        }
         context.reply.bulk(remote);
         context.reply.bulk(name);
     }
@@ -203,10 +205,11 @@ pub fn latency_histogram(context: &mut CommandContext<'_>) -> Result<(), WireErr
                 };
                 // Naming a parent command, such as `CLIENT`, selects all its subcommands.
                 found.is_some_and(|found| {
-                    found.id == command.id || found.is_container && command.container() == Some(found.name)
+                    found.id == command.id || (found.is_container && command.container() == Some(found.name))
                 })
             })
     };
+
     let stats = context.node.stats();
     let base = context.node.info_base.lock();
     let of = |command: &'static Command| {
@@ -219,6 +222,7 @@ pub fn latency_histogram(context: &mut CommandContext<'_>) -> Result<(), WireErr
     };
     let requested: Vec<(&Command, Latencies)> =
         COMMANDS.iter().filter(|row| is_requested(row)).filter_map(of).collect();
+
     context.reply.map(requested.len());
     for (command, latencies) in requested {
         let bounds: Vec<Duration> = (0..36).map(|power| Duration::from_micros(1 << power)).collect();
@@ -227,6 +231,7 @@ pub fn latency_histogram(context: &mut CommandContext<'_>) -> Result<(), WireErr
         cumulative.dedup_by_key(|(_, count)| *count);
         cumulative.retain(|(_, count)| *count > 0);
         let total = latencies.count();
+
         context.reply.bulk(command.name);
         context.reply.map(2);
         context.reply.bulk("calls");

@@ -13,11 +13,13 @@ const OVERHEAD_BYTES: u64 = 17;
 /// Handles `MEMORY STATS`, which returns a breakdown of the node's memory usage.
 pub fn memory_stats(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let node = context.node;
-    let (used, resident) = (node.engine().used_bytes(), node.process().resident_bytes());
+    let used = node.engine().used_bytes();
+    let resident = node.process().resident_bytes();
     let peak = node.process().note_peak(used);
     let keys = node.items();
     let scripts = node.scripts.cache.lock().bytes() as u64;
     let functions = function::bytes(&context.view.metadata.libraries);
+
     let integers = [
         ("peak.allocated", peak),
         ("total.allocated", used),
@@ -39,8 +41,10 @@ pub fn memory_stats(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         ("peak.percentage", used as f64 * 100.0 / peak.max(1) as f64),
         ("fragmentation", resident as f64 / used.max(1) as f64),
     ];
+
     let counts = (0..DATABASES).map(|database| (database, served_keys(context, context.view.database(database))));
     let counts: Vec<(u16, u64)> = counts.filter(|(_, keys)| *keys > 0).collect();
+
     context.reply.map(integers.len() + doubles.len() + 1 + counts.len());
     for (field, value) in integers {
         context.reply.bulk(field);
@@ -52,6 +56,7 @@ pub fn memory_stats(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     }
     context.reply.bulk("fragmentation.bytes");
     context.reply.integer(resident as i64 - used as i64);
+
     // Report the per-entry overhead of each database. There is no separate hash table for keys with a TTL.
     for (database, keys) in counts {
         context.reply.bulk(format!("db.{database}"));
@@ -66,8 +71,10 @@ pub fn memory_stats(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 pub fn memory_doctor(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let node = context.node;
-    let (used, limit, resident) =
-        (node.engine().used_bytes(), node.engine().limit_bytes(), node.process().resident_bytes());
+    let used = node.engine().used_bytes();
+    let limit = node.engine().limit_bytes();
+    let resident = node.process().resident_bytes();
+
     let mut text =
         format!("Keys and tables use {} of {}. Resident memory is {}.\n", human(used), human(limit), human(resident));
     if used >= limit / 100 * 95 {
@@ -78,6 +85,7 @@ pub fn memory_doctor(context: &mut CommandContext<'_>) -> Result<(), WireError> 
         text += "Resident memory is much higher than the keys need. Check the client buffers (INFO memory, \
              mem_clients_normal).\n";
     }
+
     context.reply.verbatim("txt", &text);
     Ok(())
 }

@@ -107,9 +107,11 @@ pub fn spublish(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 }
 
 fn spread(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
-    let (channel, message) = (context.arg(1), context.arg(2));
+    let channel = context.arg(1);
+    let message = context.arg(2);
     let (count, requests) = context.node.notifier().publish_message(context.view, kind, channel, message);
     context.reply.integer(count as i64);
+
     let policy = if context.listener_kind == ListenerKind::Gateway { ReplyPolicy::Added } else { ReplyPolicy::Ignored };
     broadcast(context, Broadcast { requests, policy });
     Ok(())

@@ -100,7 +100,9 @@ pub fn time(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     // Read the clock for every request, and never return the same value twice, because clients use the result for
     // measurements and unique names.
     let now_us = context.node.time.unix_us(context.node.now());
-    let (seconds, microseconds) = (now_us / 1_000_000, now_us % 1_000_000);
+    let seconds = now_us / 1_000_000;
+    let microseconds = now_us % 1_000_000;
+
     context.reply.array(2);
     context.reply.bulk(seconds.to_string().as_bytes());
     context.reply.bulk(microseconds.to_string().as_bytes());
@@ -133,7 +135,10 @@ pub fn wait(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let other = |text: &str| WireError::Other(format!("ERR {text}"));
     let number = |index: usize| number::parse_integer(context.arg(index)).ok_or(WireError::NotInteger);
-    let (local, replicas, timeout) = (number(1)?, number(2)?, number(3)?);
+    let local = number(1)?;
+    let replicas = number(2)?;
+    let timeout = number(3)?;
+
     if !(0..=1).contains(&local) {
         return Err(other("value is out of range, value must between 0 and 1"));
     }
@@ -146,6 +151,7 @@ pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if local > 0 {
         return Err(other("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
+
     context.reply.array(2);
     context.reply.integer(0);
     context.reply.integer(0);

@@ -241,7 +241,8 @@ impl ClientState {
                 self.show_user(token);
             }
             None => {
-                let (name, client) = (String::from_utf8_lossy(name), self.client.as_deref());
+                let name = String::from_utf8_lossy(name);
+                let client = self.client.as_deref();
                 node.note_refused_user(DenialReason::Auth, DenialContext::TopLevel, &name, command, client);
             }
         }

@@ -81,7 +81,9 @@ impl AuditedRequest {
 
 impl Drop for AuditedRequest {
     fn drop(&mut self) {
-        let (event, user, client) = (&*self.event, &*self.user, self.client.as_deref());
+        let event = &*self.event;
+        let user = &*self.user;
+        let client = self.client.as_deref();
         self.listener.emit(&Audited { event, user, client, target: &self.target, result: self.result, reason: None });
     }
 }

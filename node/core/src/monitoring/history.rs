@@ -167,7 +167,9 @@ impl History {
     /// Returns the combined latencies of all commands over the last [`LATENCY_SECONDS`] samples.
     pub fn latencies_of_all(&self) -> Latencies {
         let mut sum = Latencies::default();
-        self.latencies.iter().for_each(|ring| ring.add_to(&mut sum));
+        for ring in &self.latencies {
+            ring.add_to(&mut sum);
+        }
         sum
     }
 }
@@ -181,8 +183,10 @@ fn push_bounded(ring: &mut VecDeque<TotalsAt>, sample: TotalsAt, most: usize) {
 
 fn window(name: &str, before: &TotalsAt, now: &TotalsAt) -> Window {
     let seconds = now.at.saturating_sub(before.at).as_secs_f64();
-    let (a, b) = (&before.totals, &now.totals);
+    let a = &before.totals;
+    let b = &now.totals;
     let rate = |a: u64, b: u64| if seconds > 0.0 { b.saturating_sub(a) as f64 / seconds } else { 0.0 };
+
     Window {
         name: name.into(),
         seconds,

@@ -202,17 +202,22 @@ impl SlowLogs {
             Measurement::RequestBytes(bytes) => (SlowLogKind::LargeRequest, bytes as u64, None),
             Measurement::ReplyBytes(bytes) => (SlowLogKind::LargeReply, bytes as u64, None),
         };
+
         let length_max = self.length_max(bounded_by) as usize;
         if length_max == 0 || !self.is_over(bounded_by, value) {
             return false;
         }
+
         let has_only_waited = stages.is_some_and(|stages| !self.is_over(SlowLogKind::Slow, micros(stages.run)));
         let kind = if has_only_waited { SlowLogKind::Waited } else { bounded_by };
         let slowest_replica =
             if let Measurement::Replicated(_, slowest_replica) = measured { slowest_replica } else { None };
+
         let log = &self.logs[kind as usize];
         let id = log.next_id.fetch_add(1, Relaxed);
-        let (remote, name) = (remote.to_owned(), name.to_owned());
+        let remote = remote.to_owned();
+        let name = name.to_owned();
+
         let mut entries = log.entries.lock();
         entries.push_front(SlowEntry {
             id,

@@ -45,7 +45,9 @@ impl Stages {
     /// reported.
     pub(crate) fn of_other(took: Duration, served: ServedTimes) -> Stages {
         let time = |us: u32| Duration::from_micros(us.into());
-        let (queue, run, replication) = (time(served.queue_us), time(served.run_us), time(served.replication_us));
+        let queue = time(served.queue_us);
+        let run = time(served.run_us);
+        let replication = time(served.replication_us);
         Stages { queue, run, replication, node: took.saturating_sub(queue + run + replication) }
     }
 

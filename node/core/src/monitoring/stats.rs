@@ -280,7 +280,9 @@ impl Stats {
     pub fn partition_ops(&self, partitions: usize) -> Vec<u64> {
         let mut sums = vec![0; partitions.min(PARTITIONS_MAX)];
         for worker in self.active() {
-            sums.iter_mut().zip(&worker.partition_ops).for_each(|(sum, count)| *sum += count.read());
+            for (sum, count) in sums.iter_mut().zip(&worker.partition_ops) {
+                *sum += count.read();
+            }
         }
         sums
     }
@@ -288,7 +290,11 @@ impl Stats {
     /// Resets the per-partition counts. Called when the number of partitions changes, which maps partition ids to
     /// different slots.
     pub(crate) fn reset_partition_ops(&self) {
-        self.active().flat_map(|w| &w.partition_ops).for_each(Counter::reset);
+        for worker in self.active() {
+            for counter in &worker.partition_ops {
+                counter.reset();
+            }
+        }
     }
 }
 

@@ -48,14 +48,19 @@ impl Tracer {
     pub fn take(&self, id: u64, filter: TraceFilter, now: Duration) -> TracedRequests {
         let mut traces = self.traces.lock();
         self.is_on.store(true, Relaxed);
+
         if let Some(trace) = traces.iter_mut().find(|trace| trace.id == id) {
             trace.requested_at = now;
             return std::mem::take(&mut trace.found);
         }
+
         if traces.len() == TRACES_MAX {
             let oldest = traces.iter().enumerate().min_by_key(|(_, trace)| trace.requested_at).map(|(place, _)| place);
-            oldest.into_iter().for_each(|place| drop(traces.swap_remove(place)));
+            if let Some(place) = oldest {
+                traces.swap_remove(place);
+            }
         }
+
         traces.push(TraceSession {
             id,
             filter,

@@ -69,26 +69,31 @@ pub fn merge(
     let seconds = window_ms.max(1000) as f64 / 1000.0;
     let sampled = nodes.iter().map(|usage| usage.sampled).sum();
     let all: f64 = nodes.iter().map(|usage| usage.requests).sum();
+
     // Use the same variance for every request, because a key that was sampled at a low weight may have had more
     // requests later.
     let variance = nodes.iter().map(|usage| usage.variance).sum::<f64>() / all.max(1.0);
     let error = |requests: f64| (requests * variance).sqrt() * ERRORS;
+
     let is_selected = |namespace: &str| question.namespace.as_ref().is_none_or(|requested| requested == namespace);
     let mut rows = RowsByName::default();
     for row in nodes.into_iter().flat_map(|usage| usage.rows).filter(|row| is_selected(&row.namespace)) {
         rows.merge(row);
     }
+
     let stored: Vec<(StoredKey, f64)> = keys::weighted(stored).filter(|(key, _)| is_selected(&key.namespace)).collect();
     let (mut rows, groups) = match question.by {
         UsageBy::Groups => group(rows, &stored),
         UsageBy::Keys | UsageBy::Clients => (rows.0.into_values().collect(), StoredGroups::new()),
     };
+
     if question.by == UsageBy::Keys {
         // Drop keys whose error exceeds their estimate. A key that was sampled once may have had one request or a
         // hundred.
         rows.retain(|row| error(row.counts.requests) <= row.counts.requests);
     }
     keep_most(&mut rows, question.rows);
+
     let items = rows.into_iter().map(|row| {
         let RequestCounts { requests, reads, hits, errors, bytes_in, bytes_out } = row.counts;
         let stored = groups.get(&(row.namespace.clone(), row.name.clone())).map(Vec::as_slice).unwrap_or_default();
@@ -96,8 +101,10 @@ pub fn merge(
             let weighted = stored.iter().map(|(key, weight)| metric(key) as f64 * weight);
             (!stored.is_empty()).then(|| weighted.sum::<f64>().round() as u64)
         };
+
         let mut clients: Vec<(String, f64)> = row.clients.into_iter().filter(|(name, _)| !name.is_empty()).collect();
         clients.cold_sort_by(|a, b| b.1.total_cmp(&a.1));
+
         UsageRow {
             name: row.name,
             namespace: Some(row.namespace).filter(|namespace| !namespace.is_empty()),
@@ -128,16 +135,21 @@ fn group(rows: RowsByName, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, Sto
     let names: BTreeSet<&str> = requested.chain(stored.iter().map(|(key, _)| key.name.as_str())).collect();
     let names: Vec<&str> = names.into_iter().collect();
     let groups: BTreeMap<&str, String> = names.iter().copied().zip(groups::groups(&names)).cold_collect();
-    let (mut grouped, mut stored_groups) = (RowsByName::default(), StoredGroups::new());
+
+    let mut grouped = RowsByName::default();
+    let mut stored_groups = StoredGroups::new();
     for (key, weight) in stored {
-        let (group, namespace) = (groups[key.name.as_str()].clone(), key.namespace.clone());
+        let group = groups[key.name.as_str()].clone();
+        let namespace = key.namespace.clone();
         stored_groups.entry((namespace.clone(), group.clone())).or_default().push((key.clone(), *weight));
         grouped.merge(SampledRow { name: group, namespace, ..SampledRow::default() });
     }
+
     for row in rows.0.values() {
         let name = groups[row.name.as_str()].clone();
         grouped.merge(SampledRow { name, partition: None, ..row.clone() });
     }
+
     (grouped.0.into_values().collect(), stored_groups)
 }
 

@@ -39,11 +39,14 @@ impl Node {
     /// Compresses a sample of each uncompressed namespace, largest first. Those that do not fit in the time limit are left
     /// for the next call.
     pub fn compression_forecasts(&self) -> Vec<CompressionForecast> {
-        let (view, counters, begun) = (self.view(), self.engine().stats(), self.now());
+        let view = self.view();
+        let counters = self.engine().stats();
+        let begun = self.now();
         let plain = view.namespaces().filter(|(_, spec)| spec.compress == Compress::Off);
         let mut plain: Vec<_> =
             plain.filter_map(|(id, spec)| Some((id, &spec.name, counters.get(usize::from(id.0))?))).collect();
         plain.cold_sort_by_key(|(.., counters)| std::cmp::Reverse(counters.stored_bytes));
+
         let mut recent = self.forecasts.lock();
         let mut before = std::mem::take(&mut *recent);
         for (id, name, counters) in plain.into_iter().filter(|(.., counters)| counters.items > 0) {
@@ -66,6 +69,7 @@ impl Node {
             });
             recent.extend(forecast.map(|forecast| (name.clone(), forecast)));
         }
+
         recent.values().map(|(_, forecast)| forecast.clone()).collect()
     }
 }

@@ -25,9 +25,11 @@ impl Node {
             fill_secret: |bytes| bytes.fill(0),
             process_id: 0,
         };
+
         let mut metadata = Metadata::standalone(NodeRecord::new(config.id, config.incarnation, "files"));
         metadata.table = metadata.table.iter().take(1).cycle().take(usize::from(partitions)).cloned().collect();
         metadata.partitions = partitions;
+
         for NamespaceSpec { name, matches, placement, .. } in namespaces {
             let spec = NamespaceSpec {
                 name: name.clone(),
@@ -41,6 +43,7 @@ impl Node {
         if let Some(default) = metadata.namespaces.get_mut(namespace::DEFAULT) {
             default.eviction = Eviction::None;
         }
+
         let metadata = Arc::new(metadata);
         let node = Arc::new(Node::new(config, Arc::clone(&metadata)));
         node.publish(metadata, None);

@@ -40,7 +40,8 @@ impl Node {
     /// Adds a completed request to every trace whose filter matches it.
     #[cold]
     pub(crate) fn trace(&self, client: &Client, command: &'static Command, args: Args<'_>, stages: Stages) {
-        let (at_unix_ms, took) = (self.wall_ms(), micros(stages.total()));
+        let at_unix_ms = self.wall_ms();
+        let took = micros(stages.total());
         self.tracer.show(client, keys_of(command, args), took, at_unix_ms, || SlowRequest {
             slowest_replica: None,
             at_unix_ms,

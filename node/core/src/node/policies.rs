@@ -75,11 +75,14 @@ pub(super) fn note_takeovers(engine: &Engine, before: &View, view: &View, now_ms
     if !view.by_key().has_fills() {
         return;
     }
+
     let is_taken_over = |slot| {
         let term = view.metadata.of_slot(slot).term;
         view.is_mine(slot) && term > 1 && (!before.is_mine(slot) || before.metadata.of_slot(slot).term != term)
     };
-    view.slots_where(before, is_taken_over).for_each(|slot| engine.lock(slot.number()).note_takeover(now_ms));
+    for slot in view.slots_where(before, is_taken_over) {
+        engine.lock(slot.number()).note_takeover(now_ms);
+    }
 }
 
 /// Gives the engine the rules that derive tags from key names, if the rules have changed.

@@ -342,6 +342,7 @@ impl SettingRow {
             },
             _ => self.unit.number_in(typed).unwrap_or_else(|| typed.to_owned()),
         };
+
         self.proposed_value(node, &text)
     }
 
@@ -463,7 +464,9 @@ impl Node {
             New::Timeout(seconds) => self.idle_seconds_max.store(seconds, Relaxed),
             New::Outputs(limits) => {
                 for (limit, is_pubsub) in limits.into_iter().zip([false, true]) {
-                    limit.into_iter().for_each(|limit| self.interests.limits.set(is_pubsub, limit));
+                    if let Some(limit) = limit {
+                        self.interests.limits.set(is_pubsub, limit);
+                    }
                 }
             }
             New::Events(wanted) => _ = self.notifier().want_events(wanted),
@@ -521,14 +524,17 @@ fn parse_outputs(value: &str) -> Result<New, String> {
     if words.is_empty() || !words.len().is_multiple_of(4) {
         return Err("Wrong number of arguments in buffer limit configuration.".into());
     }
+
     let mut limits = [None; 2];
     for group in words.chunks(4) {
         let number = |text: &str| {
             let wrong = "Error in hard, soft or soft_seconds setting in buffer limit configuration.";
             bytes_of(text).ok_or_else(|| wrong.to_string())
         };
-        let (hard_bytes, soft_bytes) = (number(group[1])?, number(group[2])?);
+        let hard_bytes = number(group[1])?;
+        let soft_bytes = number(group[2])?;
         let limit = OutputLimit { hard_bytes, soft_bytes, soft_seconds: within(group[3], u64::MAX >> 1)? };
+
         let place = match group[0].to_ascii_lowercase().as_str() {
             "normal" => &mut limits[0],
             "pubsub" => &mut limits[1],
@@ -540,6 +546,7 @@ fn parse_outputs(value: &str) -> Result<New, String> {
                  supported"
                 .into());
         }
+
         *place = Some(limit);
     }
     Ok(New::Outputs(limits))

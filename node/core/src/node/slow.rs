@@ -81,11 +81,14 @@ pub(crate) fn without_values(argv: &[Vec<u8>], hides_keys: bool) -> String {
     if !matches!(parser.parse(&request), Ok(Progress::Request { .. })) {
         return String::new();
     }
+
     let args = parser.args(&request);
     let command = command::find(args);
     let keys: Vec<usize> = command.map(|command| command::key_indexes(command, args).collect()).unwrap_or_default();
     let name = command.map_or_else(|| String::from_utf8_lossy(&argv[0]).to_uppercase(), |row| row.name.to_uppercase());
-    let (mut text, mut bytes) = (name.replace('|', " "), 0);
+
+    let mut text = name.replace('|', " ");
+    let mut bytes = 0;
     let first = 1 + usize::from(command.is_some_and(|command| command.container().is_some()));
     for (index, arg) in argv.iter().enumerate().skip(first) {
         if keys.contains(&index) {
@@ -96,6 +99,7 @@ pub(crate) fn without_values(argv: &[Vec<u8>], hides_keys: bool) -> String {
             bytes += length_of(arg);
         }
     }
+
     if bytes > 0 {
         text.push_str(&format!(" <{bytes} B>"));
     }

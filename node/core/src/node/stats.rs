@@ -219,6 +219,7 @@ impl Node {
             uncopied_bytes: Vec::new(),
             ops_a_second: Vec::new(),
         };
+
         for (slot, items, bytes) in self.engine().slot_stats() {
             if let Some(slot) = Slot::new(slot).filter(|slot| view.is_mine(*slot)) {
                 let partition = view.partition_of(slot).index();
@@ -226,13 +227,16 @@ impl Node {
                 stats.memory_bytes[partition] += bytes;
             }
         }
-        let (mut all, mut uncopied) = (0, 0);
+
+        let mut all = 0;
+        let mut uncopied = 0;
         for (id, of) in self.engine().stats().iter().enumerate() {
             all += of.bytes;
             uncopied += of.bytes * u64::from(!self.replication.is_replicated(dcache_engine::NamespaceId(id as u8)));
         }
         let part = |bytes: &u64| (u128::from(*bytes) * u128::from(uncopied) / u128::from(all.max(1))) as u64;
         stats.uncopied_bytes = stats.memory_bytes.iter().map(part).collect();
+
         stats.ops_a_second = self.history.lock().ops_a_second(self.now(), &stats.ops);
         stats
     }

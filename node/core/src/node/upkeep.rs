@@ -80,11 +80,12 @@ impl Upkeep {
     pub fn about_to_publish(&self, before: &View, next: &View, engine: &Engine) {
         let mut lost = self.lost.lock();
         lost.retain(|slot, _| Slot::new(*slot).is_some_and(|slot| !next.holds(slot)));
+
         // Replication clears and fills replicated slots itself, and slots recovered from disk keep their data.
         let is_gained = |slot| next.is_mine(slot) && !before.holds(slot) && !next.is_replicated_slot(slot);
-        next.slots_where(before, is_gained).for_each(|slot| {
+        for slot in next.slots_where(before, is_gained) {
             engine.clear_slot(slot.number());
-        });
+        }
     }
 
     /// Schedules the work that the change from `before` to `next` requires. Called after `next` is published.
@@ -99,21 +100,25 @@ impl Upkeep {
     /// Runs one step of background work. Returns `true` if it ran out of time.
     pub fn step(&self, node: &Node, worker: usize, workers: usize) -> bool {
         let begun = node.now();
-        let (deadline, has_timed_out) = (OnceCell::new(), Cell::new(false));
+        let deadline = OnceCell::new();
+        let has_timed_out = Cell::new(false);
         // The budget starts with the first unfinished job, so that routine checks cannot use it up.
         let is_over = || {
             let now = node.now();
             has_timed_out.set(now >= *deadline.get_or_init(|| now + STEP_MAX));
             has_timed_out.get()
         };
+
         let mut is_done = !node.replicator().tick_replicas(worker, workers, &|| node.compact_step(), &is_over);
         if node.expires.load(Relaxed) {
             is_done &= self.expire(node, worker, workers.max(1), &is_over);
         }
         is_done &= self.free(node, worker, workers.max(1), &is_over);
+
         self.drop_lost(node, &is_over);
         self.drop_outlived(node, &is_over);
         self.sort(node, begun, &is_over);
+
         if worker == 0 {
             while node.engine().trim_step(TRIM_BATCH, node.unix_ms()) >= TRIM_BATCH {
                 if is_over() {
@@ -122,6 +127,7 @@ impl Upkeep {
                 }
             }
         }
+
         if !is_done || !self.is_idle() {
             node.mark_active();
         }

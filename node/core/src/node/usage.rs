@@ -26,7 +26,8 @@ impl Node {
 
     /// Returns the `count` largest keys that this node serves.
     pub fn largest_keys(&self, count: usize) -> LargestKeys {
-        let (view, now_ms) = (self.view(), self.time.entry_ms(self.now()));
+        let view = self.view();
+        let now_ms = self.time.entry_ms(self.now());
         let largest = self.engine().largest(count, now_ms, |slot| is_mine(&view, slot));
         let items = largest.entries.iter().map(|entry| stored_key(&view, entry, now_ms)).collect();
         LargestKeys { items, others_at_most: largest.others_at_most, missing: Vec::new() }
@@ -34,7 +35,8 @@ impl Node {
 
     /// Returns a random sample of the keys that this node serves.
     pub fn sampled_keys(&self) -> SampledKeys {
-        let (view, now_ms) = (self.view(), self.time.entry_ms(self.now()));
+        let view = self.view();
+        let now_ms = self.time.entry_ms(self.now());
         let entries = self.engine().sample(SAMPLE_KEYS, self.random(), now_ms, |slot| is_mine(&view, slot));
         let stats = self.engine().slot_stats();
         let items = stats.iter().filter(|(slot, ..)| is_mine(&view, *slot)).map(|(_, items, _)| items).sum();
@@ -46,6 +48,7 @@ impl Node {
         let view = self.view();
         let now_ms = self.time.entry_ms(self.now());
         let by_id = self.engine().miss_stats(now_ms);
+
         let of = |stats: &dcache_engine::MissCauseCounts| {
             let dcache_engine::MissCauseCounts {
                 new,
@@ -58,6 +61,7 @@ impl Node {
             } = *stats;
             MissCounts { new, expired, evicted, deleted, evictions, evicted_soon, expired_soon }
         };
+
         let namespaces = view.namespaces().filter_map(|(id, spec)| {
             let stats = by_id.get(usize::from(id.0))?;
             Some(SampledMisses {
@@ -75,6 +79,7 @@ impl Node {
                 }),
             })
         });
+
         let uptime_ms = self.uptime().as_millis() as u64;
         NodeMisses { window_ms: uptime_ms.min(KNOWN_MS + now_ms % KNOWN_MS), namespaces: namespaces.collect() }
     }

@@ -69,9 +69,11 @@ impl Node {
         client: Option<&Client>,
     ) {
         if reason == DenialReason::Auth {
-            let (event, target) = ("login.failed", "");
+            let event = "login.failed";
+            let target = "";
             self.audit.emit(&Audited { event, user, client, target, result: "refused", reason: None });
         }
+
         let client = client.map(|client| client.line(self.now(), name_of)).unwrap_or_default();
         self.acl_log.note(reason, within, user, object, client.trim_end().into(), self.wall_ms());
     }
@@ -83,13 +85,18 @@ impl Node {
         if Arc::ptr_eq(&before.users, &next.users) || !next.users.are_known() {
             return;
         }
+
         // Wait for running batches to finish. They were authorized under the old rules and may add subscriptions.
-        (0..self.config().workers).for_each(|worker| drop(self.view_of_worker(worker)));
+        for worker in 0..self.config().workers {
+            drop(self.view_of_worker(worker));
+        }
+
         let now_ms = self.unix_ms();
         for client in self.clients().list() {
             // Hold the lock, so that a concurrent login cannot pair this user with another user's token.
             let mut user = client.user.lock();
             let Some(known) = user.clone() else { continue };
+
             // If the client connected before this node knew the cluster's users, its account must be unchanged.
             let is_same = |now: &&Arc<Permissions>| before.users.are_known() || now.account == known.account;
             let now = next.users.numbered(known.account.number).filter(is_same);
@@ -98,19 +105,23 @@ impl Node {
                 *user = Some(Arc::clone(now));
             }
             drop(user);
+
             if !now.is_some_and(|now| allows_subscriptions(now, &client)) {
                 self.disconnect(&client);
             }
         }
+
         self.blocking.follow_users(self);
     }
 
     /// Disconnects the clients that logged in with a token that has since expired.
     pub(super) fn end_clients_of_expired_tokens(&self) {
-        let (view, now_ms) = (self.view(), self.unix_ms());
+        let view = self.view();
+        let now_ms = self.unix_ms();
         if !view.users.iter().flat_map(|user| &user.account.tokens).any(|token| token.is_over(now_ms)) {
             return;
         }
+
         for client in self.clients().list() {
             // Hold the lock, so that a concurrent login cannot pair this user with another user's token.
             let user = client.user.lock();

@@ -86,7 +86,9 @@ fn sections(text: &str) -> Vec<(&str, InfoFields<'_>)> {
     for line in text.split("\r\n") {
         if let Some(name) = line.strip_prefix("# ") {
             sections.push((name, Vec::new()));
-        } else if let (Some((_, fields)), Some(field)) = (sections.last_mut(), line.split_once(':')) {
+        } else if let Some((_, fields)) = sections.last_mut()
+            && let Some(field) = line.split_once(':')
+        {
             fields.push(field);
         }
     }
@@ -97,6 +99,7 @@ fn sections(text: &str) -> Vec<(&str, InfoFields<'_>)> {
 pub(crate) fn join(texts: &[String]) -> String {
     let nodes: Vec<BTreeMap<&str, InfoFields<'_>>> =
         texts.iter().map(|text| sections(text).into_iter().cold_collect()).collect();
+
     let mut joined = String::new();
     for (section, own) in texts.first().map(|own| sections(own)).unwrap_or_default() {
         let others = nodes[1..].iter().filter_map(|node| node.get(section));
@@ -108,6 +111,7 @@ pub(crate) fn join(texts: &[String]) -> String {
             names.cold_sort_by_key(|name| (if section == "Keyspace" { name.len() } else { 0 }, *name));
             names.dedup();
         }
+
         let value_of = |fields: &InfoFields<'_>, name: &str| -> Option<String> {
             fields.iter().find(|(of, _)| *of == name).map(|(_, value)| value.to_string())
         };
@@ -123,9 +127,13 @@ pub(crate) fn join(texts: &[String]) -> String {
             };
             fields.push((name, value));
         }
+
         joined.push_str(&format!("{}# {section}\r\n", if joined.is_empty() { "" } else { "\r\n" }));
-        fields.iter().for_each(|(name, value)| joined.push_str(&format!("{name}:{value}\r\n")));
+        for (name, value) in &fields {
+            joined.push_str(&format!("{name}:{value}\r\n"));
+        }
     }
+
     joined
 }
 

@@ -140,9 +140,12 @@ fn compress(forecast: &CompressionForecast, curves: &[NamespaceCurve]) -> Option
     if times < COMPRESSION_WORTH {
         return None;
     }
-    let (before, after) = (format_size(*memory_bytes), format_size(*compressed_memory_bytes));
+
+    let before = format_size(*memory_bytes);
+    let after = format_size(*compressed_memory_bytes);
     let mut message =
         format!("compression would shrink the data in {namespace} {ratio:.1}x: {after} of memory instead of {before}");
+
     let mut reads = 0.0;
     // The largest size on the curve that compression reaches gives a lower bound.
     if let Some(curve) = curves.iter().find(|curve| curve.namespace == *namespace)
@@ -152,6 +155,7 @@ fn compress(forecast: &CompressionForecast, curves: &[NamespaceCurve]) -> Option
         reads = curve.reads_a_second * curve.miss_ratio * saved.share;
         message += &format!(", or at least {} fewer misses in the same memory", saved.text("±"));
     }
+
     Some((
         reads,
         suggestion("MEM-A3", namespace, message, Some(format!("dcache namespace set {namespace} --compress auto"))),

@@ -48,10 +48,12 @@ fn curve(name: &str, of_nodes: &[&SampledMisses], seconds: f64) -> Option<Namesp
     if reads == 0 || memory_bytes == 0 {
         return None;
     }
+
     let miss_ratio = of_nodes.iter().map(|node| misses_of(node)).sum::<f64>() / reads as f64;
     let mut quarters: Vec<u64> = curves().flat_map(|curve| &curve.points).map(|point| point.quarters).collect();
     quarters.cold_sort();
     quarters.dedup();
+
     let estimate = |quarters: u64| {
         let estimate = with_error(&parts(of_nodes, quarters)?, |parts| {
             let (other, present) = parts.fold((0.0, 0.0), |sum, part| (sum.0 + part.0, sum.1 + part.1));
@@ -59,8 +61,10 @@ fn curve(name: &str, of_nodes: &[&SampledMisses], seconds: f64) -> Option<Namesp
         });
         Some(estimate)
     };
+
     let point = |quarters: u64| {
         let (ratio, of_keys) = estimate(quarters)?;
+
         // Successive sizes double. Estimate the slope from the neighbouring point on the side of the current size.
         let next = match quarters.cmp(&PRESENT) {
             Ordering::Less => quarters * 2,
@@ -68,10 +72,13 @@ fn curve(name: &str, of_nodes: &[&SampledMisses], seconds: f64) -> Option<Namesp
             Ordering::Greater => quarters / 2,
         };
         let steepness = (ratio - estimate(next).map_or(1.0, |next| next.0)).abs() / std::f64::consts::LN_2;
+
         let points = curves().flat_map(|curve| &curve.points).filter(|point| point.quarters == quarters);
         let bytes_error = points.map(|point| point.bytes_error).fold(0.0, f64::max);
-        let (of_memory, of_model) = (ERRORS * steepness * bytes_error, ERRORS * MODEL * (ratio - 1.0).abs());
+        let of_memory = ERRORS * steepness * bytes_error;
+        let of_model = ERRORS * MODEL * (ratio - 1.0).abs();
         let error = of_keys.hypot(of_memory).hypot(of_model);
+
         let of = |whole: f64| Fraction { share: ratio * whole, error: error * whole };
         Some(CurvePoint {
             times: quarters as f64 / PRESENT as f64,
@@ -80,6 +87,7 @@ fn curve(name: &str, of_nodes: &[&SampledMisses], seconds: f64) -> Option<Namesp
             misses: of(1.0),
         })
     };
+
     let sampled = curves().flat_map(|curve| &curve.points).filter(|point| point.quarters == PRESENT);
     Some(NamespaceCurve {
         namespace: name.into(),
@@ -105,22 +113,29 @@ fn misses_of(node: &SampledMisses) -> f64 {
 /// account for less than half of all misses.
 fn parts(of_nodes: &[&SampledMisses], quarters: u64) -> Option<PartialMisses> {
     let mut sums = PartialMisses::new();
-    let (mut known, mut all) = (0.0, 0.0);
+    let mut known = 0.0;
+    let mut all = 0.0;
     for node in of_nodes {
         let misses = misses_of(node);
         all += misses;
+
         let point = node.curve.iter().flat_map(|curve| &curve.points).find(|point| point.quarters == quarters);
         let counted = point.map_or(0.0, |point| point.at_present.iter().sum::<f64>());
         let Some(point) = point.filter(|_| counted > 0.0) else { continue };
         known += misses;
+
         let count = point.misses.len().min(point.at_present.len());
         sums.resize(sums.len().max(count), (0.0, 0.0));
         for (sum, (other, present)) in sums.iter_mut().zip(point.misses.iter().zip(&point.at_present)) {
             *sum = (sum.0 + other * misses / counted, sum.1 + present * misses / counted);
         }
     }
+
     let same = (all - known) / sums.len().max(1) as f64;
-    sums.iter_mut().for_each(|sum| *sum = (sum.0 + same, sum.1 + same));
+    for sum in &mut sums {
+        *sum = (sum.0 + same, sum.1 + same);
+    }
+
     (known > 0.0 && known * 2.0 >= all).then_some(sums)
 }
 

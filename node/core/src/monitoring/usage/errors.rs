@@ -58,8 +58,12 @@ impl ErrorTable {
         let others = self.0.remove(&other());
         let mut rows: Vec<(ErrorKey, Occurrences)> = std::mem::take(&mut self.0).into_iter().collect();
         rows.cold_sort_by_key(|(_, occurrences)| Reverse(occurrences.count));
+
         let rest = rows.split_off(rows.len().min(most)).into_iter().map(|(_, occurrences)| occurrences);
-        others.into_iter().chain(rest).for_each(|occurrences| self.add(other(), occurrences));
+        for occurrences in others.into_iter().chain(rest) {
+            self.add(other(), occurrences);
+        }
+
         let row = |((kind, command, client), Occurrences { count, first_ms, last_ms })| ErrorRow {
             kind,
             command,
@@ -95,7 +99,9 @@ impl ErrorTables {
     pub fn sum(&self) -> ClientErrors {
         let mut sum = ErrorTable::default();
         for table in &self.0 {
-            table.lock().0.iter().for_each(|(key, occurrences)| sum.add(key.clone(), *occurrences));
+            for (key, occurrences) in &table.lock().0 {
+                sum.add(key.clone(), *occurrences);
+            }
         }
         ClientErrors { items: sum.into_rows(ROWS_MAX), missing: Vec::new() }
     }

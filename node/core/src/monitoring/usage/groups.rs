@@ -24,9 +24,11 @@ const HEX_MIN: usize = 8;
 pub fn groups(names: &[&str]) -> Vec<String> {
     let mut groups = vec![String::new(); names.len()];
     let mut rests: Vec<Option<&str>> = names.iter().map(|name| Some(*name)).collect();
+
     for place in 0..PARTS_MAX {
         let is_last = place == PARTS_MAX - 1;
         let parts: Vec<Option<(&str, &str)>> = rests.iter().map(|rest| Some(cut((*rest)?, is_last))).collect();
+
         let mut seen: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for (group, part) in groups.iter().zip(&parts) {
             if let Some((part, _)) = part.filter(|(part, _)| !is_number(group, part)) {
@@ -36,6 +38,7 @@ pub fn groups(names: &[&str]) -> Vec<String> {
                 }
             }
         }
+
         // If there are too many distinct segments, those that end in a number may still share a stem.
         let is_many = |seen: &BTreeMap<&str, BTreeSet<&str>>, group: &str| {
             seen.get(group).is_some_and(|parts| parts.len() > NAMES_MAX)
@@ -49,20 +52,24 @@ pub fn groups(names: &[&str]) -> Vec<String> {
                 }
             }
         }
+
         let written: Vec<Option<String>> = groups
             .iter()
             .zip(&parts)
             .map(|(group, part)| {
                 let (part, _) = (*part)?;
                 Some(match part {
-                    part if is_number(group, part) || is_many(&seen, group) && is_many(&stems, group) => "*".into(),
+                    part if is_number(group, part) || (is_many(&seen, group) && is_many(&stems, group)) => "*".into(),
                     part if is_many(&seen, group) && stem(part).len() < part.len() => format!("{}*", stem(part)),
                     part => part.into(),
                 })
             })
             .collect();
+
         for (((group, part), written), rest) in groups.iter_mut().zip(parts).zip(written).zip(&mut rests) {
-            let (Some((_, after)), Some(written)) = (part, written) else { continue };
+            let Some((_, after)) = part else { continue };
+            let Some(written) = written else { continue };
+
             // Collapse a UUID or a date into a single `*`, despite its internal separators.
             let is_one = written == "*" && (group.ends_with("*-") || group.ends_with("*_"));
             if is_one {
@@ -70,16 +77,19 @@ pub fn groups(names: &[&str]) -> Vec<String> {
             } else {
                 group.push_str(&written);
             }
+
             let mut letters = after.chars();
             *rest = letters.next().map(|between| {
                 group.push(between);
                 letters.as_str()
             });
         }
+
         if rests.iter().all(Option::is_none) {
             break;
         }
     }
+
     groups
 }
 

@@ -48,8 +48,12 @@ fn summary_of(namespace: String, keys: &[(StoredKey, f64)]) -> NamespaceSample {
     let all: f64 = keys.iter().map(|(_, weight)| weight).sum();
     let sizes = || keys.iter().map(|(key, weight)| (key.bytes, *weight));
     let ttls = || keys.iter().filter_map(|(key, weight)| Some((key.ttl_ms?, *weight)));
+
     let mut types: BTreeMap<String, f64> = BTreeMap::new();
-    keys.iter().for_each(|(key, weight)| *types.entry(key.kind.clone()).or_default() += weight / all);
+    for (key, weight) in keys {
+        *types.entry(key.kind.clone()).or_default() += weight / all;
+    }
+
     NamespaceSample {
         namespace,
         keys: all.round() as u64,

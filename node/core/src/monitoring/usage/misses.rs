@@ -28,13 +28,17 @@ pub fn with_error<P>(parts: &[P], estimate: impl Fn(&mut dyn Iterator<Item = &P>
 /// Merges the nodes' miss counts into a cluster-wide report.
 pub fn merge(nodes: Vec<NodeMisses>, missing: Vec<String>) -> Misses {
     let window_ms = nodes.iter().map(|node| node.window_ms).max().unwrap_or_default();
+
     let mut by_name: BTreeMap<String, SampledMisses> = BTreeMap::new();
     for namespace in nodes.into_iter().flat_map(|node| node.namespaces) {
         let sum = by_name.entry(namespace.namespace).or_default();
         sum.sampled += namespace.sampled;
         sum.recent.resize(sum.recent.len().max(namespace.recent.len()), MissCounts::default());
-        sum.recent.iter_mut().zip(&namespace.recent).for_each(|(sum, part)| sum.add(part));
+        for (sum, part) in sum.recent.iter_mut().zip(&namespace.recent) {
+            sum.add(part);
+        }
     }
+
     let seconds = window_ms.max(1000) as f64 / 1000.0;
     let mut items: Vec<NamespaceMisses> =
         by_name.into_iter().filter_map(|(name, sum)| summary(name, &sum, seconds)).collect();

@@ -54,18 +54,27 @@ fn join_neighbours(runs: &[SameSubject<'_>], rows: usize, usage: &mut SampledUsa
     let (frequent, rare): (Vec<SameSubject<'_>>, Vec<SameSubject<'_>>) =
         runs.iter().partition(|run| requests(run) >= step);
     usage.rows.extend(frequent.iter().map(|run| row(run, UsageBy::Groups)));
+
     for of_namespace in rare.chunk_by(|a, b| a[0].subject(UsageBy::Groups).0 == b[0].subject(UsageBy::Groups).0) {
-        let (mut counts, mut squares, mut filled) = (RequestCounts::default(), 0.0, 0);
+        let mut counts = RequestCounts::default();
+        let mut squares = 0.0;
+        let mut filled = 0;
         for (index, run) in of_namespace.iter().enumerate() {
-            run.iter().for_each(|request| counts.add(&request.counts()));
+            for request in run.iter() {
+                counts.add(&request.counts());
+            }
             squares += (requests(run) as f64).powi(2);
             filled += requests(run);
+
             if filled >= step || index + 1 == of_namespace.len() {
                 // Adjacent keys may belong to different groups, so the row has the variance of a single sampled request
                 // of its total weight.
                 usage.variance += counts.requests.powi(2) - squares;
                 usage.rows.push(SampledRow { counts, ..row(run, UsageBy::Groups) });
-                (counts, squares, filled) = (RequestCounts::default(), 0.0, filled % step);
+
+                counts = RequestCounts::default();
+                squares = 0.0;
+                filled %= step;
             }
         }
     }
@@ -78,7 +87,9 @@ fn requests(run: SameSubject<'_>) -> u64 {
 fn row(run: SameSubject<'_>, by: UsageBy) -> SampledRow {
     let (namespace, name) = run[0].subject(by);
     let partition = run[0].key.as_ref().filter(|_| by != UsageBy::Clients).map(|key| key.partition);
-    let (mut counts, mut clients) = (RequestCounts::default(), BTreeMap::<String, f64>::new());
+
+    let mut counts = RequestCounts::default();
+    let mut clients = BTreeMap::<String, f64>::new();
     for request in run {
         counts.add(&request.counts());
         let has_capacity = clients.len() < CLIENTS_OF_A_ROW && by != UsageBy::Clients;
@@ -88,6 +99,7 @@ fn row(run: SameSubject<'_>, by: UsageBy) -> SampledRow {
             clients.insert(request.client.to_string(), f64::from(request.weight));
         }
     }
+
     SampledRow { name: name.into(), namespace: namespace.into(), partition, counts, clients }
 }
 

@@ -111,7 +111,10 @@ impl Sampler {
             |worker: &WorkerSampler| u64::from(worker.mean.load(Relaxed)) * u64::from(worker.sampled.swap(0, Relaxed));
         let all: u64 = self.0.iter().map(requests).sum();
         let fitting = u32::try_from(all / u64::from(A_SECOND)).unwrap_or(u32::MAX);
-        self.0.iter().for_each(|worker| worker.follow(fitting));
+
+        for worker in &self.0 {
+            worker.follow(fitting);
+        }
     }
 
     /// Copies the sampled requests to memory that this thread allocates, and returns the originals.
