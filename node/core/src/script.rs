@@ -227,14 +227,18 @@ impl Scripts {
     pub(crate) fn wake_completed(&self, thread: usize) {
         let Some(completed) = self.completed.get(thread) else { return };
         let jobs = std::mem::take(&mut completed.lock().jobs);
-        jobs.iter().for_each(|job| job.wake());
+        for job in &jobs {
+            job.wake();
+        }
     }
 
     /// Wakes the clients of finished jobs, in case their thread has moved on to a long job. Every worker calls this,
     /// because any one worker may be busy too.
     pub(crate) fn wake_forgotten(&self) {
         if self.queue.is_used() {
-            (0..THREADS_MAX).for_each(|thread| self.wake_completed(thread));
+            for thread in 0..THREADS_MAX {
+                self.wake_completed(thread);
+            }
         }
     }
 
@@ -254,9 +258,13 @@ impl Scripts {
         if !self.queue.is_used() {
             return Vec::new();
         }
+
         let running = self.running();
         let older_than = |age| running.iter().filter(move |job| now.saturating_sub(job.began()) >= age);
-        older_than(self.time_limit()).for_each(|job| job.end_by(job::AbortReason::TimeLimit));
+        for job in older_than(self.time_limit()) {
+            job.end_by(job::AbortReason::TimeLimit);
+        }
+
         self.wake_if(self.queue.set_stuck(older_than(LONG).count()));
         older_than(self.busy_limit().max(LONG)).map(|job| (job.holder(), busy_with(job))).collect()
     }

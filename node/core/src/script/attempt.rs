@@ -70,14 +70,17 @@ impl Attempt {
     /// Starts the first attempt by asking for the job's declared local slots.
     pub(super) fn first(cx: &RoundContext<'_>, job: &Job, on_conflict: OnConflict) -> (Box<Attempt>, Grant) {
         let held: Vec<u16> = job.slots.iter().copied().filter(|slot| is_mine(cx, *slot)).collect();
+
         // Such a job meets no conflict after its first write, so it needs no undo data. A worker, which never queues, must
         // also be able to stop a loop.
         let is_pinned = job.request().context.database & PINNED != 0 && on_conflict == OnConflict::Queue;
         let is_contained = job.script.as_ref().is_some_and(|script| script.is_straight || is_pinned);
         let needs_undo = !is_contained || held.len() < job.slots.len() || job.spread.strong.is_some();
+
         let history = History { strong: job.spread.strong, ..History::default() };
-        let mut attempt =
-            Attempt::new(cx, job, history, held, if needs_undo { Timing::Tentative } else { Timing::Irreversible });
+        let timing = if needs_undo { Timing::Tentative } else { Timing::Irreversible };
+        let mut attempt = Attempt::new(cx, job, history, held, timing);
+
         let claim = &mut attempt.round.local.claim;
         let grant = match attempt.held[..] {
             [] => Grant::Granted,
@@ -90,11 +93,15 @@ impl Attempt {
     /// Prepares to run, once the attempt holds its slots.
     pub(super) fn begin(&mut self, cx: &RoundContext<'_>) {
         cx.node.intents.await_announced(cx.thread);
-        self.held.iter().for_each(|slot| self.round.local.touch(cx.node, cx.view, *slot));
+        for slot in &self.held {
+            self.round.local.touch(cx.node, cx.view, *slot);
+        }
+
         // A write to a parked partition fails, and the earlier writes must then be undone.
         if self.held.len() > 1 && !self.history.is_exclusive && !self.round.local.is_served(cx.node) {
             self.timing = Timing::Tentative;
         }
+
         let is_local = |partition: &PartitionId| cx.view.is_mine(partition.slots(cx.view.metadata.partitions).first);
         if let Some(partition) = self.history.strong.filter(is_local).filter(|_| self.round.deciders.is_none()) {
             self.round.anchor_in(cx, partition);
@@ -113,8 +120,8 @@ impl Attempt {
         self.round.detach(cx);
     }
 
-    /// Commits the attempt, or restarts the job after a setback. Returns `true` if the job's result has been set, in
-    /// which case the caller must wake it.
+    /// Commits the attempt, or restarts the job if it has an abort cause. Returns `true` if the job's result has been
+    /// set, in which case the caller must wake it.
     pub(super) fn conclude(
         mut self: Box<Attempt>,
         cx: &RoundContext<'_>,
@@ -128,28 +135,37 @@ impl Attempt {
             };
             result = JobState::Refused(WireError::TryAgain { reason: reason.into() });
         }
+
         if self.remote_calls > 0 && self.round.abort_cause.is_none() {
-            with_request(&job.request().bytes, |command, args| {
-                if command.gateway == Gateway::Script {
-                    cx.node.scripts.remote_calls.record(keys_of(command, args), self.remote_calls, cx.now);
-                }
-            });
+            self.record_remote_calls(cx, job);
         }
+
         let is_alone = self.round.is_alone();
         // A parked partition serves eventual reads after a while, although its successor may have committed rounds.
         let is_spread = !is_alone || self.round.local.partitions() > 1;
         if is_spread && self.can_undo(job) && !self.round.local.is_served(cx.node) {
             self.round.abort_cause.get_or_insert(AbortCause::NotServing(cx.view.me));
         }
+
         if !is_alone && job.has_written() {
             self.round.local.stamped.extend(&self.held);
         }
+
         let mut ending = Ending { job: Arc::clone(job), attempt: Some(self), result };
         if is_alone && ending.advance(cx) {
             return job.reply.is_settled();
         }
         cx.spawn(ending);
         false
+    }
+
+    /// Adds the attempt's round trips to the stats, if the job is a single script.
+    fn record_remote_calls(&self, cx: &RoundContext<'_>, job: &Job) {
+        with_request(&job.request().bytes, |command, args| {
+            if command.gateway == Gateway::Script {
+                cx.node.scripts.remote_calls.record(keys_of(command, args), self.remote_calls, cx.now);
+            }
+        });
     }
 }
 
@@ -168,7 +184,10 @@ impl Node {
         if grant == Grant::Granted {
             return self.scripts.run_soon(job);
         }
-        let (scripts, job, is_of_peer) = (Arc::clone(&self.scripts), Arc::clone(job), job.request().is_of_peer);
+
+        let scripts = Arc::clone(&self.scripts);
+        let job = Arc::clone(job);
+        let is_of_peer = job.request().is_of_peer;
         let timeout = if is_of_peer { PEER_WAITS } else { self.failure_timeout().gateway_retry() };
         wait(cx.now + timeout, !is_of_peer, Arc::new(move || scripts.stop_waiting(&job)));
     }
@@ -178,8 +197,10 @@ impl Scripts {
     fn stop_waiting(&self, job: &Arc<Job>) {
         let grant = job.attempt.lock().as_ref().map(|attempt| attempt.round.local.claim.grant());
         let Some(Grant::Denied(denial)) = grant else { return self.run_soon(job) };
+
         job.leave_line();
         drop(job.attempt.lock().take());
+
         let is_retried = denial == Denial::TimedOut && job.request().is_of_peer;
         job.complete(JobState::Refused(if is_retried { WireError::NotServing } else { denial.into() }));
     }
@@ -195,22 +216,28 @@ struct Ending {
 impl Ending {
     /// Returns `true` once the job has its result or has been restarted.
     fn advance(&mut self, cx: &RoundContext<'_>) -> bool {
-        let (job, Some(attempt)) = (&self.job, &mut self.attempt) else { return true };
+        let job = &self.job;
+        let Some(attempt) = &mut self.attempt else { return true };
         let can_undo = attempt.can_undo(job);
         let Attempt { round, messages, history, held, .. } = &mut **attempt;
+
         if round.is_open() {
             round.finish(cx, Cut::COMMIT);
         }
+
         // Both must happen before the intents are released, or later requests could overtake them.
         let ended = round.poll_outcome(cx).and_then(|cut| {
             match cut {
                 Cut::ABORT => job.leave_line(),
-                _ => messages
-                    .drain(..)
-                    .for_each(|(kind, channel, message)| _ = cx.node.notifier().publish_as(kind, &channel, &message)),
+                _ => {
+                    for (kind, channel, message) in messages.drain(..) {
+                        cx.node.notifier().publish_as(kind, &channel, &message);
+                    }
+                }
             }
             round.poll_end(cx)
         });
+
         match ended {
             _ if round.is_committed(cx.node) => {
                 if let JobState::Finished(reply) = &mut self.result {
@@ -219,7 +246,7 @@ impl Ending {
                 job.reply.settle(std::mem::take(&mut self.result));
             }
             None if !round.is_overdue(cx) => return false,
-            Some(Cut::ABORT) if !job.has_written() || can_undo && round.doubt.is_none() => {
+            Some(Cut::ABORT) if !job.has_written() || (can_undo && round.doubt.is_none()) => {
                 history.slots.extend(held.drain(..));
                 restart(cx, job, std::mem::take(history), round.abort_cause.take().unwrap_or(AbortCause::Abandoned));
             }
@@ -231,7 +258,10 @@ impl Ending {
                 job.reply.settle(JobState::Refused(WireError::NotConfirmed { reason: "part of the script ran".into() }))
             }
         }
-        self.attempt.take().into_iter().for_each(|attempt| attempt.round.detach(cx));
+
+        if let Some(attempt) = self.attempt.take() {
+            attempt.round.detach(cx);
+        }
         true
     }
 }
@@ -248,6 +278,7 @@ impl Task for Ending {
 fn restart(cx: &RoundContext<'_>, job: &Arc<Job>, mut history: History, abort_cause: AbortCause) {
     job.set_written(false);
     history.is_exclusive |= abort_cause == AbortCause::CannotUndo;
+
     let noted = match abort_cause {
         AbortCause::Changed => {
             return job.reply.settle(JobState::Finished(ReplyBuffer::null_array(job.request().context.version)));
@@ -256,6 +287,7 @@ fn restart(cx: &RoundContext<'_>, job: &Arc<Job>, mut history: History, abort_ca
         AbortCause::NotServing(node) if node == cx.view.me => Err(WireError::NotServing),
         abort_cause => history.retries.note(cx, abort_cause),
     };
+
     match noted {
         Ok(()) => cx.spawn(Restart { job: Arc::clone(job), history, begun: None }),
         Err(error) => job.reply.settle(JobState::Refused(error)),
@@ -271,21 +303,28 @@ struct Restart {
 
 impl Restart {
     fn begin(&mut self, cx: &RoundContext<'_>) -> Result<(), WireError> {
-        let (history, job, mut plan) = (&mut self.history, &self.job, Plan::default());
+        let history = &mut self.history;
+        let job = &self.job;
+        let mut plan = Plan::default();
+
         let mut slots: BTreeSet<u16> = history.slots.iter().chain(&job.slots).copied().collect();
         if history.is_exclusive || history.retries.conflicts >= CONFLICTS_MAX {
             let is_served =
                 |slot: &u16| Slot::new(*slot).is_some_and(|slot| crate::route::to_owner(cx.view, slot).is_ok());
             slots.extend((0..SLOTS).filter(is_served));
         }
+
         let is_local = job.request().is_one_slot;
         for slot in slots.iter().filter(|slot| !is_local || is_mine(cx, **slot)).filter_map(|slot| Slot::new(*slot)) {
             plan.work_for(cx.view, slot)?.add_slot(slot.number());
         }
+
         if history.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
             let held = slots.into_iter().filter(|slot| is_mine(cx, *slot)).collect();
             let mut attempt = Attempt::new(cx, job, std::mem::take(history), held, Timing::Tentative);
-            attempt.history.strong.into_iter().for_each(|partition| attempt.round.anchor_in(cx, partition));
+            if let Some(partition) = attempt.history.strong {
+                attempt.round.anchor_in(cx, partition);
+            }
             self.begun = Some((attempt, plan.parts));
         }
         Ok(())
@@ -301,11 +340,13 @@ impl Task for Restart {
             self.job.complete(JobState::Refused(error));
             return true;
         }
+
         let header = self.job.request().header(cx.view, false);
         let is_done = |(attempt, parts): &mut (Box<Attempt>, Vec<Part>)| {
             attempt.round.poll_prepare(cx, header, (Locking::Ordered, attempt.timing), parts)
         };
         let Some((attempt, _)) = self.begun.take_if(is_done) else { return false };
+
         if attempt.round.abort_cause.is_none() {
             *self.job.attempt.lock() = Some(attempt);
             cx.node.scripts.run_soon(&self.job);

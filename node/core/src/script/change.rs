@@ -133,7 +133,10 @@ impl Scripts {
             self.proposals.is_awaited.store(!awaited.is_empty(), Relaxed);
             due
         };
-        due.into_iter().for_each(|proposal| self.respond(proposal));
+
+        for proposal in due {
+            self.respond(proposal);
+        }
     }
 }
 

@@ -86,6 +86,7 @@ fn write_table(table: &Table, own: Version, fields: &ReplyFields, reply: &mut Re
         write_error(&text.as_bytes(), reply);
         return Ok(());
     }
+
     if let Value::String(text) = table.raw_get::<Value>(ok)? {
         let mut line = vec![b'+'];
         line.extend(in_line(&text.as_bytes()));
@@ -93,6 +94,7 @@ fn write_table(table: &Table, own: Version, fields: &ReplyFields, reply: &mut Re
         reply.raw(&line);
         return Ok(());
     }
+
     match table.raw_get::<Value>(double)? {
         Value::Number(number) => {
             reply.double(number);
@@ -104,6 +106,7 @@ fn write_table(table: &Table, own: Version, fields: &ReplyFields, reply: &mut Re
         }
         _ => {}
     }
+
     if let Value::Table(map) = table.raw_get::<Value>(map)? {
         reply.map(map.pairs::<Value, Value>().count());
         for pair in map.pairs::<Value, Value>() {
@@ -113,15 +116,18 @@ fn write_table(table: &Table, own: Version, fields: &ReplyFields, reply: &mut Re
         }
         return Ok(());
     }
+
     if let Value::Table(set) = table.raw_get::<Value>(set)? {
         reply.set(set.pairs::<Value, Value>().count());
         return set.pairs::<Value, Value>().try_for_each(|pair| write(&pair?.0, own, fields, reply, depth + 1));
     }
+
     if let Value::String(digits) = table.raw_get::<Value>(big_number)? {
         let digits = in_line(&digits.as_bytes());
         reply.big_number(&String::from_utf8_lossy(&digits));
         return Ok(());
     }
+
     if let Value::Table(verbatim) = table.raw_get::<Value>(verbatim_string)?
         && let (Value::String(format), Value::String(text)) =
             (verbatim.raw_get::<Value>("format")?, verbatim.raw_get::<Value>("string")?)
@@ -129,6 +135,7 @@ fn write_table(table: &Table, own: Version, fields: &ReplyFields, reply: &mut Re
         write_verbatim(&format.as_bytes(), &text.as_bytes(), reply);
         return Ok(());
     }
+
     // Buffer only the first items while counting. A table can contain itself, and every level of recursion would hold
     // its own buffer.
     let mut first = Vec::new();

@@ -12,7 +12,11 @@ use crate::command::{self, Command, Find};
 /// Returns whether the source shows that every call after the first write uses only declared keys.
 pub(super) fn names_its_keys(text: &[u8]) -> bool {
     let tokens: Vec<LuaToken<'_>> = tokens(text).collect();
-    let (mut names, mut has_written, mut is_local, mut at) = (Vec::new(), false, false, 0);
+    let mut names = Vec::new();
+    let mut has_written = false;
+    let mut is_local = false;
+    let mut at = 0;
+
     while let Some(token) = tokens.get(at) {
         let behind = &tokens[at + 1..];
         match token {
@@ -52,7 +56,10 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
 /// list.
 fn arguments<'t, 'a>(tokens: &'t [LuaToken<'a>]) -> Option<Vec<&'t [LuaToken<'a>]>> {
     let inner = tokens.strip_prefix(&[LuaToken::Sign(b'(')])?;
-    let (mut depth, mut start, mut args) = (0, 0, Vec::new());
+    let mut depth = 0;
+    let mut start = 0;
+    let mut args = Vec::new();
+
     for (at, token) in inner.iter().enumerate() {
         match token {
             LuaToken::Sign(b'(' | b'[' | b'{') => depth += 1,
@@ -108,10 +115,13 @@ fn is_declared(word: &[LuaToken<'_>], names: &[&[u8]]) -> bool {
 /// Returns the variables that a statement such as `local a, b = KEYS[1], KEYS[2]` binds to declared keys.
 fn named<'a>(tokens: &[LuaToken<'a>]) -> Vec<&'a [u8]> {
     let Some(end) = tokens.iter().position(|token| *token == LuaToken::Sign(b'=')) else { return Vec::new() };
-    let (names, mut values) = (&tokens[..end], &tokens[end + 1..]);
+    let names = &tokens[..end];
+    let mut values = &tokens[end + 1..];
+
     let mut found = Vec::new();
     for name in names.iter().filter(|token| **token != LuaToken::Sign(b',')) {
-        let (LuaToken::Word(name), Some((value, rest))) = (name, values.split_at_checked(4)) else { break };
+        let LuaToken::Word(name) = name else { break };
+        let Some((value, rest)) = values.split_at_checked(4) else { break };
         let is_continuation = !matches!(
             rest.first(),
             Some(LuaToken::Sign(b'.' | b':' | b'[' | b'(')) | Some(LuaToken::Word(b"or" | b"and"))

@@ -2,7 +2,7 @@
 //!
 //! The attempt takes each slot when it is first used. A command on local keys then runs directly, and one on remote
 //! keys costs a round trip, for which the thread blocks. `NotServing` from any function here means that the attempt has
-//! had a setback and must stop.
+//! an abort cause and must stop.
 
 use super::attempt::Attempt;
 use super::job::{AbortReason, Job};
@@ -53,6 +53,7 @@ impl<'a> Execution<'a> {
         if self.view.owns_everything() || self.job.request().is_one_slot {
             return Ok(Route::Local);
         }
+
         let database = self.state.context.database;
         let first = command.first_key(args).map(|key| self.view.slot_in(database, key));
         route::route(self.view, ListenerKind::Gateway, command, args, (database, first), Duration::ZERO)
@@ -67,13 +68,15 @@ impl<'a> Execution<'a> {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
-        let (node, database) = (&*self.host.node, self.state.context.database);
+        let node = &*self.host.node;
+        let database = self.state.context.database;
         let flushes = command.internal_flags.has(InternalFlags::FLUSHES);
         let is_contained =
             || self.attempt.timing == Timing::Irreversible && route::implied_slot(command, database).is_some();
         if flushes && !self.attempt.history.is_exclusive && self.attempt.can_undo(self.job) && !is_contained() {
             return self.fail(AbortCause::CannotUndo);
         }
+
         match route {
             Route::Local => self.run_here(command, args, out),
             _ if self.attempt.held.iter().filter_map(|slot| Slot::new(*slot)).any(|slot| !self.view.is_mine(slot)) => {
@@ -81,20 +84,25 @@ impl<'a> Execution<'a> {
             }
             _ if self.host.is_worker() => self.fail(AbortCause::Conflict),
             Route::Together | Route::InTurn => {
-                let (view, version) = (self.view, self.state.context.version);
+                let view = self.view;
+                let version = self.state.context.version;
                 let wave = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
                 Composed { node, view, command, args, database, version, wave }.run(out)
             }
             Route::Everywhere(_) if !flushes => self.run_unlocked(command, args, out),
-            _ => self
-                .run_all(database, &[args.encoded()])
-                .map(|replies| replies.iter().for_each(|reply| out.extend_from_slice(reply))),
+            _ => {
+                let replies = self.run_all(database, &[args.encoded()])?;
+                for reply in &replies {
+                    out.extend_from_slice(reply);
+                }
+                Ok(())
+            }
         }
     }
 
     /// Publishes a message once the job has committed, and returns the number of local subscribers.
     pub fn publish(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> Result<usize, WireError> {
-        if self.attempt.history.is_exclusive || !self.attempt.can_undo(self.job) && self.attempt.messages.is_empty() {
+        if self.attempt.history.is_exclusive || (!self.attempt.can_undo(self.job) && self.attempt.messages.is_empty()) {
             return Ok(self.host.node.notifier().publish_as(kind, channel, message));
         }
 
@@ -103,6 +111,7 @@ impl<'a> Execution<'a> {
         if charge.try_grow(channel.len() + message.len() + 64).is_err() || charge.bytes() > MESSAGE_BYTES_MAX {
             return self.fail(AbortCause::CannotUndo);
         }
+
         self.attempt.messages.push((kind, channel.to_vec(), message.to_vec()));
         Ok(self.host.node.notifier().count_receivers(kind, channel))
     }
@@ -142,7 +151,8 @@ impl<'a> Execution<'a> {
         &mut self,
         mut poll: impl FnMut(&mut Attempt, &RoundContext<'_>) -> Option<T>,
     ) -> Result<T, WireError> {
-        let (host, mut is_blocked) = (self.host, false);
+        let host = self.host;
+        let mut is_blocked = false;
         let result = loop {
             let result = poll(
                 self.attempt,
@@ -151,12 +161,14 @@ impl<'a> Execution<'a> {
             if result.is_some() || self.job.end() != AbortReason::Not {
                 break result;
             }
+
             if !std::mem::replace(&mut is_blocked, true) {
                 host.wake_completed();
                 host.node.scripts.set_blocked(true);
             }
             host.pause(POLL_INTERVAL);
         };
+
         if is_blocked {
             host.node.scripts.set_blocked(false);
         }
@@ -172,12 +184,15 @@ impl<'a> Execution<'a> {
         if !self.attempt.can_undo(self.job) {
             return Ok(());
         }
+
         self.attempt.history.strong = Some(partition);
         self.attempt.history.slots.insert(self.view.slot_in(database, key).number());
-        // The shares on other nodes rely on the deciders that they were given.
+
+        // The participants on other nodes rely on the deciders that they were given.
         if self.attempt.round.deciders.is_some() || self.host.is_worker() {
             return self.fail(AbortCause::Conflict);
         }
+
         self.keep_undo_data();
         self.attempt.round.anchor_in(&RoundContext::new(&self.host.node, self.view, self.host.worker), partition);
         Ok(())
@@ -199,8 +214,11 @@ impl<'a> Execution<'a> {
     }
 
     fn acquire(&mut self, slot: u16, at: usize) -> Result<(), WireError> {
-        let (node, wanted, can_undo) = (&*self.host.node, [Intent::on_slot(slot)], self.attempt.can_undo(self.job));
+        let node = &*self.host.node;
+        let wanted = [Intent::on_slot(slot)];
+        let can_undo = self.attempt.can_undo(self.job);
         let mut grant = self.attempt.round.local.claim.acquire(&wanted, OnConflict::Overtake);
+
         // A worker must not block, because the holder may need that worker.
         if grant != Grant::Granted && !self.host.is_worker() {
             let deadline = node.now() + node.failure_timeout().gateway_retry();
@@ -216,31 +234,38 @@ impl<'a> Execution<'a> {
                 None
             })?;
         }
+
         self.attempt.held.insert(at, slot);
         match grant {
             Grant::Granted => node.intents.await_announced(self.host.worker),
             Grant::Denied(Denial::Draining) => return self.fail(AbortCause::NotServing(self.view.me)),
             _ => return self.fail(AbortCause::Conflict),
         }
+
         self.attempt.round.local.touch(node, self.view, slot);
         Ok(())
     }
 
     #[inline]
     fn run_here(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let (node, view, database) = (&*self.host.node, self.view, self.state.context.database);
+        let node = &*self.host.node;
+        let view = self.view;
+        let database = self.state.context.database;
         let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), self.view.pins(), database, key));
         for (index, key) in keys_of(command, args).enumerate() {
             self.use_key(database, key)?;
-            self.hold(
-                place.filter(|_| index == 0).map_or_else(|| self.view.slot_in(database, key), |place| place.slot),
-            )?;
+            let slot =
+                place.filter(|_| index == 0).map_or_else(|| self.view.slot_in(database, key), |place| place.slot);
+            self.hold(slot)?;
         }
         route::implied_slot(command, database).map_or(Ok(()), |slot| self.hold(slot))?;
+
         let listener_kind = if self.job.request().is_one_slot { ListenerKind::Cluster } else { ListenerKind::Gateway };
-        let (now, now_ms) = (if view.has_replicas() { node.now() } else { Duration::ZERO }, self.host.now_ms.get());
+        let now = if view.has_replicas() { node.now() } else { Duration::ZERO };
+        let now_ms = self.host.now_ms.get();
         let site = CallSite { node, view, worker: self.host.worker, listener_kind, now, now_ms };
         let invocation = Invocation::new(site, command, args, database, place, RunMode::Admitted);
+
         let had_written = self.job.set_written(self.job.has_written() || command.is_write());
         match self.attempt.round.local.run(&invocation, self.attempt.timing, self.state, out) {
             Err(_) if self.attempt.round.local.is_undo_full() => self.fail(AbortCause::CannotUndo),
@@ -254,7 +279,8 @@ impl<'a> Execution<'a> {
 
     /// Runs encoded commands in one round trip. The keys of each must be on one node, unless it can be split.
     fn run_all(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError> {
-        let (mut plan, mut replies) = (Plan::default(), Vec::new());
+        let mut plan = Plan::default();
+        let mut replies = Vec::new();
         for request in requests {
             let planned = with_request(request, |command, args| {
                 for key in keys_of(command, args) {
@@ -267,22 +293,32 @@ impl<'a> Execution<'a> {
             });
             planned.unwrap_or(Err(WireError::Syntax)).map_err(|error| self.stop_if_down(error))?;
         }
+
         self.attempt.remote_calls += 1;
         self.run_plan(&mut plan)?;
+
         let cx = RoundContext::new(&self.host.node, self.view, self.host.worker);
         let merged =
             plan.merge(&cx, self.state.context.version, &mut Vec::new(), |_, reply| replies.push(reply.to_vec()));
         merged.map_or_else(|| self.fail(AbortCause::Abandoned), |()| Ok(replies))
     }
 
-    fn run_plan(&mut self, plan: &mut Plan) -> Result<(), WireError> {
-        let (view, job) = (self.view, self.job);
+    /// Adds the job's declared slots to the plan, and chooses the deciders if the round first leaves this node.
+    fn enlist_participants(&mut self, plan: &mut Plan) {
+        let view = self.view;
+        let job = self.job;
         let declared = || job.slots.iter().filter_map(|slot| Some((owner_of(view, Slot::new(*slot)?).ok()?, *slot)));
         let round = &mut self.attempt.round;
+
         // A node's first step also takes the declared slots there, so that any conflict comes early.
         for part in plan.parts.iter_mut().filter(|part| part.node != view.me && !round.involves(part.node)) {
-            declared().filter(|(node, _)| *node == part.node).for_each(|(_, slot)| part.work.add_slot(slot));
+            for (node, slot) in declared() {
+                if node == part.node {
+                    part.work.add_slot(slot);
+                }
+            }
         }
+
         if round.deciders.is_none() && plan.parts.iter().any(|part| part.node != view.me) {
             // Nodes that are not deciders learn the outcome one round trip later.
             let likely: BTreeSet<_> =
@@ -290,12 +326,20 @@ impl<'a> Execution<'a> {
             round.deciders = Some(Deciders::Nodes(likely.into_iter().filter(|node| *node != view.me).collect()));
             self.keep_undo_data();
         }
+    }
+
+    fn run_plan(&mut self, plan: &mut Plan) -> Result<(), WireError> {
+        self.enlist_participants(plan);
+
+        let job = self.job;
         job.set_written(job.has_written() || plan.writes());
-        let mut header = job.request().header(view, plan.covers_nodes());
+
+        let mut header = job.request().header(self.view, plan.covers_nodes());
         header.context.version = self.state.context.version;
         self.block_on(|attempt, cx| {
             attempt.round.poll_prepare(cx, header, (Locking::Overtake, attempt.timing), &mut plan.parts).then_some(())
         })?;
+
         if self.attempt.round.abort_cause.is_some() { Err(WireError::NotServing) } else { Ok(()) }
     }
 }

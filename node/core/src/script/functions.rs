@@ -45,17 +45,22 @@ pub(super) fn head_of(text: &str) -> std::result::Result<(String, &str), String>
     if !text.starts_with("#!") {
         return Err("Missing library metadata".into());
     }
+
     let end = text.find('\n').ok_or(INVALID)?;
     let (line, code) = text.split_at(end);
+
     // Header fields use the same quoting rules as inline commands.
-    let (line, mut parser) = (format!("{line}\r\n"), Parser::new(Limits::default()));
+    let line = format!("{line}\r\n");
+    let mut parser = Parser::new(Limits::default());
     if !matches!(parser.parse(line.as_bytes()), Ok(Progress::Request { .. })) {
         return Err(INVALID.into());
     }
+
     let args = parser.args(line.as_bytes());
     let mut argv = args.iter().map(String::from_utf8_lossy);
     let engine = argv.next().unwrap_or_default();
     let engine = engine.get(2..).unwrap_or_default();
+
     let mut name = None;
     for part in argv {
         match part.split_at_checked(5) {
@@ -67,6 +72,7 @@ pub(super) fn head_of(text: &str) -> std::result::Result<(String, &str), String>
             _ => return Err(format!("Invalid metadata value given: {part}")),
         }
     }
+
     let Some(name) = name else { return Err("Library name was not given".into()) };
     if !is_name(&name) {
         return Err(libraries::NAMES.into());
@@ -215,7 +221,10 @@ fn named(value: &Value) -> Result<(Vec<u8>, Function, mlua::Function)> {
             "calling redis.register_function with a single argument is only applicable to Lua table (representing named arguments).",
         );
     };
-    let (mut name, mut callback, mut function) = (None, None, Function::default());
+
+    let mut name = None;
+    let mut callback = None;
+    let mut function = Function::default();
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
         let Some(key) = text_of(&key) else {
@@ -245,6 +254,7 @@ fn named(value: &Value) -> Result<(Vec<u8>, Function, mlua::Function)> {
             _ => return fails("unknown argument given to redis.register_function"),
         }
     }
+
     let Some(name) = name else { return fails("redis.register_function must get a function name argument") };
     let Some(callback) = callback else { return fails("redis.register_function must get a callback argument") };
     Ok((name, function, callback))

@@ -178,26 +178,24 @@ impl Node {
 
 impl Job {
     pub(crate) fn new(kind: Kind, request: EncodedRequest, now: Duration) -> Job {
-        let (script, slots, spread, attempt, queued_claim, line, follows) = Default::default();
-        let (reply, wake, has_started, began, has_written, end, function) = Default::default();
         Job {
             kind,
             request,
-            script,
-            slots,
-            spread,
-            attempt,
-            queued_claim,
-            line,
-            follows,
+            script: None,
+            slots: Vec::new(),
+            spread: Spread::default(),
+            attempt: Mutex::new(None),
+            queued_claim: Mutex::new(None),
+            line: OnceLock::new(),
+            follows: AtomicBool::new(false),
             submitted: now,
-            reply,
-            wake,
-            has_started,
-            began,
-            has_written,
-            end,
-            function,
+            reply: JobReply::default(),
+            wake: Mutex::new(None),
+            has_started: AtomicBool::new(false),
+            began: AtomicU64::new(0),
+            has_written: AtomicBool::new(false),
+            end: AtomicU8::new(0),
+            function: OnceLock::new(),
         }
     }
 
@@ -228,11 +226,13 @@ impl Job {
             let footprint = Footprint::of(node, view, (database, request.is_one_slot), watched, requests);
             return Job::of_transaction(request, &footprint, now);
         }
+
         if matches!(command.gateway, Gateway::Split(_)) {
             return Arc::new(Job::new(Kind::Atomic, request, now));
         }
-        let (script, spread) =
-            (super::run::script_of(node, command, args), node.spread_of(view, command, args, database));
+
+        let script = super::run::script_of(node, command, args);
+        let spread = node.spread_of(view, command, args, database);
         let slots = sorted(route::slots_of(view, command, args, database));
         Arc::new(Job { script, slots, spread, ..Job::new(Kind::Thread, request, now) })
     }
@@ -242,6 +242,7 @@ impl Job {
         if !footprint.needs_thread {
             return Arc::new(Job::new(Kind::Atomic, request, now));
         }
+
         let slots = sorted(footprint.intents.iter().map(|intent| intent.slot).collect());
         Arc::new(Job { slots, spread: footprint.spread, ..Job::new(Kind::Thread, request, now) })
     }
@@ -249,9 +250,15 @@ impl Job {
     /// Parks a forwarded request. Also returns the callback for the end of its wait.
     pub(crate) fn parked(header: DataHeader, request: &[u8], now: Duration) -> (Arc<Job>, Wake) {
         let job = Arc::new(Job::new(Kind::Parked(header), EncodedRequest::of_peer(header, request), now));
+
         // If the link closes, the job and its claim are dropped.
         let weak = Arc::downgrade(&job);
-        (job, Arc::new(move || weak.upgrade().iter().for_each(|job| job.complete(JobState::Waiting))))
+        let end_wait = move || {
+            if let Some(job) = weak.upgrade() {
+                job.complete(JobState::Waiting);
+            }
+        };
+        (job, Arc::new(end_wait))
     }
 
     pub(crate) fn signal(now: Duration) -> Arc<Job> {
@@ -264,7 +271,9 @@ impl Job {
 
     /// Records how long the job's script has run, which decides whether workers may run it.
     pub(crate) fn note_run(&self, took: Duration) {
-        self.script.iter().for_each(|script| script.note_run(took));
+        if let Some(script) = &self.script {
+            script.note_run(took);
+        }
     }
 
     pub(super) fn holder(&self) -> Holder {
@@ -303,7 +312,9 @@ impl Job {
     /// Keeps the client's later scripts from running, because this one is about to give up its place.
     pub(super) fn leave_line(&self) {
         self.follows.store(false, Relaxed);
-        self.line.get().iter().for_each(|order| order.leave_line());
+        if let Some(order) = self.line.get() {
+            order.leave_line();
+        }
     }
 
     /// Returns whether running now could overtake an earlier request of the same client.
@@ -321,6 +332,7 @@ impl Job {
         if self.kind == Kind::Atomic {
             return Stages { node: took, ..Stages::default() };
         }
+
         let queue = self.began().saturating_sub(self.submitted).min(took);
         Stages { queue, ..Stages::run(took - queue) }
     }
@@ -353,6 +365,7 @@ impl Job {
             AbortReason::Killed => 1,
             AbortReason::TimeLimit => 2,
         };
+
         // If the script is aborted more than once, keep the first reason.
         let _ = self.end.compare_exchange(0, number, Relaxed, Relaxed);
     }

@@ -126,7 +126,8 @@ fn coded(text: Vec<u8>) -> Vec<u8> {
 
 /// Creates the `os` table, which contains only `clock`, as in Valkey.
 pub(super) fn os(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
-    let (os, host) = (lua.create_table()?, Rc::clone(host));
+    let os = lua.create_table()?;
+    let host = Rc::clone(host);
     os.raw_set("clock", lua.create_function(move |_, _: MultiValue| Ok(host.node.uptime().as_secs_f64()))?)?;
     Ok(os)
 }
@@ -143,8 +144,10 @@ pub(super) fn redis(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
         }
         redis.raw_set(name, lua.create_function(move |lua, args: MultiValue| run(lua, &host, &args))?)
     };
+
     redis.raw_set("call", stack::call_function(lua, false)?)?;
     redis.raw_set("pcall", stack::call_function(lua, true)?)?;
+
     set("error_reply", |lua, _, args| single(lua, args, "err"))?;
     set("status_reply", |lua, _, args| single(lua, args, "ok"))?;
     set("sha1hex", |lua, _, args| match (args.len(), args.front()) {
@@ -154,6 +157,7 @@ pub(super) fn redis(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
         }
         _ => Err(reply_error("ERR wrong number of arguments")),
     })?;
+
     set("log", |_, host, args| {
         if args.len() < 2 {
             return Err(reply_error("ERR redis.log() requires two arguments or more."));
@@ -164,12 +168,14 @@ pub(super) fn redis(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
         if !(0.0..4.0).contains(&level) {
             return Err(reply_error("ERR Invalid debug level."));
         }
+
         let argv: Vec<Vec<u8>> = args.iter().skip(1).filter_map(text_of).collect();
         let mut line = argv.join(&b' ');
         line.truncate(LOG_BYTES_MAX);
         host.log(level as u8, &line);
         Ok(Value::Nil)
     })?;
+
     set("setresp", |_, host, args| {
         if args.len() != 1 {
             return Err(reply_error("ERR redis.setresp() requires one argument."));

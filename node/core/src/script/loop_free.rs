@@ -60,8 +60,7 @@ pub(super) fn tokens(text: &[u8]) -> impl Iterator<Item = LuaToken<'_>> {
     std::iter::from_fn(move || {
         loop {
             let (&first, behind) = rest.split_first()?;
-            let token;
-            (token, rest) = match first {
+            let (token, remaining) = match first {
                 b'-' if behind.first() == Some(&b'-') => match long_bracket(&behind[1..]) {
                     Some((_, rest)) => (None, rest),
                     None => (None, after(behind, |byte| byte == b'\n')),
@@ -82,6 +81,8 @@ pub(super) fn tokens(text: &[u8]) -> impl Iterator<Item = LuaToken<'_>> {
                 _ if first.is_ascii_whitespace() => (None, behind),
                 _ => (Some(LuaToken::Sign(first)), behind),
             };
+
+            rest = remaining;
             if token.is_some() {
                 return token;
             }

@@ -175,7 +175,8 @@ impl ScriptHost {
         state: &mut ClientState,
         run: impl FnOnce(&mut Execution<'_>) -> T,
     ) -> T {
-        let (view, mut attempt) = (self.node.view_of_worker(self.worker), self.attempt.borrow_mut());
+        let view = self.node.view_of_worker(self.worker);
+        let mut attempt = self.attempt.borrow_mut();
         let attempt = attempt.as_mut().expect("commands run only within a job");
         run(&mut Execution { host: self, view: &view, job, attempt, state })
     }
@@ -336,12 +337,12 @@ pub(super) enum ScriptTarget {
 }
 
 impl LuaVm {
-    /// Creates the machine for script thread number `thread`.
+    /// Creates the VM for script thread number `thread`.
     pub fn new(node: &Arc<Node>, thread: usize, outside: Outside) -> LuaVm {
         LuaVm::make(node, thread, node.config().workers.max(1) + thread, outside)
     }
 
-    /// Creates the machine that `worker` uses to run short scripts.
+    /// Creates the VM that `worker` uses to run short scripts.
     pub fn of_worker(node: &Arc<Node>, worker: usize, outside: Outside) -> LuaVm {
         LuaVm::make(node, THREADS_MAX + worker, worker, outside)
     }
@@ -443,6 +444,7 @@ impl LuaVm {
             ScriptTarget::Function(_) => name.unwrap_or_default(),
             ScriptTarget::Script(sum) => std::str::from_utf8(sum).unwrap_or_default(),
         };
+
         let mut out = Vec::new();
         let result = self.state().and_then(|state| {
             let (run, function) = match target {
@@ -452,6 +454,7 @@ impl LuaVm {
                     None => return Ok(()),
                 },
             };
+
             let (is_ok, value) = state.launcher.run(&state.lua, run, function, args)?;
             if is_ok {
                 super::convert::to_reply(&value, own.version.get(), &state.fields, &mut Reply::new(&mut out, version))?;
@@ -459,6 +462,7 @@ impl LuaVm {
             }
             write_failure(&value, name(), &mut Reply::new(&mut out, version))
         });
+
         if let Err(error) = result {
             out.clear();
             let text = match own.running.borrow().as_ref() {
@@ -617,7 +621,10 @@ fn write_failure(value: &Value, name: &str, reply: &mut Reply<'_>) -> Result<()>
             _ => Vec::new(),
         })
     };
-    let (mut message, source, line) = (text("err")?, text("source")?, text("line")?);
+    let mut message = text("err")?;
+    let source = text("source")?;
+    let line = text("line")?;
+
     if message.is_empty() {
         message = b"ERR unknown error".to_vec();
     }
@@ -637,6 +644,7 @@ pub(super) fn first_line(text: &[u8]) -> std::result::Result<(ScriptRules, &[u8]
             text,
         ));
     }
+
     let Some(end) = text.iter().position(|&byte| byte == b'\n') else {
         return Err("ERR Invalid script shebang".into());
     };
@@ -646,6 +654,7 @@ pub(super) fn first_line(text: &[u8]) -> std::result::Result<(ScriptRules, &[u8]
     if engine != "#!lua" {
         return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
     }
+
     let mut rules = ScriptRules::default();
     for arg in args {
         let Some(flags) = arg.strip_prefix("flags=") else {
@@ -653,7 +662,10 @@ pub(super) fn first_line(text: &[u8]) -> std::result::Result<(ScriptRules, &[u8]
         };
         for flag in flags.split(',').filter(|flag| !flag.is_empty()) {
             match flag {
-                "no-writes" => (rules.is_read_only, rules.is_for_full_nodes) = (true, true),
+                "no-writes" => {
+                    rules.is_read_only = true;
+                    rules.is_for_full_nodes = true;
+                }
                 "allow-oom" => rules.is_for_full_nodes = true,
                 "allow-stale" => {}
                 "no-cluster" => rules.is_not_for_clusters = true,

@@ -18,12 +18,15 @@ impl RemoteCalls {
     /// Records a run of a script that declared `keys`.
     pub fn record<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>, calls: u64, now: Duration) {
         let shared = keys.next().and_then(first_word).filter(|word| keys.all(|key| key.starts_with(word.as_bytes())));
-        let (prefix, mut rows) = (shared.unwrap_or_default(), self.0.lock());
+        let prefix = shared.unwrap_or_default();
+
+        let mut rows = self.0.lock();
         let mut row = match rows.iter().position(|(row, _)| row.prefix == prefix) {
             Some(index) => rows.remove(index).0,
             None => RemoteScripts { prefix: prefix.into(), ..RemoteScripts::default() },
         };
-        (row.runs, row.calls) = (row.runs + 1, row.calls + calls);
+        row.runs += 1;
+        row.calls += calls;
         rows.insert(0, (row, now));
         rows.truncate(PREFIXES_MAX);
     }

@@ -105,6 +105,7 @@ impl LuaVm {
             self.host.wake_completed();
             return false;
         };
+
         let attempt = job.attempt.lock().take();
         if attempt.is_some_and(|attempt| self.run_attempt(&node, &job, attempt, None)) {
             let large = job.reply.charge.get().map(|_| Arc::downgrade(&job));
@@ -157,6 +158,7 @@ impl LuaVm {
         if !job.script.as_ref().is_some_and(|script| script.is_short()) || job.has_started() {
             return None;
         }
+
         let thread = self.host.worker;
         let cx = RoundContext { node, view: &node.view_of_worker(thread), thread, now: job.submitted, wake: None };
         let (attempt, grant) = Attempt::first(&cx, job, OnConflict::Fail);
@@ -175,13 +177,18 @@ impl LuaVm {
             job.reply.settle(JobState::OutOfOrder);
             return true;
         }
-        let (thread, now) = (self.host.worker, if in_batch.is_some() { job.submitted } else { node.now() });
+
+        let thread = self.host.worker;
+        let now = if in_batch.is_some() { job.submitted } else { node.now() };
         node.scripts.begin(self.thread, job, now);
-        let (view, database) = (node.view_of_worker(thread), job.request().context.database);
+
+        let view = node.view_of_worker(thread);
+        let database = job.request().context.database;
         attempt.begin(&RoundContext { node, view: &view, thread, now, wake: None });
         // The database may have been pinned or unpinned since the request was planned.
         let is_outdated = view.database(database % DATABASES) != database;
         drop(view);
+
         self.host.now_ms.set(node.time.entry_ms(now));
         self.host.attempt.replace(Some(attempt));
         let outcome = match in_batch {
@@ -190,19 +197,24 @@ impl LuaVm {
             None => with_args(&job.request().bytes, |args| self.run_request(node, job, args)),
         };
         node.scripts.end(self.thread);
+
+        self.finish_attempt(node, job, outcome, now)
+    }
+
+    /// Commits, restarts or discards the attempt that began at `started`. Returns `true` if the job has its result.
+    #[inline]
+    fn finish_attempt(&self, node: &Node, job: &Arc<Job>, outcome: Option<ScriptOutcome>, started: Duration) -> bool {
         let Some(mut attempt) = self.host.attempt.take() else { return false };
+        let thread = self.host.worker;
         let view = node.view_of_worker(thread);
-        let cx = RoundContext {
-            node,
-            view: &view,
-            thread,
-            now: if self.host.is_worker() { now } else { node.now() },
-            wake: None,
-        };
+        let now = if self.host.is_worker() { started } else { node.now() };
+        let cx = RoundContext { node, view: &view, thread, now, wake: None };
+
         let outcome = outcome.unwrap_or(ScriptOutcome::Refused(WireError::Syntax));
-        if attempt.remote_calls > 0 || self.host.is_worker() && matches!(outcome, ScriptOutcome::Refused(_)) {
+        if attempt.remote_calls > 0 || (self.host.is_worker() && matches!(outcome, ScriptOutcome::Refused(_))) {
             job.note_run(Duration::MAX);
         }
+
         let result = match outcome {
             ScriptOutcome::Replied(bytes) => {
                 // The gateway repeats the request if another node has the script.
@@ -228,6 +240,7 @@ impl LuaVm {
                 JobState::Waiting
             }
         };
+
         job.has_started.store(true, Relaxed);
         attempt.conclude(&cx, job, result)
     }
@@ -240,6 +253,7 @@ impl LuaVm {
                 .run_transaction(node, job, args, &mut out)
                 .map_or_else(ScriptOutcome::Refused, |()| ScriptOutcome::Replied(out));
         }
+
         match command::resolve(args) {
             Ok(command) if command.gateway == Gateway::Script => {
                 let started = job.began();
@@ -264,6 +278,7 @@ impl LuaVm {
         let request = job.request();
         let took = node.now().saturating_sub(started);
         job.note_run(took);
+
         if took >= node.slow.bounds().took {
             let stages = Stages::run(took);
             node.note_spike(command, took);
@@ -284,7 +299,8 @@ impl LuaVm {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
-        let (request, view) = (job.request(), node.view());
+        let request = job.request();
+        let view = node.view();
         let (watched, requests) = transaction::parts_of(request.context.database, args);
         let together = LocalTransaction {
             node,
@@ -296,6 +312,7 @@ impl LuaVm {
             watched: watched.collect(),
             requests: requests.collect(),
         };
+
         if request.is_one_slot && !together.is_all_served() {
             return Err(WireError::NotServing);
         }
@@ -303,7 +320,7 @@ impl LuaVm {
             execution.check_watched(&together.watched)
         })?;
 
-        // The attempt's share collects the commit waits.
+        // The attempt's local participant collects the commit waits.
         ReplyBuffer::with_parts(out, &mut Vec::new(), |out| {
             together.run_requests(true, out, &mut |queued, out| self.run_queued(node, job, queued, out))
         })
@@ -316,12 +333,14 @@ impl LuaVm {
         queued: &QueuedRequest<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
-        let (QueuedRequest { command, args, database, .. }, request) = (*queued, job.request());
+        let QueuedRequest { command, args, database, .. } = *queued;
+        let request = job.request();
         self.host.execution(job, &mut state_of(request, database), |execution| match command.gateway {
             Gateway::Script if command.internal_flags.has(InternalFlags::BY_DIGEST) => execution.fetch_script(&args[1]),
             Gateway::Script => Ok(()),
             _ => execution.run(command, args, out),
         })?;
+
         match (command.gateway == Gateway::Script).then(|| self.run_script(node, job, database, command, args)) {
             Some(ScriptOutcome::Replied(bytes)) => out.extend_from_slice(&bytes),
             Some(ScriptOutcome::Refused(error)) => return Err(error),
@@ -345,6 +364,7 @@ impl LuaVm {
             Reply::new(&mut out, request.context.version).error(&text);
             ScriptOutcome::Replied(out)
         };
+
         let is_function = command.internal_flags.has(InternalFlags::FUNCTION);
         let ready = match is_function {
             true => self.ready_function(node, args),
@@ -354,6 +374,7 @@ impl LuaVm {
             Ok(ready) => ready,
             Err(text) => return fails(&text),
         };
+
         if rules.is_not_for_clusters && request.is_one_slot {
             return fails("ERR Can not run script on cluster, 'no-cluster' flag is set.");
         }
@@ -363,6 +384,7 @@ impl LuaVm {
             }
             rules.is_read_only = true;
         }
+
         {
             let view = node.view_of_worker(self.host.worker);
             // A tracked script stays on its client's node, which records its reads.
@@ -371,6 +393,7 @@ impl LuaVm {
             if is_local && !view.owns_everything() && !route::is_all_mine(&view, command, args, database) {
                 return ScriptOutcome::Refused(WireError::NotServing);
             }
+
             let first_key = args.get(3).filter(|_| keys > 0);
             let namespace = || view.namespace_of(database, first_key.unwrap_or_default());
             let has_full_replica = |key| {
@@ -383,12 +406,16 @@ impl LuaVm {
                 );
             }
         }
+
         if let Some(name) = &name {
             job.set_function(name);
         }
-        let (state, is_one_slot, first_slot) =
-            (state_of(request, database), request.is_one_slot, job.slots.first().copied());
+
+        let state = state_of(request, database);
+        let is_one_slot = request.is_one_slot;
+        let first_slot = job.slots.first().copied();
         let running = RunningScript { job: Arc::clone(job), state, rules, is_one_slot, first_slot };
+
         let reply =
             self.run(&target, name.as_deref(), running, ScriptArgs { request: args, keys }, request.context.version);
         reply.map_or(ScriptOutcome::Refused(WireError::NotServing), ScriptOutcome::Replied)
@@ -401,10 +428,12 @@ impl LuaVm {
             let is_named = command.internal_flags.has(InternalFlags::BY_DIGEST);
             return Err(if is_named { NOSCRIPT } else { "ERR the script is too long" }.into());
         };
+
         let rules = self.compile(&script.sum, &script.text)?;
         if !script.is_kept() {
             node.scripts.cache.lock().add_evaluated(&script);
         }
+
         let target = ScriptTarget::Script(script.sum);
         Ok(Ready { target, rules, name: None, keys })
     }

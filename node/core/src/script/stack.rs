@@ -100,7 +100,9 @@ pub(super) struct ScriptArgs<'a> {
 unsafe extern "C-unwind" fn launch(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: the arguments are those that `Launcher::run` has pushed, and this frame owns nothing.
     unsafe {
-        let (stack, ScriptArgs { request, keys }) = (Stack(state), *ffi::lua_touserdata(state, 3).cast());
+        let stack = Stack(state);
+        let ScriptArgs { request, keys } = *ffi::lua_touserdata(state, 3).cast::<ScriptArgs<'_>>();
+
         ffi::lua_settop(state, 2);
         for range in [3..3 + keys, 3 + keys..request.len()] {
             stack.array(range.len(), |index| stack.string(request.get(range.start + index).unwrap_or_default()));
@@ -114,10 +116,13 @@ unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: the upvalues are those of `call_function`, and the state's app data keeps the host alive. The reply is
     // borrowed without a guard, but only another call changes it, and pushing cannot start one.
     unsafe {
-        let (stack, host) = (Stack(state), &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<ScriptHost>());
+        let stack = Stack(state);
+        let host = &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<ScriptHost>();
         let arguments = (1..ffi::lua_gettop(state) + 1).map(|index| stack.argument(index));
+
         // Unwinding through Lua would leave its state inconsistent.
         let Some(has_run) = catch_unwind(AssertUnwindSafe(|| host.call(arguments))).ok() else { stack.malformed() };
+
         // A command counts as one instruction, so the usual interval could let thousands of slow ones pass.
         if host.is_ending() {
             super::heap::hook_sooner(state);
@@ -163,6 +168,7 @@ impl Stack {
         let end = rest.iter().position(|byte| *byte == b'\r').unwrap_or(0);
         let [kind, text @ ..] = self.take_line(rest, end) else { self.malformed() };
         let integer = || parse_integer(text).unwrap_or_else(|| self.malformed());
+
         match kind {
             b':' => self.number(integer() as f64),
             b'+' => self.record("ok", || self.string(text)),

@@ -26,20 +26,26 @@ impl Execution<'_> {
         args: Args<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
-        let (node, start) = (&*self.host.node, out.len());
+        let node = &*self.host.node;
+        let start = out.len();
         let deadline = node.now() + node.failure_timeout().gateway_retry();
         loop {
-            let (view, Execution { host, job, attempt, state, .. }) = (&node.view(), &mut *self);
+            let view = &node.view();
+            let Execution { host, job, attempt, state, .. } = &mut *self;
             let result = Execution { host, view, job, attempt, state }.forward(command, args, out);
+
             let has_not_run = match &result {
                 Ok(()) => [&b"-TRYAGAIN "[..], b"-BUSY "].iter().any(|word| out[start..].starts_with(word)),
                 Err(error) => matches!(error, WireError::NotServing | WireError::NoLease),
             };
-            job.set_written(job.has_written() || !has_not_run && command.is_write());
+            job.set_written(job.has_written() || (!has_not_run && command.is_write()));
+
             // A script that cannot restart keeps retrying.
-            if !has_not_run || attempt.round.abort_cause.is_some() || attempt.can_undo(job) && node.now() >= deadline {
+            if !has_not_run || attempt.round.abort_cause.is_some() || (attempt.can_undo(job) && node.now() >= deadline)
+            {
                 return result;
             }
+
             out.truncate(start);
             self.sleep(RETRY_DELAY)?;
         }
@@ -49,11 +55,13 @@ impl Execution<'_> {
     pub(super) fn fetch_script(&mut self, sum: &[u8]) -> Result<(), WireError> {
         let cache = &self.host.node.scripts.cache;
         let Some(sum) = cache::parse_sum(sum).filter(|sum| !cache.lock().has(sum)) else { return Ok(()) };
+
         let mut request = Vec::new();
         encode_request(&[PeerCommand::Script.word(), &sum], &mut request);
         let nodes = self.view.nodes().iter().filter(|node| node.is_up);
         let sub_requests: Vec<_> =
             nodes.map(|node| SubRequest::new(node.id, RequestContext::default(), request.clone())).collect();
+
         for reply in self.carry(&sub_requests)?.iter().flatten() {
             if let Ok(Some((Value::Bulk(text), _))) = parse_value(reply, &Limits::default()) {
                 cache.lock().add_evaluated(&Script::new(cache::sum_of(&text), &text));
@@ -78,15 +86,18 @@ impl Execution<'_> {
             epoch: view.epoch(),
             is_shared: false,
         };
+
         let mut next = match self.route(command, args)? {
             Route::Everywhere(gather) => gateway::everywhere(node, view, origin, gather, args, out)?,
             route => return self.execute(route, command, args, out),
         };
+
         while let Some(fanout) = next.take() {
             // The keys have moved to this node, where the script must take them itself.
             if fanout.job().is_some() {
                 return Err(WireError::NotServing);
             }
+
             self.sleep(fanout.delay)?;
             let replies = self.carry(&fanout.sub_requests)?;
             match fanout.finish(node, replies, out) {

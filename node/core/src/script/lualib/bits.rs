@@ -60,7 +60,8 @@ pub(in crate::script) fn library(lua: &Lua) -> Result<Table> {
     ];
     for (name, run) in shifts {
         let function = lua.create_function(move |lua, args: MultiValue| {
-            let (value, by) = (bits(lua, &args, 0, name)?, bits(lua, &args, 1, name)?);
+            let value = bits(lua, &args, 0, name)?;
+            let by = bits(lua, &args, 1, name)?;
             result(run(value, by & 31))
         })?;
         table.raw_set(name, function)?;

@@ -322,7 +322,8 @@ impl Encoder<'_> {
 
     /// Returns the table's highest index if it encodes as an array, or `None` if it encodes as an object.
     fn array_length(&self, table: &Table) -> Result<Option<i64>> {
-        let (mut most, mut items) = (0i64, 0i64);
+        let mut most = 0i64;
+        let mut items = 0i64;
         for pair in table.pairs::<Value, Value>() {
             let index = match pair?.0 {
                 Value::Integer(index) => index,

@@ -252,10 +252,13 @@ impl<'a> Matcher<'a> {
         if p + 1 >= self.pattern.len() {
             return Err(PatternError::Pattern("unbalanced pattern"));
         }
-        let (begin, end) = (self.at(p), self.at(p + 1));
+
+        let begin = self.at(p);
+        let end = self.at(p + 1);
         if self.text.get(s) != Some(&begin) {
             return Ok(None);
         }
+
         let mut open = 1;
         for at in s + 1..self.text.len() {
             self.step()?;

@@ -86,23 +86,28 @@ fn captures(lua: &Lua, matcher: &Matcher<'_>, at: std::ops::Range<usize>, or_who
 
 fn find(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue, is_find: bool) -> Result<MultiValue> {
     let name = if is_find { "find" } else { "match" };
-    let (text, pattern) = (text_of(lua, args, 0, name)?, text_of(lua, args, 1, name)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text_of(lua, args, 0, name)?;
+    let pattern = text_of(lua, args, 1, name)?;
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let start = match integer_of(lua, args, 2, name)?.unwrap_or(1) {
         // A negative index counts from the end.
         from @ ..0 => text.len().saturating_sub(usize::try_from(from.unsigned_abs()).unwrap_or(usize::MAX)),
         from => usize::try_from(from - 1).unwrap_or(0).min(text.len()),
     };
+
     let wants_plain = || args.get(3).is_some_and(|plain| !matches!(plain, Value::Nil | Value::Boolean(false)));
     if is_find && (wants_plain() || is_plain(whole(&pattern))) {
         let found = memmem::find(&text[start..], &pattern).map(|at| start + at);
         let place = found.map(|at| [at + 1, at + pattern.len()].map(|place| Value::Number(place as f64)));
         return Ok(place.map_or_else(|| MultiValue::from_vec(vec![Value::Nil]), |place| place.into_iter().collect()));
     }
+
     let pattern = whole(&pattern);
     let (is_anchored, pattern) = pattern.strip_prefix(b"^").map_or((false, pattern), |rest| (true, rest));
     let check = || host.check(lua);
     let mut matcher = Matcher::new(&text, pattern, &check);
+
     for at in start..=text.len() {
         if let Some(end) = matcher.match_at(at).map_err(|failure| explained(lua, failure))? {
             let place = if is_find { vec![Value::Number((at + 1) as f64), Value::Number(end as f64)] } else { vec![] };
@@ -116,10 +121,14 @@ fn find(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue, is_find: bool) -> R
 }
 
 fn each_match(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<MultiValue> {
-    let (text, pattern) = (text_of(lua, args, 0, "gmatch")?, text_of(lua, args, 1, "gmatch")?);
-    let (host, next) = (Rc::clone(host), Cell::new(0));
+    let text = text_of(lua, args, 0, "gmatch")?;
+    let pattern = text_of(lua, args, 1, "gmatch")?;
+    let host = Rc::clone(host);
+    let next = Cell::new(0);
+
     let next_match = lua.create_function(move |lua, _: MultiValue| {
-        let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+        let text = text.as_bytes();
+        let pattern = pattern.as_bytes();
         let check = || host.check(lua);
         let mut matcher = Matcher::new(&text, whole(&pattern), &check);
         for at in next.get()..=text.len() {
@@ -135,20 +144,26 @@ fn each_match(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<Mul
 }
 
 fn replace(lua: &Lua, host: &Rc<ScriptHost>, args: &MultiValue) -> Result<MultiValue> {
-    let (text, pattern) = (text_of(lua, args, 0, "gsub")?, text_of(lua, args, 1, "gsub")?);
+    let text = text_of(lua, args, 0, "gsub")?;
+    let pattern = text_of(lua, args, 1, "gsub")?;
     let by = args.get(2).cloned().unwrap_or(Value::Nil);
     let template = match &by {
         Value::String(_) | Value::Integer(_) | Value::Number(_) => Some(text_of(lua, args, 2, "gsub")?),
         Value::Function(_) | Value::Table(_) => None,
         _ => return Err(argument_error(lua, 3, "gsub", "string/function/table expected")),
     };
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let most = integer_of(lua, args, 3, "gsub")?.map_or(usize::MAX, |most| usize::try_from(most).unwrap_or(0));
     let pattern = whole(&pattern);
     let (is_anchored, pattern) = pattern.strip_prefix(b"^").map_or((false, pattern), |rest| (true, rest));
     let check = || host.check(lua);
     let mut matcher = Matcher::new(&text, pattern, &check);
-    let (mut out, mut at, mut count) = (Vec::new(), 0, 0);
+
+    let mut out = Vec::new();
+    let mut at = 0;
+    let mut count = 0;
     while count < most {
         let end = matcher.match_at(at).map_err(|failure| explained(lua, failure))?;
         if let Some(end) = end {
@@ -239,7 +254,8 @@ fn repeat(lua: &Lua, args: &MultiValue) -> Result<MultiValue> {
         let got = args.get(1).map_or("no value", Value::type_name);
         return Err(argument_error(lua, 2, "rep", &format!("number expected, got {got}")));
     };
-    let (text, count) = (text.as_bytes(), usize::try_from(count).unwrap_or(0));
+    let text = text.as_bytes();
+    let count = usize::try_from(count).unwrap_or(0);
     reserve(lua, text.len().saturating_mul(count))?;
     let repeated = if text.is_empty() { Vec::new() } else { text.repeat(count) };
     Ok(MultiValue::from_vec(vec![Value::String(lua.create_string(repeated)?)]))

@@ -20,7 +20,8 @@ impl ScriptHost {
     /// reason instead and returns `false`.
     #[inline]
     pub fn call<'a>(&self, arguments: impl Iterator<Item = Option<Argument<'a>>>) -> bool {
-        let (mut request, mut reply) = (self.request.borrow_mut(), self.reply.borrow_mut());
+        let mut request = self.request.borrow_mut();
+        let mut reply = self.reply.borrow_mut();
         reply.clear();
         let result = request.set(arguments).map_err(String::from).and_then(|args| self.check_and_run(args, &mut reply));
         result.map_err(|why| *reply = why.into()).is_ok()
@@ -30,12 +31,14 @@ impl ScriptHost {
         let command = command::find(args).ok_or_else(|| misfit(args))?;
         let mut running = self.running.borrow_mut();
         let running = running.as_mut().ok_or("ERR redis.call/pcall can only be called inside a script invocation")?;
+
         if self.is_abandoned.get() {
             return Err(RESTART.into());
         }
         if running.job.end() != AbortReason::Not {
             self.is_ending.set(true);
         }
+
         if let Some(why) = refusal(command, running.rules).or_else(|| self.denial(command, args, running)) {
             return Err(why);
         }
@@ -44,6 +47,7 @@ impl ScriptHost {
         {
             return Err(why.into());
         }
+
         let RunningScript { job, state, rules, .. } = running;
         state.context.version = self.version.get();
         match self.execution(job, state, |execution| self.run(execution, *rules, command, args, reply)) {
@@ -68,10 +72,14 @@ impl ScriptHost {
         args: Args<'_>,
         reply: &mut Vec<u8>,
     ) -> Result<Option<String>, WireError> {
-        let (node, job, database) = (&*self.node, execution.job, execution.state.context.database);
+        let node = &*self.node;
+        let job = execution.job;
+        let database = execution.state.context.database;
         let count =
             |outcome| node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, outcome, 1);
+
         let route = execution.route(command, args).map_err(|error| execution.stop_if_down(error))?;
+
         // A script without a shebang can hit the memory limit only before its first write, as in Redis.
         if rules.is_plain
             && !job.has_written()
@@ -81,12 +89,14 @@ impl ScriptHost {
             count(CommandOutcome::Rejected);
             return Ok(Some(WireError::OutOfMemory.to_string()));
         }
+
         if command.is_read() && job.request().tracks {
             node.notifier().remember(job.request().context.client, command, args);
         }
         if node.keyspace.events.are_requests_watched() {
             node.notifier().show_script_request(database, args);
         }
+
         // Time the script's individual commands only if the slow log threshold is low enough that every request is
         // timed. Otherwise only the script as a whole is checked for the slow log.
         let begun = node.slow.bounds().are_exact().then(|| node.now());
@@ -100,12 +110,14 @@ impl ScriptHost {
             "spublish" => publish(SubscriptionKind::Shard),
             _ => execution.execute(route, command, args, reply),
         };
+
         match (&result, route) {
             // A fan-out counts its own command.
             (Err(WireError::NotServing | WireError::NoLease), _) | (_, Route::Everywhere(_)) => {}
             (Ok(()), _) => count(CommandOutcome::Replied),
             (Err(_), _) => count(CommandOutcome::Failed),
         }
+
         if let Some(begun) = begun
             && let Some(client) = node.clients().find(job.request().context.client)
         {
@@ -121,7 +133,8 @@ impl ScriptHost {
         args: Args<'_>,
         running: &mut RunningScript,
     ) -> Option<&'static str> {
-        let (view, rules) = (self.node.view_of_worker(self.worker), running.rules);
+        let view = self.node.view_of_worker(self.worker);
+        let rules = running.rules;
         for slot in command::keys_of(command, args).map(|key| view.slot_in(running.state.context.database, key)) {
             if !view.is_mine(slot) && !running.job.slots.contains(&slot.number()) {
                 return Some("ERR Script attempted to access a non local key in a cluster node");
