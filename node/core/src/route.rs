@@ -110,10 +110,12 @@ fn route_cluster<'a>(
         }
         slot = command.first_key(args).map_or(slot, slot_of);
     }
+
     let has_one_key = command.gateway == Gateway::Single;
     if !has_one_key && keys_of(command, args).skip(1).any(|key| slot_of(key) != slot) {
         return Err(WireError::CrossSlot);
     }
+
     match view.owner(slot) {
         Owner::Me => Ok(Route::Local),
         Owner::Other(node) if view.has_handed_over(slot, now) => Ok(Route::Remote(node)),
@@ -185,6 +187,7 @@ pub(crate) fn to_main_owner<'a>(
             None => owners.push((route, 1)),
         }
     }
+
     Ok(owners.into_iter().rev().max_by_key(|(_, count)| *count).map_or(Route::Local, |(route, _)| route))
 }
 
@@ -210,6 +213,7 @@ fn to_common_owner<'a>(
     if view.owns_everything() {
         return Ok(Some(Route::Local));
     }
+
     let mut common: Option<Route<'a>> = None;
     let mut differ = false;
     for key in keys_of(command, args) {
@@ -221,6 +225,7 @@ fn to_common_owner<'a>(
             _ => differ = true,
         }
     }
+
     Ok(if differ { None } else { Some(common.unwrap_or(Route::Local)) })
 }
 

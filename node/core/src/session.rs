@@ -98,6 +98,14 @@ struct Stalled {
     bytes: usize,
 }
 
+/// The progress of one call to [`Session::advance`] through its input.
+struct Cursor {
+    /// Number of input bytes consumed.
+    consumed: usize,
+    /// Whether the next request could not run, so that the remaining input accumulates queue time.
+    stalls: bool,
+}
+
 /// The result of one call to [`Session::advance`].
 #[derive(Debug)]
 pub struct Advance {
@@ -156,11 +164,13 @@ impl Session {
         let host = remote.rsplit_once(':').map_or(&*remote, |(host, _port)| host);
         let host = u64::from(TagHash::of(host.as_bytes()).0);
         let client = node.clients().register(remote, local, listener_kind, node.now(), wake);
+
         let mut state = ClientState::new(RequestContext { client: client.id, host, ..RequestContext::default() });
         state.client = Some(Arc::clone(&client));
         state.may_wait = true;
         state.order = Some(Arc::default());
         state.log_out(&node.view());
+
         Session {
             node: Arc::clone(node),
             listener_kind,
@@ -181,7 +191,8 @@ impl Session {
     pub fn of_node(node: &Arc<Node>, worker: usize, wake: Wake) -> Session {
         let mut session =
             Session::new(node, ListenerKind::Gateway, worker, "control:0".into(), "control:0".into(), wake);
-        (session.state.access, session.is_own) = (Access::default(), true);
+        session.state.access = Access::default();
+        session.is_own = true;
         session
     }
 
@@ -231,27 +242,32 @@ impl Session {
         let mut view = self.current_view(node);
         let stats = node.stats().worker(self.worker);
         let sampler = node.sampler.worker(self.worker);
+
         let written = out.len();
         let bounds = node.bounds_of(&self.client);
         let mut span = Span::begin(node, stats, bounds);
         self.client.active_ms.store(millis(span.since), Relaxed);
         node.check_lease(span.since);
-        let mut consumed = 0;
+
+        let mut cursor = Cursor { consumed: 0, stalls: false };
         let is_watched = node.keyspace.events.are_requests_watched();
         let mut stalled = self.stalled.take();
         if let Some(stalled) = &stalled {
             span.queue = span.since.saturating_sub(stalled.since);
         }
-        let mut stalls = false;
+
         let forwards = !view.owns_everything() && self.listener_kind == ListenerKind::Gateway;
         self.batch.is_wide = forwards;
+
         let step = loop {
-            if stalled.is_some_and(|stalled| consumed >= stalled.bytes) {
+            if stalled.is_some_and(|stalled| cursor.consumed >= stalled.bytes) {
                 // The remaining input arrived after the session had to stop and wait, so none of that wait counts as
                 // its queue time.
                 span.end();
-                (stalled, span.queue) = (None, Duration::ZERO);
+                stalled = None;
+                span.queue = Duration::ZERO;
             }
+
             if (self.state.closing || self.client.is_killed() || self.client.is_ending()) && !self.has_unfinished_work()
             {
                 break if self.state.file.is_made { Step::SendFile } else { Step::Close };
@@ -259,6 +275,7 @@ impl Session {
             if out.len() >= OUTPUT_BYTES_MAX {
                 break Step::OutputFull;
             }
+
             if self.state.unfinished_exec.is_some() {
                 match self.resume_exec(node, &view, out) {
                     Executed::NotServing(_) => break Step::Pause,
@@ -271,11 +288,12 @@ impl Session {
                     }
                 }
             }
-            let rest = &input[consumed..];
+
+            let rest = &input[cursor.consumed..];
             match self.batch.next(node, self.state.context.database, rest) {
                 NextInBatch::Request => {}
                 NextInBatch::Incomplete { consumed: bytes, wanted } => {
-                    consumed += bytes;
+                    cursor.consumed += bytes;
                     break Step::NeedInput { wanted };
                 }
                 NextInBatch::Broken(error) => {
@@ -284,152 +302,212 @@ impl Session {
                     break Step::Close;
                 }
             }
+
             let common = Common { node, view: &view, stats, sampler, bounds };
-            if self.pipelining.is_active() || forwards && self.batch.has_remote(node, &view) {
-                match self.run_pipelined(&common, input, &mut consumed, out) {
+            if self.pipelining.is_active() || (forwards && self.batch.has_remote(node, &view)) {
+                match self.run_pipelined(&common, input, &mut cursor.consumed, out) {
                     Pipelined::No => {}
                     Pipelined::Replied => continue,
                     Pipelined::Stop(step) => break step,
                 }
             }
+
             span.before(self.batch.request(rest).0.command);
             let may_be_plain = !is_watched && stalled.is_none();
-            if may_be_plain && self.run_plain(&common, &mut span, input, &mut consumed, out) {
-                span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input));
+            if may_be_plain && self.run_plain(&common, &mut span, input, &mut cursor.consumed, out) {
+                self.log_slow_requests(node, &mut span, input);
                 continue;
             }
+
             if may_be_plain
                 && let Some(machine) = &mut machine
-                && let Some(script) = self.local_script(&common, &span, &input[consumed..])
+                && let Some(script) = self.local_script(&common, &span, &input[cursor.consumed..])
             {
                 // The machine takes the worker's view for each command.
                 drop(view);
-                let reply =
-                    machine.run_in_batch(node, &script.job, script.command, self.batch.request(&input[consumed..]).1);
+                let (_, args) = self.batch.request(&input[cursor.consumed..]);
+                let reply = machine.run_in_batch(node, &script.job, script.command, args);
                 view = self.current_view(node);
                 let common = Common { node, view: &view, stats, sampler, bounds };
 
-                match self.finish_script(&common, &mut span, (script, reply), (input, &mut consumed), out) {
+                match self.finish_script(&common, &mut span, (script, reply), (input, &mut cursor.consumed), out) {
                     Some(fanout) => break Step::Forward(fanout),
-                    None => span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input)),
+                    None => self.log_slow_requests(node, &mut span, input),
                 }
                 continue;
             }
-            let (ahead, args) = self.batch.request(&input[consumed..]);
-            consumed += ahead.bytes();
-            let request = Request {
-                node,
-                view: &view,
-                stats,
-                listener_kind: self.listener_kind,
-                worker: self.worker,
-                args,
-                ahead,
-                started: span.since,
-                queue: span.queue,
-                now_ms: span.now_ms(),
-            };
-            if self.state.has_open_requests() && request.is_out_of_order(&self.state) {
-                // Release this client's place in the queues, because the earlier request that it must wait
-                // for may be queued behind it.
-                self.state.queued_claim = None;
-                consumed -= ahead.bytes();
-                self.batch.put_back();
-                break Step::Waiting;
-            }
-            let is_asleep = ahead.command.is_some_and(|command| command.flags.has(command::Flags::ADMIN))
-                && !request.is_refused(&self.state)
-                && request.is_asleep(&mut self.sleeps_until);
-            let is_paused = is_watched && request.is_paused(&self.state);
-            if is_asleep || is_paused {
-                self.client.is_paused.store(is_paused, Relaxed);
-                self.state.queued_claim = None;
-                stalls = true;
-                consumed -= ahead.bytes();
-                self.batch.put_back();
-                break Step::Pause;
-            }
-            if is_watched && self.state.queued_claim.is_none() && self.paused_since.is_none() {
-                request.show(&self.state);
-            }
-            let reply_at = out.len();
-            let executed = request.execute(&mut self.state, out);
-            if !matches!(executed, Executed::NotServing(_)) {
-                // Reset the pause timer on forwarding too, so that a later request gets its own full timeout.
-                self.paused_since = None;
-            }
-            match executed {
-                Executed::Waiting => {
-                    consumed -= ahead.bytes();
-                    self.batch.put_back();
-                    stalls = true;
-                    break Step::Waiting;
-                }
-                Executed::NotServing(why) => {
-                    let since = *self.paused_since.get_or_insert(span.since);
-                    let timeout = match self.listener_kind {
-                        ListenerKind::Cluster => self.node.failure_timeout().lease(),
-                        _ => self.node.failure_timeout().gateway_retry(),
-                    };
-                    if span.since.saturating_sub(since) < timeout {
-                        consumed -= ahead.bytes();
-                        self.batch.put_back();
-                        stalls = true;
-                        break Step::Pause;
-                    }
-                    self.paused_since = None;
-                    request.give_up(&why, &mut self.state, out);
-                    span.skip();
-                }
-                Executed::Forwarded(fanout) => break Step::Forward(fanout.followed(&self.state.order)),
-                Executed::Blocked(blocked) => break Step::Wait(blocked),
-                Executed::Refused => span.skip(),
-                Executed::Replied { .. } | Executed::Traced { .. } | Executed::Queued => {
-                    let reply_bytes = out.len().saturating_sub(reply_at);
-                    let is_large = ahead.bytes() >= bounds.request_bytes || reply_bytes >= bounds.reply_bytes;
-                    if is_large {
-                        request.note_large(&self.client, ahead.bytes(), reply_bytes);
-                    }
-                    if let Some(weight) = sampler.sample() {
-                        request.keep_sampled(&self.state, weight, out.get(reply_at..).unwrap_or_default());
-                    }
-                    match executed {
-                        Executed::Replied { command, outcome } => {
-                            span.after(command, outcome, consumed - ahead.bytes()..consumed, out.commit_waits.len());
-                        }
-                        Executed::Traced { command, outcome, request } => {
-                            span.after_traced(
-                                command,
-                                outcome,
-                                consumed - ahead.bytes()..consumed,
-                                out.commit_waits.len(),
-                                request,
-                            );
-                        }
-                        _ => span.skip(),
-                    }
-                }
+
+            if let Some(step) = self.run_general(&common, &mut span, input, &mut cursor, is_watched, out) {
+                break step;
             }
             if !span.slow.is_empty() {
-                span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input));
+                self.log_slow_requests(node, &mut span, input);
             }
         };
+
         span.end();
-        span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input));
+        self.log_slow_requests(node, &mut span, input);
+
         let commit_waits = std::mem::take(&mut out.commit_waits);
         let held = std::mem::take(&mut span.held);
         let held = held.into_iter().map(|held| held.keep(self.worker, &self.client, input, &commit_waits)).collect();
+
+        self.note_waiting_input(stalled, &cursor, input, span.since, &step);
+        stats.bytes_in.add(cursor.consumed as u64);
+        stats.bytes_out.add(out.len().saturating_sub(written) as u64);
+
+        Advance { consumed: cursor.consumed, step, commit_waits, held }
+    }
+
+    /// Runs the current request on the general path. Returns the caller's next step if the session must stop.
+    #[inline(always)]
+    fn run_general(
+        &mut self,
+        common: &Common<'_>,
+        span: &mut Span<'_>,
+        input: &[u8],
+        cursor: &mut Cursor,
+        is_watched: bool,
+        out: &mut ReplyBuffer,
+    ) -> Option<Step> {
+        let Common { node, view, stats, .. } = *common;
+        let (parsed, args) = self.batch.request(&input[cursor.consumed..]);
+        cursor.consumed += parsed.bytes();
+        let request = Request {
+            node,
+            view,
+            stats,
+            listener_kind: self.listener_kind,
+            worker: self.worker,
+            args,
+            parsed,
+            started: span.since,
+            queue: span.queue,
+            now_ms: span.now_ms(),
+        };
+
+        if self.state.has_open_requests() && request.is_out_of_order(&self.state) {
+            // Release this client's place in the queues, because the earlier request that it must wait
+            // for may be queued behind it.
+            self.state.queued_claim = None;
+            cursor.consumed -= parsed.bytes();
+            self.batch.put_back();
+            return Some(Step::Waiting);
+        }
+
+        let is_asleep = parsed.command.is_some_and(|command| command.flags.has(command::Flags::ADMIN))
+            && !request.is_refused(&self.state)
+            && request.is_asleep(&mut self.sleeps_until);
+        let is_paused = is_watched && request.is_paused(&self.state);
+        if is_asleep || is_paused {
+            self.client.is_paused.store(is_paused, Relaxed);
+            self.state.queued_claim = None;
+            cursor.stalls = true;
+            cursor.consumed -= parsed.bytes();
+            self.batch.put_back();
+            return Some(Step::Pause);
+        }
+
+        if is_watched && self.state.queued_claim.is_none() && self.paused_since.is_none() {
+            request.show(&self.state);
+        }
+
+        let reply_at = out.len();
+        let executed = request.execute(&mut self.state, out);
+        if !matches!(executed, Executed::NotServing(_)) {
+            // Reset the pause timer on forwarding too, so that a later request gets its own full timeout.
+            self.paused_since = None;
+        }
+
+        match executed {
+            Executed::Waiting => {
+                cursor.consumed -= parsed.bytes();
+                self.batch.put_back();
+                cursor.stalls = true;
+                return Some(Step::Waiting);
+            }
+            Executed::NotServing(why) => {
+                let since = *self.paused_since.get_or_insert(span.since);
+                let timeout = match self.listener_kind {
+                    ListenerKind::Cluster => self.node.failure_timeout().lease(),
+                    _ => self.node.failure_timeout().gateway_retry(),
+                };
+                if span.since.saturating_sub(since) < timeout {
+                    cursor.consumed -= parsed.bytes();
+                    self.batch.put_back();
+                    cursor.stalls = true;
+                    return Some(Step::Pause);
+                }
+
+                self.paused_since = None;
+                request.give_up(&why, &mut self.state, out);
+                span.skip();
+            }
+            Executed::Forwarded(fanout) => return Some(Step::Forward(fanout.followed(&self.state.order))),
+            Executed::Blocked(blocked) => return Some(Step::Wait(blocked)),
+            Executed::Refused => span.skip(),
+            Executed::Replied { .. } | Executed::Traced { .. } | Executed::Queued => {
+                self.note_completed(common, &request, reply_at, out);
+
+                let at = cursor.consumed - parsed.bytes()..cursor.consumed;
+                match executed {
+                    Executed::Replied { command, outcome } => {
+                        span.after(command, outcome, at, out.commit_waits.len());
+                    }
+                    Executed::Traced { command, outcome, request } => {
+                        span.after_traced(command, outcome, at, out.commit_waits.len(), request);
+                    }
+                    _ => span.skip(),
+                }
+            }
+        }
+
+        None
+    }
+
+    /// Reports a request to the large-request log and the sampler. Its reply starts at offset `reply_at` of `out`.
+    #[inline(always)]
+    fn note_completed(&self, common: &Common<'_>, request: &Request<'_>, reply_at: usize, out: &ReplyBuffer) {
+        let request_bytes = request.parsed.bytes();
+        let reply_bytes = out.len().saturating_sub(reply_at);
+        if request_bytes >= common.bounds.request_bytes || reply_bytes >= common.bounds.reply_bytes {
+            request.note_large(&self.client, request_bytes, reply_bytes);
+        }
+
+        if let Some(weight) = common.sampler.sample() {
+            request.keep_sampled(&self.state, weight, out.get(reply_at..).unwrap_or_default());
+        }
+    }
+
+    /// Passes the span's slow and traced requests to the slow log and the tracer.
+    #[inline(always)]
+    fn log_slow_requests(&self, node: &Node, span: &mut Span<'_>, input: &[u8]) {
+        for slow in span.slow.drain(..) {
+            note_slow(node, &self.client, slow, input);
+        }
+    }
+
+    /// Records how much input has not run, and since when it has been stalled.
+    #[inline(always)]
+    fn note_waiting_input(
+        &mut self,
+        stalled: Option<Stalled>,
+        cursor: &Cursor,
+        input: &[u8],
+        now: Duration,
+        step: &Step,
+    ) {
+        let Cursor { consumed, stalls } = *cursor;
+        let waiting_bytes = input.len() - consumed;
         self.stalled = match stalled {
             Some(stalled) if consumed < stalled.bytes => Some(Stalled { bytes: stalled.bytes - consumed, ..stalled }),
-            _ => stalls.then(|| Stalled { since: span.since, bytes: input.len() - consumed }),
+            _ => stalls.then_some(Stalled { since: now, bytes: waiting_bytes }),
         };
+
         if !matches!(step, Step::Pause) && self.client.is_paused.load(Relaxed) {
             self.client.is_paused.store(false, Relaxed);
         }
-        self.client.waiting_bytes.store(u32::try_from(input.len() - consumed).unwrap_or(u32::MAX), Relaxed);
-        stats.bytes_in.add(consumed as u64);
-        stats.bytes_out.add(out.len().saturating_sub(written) as u64);
-        Advance { consumed, step, commit_waits, held }
+        self.client.waiting_bytes.store(u32::try_from(waiting_bytes).unwrap_or(u32::MAX), Relaxed);
     }
 
     /// Takes the worker's view, and brings the client's database and permissions up to date with it.
@@ -473,8 +551,8 @@ impl Session {
         self.client.is_ending()
     }
 
-    /// Releases the session's place (ticket) in the queues of intents. Call this if the next request will not run
-    /// soon, so that other jobs can proceed.
+    /// Releases the session's queued claim, its place in the queues of intents. Call this if the next request will
+    /// not run soon, so that other jobs can proceed.
     pub fn release_claim(&mut self) {
         self.state.queued_claim = None;
     }
@@ -491,7 +569,8 @@ impl Session {
 
     /// Makes the session start no further request.
     pub fn close(&mut self) {
-        (self.state.closing, self.state.queued_claim) = (true, None);
+        self.state.closing = true;
+        self.state.queued_claim = None;
     }
 
     /// Returns the client's entry in the node's registry.

@@ -173,10 +173,12 @@ pub(crate) fn with_args<T>(request: &[u8], run: impl FnOnce(Args<'_>) -> T) -> O
         /// Reused parsers. A request can contain others, so several may be in use at once.
         static PARSERS: RefCell<Vec<Parser>> = const { RefCell::new(Vec::new()) };
     }
+
     let mut parser = PARSERS.with_borrow_mut(Vec::pop).unwrap_or_else(|| Parser::new(Limits::default()));
     if parser.parse_more(request) != Ok(Progress::Request { consumed: request.len() }) {
         return None;
     }
+
     let result = run(parser.args(request));
     parser.forget();
     PARSERS.with_borrow_mut(|parsers| parsers.push(parser));
@@ -238,12 +240,14 @@ fn value_number(node: &Node, view: &View, database: u16, key: &[u8]) -> u64 {
     let Some(entry) = guard.peek(database, key, node.unix_ms()) else { return 0 };
     let expiry = entry.expires_at_ms().unwrap_or(u64::MAX).to_le_bytes();
     let value = entry.value();
+
     // A collection's change stamp is only comparable within one process, so mix in the incarnation, which identifies
     // this process.
     let stamp = value
         .stamp()
         .map_or(0, |stamp| stamp ^ node.config.incarnation.0.wrapping_mul(0x9E37_79B9_7F4A_7C15))
         .to_le_bytes();
+
     let tail = [value.kind() as u8].into_iter().chain(stamp).chain(expiry);
     let hash = |seed: u64| {
         let bytes = value.beside_key().iter().copied().chain(tail);

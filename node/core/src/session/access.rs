@@ -45,7 +45,7 @@ impl Session {
 impl Request<'_> {
     /// Returns the view and the database that the request applies to. A `SELECT` queued in a transaction applies to the
     /// commands queued after it.
-    fn among(&self, state: &ClientState) -> (&View, u16) {
+    fn view_and_database(&self, state: &ClientState) -> (&View, u16) {
         let selected = state.transaction.as_ref().and_then(|transaction| transaction.selected);
         (self.view, selected.unwrap_or(state.context.database))
     }
@@ -86,7 +86,9 @@ impl Request<'_> {
 
     /// Returns whether the client lacks permission for this request, without logging or replying.
     pub(super) fn is_refused(&self, state: &ClientState) -> bool {
-        self.ahead.command.is_some_and(|command| refusal(state, self.among(state), command, self.args).is_some())
+        self.parsed
+            .command
+            .is_some_and(|command| refusal(state, self.view_and_database(state), command, self.args).is_some())
     }
 
     /// Writes an error and returns the outcome if the client may not run the request. Returns `None` if it is allowed.
@@ -96,7 +98,7 @@ impl Request<'_> {
         state: &mut ClientState,
         out: &mut Vec<u8>,
     ) -> Option<Executed> {
-        refusal(state, self.among(state), command, self.args)
+        refusal(state, self.view_and_database(state), command, self.args)
             .map(|refusal| self.refuse_for(&refusal, command, state, out))
     }
 
@@ -113,12 +115,14 @@ impl Request<'_> {
         if let Some(client) = state.client.as_ref().filter(|_| !is_of_exec) {
             client.command.store(u32::from(command.id) + 1, Relaxed);
         }
+
         if let (AccessRefusal::Denied(denied), Some(user)) = (refusal, state.access.user()) {
             let is_queued = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
             let within = if is_of_exec || is_queued { DenialContext::Transaction } else { DenialContext::TopLevel };
             let client = state.client.as_deref();
             self.node.note_denied(*denied, within, user, command, self.args, client);
         }
+
         let text = match (refusal, state.access.user()) {
             (AccessRefusal::Denied(denied), _) if is_of_exec => format!("NOPERM {CHANGED_BEFORE_EXEC}{}", why(*denied)),
             (AccessRefusal::Denied(denied), Some(user)) => format!("NOPERM {}", denied_text(*denied, user, command)),
@@ -160,11 +164,13 @@ fn refusal(
 }
 
 /// Returns whether the client has lost permission for a request that it queued in a transaction.
-pub(crate) fn is_queued_refused(state: &ClientState, among: (&View, u16), request: &[u8]) -> bool {
+pub(crate) fn is_queued_refused(state: &ClientState, view_and_database: (&View, u16), request: &[u8]) -> bool {
     let is_limited = !matches!(state.access.limits, AccessChecks::None);
     is_limited
-        && transaction::with_request(request, |command, args| refusal(state, among, command, args).is_some())
-            .unwrap_or(false)
+        && transaction::with_request(request, |command, args| {
+            refusal(state, view_and_database, command, args).is_some()
+        })
+        .unwrap_or(false)
 }
 
 const CHANGED_BEFORE_EXEC: &str = "ACLs rules changed between the moment the transaction was accumulated and the EXEC call. \

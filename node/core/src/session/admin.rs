@@ -16,7 +16,7 @@ impl Request<'_> {
     /// Returns whether `CLIENT PAUSE` applies to this request.
     #[cold]
     pub(super) fn is_paused(&self, state: &ClientState) -> bool {
-        let Some(command) = self.ahead.command else { return false };
+        let Some(command) = self.parsed.command else { return false };
         self.node.keyspace.events.has(WatchReason::PAUSED)
             && !command.internal_flags.has(InternalFlags::ENDS_PAUSE)
             && self.node.pause.is_paused(|| match &state.transaction {
@@ -40,7 +40,7 @@ impl Request<'_> {
     /// over.
     #[cold]
     pub(super) fn is_asleep(&self, until: &mut Option<Duration>) -> bool {
-        let is_sleep = self.ahead.command.is_some_and(|command| command.name == "debug|sleep");
+        let is_sleep = self.parsed.command.is_some_and(|command| command.name == "debug|sleep");
         if !is_sleep || !self.node.has_debug.load(Relaxed) {
             return false;
         }
@@ -67,11 +67,11 @@ impl Request<'_> {
             !command.flags.has(command::Flags::ADMIN) && !command.internal_flags.has(InternalFlags::HIDDEN)
         };
         if self.node.keyspace.events.has(WatchReason::MONITORED)
-            && self.ahead.command.as_ref().is_some_and(is_shown)
+            && self.parsed.command.as_ref().is_some_and(is_shown)
             && let Some(client) = &state.client
             && !self.is_refused(state)
         {
-            let is_last = self.ahead.command.is_some_and(|command| command.name == "reset");
+            let is_last = self.parsed.command.is_some_and(|command| command.name == "reset");
             self.node.notifier().show_request(client, state.context.database, self.args, is_last);
         }
     }
@@ -81,7 +81,7 @@ impl Request<'_> {
     pub(super) fn note_large(&self, client: &Client, request_bytes: usize, reply_bytes: usize) {
         let name = client.names.lock().name.clone();
         let note = |measured| {
-            let args: Vec<&[u8]> = self.args.iter().take(self.ahead.command.map_or(1, shown_args)).collect();
+            let args: Vec<&[u8]> = self.args.iter().take(self.parsed.command.map_or(1, shown_args)).collect();
             self.node.slow.note(measured, self.node.wall_ms(), args.into_iter(), &client.remote, &name);
         };
         note(Measurement::RequestBytes(request_bytes));

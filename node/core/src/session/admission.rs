@@ -21,24 +21,35 @@ impl<'a> Request<'a> {
             Some(claim) => Some(self.node.resume(self.worker, claim)),
             None => self.admit(state),
         };
-        let _turn = match admission {
+
+        // The guard must live until the request has run.
+        let _admitted = match admission {
             None => None,
             Some(Admission::Now(turn)) => Some(turn),
             Some(Admission::Queued(claim)) => {
-                let (client, deadline) =
-                    (state.client.clone(), self.started + self.node.failure_timeout().gateway_retry());
-                claim.wait(deadline, true, Arc::new(move || client.iter().for_each(|client| client.wake())));
+                let client = state.client.clone();
+                let deadline = self.started + self.node.failure_timeout().gateway_retry();
+                claim.wait(
+                    deadline,
+                    true,
+                    Arc::new(move || {
+                        if let Some(client) = &client {
+                            client.wake();
+                        }
+                    }),
+                );
                 state.queued_claim = Some(claim);
                 return Executed::Waiting;
             }
             Some(Admission::Denied(denial)) => return self.deny(denial, state, out),
         };
+
         self.execute_now(state, out)
     }
 
     #[cold]
     fn deny(&self, denial: Denial, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
-        let Some(command) = self.ahead.command else { return Executed::Refused };
+        let Some(command) = self.parsed.command else { return Executed::Refused };
         let error = match denial {
             Denial::Draining => return Executed::NotServing(denial.into()),
             Denial::Busy(text) if command.internal_flags.has(InternalFlags::EXEC) => {
@@ -52,13 +63,16 @@ impl<'a> Request<'a> {
 
     /// Returns `None` if the request uses no local key on this thread.
     fn admit(&self, state: &ClientState) -> Option<Admission<'a>> {
-        let (Request { node, view, worker, args, .. }, command, database) =
-            (*self, self.ahead.command?, state.context.database);
+        let Request { node, view, worker, args, .. } = *self;
+        let command = self.parsed.command?;
+        let database = state.context.database;
+
         if let Some(transaction) = state.transaction.as_ref().filter(|transaction| transaction.is_open) {
             let footprint =
                 command.internal_flags.has(InternalFlags::EXEC).then(|| self.footprint(state, transaction))?;
             return footprint.is_inline(view).then(|| node.admit_with(worker, &footprint.into_intents()));
         }
+
         let is_local = match command.gateway {
             Gateway::Single => self.place(command, state).is_some_and(|place| view.is_mine(place.slot)),
             Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn => {
@@ -73,7 +87,8 @@ impl<'a> Request<'a> {
     }
 
     pub(super) fn footprint(&self, state: &ClientState, transaction: &Transaction) -> Footprint {
-        let (watched, requests) = (transaction.watched.lock(), transaction.requests.iter().map(Vec::as_slice));
+        let watched = transaction.watched.lock();
+        let requests = transaction.requests.iter().map(Vec::as_slice);
         let watched = watched.iter().map(|((database, key), fingerprint)| (*database, &key[..], *fingerprint));
         Footprint::of(
             self.node,

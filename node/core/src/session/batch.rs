@@ -157,8 +157,8 @@ impl Batch {
     /// Returns the current request and its arguments. `input` must be the slice that was passed to [`Batch::next`].
     #[inline]
     pub fn request<'a>(&'a self, input: &'a [u8]) -> (&'a ParsedRequest, Args<'a>) {
-        let ahead = &self.requests[self.next - 1];
-        (ahead, self.parser.args_of(ahead.kept, input.get(ahead.skipped..).unwrap_or_default()))
+        let parsed = &self.requests[self.next - 1];
+        (parsed, self.parser.args_of(parsed.kept, input.get(parsed.skipped..).unwrap_or_default()))
     }
 
     /// Returns the index of the current request.
@@ -184,17 +184,21 @@ impl Batch {
         &'a self,
         mut input: &'a [u8],
     ) -> impl Iterator<Item = (&'a ParsedRequest, Args<'a>, &'a [u8])> {
-        self.requests[self.position()..].iter().map(move |ahead| {
-            let request = &input[ahead.skipped..ahead.bytes()];
-            input = &input[ahead.bytes()..];
-            (ahead, self.parser.args_of(ahead.kept, request), request)
+        self.requests[self.position()..].iter().map(move |parsed| {
+            let request = &input[parsed.skipped..parsed.bytes()];
+            input = &input[parsed.bytes()..];
+            (parsed, self.parser.args_of(parsed.kept, request), request)
         })
     }
 
     /// Keeps the fast path from running the remaining requests for which `has_reply` yields `true`.
     pub fn mark_replied(&mut self, has_reply: impl Iterator<Item = bool>) {
         let requests = self.requests[self.next - 1..].iter_mut().zip(has_reply);
-        requests.filter(|(_, has_reply)| *has_reply).for_each(|(ahead, _)| ahead.place = None);
+        for (parsed, has_reply) in requests {
+            if has_reply {
+                parsed.place = None;
+            }
+        }
     }
 
     /// Parses requests until the batch is full or the input ends. Returns the number of additional bytes needed if no
@@ -206,9 +210,12 @@ impl Batch {
             self.requests.shrink_to(REQUESTS_KEPT);
             self.keys.shrink_to(REQUESTS_KEPT);
         }
-        (self.next, self.has_remote) = (0, None);
+
+        self.next = 0;
+        self.has_remote = None;
         let requests_max = if self.is_wide { super::pipeline::REQUESTS_MAX } else { REQUESTS_MAX };
         self.parser.forget();
+
         let mut at = std::mem::take(&mut self.skipped);
         let mut wanted = 0;
         let mut start = 0;
@@ -218,6 +225,7 @@ impl Batch {
             if !self.requests.is_empty() && self.parser.args_kept() >= ARGS_MAX {
                 break;
             }
+
             let rest = &input[at..];
             match self.parser.parse_more(rest) {
                 Ok(Progress::Request { consumed }) => {
@@ -231,11 +239,13 @@ impl Batch {
                             found
                         }
                     };
+
                     let key = command.and_then(|command| command.first_key(args));
                     let place = key.map(|key| KeyPlace::new(node.engine(), &Pins::NONE, database, key));
                     if let Some(place) = place {
                         self.keys.push((place.slot.number(), place.hash));
                     }
+
                     self.requests.push(ParsedRequest { skipped: at - start, length: consumed, kept, command, place });
                     at += consumed;
                     start = at;
@@ -249,12 +259,14 @@ impl Batch {
             }
         }
         self.skipped = at - start;
+
         if node.has_pins() {
             self.apply_pins(&node.view(), input);
         }
         if self.requests.len() > 1 && !self.is_wide {
             node.engine().prefetch(&self.keys);
         }
+
         (self.requests.is_empty() && self.error.is_none()).then_some(wanted)
     }
 
@@ -262,10 +274,10 @@ impl Batch {
     #[inline(never)]
     fn apply_pins(&mut self, view: &View, mut input: &[u8]) {
         self.keys.clear();
-        for ahead in &mut self.requests {
-            let args = self.parser.args_of(ahead.kept, &input[ahead.skipped..]);
-            input = &input[ahead.bytes()..];
-            if let (Some(place), Some(key)) = (&mut ahead.place, ahead.command.and_then(|it| it.first_key(args))) {
+        for parsed in &mut self.requests {
+            let args = self.parser.args_of(parsed.kept, &input[parsed.skipped..]);
+            input = &input[parsed.bytes()..];
+            if let (Some(place), Some(key)) = (&mut parsed.place, parsed.command.and_then(|it| it.first_key(args))) {
                 place.slot = view.pins().find(place.database, key).unwrap_or(place.slot);
                 self.keys.push((place.slot.number(), place.hash));
             }

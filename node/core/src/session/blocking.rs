@@ -89,11 +89,13 @@ impl Request<'_> {
             // The slot has just moved. Blocking commands from the cluster port are redirected, never forwarded.
             return Err(WireError::Moved { slot: place.slot, address: format!("{}:{}", node.host, node.port) });
         }
+
         let origin = self.origin(command, state);
         if let (false, Some(node)) = (state.may_wait, node) {
             self.stats.forwarded.add(1);
             return Ok(Executed::Forwarded(Fanout::whole(origin, node, self.args)));
         }
+
         let blocked = if state.may_wait { self.blocked(command, state)? } else { None };
         match begin(self.node, self.view, origin, blocked, self.args, out)? {
             NextAttempt::Forward(fanout) => {
@@ -125,6 +127,7 @@ impl Request<'_> {
         }
         self.node.wake_blocked(self.view, self.worker, &mut state.ready);
         ran?;
+
         let waits_for = state.waits_for.take();
         let blocked = match waits_for.is_some() && state.may_wait {
             true => self.blocked(command, state)?,
@@ -133,6 +136,7 @@ impl Request<'_> {
         let (Some(waits_for), Some(mut blocked)) = (waits_for, blocked) else {
             return Ok(Executed::Replied { command, outcome: CommandOutcome::Replied });
         };
+
         out.rollback(start);
         let keys = waits_for.keys.iter().map(|key| (state.context.database, key.clone())).collect();
         // A non-empty stream may have nothing new for its existing waiters, so check only this client.

@@ -36,9 +36,11 @@ impl Session {
             }
             Some(ExecStep::Run(request)) => request,
         };
+
         let after = std::mem::replace(&mut self.state.replies, replies);
         let executed = self.run_queued(node, view, &request, out);
         self.state.replies = after;
+
         if let (Executed::NotServing(_) | Executed::Waiting, Some(rest)) = (&executed, &mut self.state.unfinished_exec)
         {
             rest.put_back(ExecStep::Run(request));
@@ -49,20 +51,25 @@ impl Session {
     /// Runs one of a transaction's requests on its own.
     fn run_queued(&mut self, node: &Node, view: &View, queued: &[u8], out: &mut ReplyBuffer) -> Executed {
         let stats = node.stats().worker(self.worker);
-        let (listener_kind, worker, database) = (self.listener_kind, self.worker, self.state.context.database);
+        let listener_kind = self.listener_kind;
+        let worker = self.worker;
+        let database = self.state.context.database;
         let state = &mut self.state;
+
         // Commands in a transaction never block.
         state.may_wait = false;
         let ran = transaction::with_request(queued, |command, args| {
             let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), view.pins(), database, key));
-            let ahead = ParsedRequest::apart(command, place);
-            let (started, now_ms) = (node.now(), node.unix_ms());
+            let parsed = ParsedRequest::apart(command, place);
+            let started = node.now();
+            let now_ms = node.unix_ms();
             let queue = Duration::ZERO;
-            let ahead = &ahead;
-            let request = Request { node, view, stats, listener_kind, worker, args, ahead, started, queue, now_ms };
+            let parsed = &parsed;
+            let request = Request { node, view, stats, listener_kind, worker, args, parsed, started, queue, now_ms };
             if state.has_open_requests() && request.is_out_of_order(state) {
                 return Executed::Waiting;
             }
+
             let since = *self.paused_since.get_or_insert(started);
             match request.execute(state, out) {
                 Executed::NotServing(why)
@@ -84,6 +91,7 @@ impl Session {
             }
         });
         self.state.may_wait = true;
+
         ran.unwrap_or_else(|| {
             Reply::new(out, self.state.context.version).error(&transaction::NOT_A_REQUEST);
             Executed::Refused

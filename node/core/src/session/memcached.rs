@@ -102,11 +102,14 @@ impl Session {
         let view = node.view_of_worker(self.worker);
         let stats = node.stats().worker(self.worker);
         self.look_up(&view);
-        let (written, mut consumed) = (out.len(), 0);
+
+        let written = out.len();
+        let mut consumed = 0;
         let now = node.now();
         self.client.active_ms.store(millis(now), Relaxed);
         node.check_lease(now);
         self.reading.first_byte = self.reading.first_byte.or(input.first().copied());
+
         let step = loop {
             if self.state.closing || self.client.is_killed() || self.client.is_ending() {
                 break Step::Close;
@@ -154,11 +157,14 @@ impl Session {
             if self.state.has_open_requests() && self.is_memcached_out_of_order(&view, &request) {
                 break Step::Waiting;
             }
-            let (begun, start) = (node.now(), out.len());
+
+            let begun = node.now();
+            let start = out.len();
             let outcome = match &request.frame {
                 Some(frame) => self.run_binary(node, &view, &request, frame, begun, out),
                 None => self.run_memcached(node, &view, &request, begun, out),
             };
+
             let closes = matches!(outcome, RequestOutcome::Close);
             match outcome {
                 RequestOutcome::NotServing(why) => {
@@ -355,8 +361,10 @@ impl Session {
         if is_silent {
             out.truncate(start);
         }
+
         let stages = Stages { queue: origin.queue, ..Stages::run(node.now().saturating_sub(begun)) };
-        let (stats, row) = (node.stats().worker(self.worker), usize::from(row.id));
+        let stats = node.stats().worker(self.worker);
+        let row = usize::from(row.id);
         stats.count(row, CommandOutcome::Replied, 1);
         stats.time(row, &stages, 1);
         if node.tracer.is_on() || stages.total() >= node.slow.bounds().took {

@@ -96,8 +96,8 @@ impl Request<'_> {
     /// Queues a request for `EXEC`, or rejects it if it could not run now.
     fn queue(&self, command: &'static Command, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
         let first = self.place(command, state).map(|place| place.slot);
-        let among = (state.context.database, first);
-        let routed = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
+        let target = (state.context.database, first);
+        let routed = match route::route(self.view, self.listener_kind, command, self.args, target, self.started) {
             Ok(Route::Remote(node)) if self.listener_kind == ListenerKind::Cluster => match first {
                 _ if keys_of(command, self.args).any(|key| self.view.has_pinned_prefix(key)) => Ok(()),
                 Some(slot) => Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) }),

@@ -27,7 +27,7 @@ impl Request<'_> {
     /// Returns whether the request must wait for the client's earlier requests to complete.
     #[cold]
     pub(super) fn is_out_of_order(&self, state: &ClientState) -> bool {
-        let Some(command) = self.ahead.command else { return false };
+        let Some(command) = self.parsed.command else { return false };
         let is_queued = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
         let is_kept = is_queued && !command.internal_flags.has(InternalFlags::NEVER_QUEUED);
         let admits = |order: &Arc<RequestOrder>| order.admits(self.bound_for(command, state), command.is_read());

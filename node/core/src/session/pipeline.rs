@@ -92,6 +92,45 @@ impl Pipelining {
     pub fn is_active(&self) -> bool {
         self.sent.is_some()
     }
+
+    /// Adapts the limits after an attempt in which the first `complete` of `count` requests ran.
+    fn adapt_limits(&mut self, complete: usize, count: usize, writes: bool) {
+        self.window = match complete < count {
+            true => Some((2 * complete).max(REQUESTS_MIN)),
+            false => self.window.map(|window| 2 * window).filter(|window| *window < REQUESTS_MAX),
+        };
+
+        if writes && self.rounds_to_skip == 0 {
+            self.failures = if complete < count.min(USEFUL_REQUESTS) { (self.failures + 1).min(10) } else { 0 };
+            self.rounds_to_skip = (1 << self.failures) / 4;
+        }
+    }
+}
+
+impl Sent {
+    /// Stores each request's result. Returns the index of the first forwarded request without a reply, or the number
+    /// of requests if there is none.
+    fn match_replies(&mut self, replies: PipelineReplies) -> usize {
+        let mut complete = self.results.len();
+        for (number, part) in replies.parts.iter().enumerate() {
+            let mut unread = part.replies();
+            for Call { index, .. } in calls_in(&part.work.calls) {
+                let reply = take_bytes(&mut unread).unwrap_or_default();
+                let end = part.replies().len() - unread.len();
+                if reply.is_empty() {
+                    complete = complete.min(index as usize);
+                }
+                self.results[index as usize] = match reply.len() {
+                    0 if index < replies.attempted.0 => Forwarded::Unknown(part.node),
+                    0 => break,
+                    length => Forwarded::Replied(number, end - length..end),
+                };
+            }
+        }
+
+        self.parts = replies.parts;
+        complete
+    }
 }
 
 impl Session {
@@ -107,16 +146,20 @@ impl Session {
             self.batch.put_back();
             return Pipelined::Stop(Step::Waiting);
         }
+
         let Some(mut sent) = self.pipelining.sent.take() else { return self.forward_run(common, &input[*consumed..]) };
         if let Some(JobState::Pipelined(replies)) = sent.job.take().map(|job| job.reply.take()) {
             self.receive(common, &mut sent, replies, &input[*consumed..]);
         }
-        let (before, mut next) = (*consumed, self.batch.position() - sent.first);
+
+        let before = *consumed;
+        let mut next = self.batch.position() - sent.first;
         while sent.results.get(next).is_some_and(|result| *result != Forwarded::NotRun) {
             if *consumed > before && (out.len() >= OUTPUT_BYTES_MAX || !self.batch.next_if(|_| true)) {
                 break;
             }
-            let (ahead, args) = self.batch.request(&input[*consumed..]);
+
+            let (parsed, args) = self.batch.request(&input[*consumed..]);
             let start = out.len();
             match &sent.results[next] {
                 Forwarded::Replied(part, at) => out.extend_from_slice(&sent.parts[*part].replies()[at.clone()]),
@@ -128,31 +171,39 @@ impl Session {
                 }
                 Forwarded::NotRun => break,
             }
-            self.observe(common, ahead, args, &out[start..]);
-            *consumed += ahead.bytes();
+
+            self.observe(common, parsed, args, &out[start..]);
+            *consumed += parsed.bytes();
             next += 1;
         }
+
         self.pipelining.sent = Some(sent).filter(|sent| next < sent.results.len());
         if *consumed > before { Pipelined::Replied } else { Pipelined::No }
     }
 
     fn forward_run(&mut self, common: &Common<'_>, input: &[u8]) -> Pipelined {
-        let (Common { node, view, bounds, .. }, state, first) = (*common, &self.state, self.batch.position());
+        let Common { node, view, bounds, .. } = *common;
+        let state = &self.state;
+        let first = self.batch.position();
+
         let is_usual = !state.is_special && state.replies == Replies::All && state.queued_claim.is_none();
         // These need every request on its own.
         let is_observed = node.keyspace.events.are_requests_watched() || bounds.are_exact() || node.tracer.is_on();
         if first < self.batch.forwards_from || !is_usual || is_observed || self.paused_since.is_some() {
             return Pipelined::No;
         }
+
         let Run { mut owners, writes } = self.survey(common, input);
         let leading = owners.iter().take_while(|owner| **owner == owners[0]).count();
         let mut needs_round = writes && owners[leading..].iter().any(|owner| *owner != owners[leading]);
         if needs_round && self.pipelining.rounds_to_skip > 0 {
-            (needs_round, self.pipelining.rounds_to_skip) = (false, self.pipelining.rounds_to_skip - 1);
+            needs_round = false;
+            self.pipelining.rounds_to_skip -= 1;
         }
         if writes && !needs_round {
             owners.truncate(leading);
         }
+
         if owners.len() < 2 || owners.iter().all(|owner| *owner == view.me) {
             self.batch.forwards_from = first + owners.len().max(1);
             return Pipelined::No;
@@ -161,18 +212,24 @@ impl Session {
             self.batch.put_back();
             return Pipelined::Stop(Step::Waiting);
         }
-        let (mut parts, database) = (Vec::with_capacity(4), state.context.database);
+
+        let mut parts = Vec::with_capacity(4);
+        let database = state.context.database;
         for ((owner, (_, _, request)), index) in owners.iter().zip(self.batch.remaining(input)).zip(0..) {
             if needs_round || *owner != view.me {
                 Call { index, database, request }.encode(&mut Part::work_of(&mut parts, *owner).calls);
             }
         }
-        let (ahead, args) = self.batch.request(input);
-        let Some(command) = ahead.command else { return Pipelined::No };
-        let origin = self.request_of(common, ahead, args).origin(command, state);
+
+        let (parsed, args) = self.batch.request(input);
+        let Some(command) = parsed.command else { return Pipelined::No };
+        let origin = self.request_of(common, parsed, args).origin(command, state);
         let header = origin.header();
-        let (job, results) = (Job::signal(origin.started), vec![Forwarded::NotRun; owners.len()]);
+
+        let job = Job::signal(origin.started);
+        let results = vec![Forwarded::NotRun; owners.len()];
         node.rounds.spawn(self.worker, Pipeline::new(Arc::clone(&job), header, parts, needs_round));
+
         let sent =
             Sent { job: Some(Arc::clone(&job)), first, writes, since: origin.started, parts: Vec::new(), results };
         self.pipelining.sent = Some(Box::new(sent));
@@ -181,22 +238,30 @@ impl Session {
     }
 
     fn survey(&self, common: &Common<'_>, input: &[u8]) -> Run {
-        let (Common { node, view, .. }, state, database) = (*common, &self.state, self.state.context.database);
-        let (replication, permissions) = (node.replication(), state.access.permissions());
+        let Common { node, view, .. } = *common;
+        let state = &self.state;
+        let database = self.state.context.database;
+        let replication = node.replication();
+        let permissions = state.access.permissions();
         let has_special_cases = replication.has_strong() || replication.allows_replica_reads() || state.reads_replicas;
-        let (mut run, mut bytes, mut grows) = (Run::default(), 0, false);
+
+        let mut run = Run::default();
+        let mut bytes = 0;
+        let mut grows = false;
         if matches!(state.access.limits, AccessChecks::Login) {
             return run;
         }
+
         let requests = self.batch.remaining(input).take(self.pipelining.window.unwrap_or(REQUESTS_MAX));
-        for (ahead, args, request) in requests {
-            let (Some(command), Some(place)) = (ahead.command, ahead.place) else { break };
+        for (parsed, args, request) in requests {
+            let (Some(command), Some(place)) = (parsed.command, parsed.place) else { break };
             bytes += request.len();
-            let has_one_key = command.is_plain() || matches!(command.gateway, Gateway::Split(_)) && args.len() == 2;
+
+            let has_one_key = command.is_plain() || (matches!(command.gateway, Gateway::Split(_)) && args.len() == 2);
             let is_special_case = || {
                 let namespace = view.namespace_of(database, &args[1]);
                 replication.is_strong(namespace)
-                    || command.is_read() && replication.may_read_replicas(namespace, state.reads_replicas)
+                    || (command.is_read() && replication.may_read_replicas(namespace, state.reads_replicas))
             };
             let is_denied = permissions
                 .iter()
@@ -208,17 +273,19 @@ impl Session {
                 || bytes > BYTES_MAX
                 || is_denied
                 || is_unbounded
-                || has_special_cases && is_special_case()
+                || (has_special_cases && is_special_case())
             {
                 break;
             }
+
             let Ok(owner) = owner_of(view, place.slot) else { break };
             if run.owners.is_empty() {
                 run.owners.reserve(REQUESTS_MIN);
             }
             run.owners.push(owner);
             if !command.is_read() {
-                (run.writes, grows) = (true, grows || may_grow_string(command));
+                run.writes = true;
+                grows = grows || may_grow_string(command);
             }
         }
         run
@@ -226,88 +293,76 @@ impl Session {
 
     /// Matches the replies with their requests, counts those, and adapts the limits.
     fn receive(&mut self, common: &Common<'_>, sent: &mut Sent, replies: PipelineReplies, input: &[u8]) {
-        let (Common { node, view, stats, bounds, .. }, count) = (*common, sent.results.len());
-        let mut complete = count;
-        for (number, part) in replies.parts.iter().enumerate() {
-            let mut unread = part.replies();
-            for Call { index, .. } in calls_in(&part.work.calls) {
-                let reply = take_bytes(&mut unread).unwrap_or_default();
-                let end = part.replies().len() - unread.len();
-                if reply.is_empty() {
-                    complete = complete.min(index as usize);
-                }
-                sent.results[index as usize] = match reply.len() {
-                    0 if index < replies.attempted.0 => Forwarded::Unknown(part.node),
-                    0 => break,
-                    length => Forwarded::Replied(number, end - length..end),
-                };
-            }
-        }
-        sent.parts = replies.parts;
+        let Common { node, view, stats, bounds, .. } = *common;
+        let count = sent.results.len();
+        let complete = sent.match_replies(replies);
+
         let stages = Stages { node: node.now().saturating_sub(sent.since), ..Stages::default() };
         let record = |(command, count): (&Command, u64)| {
             stats.count(command.id.into(), CommandOutcome::Replied, count);
             stats.time(command.id.into(), &stages, count);
         };
+
         let mut alike: Option<(&Command, u64)> = None;
-        for (result, (ahead, args, _)) in sent.results.iter_mut().zip(self.batch.remaining(input)) {
-            let (Some(command), Some(place)) = (ahead.command, ahead.place) else { continue };
+        for (result, (parsed, args, _)) in sent.results.iter_mut().zip(self.batch.remaining(input)) {
+            let (Some(command), Some(place)) = (parsed.command, parsed.place) else { continue };
             let is_repeatable = || route::may_repeat(node.replication(), view, command, args, place.database);
-            if *result == Forwarded::NotRun || matches!(result, Forwarded::Unknown(_)) && is_repeatable() {
+            if *result == Forwarded::NotRun || (matches!(result, Forwarded::Unknown(_)) && is_repeatable()) {
                 *result = Forwarded::NotRun;
                 continue;
             }
+
             if command.is_write() {
                 self.state.written.note(view.partition_of(place.slot));
                 node.note_remote_write(view, command, args, self.state.context.database, self.state.context.client);
             }
+
             // The requests were slow together, so the first stands for all.
             if alike.is_none() && stages.total() >= bounds.took {
                 node.note_spike(command, stages.total());
                 node.note_slow(&self.client, command, args, stages);
             }
-            alike.take_if(|(last, _)| last.id != command.id).into_iter().for_each(record);
+
+            if let Some(finished) = alike.take_if(|(last, _)| last.id != command.id) {
+                record(finished);
+            }
             alike.get_or_insert((command, 0)).1 += 1;
         }
         if let Some(last) = alike {
             self.client.command.store(u32::from(last.0.id) + 1, std::sync::atomic::Ordering::Relaxed);
             record(last);
         }
+
         while sent.results.pop_if(|result| *result == Forwarded::NotRun).is_some() {}
         self.batch.mark_replied(sent.results.iter().map(|result| *result != Forwarded::NotRun));
+
         // The request at the cut runs alone, and waits for its turn.
         self.batch.forwards_from = sent.first + (complete + 1).min(count);
-        let limits = &mut self.pipelining;
-        limits.window = match complete < count {
-            true => Some((2 * complete).max(REQUESTS_MIN)),
-            false => limits.window.map(|window| 2 * window).filter(|window| *window < REQUESTS_MAX),
-        };
-        if sent.writes && limits.rounds_to_skip == 0 {
-            limits.failures = if complete < count.min(USEFUL_REQUESTS) { (limits.failures + 1).min(10) } else { 0 };
-            limits.rounds_to_skip = (1 << limits.failures) / 4;
-        }
+        self.pipelining.adapt_limits(complete, count, sent.writes);
     }
 
     /// Reports a completed request to the error counters, the large-request log and the sampler.
     #[inline]
-    pub(super) fn observe(&self, common: &Common<'_>, ahead: &ParsedRequest, args: Args<'_>, reply: &[u8]) {
-        if let (Some(b'-'), Some(command)) = (reply.first(), ahead.command) {
+    pub(super) fn observe(&self, common: &Common<'_>, parsed: &ParsedRequest, args: Args<'_>, reply: &[u8]) {
+        if let (Some(b'-'), Some(command)) = (reply.first(), parsed.command) {
             common.stats.fail(command.id.into(), 1);
             common.node.record_error(self.worker, reply, Some(command), Some(&self.client));
         }
-        if ahead.bytes() >= common.bounds.request_bytes || reply.len() >= common.bounds.reply_bytes {
-            self.request_of(common, ahead, args).note_large(&self.client, ahead.bytes(), reply.len());
+        if parsed.bytes() >= common.bounds.request_bytes || reply.len() >= common.bounds.reply_bytes {
+            self.request_of(common, parsed, args).note_large(&self.client, parsed.bytes(), reply.len());
         }
         if let Some(weight) = common.sampler.sample() {
-            self.request_of(common, ahead, args).keep_sampled(&self.state, weight, reply);
+            self.request_of(common, parsed, args).keep_sampled(&self.state, weight, reply);
         }
     }
 
-    pub(super) fn request_of<'a>(&self, common: &Common<'a>, ahead: &'a ParsedRequest, args: Args<'a>) -> Request<'a> {
-        let (Common { node, view, stats, .. }, Session { listener_kind, worker, .. }) = (*common, self);
-        let (started, queue, listener_kind, worker) = (node.now(), Duration::ZERO, *listener_kind, *worker);
+    pub(super) fn request_of<'a>(&self, common: &Common<'a>, parsed: &'a ParsedRequest, args: Args<'a>) -> Request<'a> {
+        let Common { node, view, stats, .. } = *common;
+        let Session { listener_kind, worker, .. } = *self;
+        let started = node.now();
+        let queue = Duration::ZERO;
         let now_ms = node.time.entry_ms(started);
-        Request { node, view, stats, listener_kind, worker, args, ahead, started, queue, now_ms }
+        Request { node, view, stats, listener_kind, worker, args, parsed, started, queue, now_ms }
     }
 }
 

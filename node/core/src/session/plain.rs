@@ -48,8 +48,8 @@ impl Command {
 
 /// Returns whether a request runs `command` on a key of this node.
 #[inline(always)]
-fn is_local_call(ahead: &ParsedRequest, command: &Command, view: &View, database: u16) -> bool {
-    match (&ahead.place, ahead.command) {
+fn is_local_call(parsed: &ParsedRequest, command: &Command, view: &View, database: u16) -> bool {
+    match (&parsed.place, parsed.command) {
         (Some(place), Some(next)) => {
             std::ptr::eq(next, command) && place.database == database && view.is_mine(place.slot)
         }
@@ -70,11 +70,16 @@ impl Session {
         out: &mut ReplyBuffer,
     ) -> bool {
         let Common { node, view, stats, sampler, bounds } = *common;
-        let (database, client, state) = (self.state.context.database, &*self.client, &mut self.state);
-        let (intents, announcement) = (&*node.intents, node.intents.announcement(self.worker));
+        let database = self.state.context.database;
+        let client = &*self.client;
+        let state = &mut self.state;
+        let intents = &*node.intents;
+        let announcement = node.intents.announcement(self.worker);
+
         let (first, _) = self.batch.request(&input[*consumed..]);
         let Some(command) = first.command.filter(|command| command.is_plain()) else { return false };
         let Run::Keys(run) = command.run else { return false };
+
         let is_usual = !state.is_special
             && state.replies == Replies::All
             && state.queued_claim.is_none()
@@ -83,27 +88,33 @@ impl Session {
         if !is_usual || !is_local_call(first, command, view, database) {
             return false;
         }
+
         // Clone the permissions, because commands borrow the whole client state.
         let permissions = state.access.permissions();
         if matches!(state.access.limits, AccessChecks::Login) {
             return false;
         }
         let key_rules = permissions.as_deref().map(|permissions| (permissions, permissions.key_rules(command)));
+
         client.command.store(u32::from(command.id) + 1, Relaxed);
-        let (version, is_guarded) = (state.context.version, view.has_replicas() || node.is_isolated());
+        let version = state.context.version;
+        let is_guarded = view.has_replicas() || node.is_isolated();
+
         loop {
-            let (ahead, args) = self.batch.request(&input[*consumed..]);
-            let Some(place) = &ahead.place else { return true };
+            let (parsed, args) = self.batch.request(&input[*consumed..]);
+            let Some(place) = &parsed.place else { return true };
             if let Some((permissions, rules)) = key_rules
                 && !rules.surely_allow(args.get(1).unwrap_or_default())
                 && permissions.check(command, args, Scope::new(view.by_key(), database)).is_err()
             {
                 return false;
             }
+
             if !intents.enter_free(announcement, place.slot.number()) {
                 announcement.leave();
                 return false;
             }
+
             let start = out.checkpoint();
             let request = || Request {
                 node,
@@ -112,11 +123,12 @@ impl Session {
                 listener_kind: self.listener_kind,
                 worker: self.worker,
                 args,
-                ahead,
+                parsed,
                 started: span.since,
                 queue: Duration::ZERO,
                 now_ms: span.now_ms(),
             };
+
             let result = if is_guarded {
                 request().invocation(command, state, RunMode::Standalone).run(state, out)
             } else {
@@ -140,8 +152,10 @@ impl Session {
                 node.blocking.queue_wakeups(command, args, &mut state.ready);
                 result
             };
+
             announcement.leave();
             node.wake_blocked(view, self.worker, &mut state.ready);
+
             let outcome = match result {
                 Ok(()) => CommandOutcome::Replied,
                 Err(error) => {
@@ -155,7 +169,8 @@ impl Session {
                     outcome
                 }
             };
-            let at = *consumed..*consumed + ahead.bytes();
+
+            let at = *consumed..*consumed + parsed.bytes();
             let reply = out.get(start.offset..).unwrap_or_default();
             if at.len() >= bounds.request_bytes || reply.len() >= bounds.reply_bytes {
                 request().note_large(client, at.len(), reply.len());
@@ -163,8 +178,10 @@ impl Session {
             if let Some(weight) = sampler.sample() {
                 request().keep_sampled(state, weight, reply);
             }
+
             *consumed = at.end;
             span.after(command, outcome, at, out.commit_waits.len());
+
             let is_over = out.len() >= OUTPUT_BYTES_MAX || client.is_killed() || client.is_ending();
             if is_over
                 || !span.slow.is_empty()

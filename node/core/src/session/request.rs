@@ -27,6 +27,7 @@ use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ pub(super) struct Request<'a> {
     pub(super) listener_kind: ListenerKind,
     pub(super) worker: usize,
     pub(super) args: Args<'a>,
-    pub(super) ahead: &'a ParsedRequest,
+    pub(super) parsed: &'a ParsedRequest,
     pub(super) started: Duration,
     /// Time the request was queued before `started`.
     pub(super) queue: Duration,
@@ -76,9 +77,11 @@ impl Request<'_> {
     pub(super) fn execute_now(&self, state: &mut ClientState, out: &mut ReplyBuffer) -> Executed {
         let start = out.checkpoint();
         let mut executed = self.run(state, out);
-        if let Some(command) = self.ahead.command.filter(|command| command.internal_flags.has(InternalFlags::AUDITED)) {
+        if let Some(command) = self.parsed.command.filter(|command| command.internal_flags.has(InternalFlags::AUDITED))
+        {
             self.audit(command, state, &mut executed);
         }
+
         if matches!(executed, Executed::NotServing(_)) {
             out.rollback(start);
             return executed;
@@ -86,6 +89,7 @@ impl Request<'_> {
         if matches!(executed, Executed::Replied { outcome: CommandOutcome::Failed, .. }) {
             out.hold_as_one(start);
         }
+
         if self.is_silent(state) && !matches!(executed, Executed::Forwarded(_)) {
             out.rollback(start);
         }
@@ -95,16 +99,18 @@ impl Request<'_> {
 
     /// Returns whether the reply is suppressed. Subscription confirmations are push messages and are always sent.
     fn is_silent(&self, state: &ClientState) -> bool {
-        state.replies.is_silent() && !self.ahead.command.is_some_and(|command| command.name.ends_with("subscribe"))
+        state.replies.is_silent() && !self.parsed.command.is_some_and(|command| command.name.ends_with("subscribe"))
     }
 
+    /// Checks the client's permissions and mode, routes the request, and runs or forwards it.
     pub(super) fn run(&self, state: &mut ClientState, out: &mut ReplyBuffer) -> Executed {
-        let Some(command) = self.ahead.command else {
+        let Some(command) = self.parsed.command else {
             if let Some(transaction) = state.transaction.as_mut().filter(|transaction| transaction.is_open) {
                 transaction.has_failed = true;
             }
             return self.refuse(state, out);
         };
+
         if !matches!(state.access.limits, AccessChecks::None)
             && let Some(executed) = self.check_permissions(command, state, out)
         {
@@ -115,24 +121,65 @@ impl Request<'_> {
         {
             return executed;
         }
+
         if let Some(client) = &state.client {
             client.command.store(u32::from(command.id) + 1, Relaxed);
         }
+
         let first = self.place(command, state).map(|place| place.slot);
-        let among = (state.context.database, first);
-        let route = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
+        let target = (state.context.database, first);
+        let route = match self.choose_route(command, target, state, out) {
+            ControlFlow::Continue(route) => route,
+            ControlFlow::Break(executed) => return executed,
+        };
+
+        if blocking::may_wait(command) {
+            self.note_written(command, target, &mut state.written);
+            return self.run_or_wait(command, route, state, out);
+        }
+
+        let start = out.checkpoint();
+        let result = self.dispatch(command, route, target, state, out);
+        self.node.wake_blocked(self.view, self.worker, &mut state.ready);
+
+        let executed = match result {
+            Ok(None) => Executed::Replied { command, outcome: CommandOutcome::Replied },
+            Ok(Some(fanout)) => {
+                self.note_written(command, target, &mut state.written);
+                self.stats.forwarded.add(fanout.sub_requests.len() as u64);
+                Executed::Forwarded(fanout)
+            }
+            Err(error) => self.reply_error(command, error, state, out),
+        };
+
+        if state.access.login_delay.is_some() {
+            return self.delay_login(executed, state, out, start);
+        }
+        executed
+    }
+
+    /// Routes the request. Breaks with the outcome if a local replica has served it, or if it was rejected.
+    #[inline(always)]
+    fn choose_route(
+        &self,
+        command: &'static Command,
+        target: (u16, Option<Slot>),
+        state: &mut ClientState,
+        out: &mut ReplyBuffer,
+    ) -> ControlFlow<Executed, Route<'_>> {
+        let route = match route::route(self.view, self.listener_kind, command, self.args, target, self.started) {
             Ok(route @ (Route::Remote(_) | Route::Split(_) | Route::Together))
                 if state.reads_replicas || self.node.replication().allows_replica_reads() =>
             {
                 match self.read_nearby(command, route, state, out) {
-                    Some(executed) => return executed,
+                    Some(executed) => return ControlFlow::Break(executed),
                     None => route,
                 }
             }
             Ok(route) => route,
             Err(error) => match self.replica_read_partition(command, state) {
                 Some(partition) if self.read_from_replica(command, state, partition, out) => {
-                    return Executed::Replied { command, outcome: CommandOutcome::Replied };
+                    return ControlFlow::Break(Executed::Replied { command, outcome: CommandOutcome::Replied });
                 }
                 // Forward instead of redirecting on the cluster port, because the client chose this replica
                 // deliberately.
@@ -140,18 +187,27 @@ impl Request<'_> {
                     let slot = partition.slots(self.view.metadata.partitions).first;
                     match self.view.owner(slot) {
                         Owner::Other(owner) => Route::Remote(owner),
-                        _ => return self.reject(command, &error, state, out),
+                        _ => return ControlFlow::Break(self.reject(command, &error, state, out)),
                     }
                 }
-                _ => return self.reject(command, &error, state, out),
+                _ => return ControlFlow::Break(self.reject(command, &error, state, out)),
             },
         };
-        if blocking::may_wait(command) {
-            self.note_written(command, among, &mut state.written);
-            return self.run_or_wait(command, route, state, out);
-        }
-        let start = out.checkpoint();
-        let result = match route {
+
+        ControlFlow::Continue(route)
+    }
+
+    /// Runs the request on this node, or returns the fan-out that will produce its reply.
+    #[inline(always)]
+    fn dispatch(
+        &self,
+        command: &'static Command,
+        route: Route<'_>,
+        target: (u16, Option<Slot>),
+        state: &mut ClientState,
+        out: &mut ReplyBuffer,
+    ) -> Result<Option<Fanout>, WireError> {
+        match route {
             _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats | Gateway::Clients)
                 && !needs_consensus(command, self.args, self.view.metadata.level) =>
             {
@@ -185,24 +241,10 @@ impl Request<'_> {
                 })
             }
             Route::InTurn => {
-                self.note_written(command, among, &mut state.written);
+                self.note_written(command, target, &mut state.written);
                 self.pop_in_turn(command, state, out)
             }
-        };
-        self.node.wake_blocked(self.view, self.worker, &mut state.ready);
-        let executed = match result {
-            Ok(None) => Executed::Replied { command, outcome: CommandOutcome::Replied },
-            Ok(Some(fanout)) => {
-                self.note_written(command, among, &mut state.written);
-                self.stats.forwarded.add(fanout.sub_requests.len() as u64);
-                Executed::Forwarded(fanout)
-            }
-            Err(error) => self.reply_error(command, error, state, out),
-        };
-        if state.access.login_delay.is_some() {
-            return self.delay_login(executed, state, out, start);
         }
-        executed
     }
 
     /// Handles an error from running the command: writes it as the reply, unless the request must be retried.
@@ -221,16 +263,16 @@ impl Request<'_> {
         Executed::Replied { command, outcome: CommandOutcome::Failed }
     }
 
-    /// Records the partitions of a write that will run outside the session, for `WAIT`. `among` is the database and the
-    /// first key's slot.
+    /// Records the partitions of a write that will run outside the session, for `WAIT`. `target` is the database and
+    /// the first key's slot.
     #[inline]
     pub(super) fn note_written(
         &self,
         command: &'static Command,
-        among: (u16, Option<Slot>),
+        target: (u16, Option<Slot>),
         written: &mut WrittenPartitions,
     ) {
-        note_written(self.view, command, self.args, among, written);
+        note_written(self.view, command, self.args, target, written);
     }
 
     /// Runs a command locally, and returns a fan-out if other nodes must be contacted before the reply.
@@ -245,6 +287,7 @@ impl Request<'_> {
         {
             return self.run_transaction(command, state, out);
         }
+
         if self.listener_kind == ListenerKind::Cluster
             && let Some(key) = command.first_key(self.args)
             && (command.flags.has(command::Flags::PUBSUB) || !self.view.has_pinned_prefix(key))
@@ -254,12 +297,15 @@ impl Request<'_> {
             // The slot has just moved. Redirect instead of forwarding, because the command applies to this connection.
             return Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) });
         }
+
         let start = out.len();
         self.invocation(command, state, RunMode::Unowned).run(state, out)?;
+
         if let Some(watch_request) = state.watch_request.take() {
             out.truncate(start);
             return Fanout::watched(self.view, self.origin(command, state), *watch_request).map(Some);
         }
+
         if let Some(invalidates) = state.invalidates.take() {
             let reply = out.split_off(start);
             let fanout = Fanout::invalidate(self.node, self.view, self.origin(command, state), invalidates)?;
@@ -270,6 +316,7 @@ impl Request<'_> {
             }
             return Ok(fanout);
         }
+
         if command.gateway == Gateway::Stats {
             state.broadcast = self.request_cluster_stats();
         }
@@ -301,7 +348,7 @@ impl Request<'_> {
     /// Fails a request whose slot stayed unavailable until the timeout. The request does not run.
     pub(super) fn give_up(&self, why: &WireError, state: &mut ClientState, out: &mut Vec<u8>) {
         let start = out.len();
-        if let Some(command) = self.ahead.command {
+        if let Some(command) = self.parsed.command {
             state.note_refused(command);
         }
         self.fail(why, state, out);
@@ -313,9 +360,9 @@ impl Request<'_> {
 
     #[cold]
     pub(super) fn keep_sampled(&self, state: &ClientState, weight: u32, reply: &[u8]) {
-        let Some(command) = self.ahead.command else { return };
+        let Some(command) = self.parsed.command else { return };
         let key = command.first_key(self.args).map(|key| (state.context.database, key));
-        let sampled = self.node.sampled(self.view, weight, key, state.context.client, self.ahead.bytes());
+        let sampled = self.node.sampled(self.view, weight, key, state.context.client, self.parsed.bytes());
         self.node.sampler.worker(self.worker).keep(sampled.on_reply(command, reply));
     }
 
@@ -336,6 +383,7 @@ impl Request<'_> {
         {
             return executed;
         }
+
         self.stats.refused.add(1);
         if let Err(error) = command::resolve(self.args) {
             let is_exec = self.args.get(0).is_some_and(|name| name.eq_ignore_ascii_case(b"exec"));
@@ -349,6 +397,7 @@ impl Request<'_> {
             };
             self.fail(&error, state, out);
         }
+
         // A browser sends these if a web page points it at this port. Redis also closes the connection.
         state.closing |= [&b"post"[..], b"host:"].iter().any(|http| name.eq_ignore_ascii_case(http));
         Executed::Refused
@@ -358,7 +407,7 @@ impl Request<'_> {
     /// another database since parsing.
     #[inline]
     pub(super) fn place(&self, command: &'static Command, state: &ClientState) -> Option<KeyPlace> {
-        let place = self.ahead.place?;
+        let place = self.parsed.place?;
         if place.database == state.context.database {
             return Some(place);
         }
@@ -370,7 +419,7 @@ impl Request<'_> {
     pub(super) fn fail(&self, error: &WireError, state: &ClientState, out: &mut Vec<u8>) {
         let start = out.len();
         Reply::new(out, state.context.version).error(error);
-        self.node.record_error(self.worker, &out[start..], self.ahead.command, state.client.as_deref());
+        self.node.record_error(self.worker, &out[start..], self.parsed.command, state.client.as_deref());
     }
 
     pub(super) fn origin(&self, command: &'static Command, state: &ClientState) -> Origin {

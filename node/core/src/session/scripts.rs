@@ -25,22 +25,29 @@ pub(super) struct LocalScript {
 impl Session {
     /// Returns the current request as a job, if it is a local script from an authorized client in no special mode.
     pub(super) fn local_script(&mut self, common: &Common<'_>, span: &Span<'_>, input: &[u8]) -> Option<LocalScript> {
-        let (Common { node, view, stats, .. }, state) = (*common, &mut self.state);
-        let (ahead, args, bytes) = self.batch.remaining(input).next()?;
-        let command = ahead.command.filter(|command| command.gateway == Gateway::Script)?;
-        let (listener_kind, worker, started, queue, now_ms) =
-            (self.listener_kind, self.worker, span.since, span.queue, span.now_ms());
-        let request = Request { node, view, stats, listener_kind, worker, args, ahead, started, queue, now_ms };
-        let among = (state.context.database, request.place(command, state).map(|place| place.slot));
+        let Common { node, view, stats, .. } = *common;
+        let state = &mut self.state;
+        let (parsed, args, bytes) = self.batch.remaining(input).next()?;
+        let command = parsed.command.filter(|command| command.gateway == Gateway::Script)?;
+
+        let listener_kind = self.listener_kind;
+        let worker = self.worker;
+        let started = span.since;
+        let queue = span.queue;
+        let now_ms = span.now_ms();
+        let request = Request { node, view, stats, listener_kind, worker, args, parsed, started, queue, now_ms };
+        let target = (state.context.database, request.place(command, state).map(|place| place.slot));
+
         let is_usual = !state.is_special
             && state.replies == Replies::All
             && !state.has_open_requests()
             && (matches!(state.access.limits, AccessChecks::None) || !request.is_refused(state));
-        if !is_usual || !matches!(route::route(view, listener_kind, command, args, among, started), Ok(Route::Local)) {
+        if !is_usual || !matches!(route::route(view, listener_kind, command, args, target, started), Ok(Route::Local)) {
             return None;
         }
+
         self.client.command.store(u32::from(command.id) + 1, Relaxed);
-        request.note_written(command, among, &mut state.written);
+        request.note_written(command, target, &mut state.written);
         let job = Job::at(started, node, view, request.encoded_request(bytes.to_vec(), state), command, args);
         Some(LocalScript { command, job })
     }
@@ -55,12 +62,16 @@ impl Session {
         (input, consumed): (&[u8], &mut usize),
         out: &mut ReplyBuffer,
     ) -> Option<Fanout> {
-        let (Common { node, view, .. }, state, started) = (*common, &self.state, span.since);
-        let (ahead, args) = self.batch.request(&input[*consumed..]);
-        let at = *consumed..*consumed + ahead.bytes();
+        let Common { node, view, .. } = *common;
+        let state = &self.state;
+        let started = span.since;
+
+        let (parsed, args) = self.batch.request(&input[*consumed..]);
+        let at = *consumed..*consumed + parsed.bytes();
         *consumed = at.end;
+
         let Some(reply) = reply else {
-            let origin = Request { started, ..self.request_of(common, ahead, args) }.origin(command, state);
+            let origin = Request { started, ..self.request_of(common, parsed, args) }.origin(command, state);
             let has_started = job.has_started();
             let fanout = Fanout::script(origin, job, command.first_key(args).is_none()).followed(&state.order);
             // A job that restarts has left the queue of its slot, so later scripts could overtake it.
@@ -69,15 +80,20 @@ impl Session {
             }
             return Some(fanout);
         };
+
         let start = out.len();
         out.extend_from_slice(&reply.bytes);
         out.hold_until(start, reply.commit_waits);
+
         span.after(command, CommandOutcome::Replied, at, out.commit_waits.len());
         job.note_run(span.since.saturating_sub(started));
-        self.observe(common, ahead, args, &reply.bytes);
+        self.observe(common, parsed, args, &reply.bytes);
+
         // The slot can move, and the client must then still read its own writes.
         if node.replication().allows_replica_reads() && !command.is_read() {
-            state.order.iter().for_each(|order| order.note_script(span.since));
+            if let Some(order) = &state.order {
+                order.note_script(span.since);
+            }
             node.note_remote_write(view, command, args, state.context.database, state.context.client);
         }
         None

@@ -114,6 +114,7 @@ impl<'a> Span<'a> {
             self.count_one(command, took, outcome, 1, at);
             return;
         }
+
         self.commit_waits = commit_waits;
         self.at = at;
         self.command = Some(command);
@@ -196,10 +197,11 @@ impl<'a> Span<'a> {
         if has_run && !commit_waits.is_empty() {
             return self.held.push(HeldSpan { command, count, stages, since: self.since, at, commit_waits, traced });
         }
+
         if has_run {
             self.stats.time(usize::from(command.id), &stages, count.into());
         }
-        if has_run && stages.total() >= self.slow_from || traced.is_some() {
+        if (has_run && stages.total() >= self.slow_from) || traced.is_some() {
             self.slow.push(SlowSuspect { command, stages, at, traced });
         }
     }
@@ -208,7 +210,8 @@ impl<'a> Span<'a> {
     fn lap(&mut self) -> Duration {
         let now = self.node.now();
         let took = now.saturating_sub(self.since);
-        (self.since, self.now_ms) = (now, self.node.time.entry_ms(now));
+        self.since = now;
+        self.now_ms = self.node.time.entry_ms(now);
         took
     }
 }
@@ -218,11 +221,13 @@ impl<'a> Span<'a> {
 pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: &[u8]) {
     let SlowSuspect { command, stages, at, traced } = slow;
     node.note_spike(command, stages.total());
+
     let mut parser = Parser::new(Limits::default());
     let mut request = input.get(at).unwrap_or_default();
     while let Ok(Progress::Empty { consumed }) = parser.parse(request) {
         request = &request[consumed..];
     }
+
     if node.tracer.is_on() {
         node.trace(client, command, parser.args(request), stages);
     }
@@ -232,7 +237,10 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: 
         Some(_) => _ = node.log_slow(client, command, parser.args(request), Measurement::Took(stages)),
         None => node.note_slow(client, command, parser.args(request), stages),
     }
-    traced.iter().for_each(|traced| node.end_span(traced, stages));
+
+    if let Some(traced) = &traced {
+        node.end_span(traced, stages);
+    }
 }
 
 impl HeldSpan {

@@ -45,22 +45,24 @@ impl Request<'_> {
         if footprint.is_inline(self.view) {
             return self.run_inline(transaction, state, out);
         }
-        let shares = self.shares(&place, false, state, &transaction);
-        let mut among = state.context.database;
+        let request_places = self.request_places(&place, false, state, &transaction);
+
+        let mut selected_database = state.context.database;
         for queued in &transaction.requests {
             transaction::with_request(queued, |command, args| {
                 let request = Request { args, ..*self };
                 if let Some(client) = &state.client {
                     request.remember(command, state, client);
                 }
-                let first = command.first_key(args).map(|key| self.view.slot_in(among, key));
-                request.note_written(command, (among, first), &mut state.written);
-                among = transaction::selected_by(self.view, command, args).unwrap_or(among);
+                let first = command.first_key(args).map(|key| self.view.slot_in(selected_database, key));
+                request.note_written(command, (selected_database, first), &mut state.written);
+                selected_database = transaction::selected_by(self.view, command, args).unwrap_or(selected_database);
             });
         }
         state.end_transaction();
-        let together = || together_of(&transaction, &shares);
-        let is_whole = shares.iter().all(|share| *share == RequestPlace::Together);
+
+        let together = || together_of(&transaction, &request_places);
+        let is_whole = request_places.iter().all(|request_place| *request_place == RequestPlace::Together);
         let fanout = match &place {
             TransactionPlace::Remote(there) => {
                 let args = transaction::to_args(&there.key, there.database, &transaction.watched, together());
@@ -81,15 +83,17 @@ impl Request<'_> {
                 Fanout::script(origin, job, true)
             }
         };
+
         if is_whole {
             return Ok(Some(fanout));
         }
         let kept = PartialReply::default();
-        state.unfinished_exec = Some(UnfinishedExec::behind(&kept, transaction.requests, shares, state));
+        state.unfinished_exec = Some(UnfinishedExec::behind(&kept, transaction.requests, request_places, state));
         Ok(Some(fanout.keeping(&kept)))
     }
 
-    fn shares(
+    /// Returns where each of the transaction's requests runs.
+    fn request_places(
         &self,
         place: &TransactionPlace,
         is_with_client: bool,
@@ -97,7 +101,7 @@ impl Request<'_> {
         transaction: &Transaction,
     ) -> Vec<RequestPlace> {
         let requests = &transaction.requests;
-        let mut shares = transaction::shares_of(
+        let mut request_places = transaction::shares_of(
             self.view,
             self.listener_kind,
             place,
@@ -105,17 +109,18 @@ impl Request<'_> {
             state.context.database,
             requests,
         );
+
         let mut database = state.context.database;
-        for (share, request) in shares.iter_mut().zip(requests) {
+        for (request_place, request) in request_places.iter_mut().zip(requests) {
             // If the user may no longer run this request, run it outside the atomic part, so that its permission error
             // appears at its position in the reply.
             if is_queued_refused(state, (self.view, database), request) {
-                *share = RequestPlace::Apart;
+                *request_place = RequestPlace::Apart;
             }
             let selected = |command, args: Args<'_>| transaction::selected_by(self.view, command, args);
             database = transaction::with_request(request, selected).flatten().unwrap_or(database);
         }
-        shares
+        request_places
     }
 
     /// Runs a transaction in the client's own session, which holds its intents.
@@ -125,7 +130,7 @@ impl Request<'_> {
         state: &mut ClientState,
         out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
-        let shares = self.shares(&TransactionPlace::Local, true, state, &transaction);
+        let request_places = self.request_places(&TransactionPlace::Local, true, state, &transaction);
         let start = out.checkpoint();
         let ran = {
             let watched = transaction.watched.lock();
@@ -137,15 +142,16 @@ impl Request<'_> {
                 database: state.context.database,
                 client: state.client.clone(),
                 watched: watched.iter().map(|((database, key), number)| (*database, &key[..], *number)).collect(),
-                requests: together_of(&transaction, &shares).collect(),
+                requests: together_of(&transaction, &request_places).collect(),
             };
             together.run(out, &mut |queued, out| {
-                let (command, args) = (queued.command, queued.args);
+                let command = queued.command;
+                let args = queued.args;
                 let place = command
                     .first_key(args)
                     .map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), state.context.database, key));
-                let ahead = ParsedRequest::apart(command, place);
-                let request = Request { args, ahead: &ahead, ..*self };
+                let parsed = ParsedRequest::apart(command, place);
+                let request = Request { args, parsed: &parsed, ..*self };
                 if let Some(client) = state.client.clone() {
                     request.remember(command, state, &client);
                 }
@@ -160,26 +166,29 @@ impl Request<'_> {
                 ran
             })
         };
+
         if let Err(why @ (WireError::NotServing | WireError::NoLease)) = ran {
             state.transaction = Some(transaction);
             return Err(why);
         }
+
         state.end_transaction();
         ran?;
         if self.node.keyspace.events.has_subscribers() {
             self.node.notifier().publish_key_events();
         }
-        if shares.iter().any(|share| *share != RequestPlace::Together) {
+
+        if request_places.iter().any(|request_place| *request_place != RequestPlace::Together) {
             let kept = PartialReply::default();
             *kept.lock() = Some(out.split_off_reply(start));
-            state.unfinished_exec = Some(UnfinishedExec::behind(&kept, transaction.requests, shares, state));
+            state.unfinished_exec = Some(UnfinishedExec::behind(&kept, transaction.requests, request_places, state));
         }
         Ok(None)
     }
 }
 
 /// Returns the requests that run atomically.
-fn together_of<'a>(transaction: &'a Transaction, shares: &'a [RequestPlace]) -> impl Iterator<Item = &'a [u8]> {
-    let requests = transaction.requests.iter().zip(shares);
-    requests.filter(|(_, share)| **share != RequestPlace::Apart).map(|(request, _)| request.as_slice())
+fn together_of<'a>(transaction: &'a Transaction, request_places: &'a [RequestPlace]) -> impl Iterator<Item = &'a [u8]> {
+    let requests = transaction.requests.iter().zip(request_places);
+    requests.filter(|(_, request_place)| **request_place != RequestPlace::Apart).map(|(request, _)| request.as_slice())
 }

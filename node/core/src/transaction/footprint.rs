@@ -37,17 +37,24 @@ impl Footprint {
             all.intents.push(node.intent_on(view, database, key, true));
             all.spread.add(node, view, database, key);
         }
+
         // A request that cannot be parsed fails when it runs.
         let _ = try_each(view, database, requests, |queued| {
-            let (command, args, database) = (queued.command, queued.args, queued.database);
+            let command = queued.command;
+            let args = queued.args;
+            let database = queued.database;
+
             let flushes =
                 command.internal_flags.has(InternalFlags::FLUSHES) && route::implied_slot(command, database).is_none();
             all.flushes |= flushes;
             all.writes |= command.may_write();
             if command.gateway != Gateway::Broadcast && !flushes {
                 all.intents.extend(node.intents_of(view, command, args, database));
-                keys_of(command, args).for_each(|key| all.spread.add(node, view, database, key));
+                for key in keys_of(command, args) {
+                    all.spread.add(node, view, database, key);
+                }
             }
+
             let route = || route::route(view, ListenerKind::Gateway, command, args, (database, None), Duration::ZERO);
             match command.gateway {
                 Gateway::Script => all.needs_thread = true,
@@ -72,7 +79,7 @@ impl Footprint {
 
     /// Returns whether the transaction can run at once on a worker of this node, given its intents.
     pub fn is_inline(&self, view: &View) -> bool {
-        let needs_round = self.covers_nodes || self.writes && self.spread.needs_anchor();
+        let needs_round = self.covers_nodes || (self.writes && self.spread.needs_anchor());
         !self.needs_thread && !needs_round && self.ownership(view).all(|is_mine| is_mine)
     }
 

@@ -61,18 +61,19 @@ pub(crate) fn place_of(
     let mut keys: Vec<(u16, Box<[u8]>)> = watched.keys().cloned().collect();
     // The databases used by requests that may touch any key.
     let mut databases = Vec::new();
-    let mut among = database;
+
+    let mut selected_database = database;
     for request in &transaction.requests {
         with_request(request, |command, args| {
             if matches!(command.gateway, Gateway::Everywhere(_) | Gateway::Script) {
-                databases.push(among);
+                databases.push(selected_database);
             }
-            if route::implied_slot(command, among).is_some() {
-                keys.push((among, Box::default()));
+            if route::implied_slot(command, selected_database).is_some() {
+                keys.push((selected_database, Box::default()));
             } else if command.gateway != Gateway::Broadcast {
-                keys.extend(command::keys_of(command, args).map(|key| (among, Box::from(key))));
+                keys.extend(command::keys_of(command, args).map(|key| (selected_database, Box::from(key))));
             }
-            among = selected_by(view, command, args).unwrap_or(among);
+            selected_database = selected_by(view, command, args).unwrap_or(selected_database);
         });
     }
     let slots = || keys.iter().map(|(database, key)| view.slot_in(*database, key));
@@ -113,10 +114,10 @@ pub(crate) fn shares_of(
     database: u16,
     requests: &[Vec<u8>],
 ) -> Vec<RequestPlace> {
-    let mut among = database;
+    let mut selected_database = database;
     let mut share = |command: &'static Command, args: Args<'_>| {
-        let of = among;
-        among = selected_by(view, command, args).unwrap_or(among);
+        let of = selected_database;
+        selected_database = selected_by(view, command, args).unwrap_or(selected_database);
         match command.gateway {
             Gateway::Everywhere(gather)
                 if listener_kind != ListenerKind::Cluster && route::is_everywhere(view, command, of) =>

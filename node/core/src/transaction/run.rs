@@ -95,9 +95,12 @@ impl LocalTransaction<'_> {
             let text = format!("EXECABORT Transaction discarded because of: {}", WireError::OutOfMemory);
             return Err(WireError::Other(text));
         }
+
         let begin = out.len();
         Reply::new(out, self.version).array(self.requests.len());
-        let (mut database, mut may_restart) = (self.database, true);
+
+        let mut database = self.database;
+        let mut may_restart = true;
         for bytes in &self.requests {
             let ran = with_request(bytes, |command, args| {
                 let queued = QueuedRequest { bytes, command, args, database };
@@ -167,7 +170,8 @@ impl LocalTransaction<'_> {
     /// Returns whether this node serves all keys. It still owns a partition that it has parked for a switchover, but
     /// cannot write to it, and its data there may be stale.
     pub fn is_all_served(&self) -> bool {
-        let (view, replication) = (self.view, self.node.replication());
+        let view = self.view;
+        let replication = self.node.replication();
         let serves = |slot| view.is_mine(slot) && replication.is_open(view.partition_of(slot));
         let is_served = |command: &'static Command, args: Args<'_>, database| {
             let slots = keys_of(command, args).map(|key| view.slot_in(database, key));

@@ -60,10 +60,10 @@ impl UnfinishedExec {
     pub fn behind(
         reply: &PartialReply,
         requests: Vec<Vec<u8>>,
-        shares: Vec<RequestPlace>,
+        request_places: Vec<RequestPlace>,
         state: &ClientState,
     ) -> Box<UnfinishedExec> {
-        let requests = requests.into_iter().zip(shares).collect();
+        let requests = requests.into_iter().zip(request_places).collect();
         let together = Some(AtomicRun { reply: PartialReply::clone(reply), requests });
         Box::new(UnfinishedExec { together, steps: VecDeque::new(), replies: state.replies })
     }

@@ -146,7 +146,7 @@ impl Session {
             return write_line("OK\r\n");
         }
         let row = command::lookup(b"flushdb").expect("FLUSHDB is a command");
-        let Some(_turn) = node.enter_all(self.worker) else {
+        let Some(_admitted) = node.enter_all(self.worker) else {
             return RequestOutcome::NotServing(node.scripts.busy_error());
         };
         match gateway::flush(node, view, self.origin(row, view, begun, is_silent), &mut Vec::new()) {

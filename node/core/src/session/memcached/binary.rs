@@ -49,10 +49,13 @@ pub(super) fn next(input: &[u8], needs_login: bool) -> NextInInput<'_> {
             Some(_) => NextInInput::Closed(Vec::new()),
         };
     };
-    let (key_bytes, extras_bytes) = (big_endian(&input[2..4]) as usize, usize::from(input[4]));
+
+    let key_bytes = big_endian(&input[2..4]) as usize;
+    let extras_bytes = usize::from(input[4]);
     let Some(value_bytes) = (big_endian(&input[8..12]) as usize).checked_sub(extras_bytes + key_bytes) else {
         return NextInInput::Closed(id.response(Status::UnknownCommand, 0, b"", b"", b"Unknown command"));
     };
+
     let value_bytes_max = match (Operation::of(id), extras_bytes, key_bytes, value_bytes) {
         (Set | Add | Replace, 8, 1..=KEY_BYTES_MAX, _) | (Append | Prepend, 0, 1..=KEY_BYTES_MAX, _) => {
             if needs_login {
@@ -156,7 +159,9 @@ impl Frame<'_> {
             Delete => ("delete", if self.cas == 0 { "delete" } else { "md" }, cas),
             Increment | Decrement => {
                 let mode = if operation == Increment { 'I' } else { 'D' };
-                let (delta, initial, expiry) = (extra(0, 8), extra(8, 16), extra(16, 20));
+                let delta = extra(0, 8);
+                let initial = extra(8, 16);
+                let expiry = extra(16, 20);
                 let create = if expiry == MUST_EXIST { String::new() } else { format!(" J{initial} N{expiry}") };
                 ("incr", "ma", format!("v c M{mode} D{delta}{create} {cas}"))
             }

@@ -28,7 +28,9 @@ impl Session {
         };
         let keys = if name == b"MGET" { completed.keys } else { &completed.keys[..completed.keys.len().min(1)] };
         let argv: Vec<&[u8]> = std::iter::once(name).chain(keys.iter().copied()).chain(more).collect();
-        let (mut request, mut parser) = (Vec::new(), Parser::new(Limits::default()));
+
+        let mut request = Vec::new();
+        let mut parser = Parser::new(Limits::default());
         encode_request(&argv, &mut request);
         let Ok(Progress::Request { .. }) = parser.parse(&request) else { return };
         let args = parser.args(&request);
