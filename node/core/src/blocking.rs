@@ -585,6 +585,7 @@ impl Blocked {
                 is_refused = true;
             }
         }
+
         let stats = node.stats().worker(origin.worker);
         let is_error = reply.first() == Some(&b'-');
         if is_error {
@@ -594,6 +595,7 @@ impl Blocked {
             traced.on_reply(&reply);
             node.end_span(&traced, Stages::default());
         }
+
         let outcome = match is_error {
             _ if is_refused => CommandOutcome::Rejected,
             true => CommandOutcome::Failed,
@@ -604,6 +606,7 @@ impl Blocked {
         if node.slow.bounds().took.is_zero() {
             origin.note_slow(node, &self.waiter.request.lock(), Stages::default(), false);
         }
+
         if origin.is_silent {
             reply = ReplyBuffer::default();
         }

@@ -235,12 +235,11 @@ impl Fanout {
     /// Creates a fan-out that has no sub-requests and is not a barrier, so the session may run later requests
     /// meanwhile.
     fn new(origin: Origin, plan: FanoutPlan) -> Fanout {
-        let (sub_requests, commit_waits) = (Vec::new(), Vec::new());
         Fanout {
-            sub_requests,
+            sub_requests: Vec::new(),
             barrier: false,
             delay: Duration::ZERO,
-            commit_waits,
+            commit_waits: Vec::new(),
             plan,
             origin,
             underway: None,
@@ -268,7 +267,9 @@ impl Fanout {
     /// Extends the timeout of the sub-requests to that of a script if `may` is set.
     pub(crate) fn may_take_long(mut self, may: bool) -> Fanout {
         if may {
-            self.sub_requests.iter_mut().for_each(|sub_request| sub_request.extra_timeout = scripts::EXTRA_TIMEOUT);
+            for sub_request in &mut self.sub_requests {
+                sub_request.extra_timeout = scripts::EXTRA_TIMEOUT;
+            }
         }
         self
     }
@@ -306,15 +307,16 @@ impl Fanout {
             FanoutPlan::Detour(_) => replies = self.end_detour(),
             _ => {}
         }
-        node.stats().worker(self.origin.worker).round_trips.add(u64::from(!replies.is_empty()));
-        if (node.replication().allows_replica_reads() || node.notifier().has_trackers())
-            && !self.origin.command.is_read()
-        {
-            self.note_writes(node, &replies);
-        }
+
+        self.note_round_trip(node, &replies);
+
         let is_follower = self.is_follower;
-        let (underway, kept, mut reply) = (self.underway.take(), self.kept.take(), Vec::new());
-        let (audited, mut traced, start) = (self.audited.take(), self.traced.take(), out.len());
+        let underway = self.underway.take();
+        let kept = self.kept.take();
+        let audited = self.audited.take();
+        let mut traced = self.traced.take();
+        let mut reply = Vec::new();
+        let start = out.len();
 
         // The buffer holds the commit waits of this request alone, and the outcome takes them.
         let bytes = if kept.is_some() { &mut reply } else { &mut *out };
@@ -324,23 +326,26 @@ impl Fanout {
 
         let outcome = match outcome {
             FanoutOutcome::Again(again) => {
-                underway.iter().for_each(InProgress::leave_line);
-                let is_remote = |sub_request: &SubRequest| sub_request.to != node.config().id;
-                let is_ready =
-                    is_follower && !again.sub_requests.is_empty() && again.sub_requests.iter().all(is_remote);
-                let delay = if is_ready { Duration::ZERO } else { again.delay };
+                if let Some(underway) = &underway {
+                    underway.leave_line();
+                }
+                let delay = again.retry_delay(node, is_follower);
                 return FanoutOutcome::Again(Fanout { delay, underway, kept, audited, traced, ..again });
             }
             FanoutOutcome::Wait(blocked) => {
-                traced.into_iter().for_each(|traced| blocked.trace(*traced));
+                if let Some(traced) = traced {
+                    blocked.trace(*traced);
+                }
                 FanoutOutcome::Wait(blocked)
             }
             outcome => outcome,
         };
+
         if let (Some(audited), FanoutOutcome::Done(..)) = (audited, &outcome) {
             let response = if kept.is_some() { &reply[..] } else { out.get(start..).unwrap_or_default() };
             audited.end(response.starts_with(b"-"));
         }
+
         match (outcome, kept) {
             (FanoutOutcome::Done(commit_waits, held), Some(kept)) => {
                 node.on_requests_completed(held);
@@ -351,6 +356,27 @@ impl Fanout {
         }
     }
 
+    /// Counts the round trip, and records the request's writes if replica reads or client tracking depend on them.
+    #[inline]
+    fn note_round_trip(&self, node: &Node, replies: &[Result<Vec<u8>, ForwardError>]) {
+        node.stats().worker(self.origin.worker).round_trips.add(u64::from(!replies.is_empty()));
+
+        if (node.replication().allows_replica_reads() || node.notifier().has_trackers())
+            && !self.origin.command.is_read()
+        {
+            self.note_writes(node, replies);
+        }
+    }
+
+    /// Returns the delay before this retry is sent. If the previous attempt was a follower, a retry that goes only to other
+    /// nodes is not delayed.
+    fn retry_delay(&self, node: &Node, was_follower: bool) -> Duration {
+        let is_remote = |sub_request: &SubRequest| sub_request.to != node.config().id;
+        let is_ready = was_follower && !self.sub_requests.is_empty() && self.sub_requests.iter().all(is_remote);
+        if is_ready { Duration::ZERO } else { self.delay }
+    }
+
+    /// Settles the fan-out. If the request is complete, writes its reply in the client's format and records it.
     fn conclude(
         mut self,
         node: &Node,
@@ -358,15 +384,19 @@ impl Fanout {
         out: &mut ReplyBuffer,
         traced: &mut Option<Box<TracedRequest>>,
     ) -> FanoutOutcome {
-        let (origin, binary) = (self.origin, self.binary.take());
+        let origin = self.origin;
+        let binary = self.binary.take();
         let stats = node.stats().worker(origin.worker);
         let errors = replies.iter().filter(|reply| reply.is_err()).count() as u64;
         let start = out.len();
+
+        // Settling consumes the fan-out, so first collect the data for the slow log, the tracer and the sampler.
         let stages = self.stages(node);
         let slow = self.slow(node, &stages);
         let args = node.tracer.is_on().then(|| self.args());
         let sampler = node.sampler.worker(origin.worker);
         let sampled = sampler.sample().map(|weight| self.sampled(node, weight));
+
         let result = match self.plan {
             FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out) {
                 Ok(blocking::NextAttempt::Wait(blocked)) => return FanoutOutcome::Wait(blocked),
@@ -376,6 +406,7 @@ impl Fanout {
             },
             _ => self.settle(node, replies, out),
         };
+
         match result {
             Ok(Some(again)) => {
                 stats.forwarded.add(again.sub_requests.len() as u64);
@@ -390,12 +421,10 @@ impl Fanout {
                     // connection, but an error reply would abort their work.
                     return FanoutOutcome::HangUp;
                 }
-                match origin.is_memcached {
-                    true => out.extend_from_slice(memcached::error_line(&error).as_bytes()),
-                    false => Reply::new(out, origin.context.version).error(&error),
-                }
+                origin.write_error(&error, out);
             }
         }
+
         if let Some(request) = slow {
             origin.note_slow(node, &request, stages, traced.is_some());
         }
@@ -408,14 +437,8 @@ impl Fanout {
         if origin.is_memcached && out[start..].starts_with(b"SERVER_ERROR ") {
             node.record_error(origin.worker, &out[start..], None, origin.client(node).as_deref());
         }
-        let format = match binary {
-            Some(response) => {
-                convert_reply(response.id, &response.key, out, start);
-                WireFormat::MemcachedBinary(response.id)
-            }
-            None if origin.is_memcached => WireFormat::MemcachedText,
-            None => WireFormat::Resp,
-        };
+
+        let format = origin.convert_to_wire_format(binary.as_deref(), out, start);
         done(node, origin, format, stages, start, out, traced.take())
     }
 
@@ -428,10 +451,12 @@ impl Fanout {
         let args = first
             .filter(|request| !request.is_empty())
             .map(|request| (self.origin.context.database, own_request(&mut parser, request)));
+
         let key = args.and_then(|(database, args)| match self.origin.is_memcached {
             true => Some((database, args.get(1)?)),
             false => Some((database, command::find(args)?.first_key(args)?)),
         });
+
         let bytes_in = self.sub_requests.iter().map(|sub_request| &sub_request.request).chain(own).map(Vec::len).sum();
         node.sampled(&node.view(), weight, key, self.origin.context.client, bytes_in)
     }
@@ -465,6 +490,7 @@ impl Fanout {
         let Fanout { sub_requests, plan, origin, commit_waits: held, is_follower, .. } = self;
         let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin, is_follower };
         out.commit_waits = held;
+
         match plan {
             FanoutPlan::Whole => completed.settle_whole(replies, out),
             FanoutPlan::Split { merge, fragments } => completed.settle_split(merge, fragments, replies, out),
@@ -501,11 +527,16 @@ fn done(
     if failed {
         node.record_error(origin.worker, &out[start..], Some(origin.command), origin.client(node).as_deref());
     }
+
     let mut traced = traced.or_else(|| origin.waited(node));
-    traced.iter_mut().for_each(|traced| traced.on_reply(&out[start..]));
+    if let Some(traced) = &mut traced {
+        traced.on_reply(&out[start..]);
+    }
+
     let counted = if failed { CommandOutcome::Failed } else { CommandOutcome::Replied };
     let stages = timed::completed(stages, node.now().saturating_sub(origin.started) + origin.queue);
     stats.count(usize::from(origin.command.id), counted, 1);
+
     if origin.is_silent {
         out.truncate(start);
         out.commit_waits.clear();
@@ -513,11 +544,15 @@ fn done(
     let waits = std::mem::take(&mut out.commit_waits);
     out.hold_until(start, waits);
     stats.bytes_out.add((out.len() - start) as u64);
+
     if out.commit_waits.is_empty() {
         stats.time(usize::from(origin.command.id), &stages, 1);
-        traced.iter().for_each(|traced| node.end_span(traced, stages));
+        if let Some(traced) = &traced {
+            node.end_span(traced, stages);
+        }
         return FanoutOutcome::Done(Vec::new(), Vec::new());
     }
+
     FanoutOutcome::Done(
         std::mem::take(&mut out.commit_waits),
         vec![HeldRequest { traced, format, ..origin.held(node, stages, start..out.len()) }],
@@ -528,6 +563,33 @@ impl Origin {
     /// Returns the client, or `None` if it has disconnected or is unknown.
     pub(crate) fn client(&self, node: &Node) -> Option<Arc<Client>> {
         node.clients().find(self.context.client)
+    }
+
+    /// Appends `error` in the client's protocol.
+    fn write_error(&self, error: &WireError, out: &mut ReplyBuffer) {
+        if self.is_memcached {
+            out.extend_from_slice(memcached::error_line(error).as_bytes());
+        } else {
+            Reply::new(out, self.context.version).error(error);
+        }
+    }
+
+    /// Converts the reply at `out[start..]` to a binary memcached response if the client expects one. Returns its format.
+    #[inline]
+    fn convert_to_wire_format(
+        &self,
+        binary: Option<&PendingResponse>,
+        out: &mut ReplyBuffer,
+        start: usize,
+    ) -> WireFormat {
+        match binary {
+            Some(response) => {
+                convert_reply(response.id, &response.key, out, start);
+                WireFormat::MemcachedBinary(response.id)
+            }
+            None if self.is_memcached => WireFormat::MemcachedText,
+            None => WireFormat::Resp,
+        }
     }
 
     fn sub_request(&self, to: NodeId, args: &[&[u8]]) -> SubRequest {
@@ -566,6 +628,7 @@ impl Origin {
     ) -> Result<Vec<u8>, WireError> {
         let mut request = Vec::new();
         encode_request(args, &mut request);
+
         let mut reply = Vec::new();
         let run = |out: &mut ReplyBuffer| serve(node, view, self.worker, self.header(), &request, out);
         match ReplyBuffer::with_parts(&mut reply, commit_waits, run) {

@@ -370,7 +370,10 @@ impl<'a> Item<'a> {
         let Ok(value) = string_of(entry.value()) else {
             return Err(MemcachedError::Client("SERVER_ERROR the key holds a Redis value that is not a string\r\n"));
         };
-        let (value, expires_at_ms, bytes) = (value.to_vec(), entry.expires_at_ms(), entry.charged_bytes());
+
+        let value = value.to_vec();
+        let expires_at_ms = entry.expires_at_ms();
+        let bytes = entry.charged_bytes();
         let note = self.note_at(guard, &value);
         Ok(Some(FoundItem { value: value.into(), expires_at_ms, note, idle_seconds, is_used, bytes }))
     }
@@ -454,6 +457,7 @@ impl<'a> Item<'a> {
             None => (MemcachedCounter::GetHits, MemcachedCounter::GetMisses),
         };
         let expiry = expiry.map(|word| self.expiry(word)).transpose()?;
+
         let mut guard = self.lock();
         let found = self.find(&mut guard, true)?;
         if self.replica_view.is_some_and(|view| !view.is_mine(view.slot_in(0, self.key)))
@@ -463,6 +467,7 @@ impl<'a> Item<'a> {
             // The metadata may be for another value, because this replica has applied only half of a write.
             return Err(WireError::NotServing.into());
         }
+
         self.count(if found.is_some() { hit } else { miss });
         self.detail(DetailOp::Get { is_hit: found.is_some() });
         let Some(FoundItem { value, note, .. }) = found else { return self.expire_stale(&mut guard, expiry.flatten()) };
@@ -470,6 +475,7 @@ impl<'a> Item<'a> {
             self.set_expiry(&mut guard, expires_at_ms)?;
         }
         drop(guard);
+
         let id = if shows_id { format!(" {}", note.id) } else { String::new() };
         self.write_line("VALUE ");
         self.write_line(self.key);
@@ -511,6 +517,7 @@ impl<'a> Item<'a> {
             b"cas" => Some(number_of(self.arg(3)).ok_or(MemcachedError::Client(BAD_FORMAT))?),
             _ => None,
         };
+
         let mut guard = self.reserve_and_lock(data.len())?;
         let reply = match verb {
             b"append" | b"prepend" => match self.find(&mut guard, false)? {
@@ -535,6 +542,7 @@ impl<'a> Item<'a> {
             },
         };
         drop(guard);
+
         self.write_line(reply);
         Ok(())
     }

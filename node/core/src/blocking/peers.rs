@@ -117,7 +117,9 @@ impl KeyQueues {
         let is_over =
             |(at, registration): (&(NodeId, u64), &Registration)| is_over(self, at, registration).then_some(*at);
         let over: Vec<(NodeId, u64)> = self.requesters.iter().filter_map(is_over).collect();
-        over.into_iter().for_each(|at| drop(self.withdraw(registry, at)));
+        for at in over {
+            drop(self.withdraw(registry, at));
+        }
     }
 }
 
@@ -144,6 +146,7 @@ impl Waiters {
         if queues.requesters.len() >= REQUESTERS_MAX && !queues.requesters.contains_key(&at) {
             return Err(WireError::Other("ERR too many blocked clients".into()));
         }
+
         let mut registration = queues.requesters.remove(&at).unwrap_or_else(|| Registration {
             incarnation: requester.incarnation,
             age: self.next.fetch_add(1, Relaxed),
@@ -154,8 +157,11 @@ impl Waiters {
             is_early,
             seen_at: now,
         });
-        (registration.notified_at, registration.seen_at) = (None, now);
-        (registration.is_late, registration.is_early) = (false, is_early);
+        registration.notified_at = None;
+        registration.seen_at = now;
+        registration.is_late = false;
+        registration.is_early = is_early;
+
         let mut put = Ok(());
         for key in &waits_for.keys {
             if put.is_err() || registration.keys.contains(key) {
@@ -168,6 +174,7 @@ impl Waiters {
                 registration.keys.insert(key.clone());
             }
         }
+
         queues.requesters.insert(at, registration);
         if put.is_err() {
             queues.withdraw(self, at);
@@ -191,7 +198,8 @@ impl Waiters {
             // This is the first notification, or the requester missed its turn. In the latter case, notify it again but
             // release its element to later waiters.
             late => {
-                (registration.notified_at, registration.is_late) = (Some(now), late.is_some());
+                registration.notified_at = Some(now);
+                registration.is_late = late.is_some();
                 (true, late.is_none())
             }
         }
@@ -210,7 +218,12 @@ impl Waiters {
     /// Retries all waiters registered on node `at`, because a notification from that node was lost.
     pub fn may_have_turns(&self, at: NodeId) {
         let queues = self.queues.lock();
-        queues.own.values().filter(|waiter| waiter.known_at.lock().contains(&at)).for_each(|waiter| waiter.retry());
+        for waiter in queues.own.values() {
+            let is_registered = waiter.known_at.lock().contains(&at);
+            if is_registered {
+                waiter.retry();
+            }
+        }
     }
 
     /// Removes and returns the tokens of the departed waiters that `node` must be notified of.

@@ -65,7 +65,8 @@ impl Waiters {
     ) -> Vec<(WaitedKey, Vec<Kind>)> {
         let mut ahead = Vec::new();
         for key in keys.filter(|key| self.may_wait_for(slot_of(key))) {
-            let (queues, key) = (self.queues.lock(), (database, Box::from(key)));
+            let queues = self.queues.lock();
+            let key = (database, Box::from(key));
             let Some(queue) = queues.keys.get(&key) else { continue };
             let waits = |kind: &Kind| {
                 let mut older = queue.places.range(..age).map(|(_, place)| place).filter(|place| place.kind == *kind);
@@ -111,7 +112,9 @@ impl Node {
         }
         let _serving = self.blocking.serving.lock();
         let mut changed = VecDeque::new();
-        ready.iter().for_each(|key| self.serve_key(view, worker, key, from, &mut changed));
+        for key in &ready {
+            self.serve_key(view, worker, key, from, &mut changed);
+        }
         while let Some(key) = changed.pop_front() {
             self.serve_key(view, worker, &key, 0, &mut changed);
         }
@@ -144,8 +147,10 @@ impl Node {
         };
         // Waiters that arrive from now on check the key themselves.
         let end = self.blocking.next.load(Relaxed);
-        // `kept` counts the elements that are reserved for earlier waiters.
-        let (mut after, mut kept) = (from.saturating_sub(1), 0);
+        let mut after = from.saturating_sub(1);
+        // The number of elements that are reserved for earlier waiters.
+        let mut kept = 0;
+
         while let Some((age, place, is_gone_of_use)) = self.blocking.next_place(key, after) {
             if age >= end {
                 return;
@@ -194,6 +199,7 @@ impl Node {
         let mut out = ReplyBuffer::default();
         let mut state = ClientState::new(waiter.context);
         let request = Arc::clone(&waiter.request.lock());
+
         let ran = transaction::with_request(&request, |command, args| {
             let Some(_turn) = self.enter(view, worker, command, args, waiter.context.database) else {
                 // LOCK: release `placed` before `schedule_check` locks `queues`.
@@ -206,6 +212,7 @@ impl Node {
             if !route::is_all_mine(view, command, args, waiter.context.database) {
                 return Err(WireError::NotServing);
             }
+
             state.promised = self.promised(waiter.context.database, command, args, waiter.token);
             CallSite::for_peer(self, view, worker)
                 .invocation(command, args, waiter.context.database, RunMode::Standalone)
@@ -215,6 +222,7 @@ impl Node {
             }
             Ok(())
         });
+
         match ran.unwrap_or(Err(WireError::Syntax)) {
             Ok(()) => out.hold_as_one(Checkpoint::default()),
             // The waiter keeps its place, because its request found no data after all or cannot run right now.
@@ -224,6 +232,7 @@ impl Node {
                 Reply::new(&mut out, waiter.context.version).error(&error);
             }
         }
+
         self.blocking.unplace(waiter);
         waiter.serve(out);
         ready.extend(state.ready);

@@ -43,8 +43,10 @@ pub(super) fn serve_in_turn(
     if Message::is_one(request) {
         return round::serve::serve(cx, header, request, out).map_or(Served::Now(DataStatus::Replied), Served::Later);
     }
+
     let RoundContext { node, view, thread, .. } = *cx;
     node.stats().worker(thread).served_for_peers.add(u64::from(!is_own));
+
     let served = with_forwarded(header, request, out, |args, out| {
         let _turn = match way_of(cx, header, is_own, args) {
             Way::Now => None,
@@ -71,28 +73,20 @@ pub(super) fn serve_in_turn(
                 return Served::Later(Job::of(node, view, request, command, args));
             }
         };
+
         Served::Now(dispatch(node, view, thread, header, args, out))
     });
     served.unwrap_or(Served::Now(DataStatus::Replied))
 }
 
+/// Decides how a forwarded request runs, and takes its intents if it runs on this worker.
 fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Args<'_>) -> Way<'a> {
-    let (RoundContext { node, view, thread, .. }, database) = (*cx, header.context.database);
+    let RoundContext { node, view, thread, .. } = *cx;
+    let database = header.context.database;
     let admit = |command, args| Way::Admitted(node.admit(view, thread, command, args, database));
-    // Any owner of one of the keys can coordinate a round.
-    let may_coordinate = |has_key: bool| is_own || has_key;
-    let refused = Way::Admitted(Admission::Denied(Denial::Conflict));
+
     let command = match args.get(0).and_then(PeerCommand::of) {
-        Some(PeerCommand::Exec) => {
-            let (watched, requests) = transaction::parts_of(database, args);
-            let footprint = Footprint::of(node, view, (database, false), watched, requests);
-            if footprint.is_inline(view) {
-                return Way::Admitted(node.admit_with(thread, &footprint.into_intents()));
-            }
-            let is_here = footprint.ownership(view).all(|is_mine| is_mine)
-                || may_coordinate(footprint.ownership(view).any(|is_mine| is_mine));
-            return if is_here { Way::Job(&transaction::ROW) } else { refused };
-        }
+        Some(PeerCommand::Exec) => return way_of_transaction(cx, database, is_own, args),
         Some(PeerCommand::Block) => {
             let Ok((requester, command, args)) = blocking::parts_of(args) else { return Way::Now };
             if !blocking::moves_in_round(node, view, command, args, database) {
@@ -110,11 +104,12 @@ fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Arg
         None => command::find(args),
     };
     let Some(command) = command else { return Way::Now };
+
     let slots = || keys_of(command, args).map(|key| view.slot_in(database, key));
     let is_script = command.gateway == Gateway::Script;
     if is_script || matches!(command.gateway, Gateway::Split(_) | Gateway::SameSlot) {
         if !route::is_all_mine(view, command, args, database) {
-            return if may_coordinate(slots().any(|slot| view.is_mine(slot))) { Way::Job(command) } else { refused };
+            return job_or_refusal(command, is_own, slots().any(|slot| view.is_mine(slot)));
         }
         if is_script
             || node.needs_round(view, command, args, database)
@@ -123,7 +118,31 @@ fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Arg
             return Way::Job(command);
         }
     }
+
     admit(command, args)
+}
+
+/// Like [`way_of`], for a forwarded `EXEC`.
+fn way_of_transaction<'a>(cx: &RoundContext<'a>, database: u16, is_own: bool, args: Args<'_>) -> Way<'a> {
+    let RoundContext { node, view, thread, .. } = *cx;
+    let (watched, requests) = transaction::parts_of(database, args);
+    let footprint = Footprint::of(node, view, (database, false), watched, requests);
+
+    if footprint.is_inline(view) {
+        return Way::Admitted(node.admit_with(thread, &footprint.into_intents()));
+    }
+    if footprint.ownership(view).all(|is_mine| is_mine) {
+        return Way::Job(&transaction::ROW);
+    }
+
+    let has_key = footprint.ownership(view).any(|is_mine| is_mine);
+    job_or_refusal(&transaction::ROW, is_own, has_key)
+}
+
+/// Makes a request that spans nodes a job if this node may coordinate its round, and refuses it otherwise. The request's
+/// gateway can coordinate, and so can any owner of one of the keys.
+fn job_or_refusal<'a>(command: &'static Command, is_own: bool, has_key: bool) -> Way<'a> {
+    if is_own || has_key { Way::Job(command) } else { Way::Admitted(Admission::Denied(Denial::Conflict)) }
 }
 
 /// The outcome of a job that ran a forwarded request.
@@ -153,10 +172,14 @@ impl Node {
     /// Takes a job's result. A parked request runs now; if it must wait again, its next job is returned as the error.
     pub(super) fn result_of(&self, worker: usize, job: &Job) -> Result<JobState, Arc<Job>> {
         let Kind::Parked(header) = job.kind else { return Ok(job.reply.take()) };
-        let (view, request, mut reply) = (self.view(), &job.request().bytes, ReplyBuffer::default());
+
+        let view = self.view();
+        let request = &job.request().bytes;
+        let mut reply = ReplyBuffer::default();
         let cx = RoundContext::new(self, &view, worker);
         self.check_lease(cx.now);
         job.begin(cx.now);
+
         let queued_claim = job.queued_claim.lock().take();
         let status = match queued_claim.map(|claim| self.resume(worker, claim)) {
             // The claim of a step belongs to its share.
@@ -165,6 +188,7 @@ impl Node {
             Some(Admission::Denied(busy @ Denial::Busy(_))) => return Ok(JobState::Refused(busy.into())),
             Some(_) => DataStatus::NotOwner,
         };
+
         Ok(if status == DataStatus::Replied {
             JobState::Finished(reply)
         } else {

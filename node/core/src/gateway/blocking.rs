@@ -29,6 +29,7 @@ use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::script::job::{Job, JobState};
+use crate::sub_request::SubRequest;
 use crate::transaction::with_request;
 use crate::view::{Owner, View};
 use dcache_keyspace::number::parse_integer;
@@ -113,23 +114,14 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let origin = Origin { started: node.now(), queue: Duration::ZERO, ..blocked.origin };
     let view = node.view_of_worker(origin.worker);
     let request = blocked.request();
+
     let planned = with_request(&request, |command, args| {
-        let routed = match blocked.listener_kind() {
-            ListenerKind::Cluster => {
-                let first = command.first_key(args).map(|key| view.slot_in(origin.context.database, key));
-                route::route(
-                    &view,
-                    ListenerKind::Cluster,
-                    command,
-                    args,
-                    (origin.context.database, first),
-                    origin.started,
-                )
-                .map(|_| ())
-            }
-            _ => Ok(()),
-        };
-        routed.and_then(|()| fragments_of(&view, origin.context.database, command, args))
+        if blocked.listener_kind() == ListenerKind::Cluster {
+            let database = origin.context.database;
+            let first = command.first_key(args).map(|key| view.slot_in(database, key));
+            route::route(&view, ListenerKind::Cluster, command, args, (database, first), origin.started)?;
+        }
+        fragments_of(&view, origin.context.database, command, args)
     });
     let mut out = ReplyBuffer::default();
     let fragments = match planned.unwrap_or(Err(WireError::Syntax)) {
@@ -139,6 +131,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
         }
         Err(error) => return blocked.over(node, WaitEnd::Failed(error)),
     };
+
     let trying =
         BlockingAttempt { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new(), job: None };
     match trying.resume(node, &view, origin, &mut out) {
@@ -205,6 +198,7 @@ fn fragments_of(
             None => groups.push((owner, vec![index])),
         }
     }
+
     let is_whole = groups.len() == 1;
     let fragment = |(owner, indexes): (Option<NodeId>, Vec<usize>)| {
         let argv =
@@ -231,6 +225,7 @@ fn with_ids_of(request: &[u8], fragment: &[u8]) -> Vec<u8> {
         keys.iter().filter_map(id_of).collect::<Vec<_>>()
     });
     let ids = ids.unwrap_or_default();
+
     let rewritten = with_request(request, |command, args| {
         let keys: Vec<usize> = key_indexes(command, args).collect();
         let mut argv: Vec<&[u8]> = args.iter().collect();
@@ -253,13 +248,16 @@ pub(crate) fn join_streams(found: &[Vec<u8>], version: Version, out: &mut Vec<u8
     let counted: Option<Vec<(usize, usize)>> = found.iter().map(|reply| read_length(reply, kind)).collect();
     let counted = counted.ok_or_else(malformed)?;
     let count = counted.iter().map(|(count, _)| count).sum();
+
     let mut reply = Reply::new(out, version);
     if version == Version::Resp3 {
         reply.map(count)
     } else {
         reply.array(count)
     }
-    counted.iter().zip(found).for_each(|((_, header), found)| reply.raw(&found[*header..]));
+    for ((_, header), found) in counted.iter().zip(found) {
+        reply.raw(&found[*header..]);
+    }
     Ok(())
 }
 
@@ -296,22 +294,14 @@ impl BlockingAttempt {
                 join_streams(&self.found, origin.context.version, out)?;
                 return Ok(NextAttempt::Done);
             };
+
             let requester = self.requester(node);
             if let Some(owner) = fragment.owner {
                 let request = peer_request(requester, &fragment.request);
                 let sub_request = origin.encoded_sub_request(owner, request);
-                let (plan, commit_waits) =
-                    (FanoutPlan::Blocking(Box::new(self)), std::mem::take(&mut out.commit_waits));
-                return Ok(NextAttempt::Forward(
-                    Fanout {
-                        sub_requests: vec![sub_request],
-                        barrier: true,
-                        commit_waits,
-                        ..Fanout::new(origin, plan)
-                    }
-                    .may_take_long(origin.command.gateway == Gateway::SameSlot),
-                ));
+                return Ok(NextAttempt::Forward(self.forward(origin, sub_request, out)));
             }
+
             let job = |command, args: Args<'_>| {
                 moves_in_round(node, view, command, args, origin.context.database)
                     .then(|| move_job(node, view, origin.header(), requester, command, args))?
@@ -320,6 +310,7 @@ impl BlockingAttempt {
                 let plan = FanoutPlan::Blocking(Box::new(BlockingAttempt { job: Some(job), ..self }));
                 return Ok(NextAttempt::Forward(Fanout::new(origin, plan).with_barrier(Duration::ZERO)));
             }
+
             let start = out.len();
             let ran = with_request(&fragment.request, |command, args| {
                 try_or_wait(node, view, origin.worker, origin.context, requester, (command, args), out)
@@ -342,6 +333,7 @@ impl BlockingAttempt {
                 }
                 Err(error) => return Err(error),
             }
+
             let reply = out.split_off(start);
             match self.has_found(origin, &reply) {
                 true if reads_streams(origin.command) => {
@@ -357,6 +349,15 @@ impl BlockingAttempt {
         }
     }
 
+    /// Returns the fan-out that sends the current fragment to its owner. It takes the commit waits of `out`.
+    fn forward(self, origin: Origin, sub_request: SubRequest, out: &mut ReplyBuffer) -> Fanout {
+        let plan = FanoutPlan::Blocking(Box::new(self));
+        let commit_waits = std::mem::take(&mut out.commit_waits);
+
+        Fanout { sub_requests: vec![sub_request], barrier: true, commit_waits, ..Fanout::new(origin, plan) }
+            .may_take_long(origin.command.gateway == Gateway::SameSlot)
+    }
+
     fn requester(&self, node: &Node) -> Requester {
         let config = node.config();
         // The client does not block if there is already data to return.
@@ -367,7 +368,7 @@ impl BlockingAttempt {
     /// Returns whether `reply` carries a result. A stream read without `BLOCK` signals an empty result with a null.
     fn has_found(&self, origin: Origin, reply: &[u8]) -> bool {
         let is_null = || [&b"*-1"[..], b"_"].iter().any(|null| reply.starts_with(null));
-        !(reply.starts_with(NOTHING) || reads_streams(origin.command) && is_null())
+        !(reply.starts_with(NOTHING) || (reads_streams(origin.command) && is_null()))
     }
 
     /// Records that the current fragment's owner has no data.
@@ -453,6 +454,7 @@ impl BlockingAttempt {
             }
             Some(_) => Some(Err(ForwardError::NotOwner)),
         };
+
         match reply {
             // Another client took the element of a move, so ask its owner again.
             Some(Ok(reply))
@@ -494,6 +496,7 @@ impl BlockingAttempt {
             }
             Some(Err(error)) => return self.not_now(node, origin, explain(error)),
         }
+
         self.resume(node, &view, origin, out)
     }
 }

@@ -75,6 +75,7 @@ impl BroadcastReply {
         };
         let incomplete =
             || WireError::TryAgain { reason: "not all nodes in the cluster could be notified in time".into() };
+
         match self.policy {
             ReplyPolicy::Names | ReplyPolicy::NamesCounted => {
                 let names: BTreeSet<Vec<u8>> = arrays().flatten().filter_map(name_of).collect();
@@ -84,7 +85,9 @@ impl BroadcastReply {
                     return Ok(());
                 }
                 reply.array(names.len());
-                names.iter().for_each(|name| reply.bulk(name));
+                for name in &names {
+                    reply.bulk(name);
+                }
             }
             ReplyPolicy::Counts => {
                 let arrays: Vec<Vec<Value>> = arrays().collect();

@@ -81,7 +81,7 @@ fn plan(
 ) -> Result<Fanout, WireError> {
     let owners = view.owners_by_tag();
     let is_of_slots = is_of_slots(&origin, gather);
-    let lacking = owners.iter().find(|owner| !view.is_reachable(owner) || is_of_slots && owner.is_waited_for);
+    let lacking = owners.iter().find(|owner| !view.is_reachable(owner) || (is_of_slots && owner.is_waited_for));
     let unreached = match (gather, lacking) {
         (Gather::Sum | Gather::Concat, Some(owner)) => {
             return Err(WireError::ClusterDown { reason: format!("{}: its keys are unavailable", why(owner)) });
@@ -90,21 +90,25 @@ fn plan(
         (_, lacking) => lacking
             .map(|owner| format!("{}: its keys were skipped, but the command ran on all other nodes", why(owner))),
     };
+
     let mut here = Vec::new();
     let mut commit_waits = Vec::new();
     let mut parser = Parser::new(Limits::default());
     let args: Vec<&[u8]> = own_request(&mut parser, &request).iter().collect();
+
     let is_requested = |owner: &&&ViewNode| view.is_reachable(owner);
     let others = owners.iter().filter(is_requested).filter(|owner| owner.id != view.me);
     let sub_request =
         |to| if is_of_slots { origin.slot_sub_request(view, to, &args) } else { origin.sub_request(to, &args) };
     let mut sub_requests: Vec<_> = others.map(|owner| sub_request(owner.id)).collect();
+
     if owners.iter().filter(is_requested).any(|owner| owner.id == view.me) {
         match run_here(&args, &mut commit_waits)? {
             Some(reply) => here.push(reply),
             None => sub_requests.push(sub_request(view.me)),
         }
     }
+
     let plan = FanoutPlan::Everywhere(Box::new(Everywhere { gather, request, here, unreached }));
     Ok(Fanout { sub_requests, commit_waits, ..Fanout::new(origin, plan) })
 }
@@ -161,7 +165,7 @@ impl CompletedFanout<'_> {
     /// as long as the client has not had its reply.
     fn may_retry_all(&self, error: ForwardError, is_of_slots: bool) -> bool {
         let may_fail_over = is_of_slots && self.view.has_replicas();
-        self.has_time() && (error == ForwardError::NotOwner || error != ForwardError::Overloaded && may_fail_over)
+        self.has_time() && (error == ForwardError::NotOwner || (error != ForwardError::Overloaded && may_fail_over))
     }
 
     fn retry_all(&self, all: Everywhere, out: &mut ReplyBuffer) -> Result<Option<Fanout>, WireError> {

@@ -54,7 +54,9 @@ impl Fanout {
             }
         }
         if fanout.sub_requests.is_empty() && fanout.commit_waits.is_empty() {
-            fragments.iter().for_each(|fragment| out.extend_from_slice(fragment.bytes()));
+            for fragment in &fragments {
+                out.extend_from_slice(fragment.bytes());
+            }
             out.extend_from_slice(tail.as_bytes());
             return Ok(None);
         }
@@ -69,7 +71,8 @@ impl Fanout {
                     Ok(reply) => Ok(OrderedReply::Have(reply)),
                     Err(error) if is_first => Err(error),
                     Err(WireError::NotServing | WireError::NoLease) => {
-                        (self.barrier, self.delay) = (true, RETRY_INTERVAL);
+                        self.barrier = true;
+                        self.delay = RETRY_INTERVAL;
                         self.sub_requests.push(self.origin.sub_request(view.me, request));
                         Ok(OrderedReply::OfSubRequest(self.sub_requests.len() - 1))
                     }
@@ -124,6 +127,7 @@ impl CompletedFanout<'_> {
             ..Fanout::new(self.retried(), FanoutPlan::Whole)
         };
         let may_wait = self.has_time() || self.is_follower;
+
         let mut replies: Vec<_> = replies.into_iter().map(Some).collect();
         let mut responses = Vec::new();
         let mut failure = None;
@@ -169,12 +173,16 @@ impl CompletedFanout<'_> {
                 return None;
             }
         }
+
         if again.sub_requests.is_empty() {
-            responses.iter().for_each(|fragment| out.extend_from_slice(fragment.bytes()));
+            for fragment in &responses {
+                out.extend_from_slice(fragment.bytes());
+            }
             out.extend_from_slice(tail.as_bytes());
             out.commit_waits = again.commit_waits;
             return None;
         }
+
         Some(Fanout { plan: FanoutPlan::InOrder(InOrder { fragments: responses, tail }), ..again })
     }
 }

@@ -107,7 +107,7 @@ impl Fanout {
             return Err(WireError::ClusterDown { reason });
         }
         let rounds = |targets, id, keys| {
-            let has_lease = is_alone && !node.lease.is_missing_invalidations() || node.has_lease(node.now());
+            let has_lease = (is_alone && !node.lease.is_missing_invalidations()) || node.has_lease(node.now());
             has_lease.then(|| InvalidationRounds::new(node, targets, id, keys)).ok_or(WireError::NoLease)
         };
         match invalidates {
@@ -170,6 +170,7 @@ impl InvalidationRounds {
             if let Some(split) = self.keys.as_mut().and_then(|keys| keys.delete_again(view, origin)) {
                 return Ok(Some(self.deleting(split)));
             }
+
             if matches!(self.stage, Stage::Recording { .. }) && self.is_outdated(node, view) {
                 self.stage = Stage::Starting { is_last: false };
             }
@@ -178,6 +179,7 @@ impl InvalidationRounds {
             {
                 return self.retry(node, view, origin, Vec::new());
             }
+
             let skips_nodes = self.attempts > 0 && is_broken(Rule::InvalidationsAreEverywhere);
             let sub_requests = if skips_nodes { Vec::new() } else { self.sub_requests(view, origin) };
             let is_committed = |wait: &CommitWait| node.replication().commit_state(wait) == CommitState::Ready;
@@ -187,6 +189,7 @@ impl InvalidationRounds {
             {
                 return self.retry(node, view, origin, sub_requests);
             }
+
             let is_first_round = matches!(self.stage, Stage::Recording { is_last: false });
             let was_replicated =
                 self.keys.as_mut().is_none_or(|keys| std::mem::replace(&mut keys.are_replicated, true));
@@ -210,7 +213,7 @@ impl InvalidationRounds {
             && self.members == node.invalidator().members()
             && self.logical_time >= start;
         let is_lost = |wait: &CommitWait| node.replication().commit_state(wait) == CommitState::Lost;
-        !is_same && !is_broken(Rule::InvalidationsOutliveChanges) || self.own_waits.iter().any(is_lost)
+        (!is_same && !is_broken(Rule::InvalidationsOutliveChanges)) || self.own_waits.iter().any(is_lost)
     }
 
     /// Stores the records of a new round on this node. Returns `false` if that is not possible yet.
@@ -237,7 +240,9 @@ impl InvalidationRounds {
             // Other nodes answer a retry once they have the ID, so this node's disk must have the records before that.
             self.own_waits.extend(node.replication().disk_writes.wait(Until::Attempted, 0..0));
         }
-        (self.stage, self.highest, self.members) = (Stage::Recording { is_last }, self.logical_time, members_of(view));
+        self.stage = Stage::Recording { is_last };
+        self.highest = self.logical_time;
+        self.members = members_of(view);
         self.confirmed.clear();
         Ok(true)
     }
@@ -364,7 +369,9 @@ impl InvalidationRounds {
             self.unsaved.extend(reply.trim_ascii_end().ends_with(UNSAVED.as_bytes()).then_some(id));
             let mut numbers = reply.strip_prefix(b"+").unwrap_or_default().trim_ascii_end().split(|byte| *byte == b' ');
             let mut number = || numbers.next().and_then(dcache_keyspace::key::parse_cursor);
-            let (Some(logical_time), Some(members)) = (number(), number()) else { continue };
+            let Some(logical_time) = number() else { continue };
+            let Some(members) = number() else { continue };
+
             self.highest = self.highest.max(logical_time);
             if members == self.members || is_broken(Rule::InvalidationsOutliveChanges) {
                 self.confirmed.insert(id);

@@ -14,7 +14,7 @@
 //! ```
 
 use super::{Fanout, FanoutPlan, scripts};
-use crate::clients::order::{InProgress, OrderedTarget, RequestOrder};
+use crate::clients::order::{OrderedTarget, RequestOrder};
 use crate::node::Node;
 use dcache_protocol::peer::DataStatus;
 use std::collections::BTreeMap;
@@ -98,6 +98,7 @@ impl Fanout {
             FanoutPlan::InOrder(_) => OrderedTarget::KeyOwners(self.origin.epoch),
             _ => OrderedTarget::Several,
         };
+
         let underway = order.as_ref().map(|order| order.begin(place, self.origin.command.is_read()));
         let behind = underway.as_ref().and_then(|underway| underway.behind);
         let is_follower = match &self.plan {
@@ -107,6 +108,7 @@ impl Fanout {
             FanoutPlan::InOrder(_) => behind.is_some(),
             _ => false,
         };
+
         if let (OrderedTarget::Slot(_), Some(job), Some(order)) = (place, self.job(), order) {
             job.join_line(order, behind.is_some());
         }
@@ -121,12 +123,14 @@ impl Fanout {
     /// Returns `true` if the sub-request at `index` must not run if an earlier request on its line was refused.
     pub fn follows(&self, index: usize) -> bool {
         // A memcached retrieval can send several sub-requests to one node.
-        self.is_follower || index > 0 && matches!(self.plan, FanoutPlan::InOrder(_))
+        self.is_follower || (index > 0 && matches!(self.plan, FanoutPlan::InOrder(_)))
     }
 
     /// Makes the client's later requests wait for this fan-out. Call it as soon as a sub-request fails, because a later
     /// request could otherwise overtake the retry on a new peer connection.
     pub fn hold_back_later_requests(&self) {
-        self.underway.iter().for_each(InProgress::leave_line);
+        if let Some(underway) = &self.underway {
+            underway.leave_line();
+        }
     }
 }

@@ -22,6 +22,7 @@ pub(crate) fn merged(
         out.extend_from_slice(error);
         return Ok(());
     }
+
     match merge {
         Merge::Sum => write_sum(replies, version, out),
         Merge::Ok => {
@@ -40,8 +41,11 @@ pub(crate) fn merged(
                     rest = after;
                 }
             }
+
             Reply::new(out, version).array(total);
-            elements.iter().for_each(|element| out.extend_from_slice(element));
+            for element in &elements {
+                out.extend_from_slice(element);
+            }
             Ok(())
         }
     }
@@ -62,10 +66,12 @@ pub(crate) fn gathered(
         out.extend_from_slice(found.ok_or_else(malformed)?);
         return Ok(());
     }
+
     if let Some(error) = replies.iter().find(|reply| reply.first() == Some(&b'-')) {
         out.extend_from_slice(error);
         return Ok(());
     }
+
     match gather {
         Gather::Sum => write_sum(replies.iter().map(Vec::as_slice), version, out),
         Gather::Ok => {
@@ -77,6 +83,7 @@ pub(crate) fn gathered(
             let counted = |reply: &Vec<u8>| read_length(reply, b'*').filter(|_| is_whole(reply));
             let counts: Option<Vec<(usize, usize)>> = replies.iter().map(counted).collect();
             let counts = counts.ok_or_else(malformed)?;
+
             Reply::new(out, version).array(counts.iter().map(|(count, _)| count).sum());
             for (reply, (_, header)) in replies.iter().zip(counts) {
                 out.extend_from_slice(&reply[header..]);
@@ -105,6 +112,7 @@ pub(crate) fn gathered(
             };
             let columns: Option<Vec<Vec<usize>>> = replies.iter().map(of).collect();
             let columns = columns.ok_or_else(malformed)?;
+
             let count = columns.first().map_or(0, Vec::len);
             let mut reply = Reply::new(out, version);
             reply.array(count);

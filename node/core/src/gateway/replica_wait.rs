@@ -141,7 +141,9 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
     for arg in argv.chunks_exact(3) {
         let number = u16::try_from(arg[0]).map(PartitionId).map_err(|_| WireError::Syntax)?;
         let Reached { term, seq, replicas } = node.replication().reached(number, arg[1], arg[2]);
-        [term, seq, replicas].into_iter().for_each(|number| reply.integer(i64::try_from(number).unwrap_or(i64::MAX)));
+        for number in [term, seq, replicas] {
+            reply.integer(i64::try_from(number).unwrap_or(i64::MAX));
+        }
     }
     Ok(())
 }

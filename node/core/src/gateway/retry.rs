@@ -107,6 +107,7 @@ impl CompletedFanout<'_> {
         let mut again =
             Split { origin, is_again: true, sub_requests: Vec::new(), fragments: Vec::new(), commit_waits: held };
         let mut delay = self.delay();
+
         for fragment in fragments {
             let index = match fragment.reply {
                 FragmentReply::Have(reply) => {
@@ -115,6 +116,7 @@ impl CompletedFanout<'_> {
                 }
                 FragmentReply::OfSubRequest(index) => index,
             };
+
             let reply = replies.get_mut(index).and_then(Option::take).unwrap_or(Err(ForwardError::Unreachable));
             match reply {
                 Ok(reply) => {
@@ -130,6 +132,7 @@ impl CompletedFanout<'_> {
                 Err(error) => return Err(self.explain(index, error)),
             }
         }
+
         if again.sub_requests.is_empty() {
             let fragments: Vec<(&[usize], &[u8])> =
                 again.fragments.iter().filter_map(Fragment::completed_reply).collect();
@@ -155,9 +158,10 @@ impl CompletedFanout<'_> {
         else {
             return false;
         };
-        if !(self.has_time() || self.is_follower && error == ForwardError::NotOwner) {
+        if !(self.has_time() || (self.is_follower && error == ForwardError::NotOwner)) {
             return false;
         }
+
         match error {
             ForwardError::NotOwner => true,
             ForwardError::Unreachable => self.is_replicated(sub_request),
@@ -224,6 +228,7 @@ pub(crate) fn explain(
         None => id.map_or_else(String::new, |id| id.to_string()),
     };
     let others = if is_shared { "; the command may have run on other nodes" } else { "" };
+
     match error {
         ForwardError::NotOwner => WireError::TryAgain {
             reason: format!("Hash slot is changing hands: node {name} did not run the request{others}"),

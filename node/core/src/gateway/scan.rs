@@ -68,7 +68,9 @@ impl Page {
         let args = super::own_request(&mut parser, &request);
         let owners = view.owners_by_tag();
         loop {
-            let (tag, own_cursor) = (cursor >> CURSOR_BITS, cursor & ((1 << CURSOR_BITS) - 1));
+            let tag = cursor >> CURSOR_BITS;
+            let own_cursor = cursor & ((1 << CURSOR_BITS) - 1);
+
             // If the tag's node has left the cluster, its keys have moved to other nodes. Continue with the next tag.
             let Some(owner) = owners.iter().find(|owner| u64::from(owner.tag) >= tag) else {
                 self.write(0, origin.context.version, out);
@@ -81,7 +83,9 @@ impl Page {
                 }
                 return Err(unreached(&owners, owner));
             }
-            (self.cursor, self.tag) = (cursor, owner.tag);
+
+            self.cursor = cursor;
+            self.tag = owner.tag;
             let own_cursor = if u64::from(owner.tag) == tag { own_cursor } else { 0 }.to_string();
             let mut argv: Vec<&[u8]> = args.iter().collect();
             argv[1] = own_cursor.as_bytes();

@@ -82,6 +82,7 @@ impl CompletedFanout<'_> {
             Ok(result) => result,
             Err(again) => return Ok(Some(Fanout::script(self.origin, again, true))),
         };
+
         match result {
             JobState::Finished(made) => {
                 if is_unknown(&made.bytes)
@@ -89,6 +90,7 @@ impl CompletedFanout<'_> {
                 {
                     return Ok(Some(fanout));
                 }
+
                 // `CONFIG SET` can also change the cluster metadata, so it needs the apply barrier too.
                 let needs_consensus =
                     self.origin.command.gateway == Gateway::Proposed || self.origin.command.name == "config|set";
@@ -100,6 +102,7 @@ impl CompletedFanout<'_> {
                 if is_spread && let Some(spread) = self.spread(reply.clone()) {
                     return Ok(Some(spread));
                 }
+
                 out.extend_from_slice(&reply);
                 out.commit_waits = made.commit_waits;
                 Ok(None)
@@ -109,6 +112,7 @@ impl CompletedFanout<'_> {
                     let reason = "Hash slot is changing hands: the request did not run".into();
                     return Err(if why == WireError::NoLease { why } else { WireError::TryAgain { reason } });
                 }
+
                 if let Kind::Parked(_) = job.kind {
                     let sub_requests = vec![self.origin.encoded_sub_request(self.view.me, job.request().bytes.clone())];
                     return Ok(Some(
@@ -134,6 +138,7 @@ impl CompletedFanout<'_> {
         {
             return false;
         }
+
         let Some(sub_request) = self.sub_requests.first() else { return false };
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &sub_request.request);

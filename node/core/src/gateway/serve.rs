@@ -118,50 +118,11 @@ pub(super) fn dispatch(
     if view.epoch().0 < header.epoch {
         return DataStatus::NotOwner;
     }
+
     let Some(mut state) = ClientState::for_peer(header.context, view) else { return DataStatus::NotOwner };
     let start = out.checkpoint();
-    let result = match args.get(0).and_then(PeerCommand::of) {
-        Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
-        Some(PeerCommand::ReplicaRead) => {
-            zone::replica::respond(&RoundContext::new(node, view, worker), args, &mut state, out)
-        }
-        Some(PeerCommand::Acts) => apply_barrier::respond(node, version, args, out),
-        Some(PeerCommand::Script) => scripts::respond(node, version, args, out),
-        Some(PeerCommand::Watch) => match watched::respond(node, view, database, args) {
-            Some(number) => {
-                Reply::new(out, version).simple(&number);
-                Ok(())
-            }
-            None => return DataStatus::NotOwner,
-        },
-        Some(PeerCommand::Exec) => serve_transaction(node, view, worker, args, &mut state, out),
-        Some(PeerCommand::Invalidate) => node.invalidator().handle_invalidate(view, version, args, out),
-        Some(PeerCommand::ListInvalidations) => {
-            node.invalidator().write_invalidations(version, out);
-            Ok(())
-        }
-        Some(PeerCommand::InvalidateVia) => node.invalidator().handle_invalidate_via(version, args, out),
-        Some(PeerCommand::PubSub) => node.notifier().handle_pubsub(version, args, out),
-        Some(PeerCommand::Block) => blocking::handle_block(node, view, worker, header.context, args, out),
-        Some(PeerCommand::Memcached) if args.len() >= 3 => {
-            let command = memcached::row_of(&args[2], args.iter().skip(3));
-            if !route::is_all_mine(view, command, args, database) {
-                return DataStatus::NotOwner;
-            }
-            CallSite::for_peer(node, view, worker)
-                .invocation(command, args, database, RunMode::Standalone)
-                .run(&mut state, out)
-        }
-        Some(PeerCommand::Memcached) | None => match command::resolve(args) {
-            Ok(command) if !route::is_all_mine(view, command, args, database) => return DataStatus::NotOwner,
-            Ok(_) if view.has_lost_since(header.epoch) => return DataStatus::NotOwner,
-            Ok(command) => check_forwardable(command).and_then(|()| {
-                CallSite::for_peer(node, view, worker)
-                    .invocation(command, args, database, RunMode::Standalone)
-                    .run(&mut state, out)
-            }),
-            Err(error) => Err(error),
-        },
+    let Some(result) = run_handler(node, view, worker, header, args, &mut state, out) else {
+        return DataStatus::NotOwner;
     };
     node.wake_blocked(view, worker, &mut state.ready);
 
@@ -177,6 +138,64 @@ pub(super) fn dispatch(
         }
     }
     DataStatus::Replied
+}
+
+/// Runs the handler of a forwarded request. Returns `None`, and runs nothing, if this node does not own the keys.
+#[inline]
+fn run_handler(
+    node: &Node,
+    view: &View,
+    worker: usize,
+    header: DataHeader,
+    args: Args<'_>,
+    state: &mut ClientState,
+    out: &mut ReplyBuffer,
+) -> Option<Result<(), WireError>> {
+    let RequestContext { database, version, .. } = header.context;
+
+    let result = match args.get(0).and_then(PeerCommand::of) {
+        Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
+        Some(PeerCommand::ReplicaRead) => {
+            zone::replica::respond(&RoundContext::new(node, view, worker), args, state, out)
+        }
+        Some(PeerCommand::Acts) => apply_barrier::respond(node, version, args, out),
+        Some(PeerCommand::Script) => scripts::respond(node, version, args, out),
+        Some(PeerCommand::Watch) => {
+            let number = watched::respond(node, view, database, args)?;
+            Reply::new(out, version).simple(&number);
+            Ok(())
+        }
+        Some(PeerCommand::Exec) => serve_transaction(node, view, worker, args, state, out),
+        Some(PeerCommand::Invalidate) => node.invalidator().handle_invalidate(view, version, args, out),
+        Some(PeerCommand::ListInvalidations) => {
+            node.invalidator().write_invalidations(version, out);
+            Ok(())
+        }
+        Some(PeerCommand::InvalidateVia) => node.invalidator().handle_invalidate_via(version, args, out),
+        Some(PeerCommand::PubSub) => node.notifier().handle_pubsub(version, args, out),
+        Some(PeerCommand::Block) => blocking::handle_block(node, view, worker, header.context, args, out),
+        Some(PeerCommand::Memcached) if args.len() >= 3 => {
+            let command = memcached::row_of(&args[2], args.iter().skip(3));
+            if !route::is_all_mine(view, command, args, database) {
+                return None;
+            }
+            CallSite::for_peer(node, view, worker)
+                .invocation(command, args, database, RunMode::Standalone)
+                .run(state, out)
+        }
+        Some(PeerCommand::Memcached) | None => match command::resolve(args) {
+            Ok(command) if !route::is_all_mine(view, command, args, database) => return None,
+            Ok(_) if view.has_lost_since(header.epoch) => return None,
+            Ok(command) => check_forwardable(command).and_then(|()| {
+                CallSite::for_peer(node, view, worker)
+                    .invocation(command, args, database, RunMode::Standalone)
+                    .run(state, out)
+            }),
+            Err(error) => Err(error),
+        },
+    };
+
+    Some(result)
 }
 
 /// Runs a forwarded transaction. Runs none of it if this node does not own all of the keys.

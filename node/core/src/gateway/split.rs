@@ -68,6 +68,7 @@ impl Split {
                 None => groups.push((target, vec![index])),
             }
         }
+
         for (target, indexes) in groups {
             let name = std::iter::once(args.get(0).unwrap_or_default());
             let of_key = |index: &usize| (1 + index * width..1 + (index + 1) * width).filter_map(|i| args.get(i));
@@ -100,6 +101,7 @@ impl Split {
             };
             self.fragments.push(Fragment { places: indexes.iter().map(|&index| places[index]).collect(), reply });
         }
+
         Ok(is_late)
     }
 

@@ -59,7 +59,10 @@ impl CompletedFanout<'_> {
 
     /// Returns the fingerprint of a key that has moved to this node, unless another request holds the key.
     fn local_fingerprint(&self, key: &[u8]) -> Option<u64> {
-        let (node, view, database) = (self.node, self.view, self.origin.context.database);
+        let node = self.node;
+        let view = self.view;
+        let database = self.origin.context.database;
+
         let _turn = node.enter_keys(view, self.origin.worker, database, &[key])?;
         view.is_mine(view.slot_in(database, key)).then(|| number_of(node, view, database, key))
     }

@@ -33,7 +33,9 @@ impl Node {
         }
         if self.notifier().has_trackers() && command.is_write() {
             let remote = keys_of(command, args).filter(|key| !view.is_mine(view.slot_in(database, key)));
-            remote.for_each(|key| self.notifier().written_elsewhere(key, by));
+            for key in remote {
+                self.notifier().written_elsewhere(key, by);
+            }
         }
     }
 }
@@ -58,15 +60,16 @@ impl Fanout {
             Ok(reply) => !has_script && (reply.starts_with(b"-ERR") || reply.starts_with(b"-WRONGTYPE")),
             Err(error) => *error == ForwardError::NotOwner,
         };
+
         let sent = self.sub_requests.iter().zip(replies).filter(|(_, reply)| !is_rejected(reply));
         let sent = sent.map(|(sub_request, _)| (sub_request.context.database, &sub_request.request));
         for (database, request) in
             sent.chain(self.job().map(|job| (job.request().context.database, &job.request().bytes)))
         {
             let note = |database, args: Args<'_>| {
-                command::find(args).into_iter().for_each(|command| {
-                    node.note_remote_write(&view, command, args, database, self.origin.context.client)
-                });
+                if let Some(command) = command::find(args) {
+                    node.note_remote_write(&view, command, args, database, self.origin.context.client);
+                }
             };
             with_args(request, |args| match args.get(0).and_then(PeerCommand::of) {
                 Some(PeerCommand::Exec) => {

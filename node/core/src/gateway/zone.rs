@@ -87,8 +87,14 @@ impl<'a> ZoneReader<'a> {
             groups.entry((owner_of(view, view.slot_in(database, key)).ok()?, source)).or_default().push(place);
         }
         groups.keys().find(|(_, source)| source.is_some())?;
-        let (sub_requests, fragments, commit_waits) = Default::default();
-        let mut split = Split { origin, is_again: false, sub_requests, fragments, commit_waits };
+
+        let mut split = Split {
+            origin,
+            is_again: false,
+            sub_requests: Vec::new(),
+            fragments: Vec::new(),
+            commit_waits: Vec::new(),
+        };
         for ((primary, _), places) in groups {
             let request: Vec<&[u8]> =
                 [&args[0]].into_iter().chain(places.iter().map(|place| &args[place + 1])).collect();

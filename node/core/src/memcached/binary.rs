@@ -81,6 +81,7 @@ pub(crate) fn convert_reply(id: FrameId, key: &[u8], out: &mut Vec<u8>, start: u
     if is_retrieval && convert_hit(id, key.len(), echoed_key, out, start).is_some() {
         return;
     }
+
     let text = &out[start..];
     let (line, rest) = split_at_byte(text, b'\r');
     let (code, detail) = split_at_byte(line, b' ');
@@ -114,6 +115,7 @@ pub(crate) fn convert_reply(id: FrameId, key: &[u8], out: &mut Vec<u8>, start: u
         (b"CLIENT_ERROR", _) => failure(Status::AuthError, detail),
         _ => failure(Status::InternalError, detail),
     };
+
     out.truncate(start);
     out.extend_from_slice(&response);
 }
@@ -130,7 +132,9 @@ fn convert_hit(id: FrameId, key_bytes: usize, echoed_key: &[u8], out: &mut Vec<u
     let length = data.get(..number_of(length)? as usize)?.len();
     let header = id.header(Status::Success, number_of(cas)?, flags.len(), echoed_key.len(), length);
     let head = [&header[..], &flags, echoed_key].concat();
-    let (from, to) = (out.len() - data.len(), start + head.len());
+
+    let from = out.len() - data.len();
+    let to = start + head.len();
     out.resize(from.max(to) + length, 0);
     out.copy_within(from..from + length, to);
     out[start..to].copy_from_slice(&head);

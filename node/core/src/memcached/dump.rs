@@ -60,7 +60,8 @@ impl Dump {
         let is_served = |slot| Slot::new(slot).is_some_and(|slot| view.is_mine(slot));
         self.cursor = node.engine().scan_slots(&is_served, self.cursor, STEP, now_ms, &mut |entry| {
             if entry.database == 0 && entry.value.kind() == dcache_engine::Kind::String {
-                let (key, value_bytes) = (entry.key.to_vec(), entry.value.bytes() as usize);
+                let key = entry.key.to_vec();
+                let value_bytes = entry.value.bytes() as usize;
                 found.push(DumpedEntry { key, slot: entry.slot, value_bytes, expires_at_ms: entry.expires_at_ms });
             }
         });
@@ -88,7 +89,8 @@ impl Dump {
         if *items == 0 || *bytes < length {
             return false;
         }
-        (*items, *bytes) = (*items - 1, *bytes - length);
+        *items -= 1;
+        *bytes -= length;
         out.extend_from_slice(line.as_bytes());
         true
     }
@@ -97,7 +99,9 @@ impl Dump {
 fn show_meta(node: &Node, entry: &DumpedEntry, now_ms: u64, out: &mut Vec<u8>) {
     let mut guard = node.engine().lock(entry.slot);
     let Some(there) = guard.peek_held(0, &entry.key, now_ms) else { return };
-    let (idle_ms, is_used, bytes) = (there.idle_ms(now_ms), there.frequency() > 0, there.charged_bytes());
+    let idle_ms = there.idle_ms(now_ms);
+    let is_used = there.frequency() > 0;
+    let bytes = there.charged_bytes();
     let Some(value) = there.value().as_string().map(<[u8]>::to_vec) else { return };
     let note = guard.peek_held(NOTES_DATABASE, &entry.key, now_ms);
     let note = note.and_then(|note| ItemMeta::decode(note.value().as_string()?, &value));

@@ -15,6 +15,7 @@ impl<'a> Item<'a> {
     pub(super) fn meta_get(&mut self) -> MemcachedResult {
         let mut options = self.options(0, 0, b"cfhklst")?;
         let expiry = options.ttl.map(|seconds| self.moment(seconds));
+
         // Space must be reserved before locking, so reserve it only if the request may create an item. Other reads
         // never wait for memory.
         let mut guard = match options.vivify {
@@ -24,11 +25,13 @@ impl<'a> Item<'a> {
         if let Some(expires_at_ms) = expiry.filter(|_| !self.is_there(&mut guard)) {
             self.expire_stale(&mut guard, expires_at_ms)?;
         }
+
         let turn = self.should_refresh_stale(&mut guard);
         let mut found = match turn {
             Some(_) => self.find_as(&mut guard, Lookup::Old)?,
             None => self.find(&mut guard, !options.is_untouched)?,
         };
+
         self.count(match (expiry, &found) {
             (None, Some(_)) => MemcachedCounter::GetHits,
             (None, None) => MemcachedCounter::GetMisses,
@@ -36,6 +39,7 @@ impl<'a> Item<'a> {
             (Some(_), None) => MemcachedCounter::TouchMisses,
         });
         self.detail(DetailOp::Get { is_hit: found.is_some() });
+
         if let (None, Some(seconds)) = (&found, options.vivify) {
             let expires_at_ms = self.context.expiry_of_write(self.namespace, self.moment(seconds));
             let id = options.new_id.unwrap_or_else(|| self.context.keyspace.random.draw() >> 1 | 1);
@@ -49,6 +53,7 @@ impl<'a> Item<'a> {
             }
             return Ok(());
         };
+
         let is_stale = found.note.state & STALE != 0 || turn.is_some();
         let left_seconds = found.expires_at_ms.map(|at| at.saturating_sub(self.context.now_ms) / 1000);
         let is_due = options.recache.is_some_and(|bound| left_seconds.is_some_and(|left| left < bound));
@@ -57,12 +62,14 @@ impl<'a> Item<'a> {
             self.set_expiry(&mut guard, expires_at_ms)?;
             found.expires_at_ms = expires_at_ms;
         }
+
         let now_ms = self.context.now_ms;
         let is_wanted = is_stale || is_due || found.note.state & AWAITED != 0;
         let is_own =
             turn.unwrap_or_else(|| is_wanted && guard.acquire_refresh_lease(0, self.key, self.namespace, now_ms));
         let is_others = !is_own && (is_wanted || guard.is_leased(0, self.key, now_ms));
         drop(guard);
+
         let marks = [(is_others, " Z"), (is_stale, " X"), (is_own, " W")];
         let marks: String = marks.iter().filter(|(set, _)| *set).map(|(_, flag)| *flag).collect();
         // Omit the value if the client already has this version.
@@ -104,7 +111,9 @@ impl<'a> Item<'a> {
     /// use them to match replies to requests.
     fn show_without_entry(&mut self, options: &MetaOptions<'a>, code: &str) {
         self.write_line(code);
-        options.shown.iter().for_each(|flag| self.show_of_request(options, flag));
+        for flag in &options.shown {
+            self.show_of_request(options, flag);
+        }
         self.write_line("\r\n");
     }
 
@@ -145,12 +154,14 @@ impl<'a> Item<'a> {
             return Err(MemcachedError::Client("CLIENT_ERROR invalid mode for ms M token\r\n"));
         }
         let expires_at_ms = options.ttl.and_then(|seconds| self.moment(seconds));
+
         let mut guard = self.reserve_and_lock(data.len())?;
         // An unconditional set skips the lookup, so that it can overwrite a value of any type.
         let found = match (mode, options.wanted_id) {
             (b'S', None) => None,
             _ => self.find(&mut guard, false)?,
         };
+
         // Add mode (`E`) requires the item to be missing, so there is no CAS ID to compare.
         let wanted_id = options.wanted_id.filter(|_| mode != b'E');
         let differs = wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| wanted != found.note.id);
@@ -163,6 +174,7 @@ impl<'a> Item<'a> {
                 (Some(_), false) => MemcachedCounter::CasHits,
             });
         }
+
         let code = match (mode, &found) {
             (b'S' | b'R', None) if wanted_id.is_some() => "NF",
             _ if differs && !is_stale => "EX",
@@ -173,10 +185,12 @@ impl<'a> Item<'a> {
         if code != "HD" {
             drop(guard);
             // Nothing was stored, so report a CAS ID of 0.
-            let (note, value) = (ItemMeta { flags: 0, id: 0, state: 0 }, Cow::Borrowed(data));
+            let note = ItemMeta { flags: 0, id: 0, state: 0 };
+            let value = Cow::Borrowed(data);
             self.show(&options, &FoundItem::stored(value, None, note), code, "");
             return Ok(());
         }
+
         let (value, flags, expires_at_ms) = match (mode, &found) {
             (b'A' | b'P', Some(found)) => {
                 (joined(mode == b'A', &found.value, data)?.into(), found.note.flags, found.expires_at_ms)
@@ -193,6 +207,7 @@ impl<'a> Item<'a> {
                 (Cow::Borrowed(data), options.flags, self.context.expiry_of_fill(&mut guard, self.key, expires_at_ms))
             }
         };
+
         let fresh = self.fresh(flags, &value);
         let state = if is_stale { STALE } else { 0 };
         let note = ItemMeta { id: options.new_id.unwrap_or(fresh.id), state, ..fresh };
@@ -203,6 +218,7 @@ impl<'a> Item<'a> {
             guard.acquire_refresh_lease(0, self.key, self.namespace, self.context.now_ms);
         }
         drop(guard);
+
         if !options.is_quiet {
             self.show(&options, &FoundItem::stored(value, expires_at_ms, note), code, "");
         }
@@ -218,6 +234,7 @@ impl<'a> Item<'a> {
             Some(found) if options.wanted_id.is_some_and(|wanted| wanted != found.note.id) => "EX",
             Some(_) => "HD",
         };
+
         if code == "NF" {
             // Also removes a stale value, which reads could otherwise still return.
             match options.invalidates {
@@ -246,6 +263,7 @@ impl<'a> Item<'a> {
                 self.remove(&mut guard)?;
             }
         }
+
         drop(guard);
         self.count(if code == "HD" { MemcachedCounter::DeleteHits } else { MemcachedCounter::DeleteMisses });
         self.detail(DetailOp::Delete);
@@ -262,9 +280,11 @@ impl<'a> Item<'a> {
             b'D' | b'd' | b'-' => true,
             _ => return Err(MemcachedError::Client("CLIENT_ERROR invalid mode for ma M token\r\n")),
         };
+
         let mut guard = self.reserve_and_lock(20)?;
         let found = self.find(&mut guard, false)?;
         self.count(counted_sum(is_less, found.is_some()));
+
         let (value, flags, expires_at_ms) = match (found, options.vivify) {
             (None, None) => {
                 drop(guard);
@@ -290,10 +310,12 @@ impl<'a> Item<'a> {
                 (sum(&found.value, options.delta, is_less)?, found.note.flags, expires_at_ms)
             }
         };
+
         let fresh = self.fresh(flags, value.as_bytes());
         let note = ItemMeta { id: options.new_id.unwrap_or(fresh.id), ..fresh };
         self.put(&mut guard, value.as_bytes(), note, expires_at_ms, "incrby")?;
         drop(guard);
+
         if !options.is_quiet {
             self.show(&options, &FoundItem::stored(value.into_bytes().into(), expires_at_ms, note), "HD", "");
         }

@@ -40,6 +40,7 @@ impl<'a> MetaOptions<'a> {
         let mut options = MetaOptions { delta: 1, ..MetaOptions::default() };
         let bad = || MemcachedError::Client("CLIENT_ERROR bad token in command line format\r\n");
         let mut seen = 0_u128;
+
         for (count, arg) in args.enumerate() {
             let Some((&flag, token)) = arg.split_first() else { continue };
             if count + 2 >= ARGS_MAX {
@@ -49,6 +50,7 @@ impl<'a> MetaOptions<'a> {
                 return Err(MemcachedError::Client("CLIENT_ERROR duplicate flag\r\n"));
             }
             seen |= 1 << flag;
+
             let number = || number_of(token).ok_or_else(bad);
             let seconds = || parse_integer(token).ok_or_else(bad);
             match flag {

@@ -71,6 +71,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     let count = |what| node.memcached.read(what);
     let clients = node.clients();
     let [system, user] = node.process().cpu_seconds();
+
     let mut lines = StatLines::default();
     lines.add("pid", node.config().process_id);
     lines.add("uptime", node.uptime().as_secs());
@@ -84,6 +85,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     lines.add("total_connections", clients.total().saturating_sub(base.connections));
     lines.add("rejected_connections", clients.rejected().saturating_sub(base.rejected));
     lines.add("connection_structures", clients.count());
+
     lines.add("cmd_get", count(MemcachedCounter::GetHits) + count(MemcachedCounter::GetMisses));
     lines.add("cmd_set", count(MemcachedCounter::SetCommands));
     lines.add("cmd_flush", count(MemcachedCounter::FlushCommands));
@@ -111,6 +113,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     ] {
         lines.add(name, count(what));
     }
+
     lines.add("bytes_read", since(|t| t.bytes_in));
     lines.add("bytes_written", since(|t| t.bytes_out));
     lines.add("limit_maxbytes", memory_limit(node, view));
@@ -120,6 +123,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     lines.add("total_items", count(MemcachedCounter::ItemsStored));
     lines.add("evictions", since(|t| t.evictions));
     lines.add("reclaimed", since(|t| t.expirations));
+
     // These counters are always 0. The listener is never disabled, flushed entries are removed immediately, and there
     // are no slabs to move.
     for name in [
@@ -136,6 +140,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     ] {
         lines.add(name, 0);
     }
+
     lines.add("accepting_conns", 1);
     lines.end()
 }
@@ -144,6 +149,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
 pub(crate) fn settings(node: &Node, view: &View, listener: &str) -> String {
     let yes = |is| if is { "yes" } else { "no" };
     let (host, port) = listener.rsplit_once(':').unwrap_or((listener, "0"));
+
     let mut lines = StatLines::default();
     lines.add("maxbytes", memory_limit(node, view));
     lines.add("maxconns", node.clients().limit());
@@ -193,7 +199,9 @@ pub(crate) fn by_class(node: &Node, view: &View) -> String {
 /// Builds the reply to `stats slabs`, with one slab class whose chunk size is the average entry size.
 pub(crate) fn slabs(node: &Node, view: &View) -> String {
     const PAGE_BYTES: u64 = 1 << 20;
-    let (entries, (_, taken)) = (items(node, view), bytes(node));
+
+    let entries = items(node, view);
+    let (_, taken) = bytes(node);
     let count = |what| node.memcached.read(what);
     let mut lines = StatLines::default();
     if entries > 0 {

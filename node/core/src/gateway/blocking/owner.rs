@@ -104,7 +104,9 @@ pub(super) fn try_or_wait(
     if may_wait {
         state.promised = node.promised(database, command, args, node.blocking.age_of(requester));
     }
-    let (start, is_early) = (out.len(), !state.promised.is_empty());
+
+    let start = out.len();
+    let is_early = !state.promised.is_empty();
     state.promised.extend(only_waits.then(|| Box::from(&args[1])));
     let mut run = |command: &'static Command, args: Args<'_>, out: &mut ReplyBuffer| {
         let mode = if only_waits { RunMode::Unowned } else { RunMode::Standalone };

@@ -28,7 +28,9 @@ impl NamedKeys {
     pub fn new(node: &Node, view: &View, database: u16, request: &[u8]) -> (NamedKeys, Vec<InvalidationTarget>) {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
-        let (mut eventual, mut targets) = (Vec::new(), Vec::new());
+
+        let mut eventual = Vec::new();
+        let mut targets = Vec::new();
         for key in args.iter().skip(1) {
             let slot = view.slot_in(database, key);
             targets.push(InvalidationTarget::Key(KeyHash::of(slot.number(), database, key)));

@@ -122,7 +122,9 @@ impl Task for DetourTask {
 
 impl DetourTask {
     fn next_stage(&self, cx: &RoundContext<'_>, Read { request, stage }: &Read) -> Option<Stage> {
-        let (stats, timeout) = (cx.node.stats().worker(cx.thread), cx.node.failure_timeout().forward());
+        let stats = cx.node.stats().worker(cx.thread);
+        let timeout = cx.node.failure_timeout().forward();
+
         match stage {
             Stage::Planned(None) => {}
             Stage::Planned(Some(source)) if source.node == cx.view.me => {
@@ -163,7 +165,8 @@ impl DetourTask {
 }
 
 fn replica_request(cx: &RoundContext<'_>, source: Source, read: &SubRequest) -> SubRequest {
-    let (max_lag, mut request) = (source.max_lag.as_micros().to_string(), Vec::with_capacity(read.request.len() + 64));
+    let max_lag = source.max_lag.as_micros().to_string();
+    let mut request = Vec::with_capacity(read.request.len() + 64);
     encode_request(&[PeerCommand::ReplicaRead.word(), max_lag.as_bytes(), &read.request], &mut request);
     // Writes that this node ran as the primary are not recorded. A replica at this epoch has polled its successor, which
     // has them.
