@@ -1,7 +1,7 @@
 //! The commit protocol of rounds, as pure state machines. `node/ROUNDS.md` explains it, and `round.rs` drives it.
 //!
-//! A *round* is one attempt to run a request atomically on several nodes. Its *coordinator* gives each owner a *share*.
-//! The round's [`Deciders`] determine the outcome, so that the shares can finish without their coordinator.
+//! A *round* is one attempt to run a request atomically on several nodes. Its *coordinator* prepares a *participant* on
+//! each owner. The round's [`Deciders`] determine the outcome, so that participants can end without their coordinator.
 
 pub(crate) mod message;
 #[cfg(test)]
@@ -63,7 +63,7 @@ impl Deciders {
     }
 }
 
-/// A node's position on the last round that it has seen in a lane.
+/// A node's vote on the last round that it has seen in a lane.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Vote {
     /// The node accepts steps and a commit from the coordinator.
@@ -82,7 +82,7 @@ pub(crate) struct Ballot {
 }
 
 impl Ballot {
-    /// Moves on to round `seq` if it is new, and returns how it compares with the round seen before. Any share that
+    /// Moves on to round `seq` if it is new, and returns how it compares with the round seen before. Any participant that
     /// remains of the older of the two must abort.
     pub fn observe(&mut self, seq: u64) -> Ordering {
         let order = seq.cmp(&self.seq);
@@ -182,7 +182,7 @@ impl Lanes {
         self.free.extend(self.retired.extract_if(.., |(_, at)| *at < time).map(|(number, _)| number));
     }
 
-    /// Returns the answer for a node that still holds a share of round `id`.
+    /// Returns the answer for a node that still has a participant in round `id`.
     pub fn status(&self, id: RoundId) -> Status {
         let lane = self.lanes.get(id.lane.number as usize).filter(|lane| lane.seq == id.seq);
         lane.map_or(Status::Decided(Cut::ABORT), |lane| lane.status())

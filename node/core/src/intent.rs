@@ -175,9 +175,11 @@ impl Intents {
         let before = own.slot.load(Relaxed);
         let number = own.commands.load(Relaxed).wrapping_add(1);
         own.commands.store(number, Relaxed);
+
         let fresh = number << 16 | only_slot.map_or(MANY, |slot| u32::from(slot) + 1);
         own.slot.store(if before == 0 { fresh } else { before | MANY }, SeqCst);
         let turn = Turn { cell: &own.slot, before, _claim: None };
+
         let has_intents = |slot| self.counts.of(slot).load(SeqCst) > 0;
         if !only_slot.map_or_else(|| self.are_used(), has_intents) {
             return Some(turn);
@@ -256,7 +258,10 @@ impl Intents {
         let result = change(&mut table);
         let woken = std::mem::take(&mut table.woken);
         drop(table);
-        woken.iter().for_each(|wake| wake());
+
+        for wake in &woken {
+            wake();
+        }
         result
     }
 }
@@ -304,7 +309,8 @@ impl Claim {
 
     /// Returns [`Claim::wait`] as a function that does not borrow the claim. The claim must exist when it is called.
     pub fn waiter(&self) -> impl FnOnce(Duration, bool, Wake) + use<> {
-        let (intents, id) = (Arc::clone(&self.intents), self.id);
+        let intents = Arc::clone(&self.intents);
+        let id = self.id;
         move |deadline, outlasts_scripts, wake| intents.change(|table| table.wait(id, deadline, outlasts_scripts, wake))
     }
 
@@ -324,9 +330,11 @@ impl Drop for Claim {
 
 /// Removes duplicates, and replaces many intents in one slot by an intent on the slot.
 fn merged(wanted: &[Intent]) -> Vec<Intent> {
-    let (mut sorted, mut merged) = (wanted.to_vec(), Vec::new());
+    let mut sorted = wanted.to_vec();
+    let mut merged = Vec::new();
     sorted.sort_unstable();
     sorted.dedup();
+
     for group in sorted.chunk_by(|one, other| one.slot == other.slot) {
         match group.len() > KEYS_PER_SLOT {
             true => merged.push(Intent::on_slot(group[0].slot)),

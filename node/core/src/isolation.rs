@@ -93,7 +93,9 @@ impl Node {
     pub(crate) fn spread_of(&self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> Spread {
         let mut spread = Spread::default();
         if self.replication().has_strong() {
-            keys_of(command, args).for_each(|key| spread.add(self, view, database, key));
+            for key in keys_of(command, args) {
+                spread.add(self, view, database, key);
+            }
         }
         spread
     }

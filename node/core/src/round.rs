@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! pipeline.rs   atomic.rs   script/attempt.rs    what to run, and when to retry
-//!          └── coordinator.rs ──┘                one attempt: waves of steps, then the outcome
+//!          └── coordinator.rs ──┘                one attempt: prepare, collect the votes, decide
 //!                    │ commit/message.rs
-//!              serve.rs ─ recovery.rs      a node's shares; finishing them without the coordinator
-//!                 participant.rs                       intents, deferred calls and undo data
+//!                 serve.rs ─ recovery.rs         a node's participants; ending them without the coordinator
+//!              participant.rs                    intents, deferred calls and undo data
 //! ```
 //!
 //! A round is driven by a task on a worker (`tasks.rs`), so it finishes even if its client disconnects.
@@ -64,9 +64,17 @@ impl std::fmt::Debug for Rounds {
 
 impl Rounds {
     pub fn new(workers: usize) -> Rounds {
-        let (lanes, ledger, recovery, pings, stamps) = Default::default();
         let executors = (0..workers.max(1)).map(|_| tasks::Executor::default()).collect();
-        Rounds { executors, lanes, ledger, recovery, pings, stamps, large_reads: Default::default() }
+
+        Rounds {
+            executors,
+            lanes: Mutex::default(),
+            ledger: serve::Ledger::default(),
+            recovery: Mutex::default(),
+            pings: inquiry::Pings::default(),
+            stamps: calls::Stamps::default(),
+            large_reads: Default::default(),
+        }
     }
 
     /// Stamps this node's slots when it gains a partition. A read may have seen that partition on its former primary,

@@ -101,23 +101,24 @@ pub(crate) fn calls_in(mut bytes: &[u8]) -> impl Iterator<Item = Call<'_>> {
     std::iter::from_fn(move || {
         let (&[a, b, c, d, e, f], rest) = bytes.split_first_chunk()?;
         bytes = rest;
-        let (index, database) = (u32::from_le_bytes([a, b, c, d]), u16::from_le_bytes([e, f]));
+        let index = u32::from_le_bytes([a, b, c, d]);
+        let database = u16::from_le_bytes([e, f]);
         Some(Call { index, database, request: take_bytes(&mut bytes)? })
     })
 }
 
-/// A request to create or extend a node's share of a round.
+/// A prepare request, which creates or extends a node's participant in a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Step<'a> {
     pub id: RoundId,
     pub deciders: Deciders,
-    /// Time for which the coordinator may be silent before the share is finished without it.
+    /// Time for which the coordinator may be silent before the participant is finished without it.
     pub probe_timeout: Duration,
     pub locking: Locking,
     pub timing: Timing,
-    /// Whether the node has no share yet. If this is not set and it has none, it has lost its share.
+    /// Whether the node has no participant yet. If this is not set and it has none, it has lost its participant.
     pub is_first: bool,
-    /// Whether to commit as well, because all other shares are ready.
+    /// Whether to commit as well, because all other participants are ready.
     pub commits: bool,
     pub work: Work<&'a [u8]>,
 }
@@ -155,17 +156,23 @@ impl<'a> Message<'a> {
             Message::Query(id, anchor) => (4, *id, *anchor, 0, Work::default()),
             Message::Probe(id) => (5, *id, None, 0, Work::default()),
         };
+
         let mut out = Vec::with_capacity(96 + work.calls.len());
         out.extend([0, kind]);
         put_round(id, anchor, &mut out);
         out.put_u32_le(number);
+
         if let Message::Step(step) = self {
             out.extend([step.locking as u8, step.timing as u8, step.is_first.into(), step.commits.into()]);
             if let Deciders::Nodes(nodes) = &step.deciders {
                 out.put_u16_le(nodes.len() as u16);
-                nodes.iter().for_each(|node| out.put_u64_le(node.0));
+                for node in nodes {
+                    out.put_u64_le(node.0);
+                }
             }
-            [work.slots, work.watched, work.calls].iter().for_each(|bytes| put_bytes(bytes, &mut out));
+            for bytes in [work.slots, work.watched, work.calls] {
+                put_bytes(bytes, &mut out);
+            }
         }
         out
     }
@@ -175,7 +182,8 @@ impl<'a> Message<'a> {
         if kind == 0 {
             return Some(Message::Batch(rest));
         }
-        let ((id, anchor), number) = (take_round(&mut rest)?, rest.try_get_u32_le().ok()?);
+        let (id, anchor) = take_round(&mut rest)?;
+        let number = rest.try_get_u32_le().ok()?;
         match kind {
             1 => Step::decode(id, anchor, Duration::from_millis(number.into()), rest).map(Message::Step),
             2 => Some(Message::Commit(id, anchor, Cut(number))),
@@ -193,6 +201,7 @@ impl<'a> Step<'a> {
         let locking =
             *[Locking::Try, Locking::Prefix, Locking::Ordered, Locking::Overtake].get(usize::from(locking))?;
         let timing = *[Timing::Deferred, Timing::Tentative, Timing::Irreversible].get(usize::from(timing))?;
+
         let deciders = match anchor {
             Some(anchor) => Deciders::Anchor(anchor),
             None => {
@@ -200,6 +209,7 @@ impl<'a> Step<'a> {
                 Deciders::Nodes(nodes.collect::<Option<_>>()?)
             }
         };
+
         let work =
             Work { slots: take_bytes(&mut rest)?, watched: take_bytes(&mut rest)?, calls: take_bytes(&mut rest)? };
         Some(Step {
@@ -235,7 +245,7 @@ pub(crate) enum Status {
     Open,
     Promised,
     Decided(Cut),
-    /// Like `Decided`, and the node's share has ended, so the node will not ask about the round again.
+    /// Like `Decided`, and the node's participant has ended, so the node will not ask about the round again.
     Ended(Cut),
 }
 
@@ -309,9 +319,11 @@ pub(crate) fn put_round(id: RoundId, anchor: Option<Anchor>, out: &mut Vec<u8>) 
 }
 
 pub(crate) fn take_round(bytes: &mut &[u8]) -> Option<(RoundId, Option<Anchor>)> {
-    let (node, incarnation) = (NodeId(bytes.try_get_u64_le().ok()?), Incarnation(bytes.try_get_u64_le().ok()?));
+    let node = NodeId(bytes.try_get_u64_le().ok()?);
+    let incarnation = Incarnation(bytes.try_get_u64_le().ok()?);
     let lane = LaneId { number: bytes.try_get_u32_le().ok()?, node, incarnation };
     let id = RoundId { lane, seq: bytes.try_get_u64_le().ok()? };
+
     if bytes.try_get_u8().ok()? == 0 {
         return Some((id, None));
     }

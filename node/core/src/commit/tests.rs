@@ -12,7 +12,8 @@ fn inquirers_agree_in_every_order_of_messages() {
         let mut ballots = [Ballot::default(); 2];
         let mut tallies = [(); 2].map(|()| Tally::new(vec![NodeId(0), NodeId(1)]));
         for _ in 0..6 {
-            let (decider, sender) = (schedule % 2, schedule / 2 % 3);
+            let decider = schedule % 2;
+            let sender = schedule / 2 % 3;
             schedule /= 6;
             match tallies.get_mut(sender) {
                 Some(tally) => {
@@ -41,12 +42,15 @@ fn lane_is_kept_while_its_outcome_is_needed() {
 
 #[test]
 fn messages_round_trip_and_truncations_are_rejected() {
-    let (mut work, anchor) = (Work::<Vec<u8>>::default(), Anchor { partition: PartitionId(3), term: 4 });
+    let mut work = Work::<Vec<u8>>::default();
+    let anchor = Anchor { partition: PartitionId(3), term: 4 };
     work.add_slot(7);
     work.add_watched(1, b"key", 99);
     Call { index: 5, database: 1, request: b"*1\r\n$4\r\nPING\r\n" }.encode(&mut work.calls);
-    let (probe_timeout, locking, timing, work) =
-        (Duration::from_millis(50), Locking::Ordered, Timing::Tentative, work.borrow());
+    let probe_timeout = Duration::from_millis(50);
+    let locking = Locking::Ordered;
+    let timing = Timing::Tentative;
+    let work = work.borrow();
     let step = |deciders| {
         Message::Step(Step { id: ID, deciders, probe_timeout, locking, timing, is_first: true, commits: false, work })
     };

@@ -108,9 +108,16 @@ impl std::fmt::Debug for Table {
 
 impl Table {
     pub fn new(counts: Arc<Counts>) -> Table {
-        let (spare_queues, spare_claims, drains, woken) = Default::default();
-        let (queues, claims) = (vec![VecDeque::new()], vec![ClaimState::default()]);
-        Table { counts, queue_of: vec![0; SLOTS.into()], queues, spare_queues, claims, spare_claims, drains, woken }
+        Table {
+            counts,
+            queue_of: vec![0; SLOTS.into()],
+            queues: vec![VecDeque::new()],
+            spare_queues: Vec::new(),
+            claims: vec![ClaimState::default()],
+            spare_claims: Vec::new(),
+            drains: Vec::new(),
+            woken: Vec::new(),
+        }
     }
 
     /// Gives a claim a number, unless it has one.
@@ -137,7 +144,8 @@ impl Table {
     /// Takes an intent if no other claim holds or awaits a conflicting one.
     #[inline]
     pub fn try_hold(&mut self, id: u32, intent: Intent) -> Result<(), Denial> {
-        let (queue, mut own) = (self.queue(intent.slot), 0);
+        let queue = self.queue(intent.slot);
+        let mut own = 0;
         for entry in queue {
             match entry.claim == id {
                 true if entry.intent.covers(intent) => return Ok(()),
@@ -149,6 +157,7 @@ impl Table {
         if self.is_draining(intent.slot) {
             return Err(Denial::Draining);
         }
+
         let takes_slot = own >= KEYS_PER_SLOT && own == queue.len();
         self.insert(id, if takes_slot { Intent::on_slot(intent.slot) } else { intent }, Stage::Held);
         Ok(())
@@ -195,6 +204,7 @@ impl Table {
                 stage = Stage::Overtaking;
             }
         }
+
         // A request that is already in the partition may finish there.
         let held = &self.claims[id as usize].held;
         let is_inside = |drain: &Drain| held.iter().any(|slot| drain.slots.contains(slot));
@@ -221,7 +231,10 @@ impl Table {
         self.drop_held(id);
         let claim = &mut self.claims[id as usize];
         claim.held.shrink_to(ENTRIES_KEPT);
-        (claim.holder, claim.grant, claim.busy) = Default::default();
+        claim.holder = Holder::default();
+        claim.grant = Grant::default();
+        claim.busy = None;
+
         self.spare_claims.push(id);
         self.counts.claims.store(self.counts.claims.load(Relaxed) - 1, Release);
     }
@@ -229,14 +242,20 @@ impl Table {
     pub fn sweep(&mut self, now: Duration, overdue: &[(Holder, &'static str)]) {
         self.drains.retain(|drain| drain.is_empty || now.saturating_sub(drain.renewed) < DRAIN_TIMEOUT);
         for (holder, text) in overdue {
-            self.claims.iter_mut().filter(|claim| claim.holder == *holder).for_each(|claim| claim.busy = Some(text));
+            for claim in &mut self.claims {
+                if claim.holder == *holder {
+                    claim.busy = Some(text);
+                }
+            }
         }
+
         for id in 1..self.claims.len() as u32 {
             let claim = &self.claims[id as usize];
             let Some(waiter) = claim.waiter.as_ref().filter(|waiter| now >= waiter.deadline || !overdue.is_empty())
             else {
                 continue;
             };
+
             let blockers = || claim.wanted.iter().filter_map(|intent| self.blocker(id, *intent));
             let is_behind_script = || blockers().any(|blocker| matches!(blocker.holder, Holder::Script(_)));
             if let Some(text) = blockers().find_map(|blocker| blocker.busy) {
@@ -289,13 +308,16 @@ impl Table {
                 self.queues.len() as u16 - 1
             });
         }
-        let (queue, entry) = (&mut self.queues[usize::from(*index)], Entry { intent, claim, stage });
+
+        let queue = &mut self.queues[usize::from(*index)];
+        let entry = Entry { intent, claim, stage };
         match stage {
             Stage::Held => queue.push_front(entry),
             Stage::Overtaking => queue.insert(queue.partition_point(|other| other.stage != Stage::Queued), entry),
             Stage::Queued => queue.push_back(entry),
         }
         self.counts.of(intent.slot).store(queue.len() as u32, Release);
+
         let claim = &mut self.claims[claim as usize];
         if stage == Stage::Held { claim.held.push(intent.slot) } else { claim.wanted.push(intent) }
     }
@@ -311,6 +333,7 @@ impl Table {
             None => unreachable!("a claim lists exactly its entries"),
         };
         self.counts.of(slot).store(queue.len() as u32, Release);
+
         if queue.is_empty() {
             if queue.capacity() > ENTRIES_KEPT {
                 *queue = VecDeque::new();
@@ -323,20 +346,26 @@ impl Table {
     fn drop_held(&mut self, id: u32) {
         let mut slots = std::mem::take(&mut self.claims[id as usize].held);
         slots.retain(|slot| self.remove(id, *slot, true));
-        slots.drain(..).for_each(|slot| self.advance(slot));
+        for slot in slots.drain(..) {
+            self.advance(slot);
+        }
         self.claims[id as usize].held = slots;
     }
 
     fn deny(&mut self, id: u32, denial: Denial) {
         let mut wanted = self.stop_waiting(id, Grant::Denied(denial));
         wanted.retain(|intent| self.remove(id, intent.slot, false));
-        wanted.iter().for_each(|intent| self.advance(intent.slot));
+        for intent in &wanted {
+            self.advance(intent.slot);
+        }
     }
 
     /// Wakes a waiting claim and returns the intents that it waited for.
     fn stop_waiting(&mut self, id: u32, grant: Grant) -> Vec<Intent> {
         let claim = &mut self.claims[id as usize];
-        (claim.grant, claim.blocked_at) = (grant, 0);
+        claim.grant = grant;
+        claim.blocked_at = 0;
+
         self.woken.extend(claim.waiter.take().map(|waiter| waiter.wake));
         std::mem::take(&mut claim.wanted)
     }
@@ -360,8 +389,10 @@ impl Table {
         // Resuming at the last conflict keeps the total work linear for a claim with many intents.
         let mut indexes = (*blocked_at..wanted.len()).chain(0..*blocked_at);
         if let Some(index) = indexes.find(|index| !self.admits(id, wanted[*index])) {
-            return self.claims[id as usize].blocked_at = index;
+            self.claims[id as usize].blocked_at = index;
+            return;
         }
+
         for intent in self.stop_waiting(id, Grant::Granted) {
             // Insert first, so that the slot never appears to be free.
             self.insert(id, intent, Stage::Held);

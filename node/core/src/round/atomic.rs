@@ -84,7 +84,9 @@ impl Survey {
         args: Args<'_>,
         request: &[u8],
     ) -> Result<(), WireError> {
-        keys_of(command, args).for_each(|key| self.spread.add(cx.node, cx.view, database, key));
+        for key in keys_of(command, args) {
+            self.spread.add(cx.node, cx.view, database, key);
+        }
         self.writes |= command.is_write();
         self.flushes |= command.internal_flags.has(InternalFlags::FLUSHES);
         self.plan.add(cx.view, database, command, args, request).map_err(|error| match error {
@@ -97,22 +99,24 @@ impl Survey {
 
 impl AtomicRequest {
     pub fn new(job: Arc<Job>) -> AtomicRequest {
-        let (retries, attempt, doubt) = Default::default();
         AtomicRequest {
             job,
-            retries,
+            retries: Retries::default(),
             may_read_unlocked: true,
             may_undo: true,
             is_transaction: false,
             only_reads: false,
-            attempt,
-            doubt,
+            attempt: None,
+            doubt: None,
         }
     }
 
     fn survey(&mut self, cx: &RoundContext<'_>) -> Result<Survey, WireError> {
-        let (view, request, mut survey) = (cx.view, self.job.request(), Survey::default());
+        let view = cx.view;
+        let request = self.job.request();
+        let mut survey = Survey::default();
         let database = view.database(request.context.database % DATABASES);
+
         let surveyed = with_args(&request.bytes, |args| {
             self.is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
             if !self.is_transaction {
@@ -123,6 +127,7 @@ impl AtomicRequest {
                     && (request.bytes.len() > LARGE_BYTES || keys_of(command, args).any(can_fill_up));
                 return survey.add(cx, database, command, args, &request.bytes);
             }
+
             let (watched, requests) = transaction::parts_of(database, args);
             for (database, key, fingerprint) in watched {
                 survey.spread.add(cx.node, view, database, key);
@@ -150,16 +155,22 @@ impl AtomicRequest {
         if !is_unlocked && !self.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
             return Ok(None);
         }
+
         let is_tentative = self.may_undo && writes && !flushes && (spread.strong.is_some() || may_not_fit);
         let timing = if is_tentative { Timing::Tentative } else { Timing::Deferred };
         let (locking, holder) = match self.retries.conflicts {
             0 => (Locking::Try, Holder::Brief),
             _ => (Locking::Ordered, Holder::Round),
         };
+
         let mut round = (!is_unlocked).then(|| Round::new(cx.node, holder, cx.now, self.retries.probe_timeout(cx)));
-        if let (Some(round), Some(partition), true) = (&mut round, spread.strong, is_tentative) {
+        if is_tentative
+            && let Some(round) = &mut round
+            && let Some(partition) = spread.strong
+        {
             round.anchor_in(cx, partition);
         }
+
         let header = self.job.request().header(cx.view, plan.covers_nodes());
         Ok(Some(Attempt {
             plan,
@@ -184,7 +195,10 @@ impl AtomicRequest {
                 return Ok(None);
             };
 
-            self.attempt.take().and_then(|attempt| attempt.round).into_iter().for_each(|round| round.detach(cx));
+            if let Some(round) = self.attempt.take().and_then(|attempt| attempt.round) {
+                round.detach(cx);
+            }
+
             let abort_cause = match result {
                 Ok(reply) => return Ok(Some(reply)),
                 Err(AbortCause::Changed) => {
@@ -195,6 +209,7 @@ impl AtomicRequest {
                 }
                 Err(abort_cause) => abort_cause,
             };
+
             self.may_read_unlocked &= abort_cause != AbortCause::Conflict;
             self.may_undo &= abort_cause != AbortCause::CannotUndo;
             self.retries.note(cx, abort_cause)?;
@@ -218,10 +233,12 @@ impl Attempt {
         is_transaction: bool,
         doubt: &mut Option<WireError>,
     ) -> Option<Result<ReplyBuffer, AbortCause>> {
-        let (version, is_tentative) = (self.header.context.version, self.mode.1 == Timing::Tentative);
+        let version = self.header.context.version;
+        let is_tentative = self.mode.1 == Timing::Tentative;
         let Some(round) = &mut self.round else {
             return poll_batches(cx, self.header, &mut self.plan.parts).then(|| self.unlocked_result(cx));
         };
+
         let mut bytes = Vec::new();
         if round.is_open() {
             round.poll_prepare(cx, self.header, self.mode, &mut self.plan.parts).then_some(())?;
@@ -234,6 +251,7 @@ impl Attempt {
             }
             round.finish(cx, Cut::COMMIT);
         }
+
         let ended = round.poll_end(cx);
         if round.is_committed(cx.node) && (is_tentative || ended.is_some()) {
             if !is_tentative {
@@ -247,6 +265,7 @@ impl Attempt {
                 return Some(Ok(ReplyBuffer { bytes, commit_waits: std::mem::take(&mut round.local.commit_waits) }));
             }
         }
+
         Some(Err(match ended {
             None if !round.is_overdue(cx) => return None,
             Some(Cut::ABORT) if round.doubt.is_none() => round.abort_cause.take().unwrap_or(AbortCause::Abandoned),
@@ -273,12 +292,14 @@ impl Attempt {
 
     fn unlocked_result(&self, cx: &RoundContext<'_>) -> Result<ReplyBuffer, AbortCause> {
         self.plan.parts.iter().find_map(Part::abort_cause).map_or(Ok(()), Err)?;
+
         // The margin covers a difference in the rates of the nodes' clocks.
         let took = cx.since(self.began).as_micros() * 17 / 16 + 2;
         let is_recent = |part: &Part| matches!(part.result, Some(Ok(Response { status: Status::Ran(age), .. })) if u128::from(age) <= took);
         if self.plan.parts.iter().any(is_recent) && !is_broken(Rule::ReadsCheckStamps) {
             return Err(AbortCause::Conflict);
         }
+
         let mut reply = ReplyBuffer::default();
         self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {}).ok_or(AbortCause::Conflict)?;
         Ok(reply)

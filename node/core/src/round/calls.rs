@@ -60,12 +60,14 @@ impl Calls {
         let empty = || Calls { bytes: Vec::new(), parser: Parser::new(Limits::default()), list: Vec::new() };
         let mut calls = SPARES.with_borrow_mut(Vec::pop).unwrap_or_else(empty);
         calls.bytes.extend_from_slice(encoded);
+
         let mut recent = None;
         for call in calls_in(encoded) {
             let length = call.request.len();
             if calls.parser.parse_more(call.request) != Ok(Progress::Request { consumed: length }) {
                 return None;
             }
+
             let kept = calls.parser.last();
             let args = calls.parser.args_of(kept, call.request);
             let command = match recent {
@@ -76,6 +78,7 @@ impl Calls {
                     command
                 }
             };
+
             let place =
                 command.first_key(args).map(|key| KeyPlace::new(cx.node.engine(), cx.view.pins(), call.database, key));
             let at = call.request.as_ptr().addr() - encoded.as_ptr().addr();
@@ -110,7 +113,8 @@ impl Calls {
     /// Iterates over the calls, and prefetches their keys a few calls ahead.
     pub fn prefetched<'a>(&'a self, cx: &'a RoundContext<'_>) -> impl Iterator<Item = &'a ParsedCall> {
         let prefetch = |calls: &&[ParsedCall]| {
-            let (mut keys, mut count) = ([(0, 0); PREFETCHED_MAX], 0);
+            let mut keys = [(0, 0); PREFETCHED_MAX];
+            let mut count = 0;
             for place in calls.iter().filter_map(|call| call.place) {
                 keys[count] = (place.slot.number(), place.hash);
                 count += 1;
@@ -122,6 +126,7 @@ impl Calls {
                     count += 1;
                 }
             }
+
             if count > 1 {
                 if cx.view.has_replicas() {
                     cx.node
@@ -151,10 +156,12 @@ impl Calls {
 
     /// Estimates the size of the reply to a single-key call, or returns `None` if the reply is always short.
     pub fn reply_bytes(&self, cx: &RoundContext<'_>, call: &ParsedCall, now_ms: u64) -> Option<usize> {
-        let (args, command) = (self.args(call), call.command);
-        if command.is_absolute(args) || command.groups.has(Categories::KEYSPACE) && command.name != "dump" {
+        let args = self.args(call);
+        let command = call.command;
+        if command.is_absolute(args) || (command.groups.has(Categories::KEYSPACE) && command.name != "dump") {
             return None;
         }
+
         let mut guard = cx.node.engine().lock(call.place?.slot.number());
         let Some(entry) = guard.peek_held(call.database, command.first_key(args)?, now_ms) else { return Some(0) };
         let (kind, bytes) = entry.kind_and_bytes();
@@ -220,13 +227,18 @@ pub(super) fn run_batch(
     encoded: &[u8],
     out: &mut ReplyBuffer,
 ) -> (Status, u64) {
-    let (Some(calls), Some(mut state)) = (Calls::parse(cx, encoded), state_of(cx, header)) else {
-        return (Status::NotServing, 0);
-    };
-    let (node, limit, now_ms) = (cx.node, out.len() + REPLY_BYTES_MAX, cx.node.time.entry_ms(cx.now));
-    let (mut count, mut newest) = (0, None);
+    let calls = Calls::parse(cx, encoded);
+    let state = state_of(cx, header);
+    let Some((calls, mut state)) = calls.zip(state) else { return (Status::NotServing, 0) };
+
+    let node = cx.node;
+    let limit = out.len() + REPLY_BYTES_MAX;
+    let now_ms = cx.node.time.entry_ms(cx.now);
+    let mut count = 0;
+    let mut newest = None;
     for call in calls.prefetched(cx).take_while(|call| calls.is_mine(cx, call)) {
-        let (ParsedCall { command, database, .. }, args) = (*call, calls.args(call));
+        let ParsedCall { command, database, .. } = *call;
+        let args = calls.args(call);
         let intents = std::iter::once(()).flat_map(|()| node.intents_of(cx.view, command, args, database));
         let only_slot = call.only_place().map(|place| place.slot.number());
         let Some(_turn) = node.intents.enter(cx.thread, only_slot, intents) else { break };
@@ -238,6 +250,7 @@ pub(super) fn run_batch(
             break;
         }
         node.wake_blocked(cx.view, cx.thread, &mut state.ready);
+
         if only_slot.is_none() {
             // The successor of a parked primary may be committing rounds right now.
             let stamp = |slot| match node.replication().accepts_changes(cx.view.partition_of(slot)) {
@@ -247,11 +260,13 @@ pub(super) fn run_batch(
             newest = newest
                 .max(command::keys_of(command, args).filter_map(|key| stamp(cx.view.slot_in(database, key))).max());
         }
+
         count += 1;
         if out.len() >= limit {
             break;
         }
     }
+
     calls.recycle();
     let age = newest.and_then(|stamp| u32::try_from(cx.since(stamp).as_micros()).ok());
     (Status::Ran(age.unwrap_or(u32::MAX)), count)

@@ -38,7 +38,8 @@ pub(crate) struct Composed<'a, 'w> {
 impl Composed<'_, '_> {
     /// Runs the command and appends its reply.
     pub fn run(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let (args, mut reply) = (self.args, Reply::new(out, self.version));
+        let args = self.args;
+        let mut reply = Reply::new(out, self.version);
         match self.command.name {
             "lmove" | "blmove" => self.move_item(is_left(&args[3])?, is_left(&args[4])?, &mut reply)?,
             "rpoplpush" | "brpoplpush" => self.move_item(false, true, &mut reply)?,
@@ -103,18 +104,22 @@ impl Composed<'_, '_> {
 
     /// Checks the condition of `MSETEX`, and sends each owner its pairs without the condition.
     fn set_all_expiring(&mut self) -> Result<bool, WireError> {
-        let (args, mut calls) = (self.args, Vec::new());
+        let args = self.args;
+        let mut calls = Vec::new();
         let request = string::Msetex::parse(args, &self.node.keyspace, self.node.unix_ms())?;
         if let Some(count) = request.must_exist
             && !self.has_existing(count)?
         {
             return Ok(false);
         }
+
         let is_expiry = |arg: &&[u8]| !arg.eq_ignore_ascii_case(b"nx") && !arg.eq_ignore_ascii_case(b"xx");
         for (_, places) in by_owner(self.view, self.database, self.command, args)? {
             let count = places.len().to_string();
             let mut call = vec![&args[0], count.as_bytes()];
-            places.iter().for_each(|place| call.extend([&args[2 + 2 * place], &args[3 + 2 * place]]));
+            for place in &places {
+                call.extend([&args[2 + 2 * place], &args[3 + 2 * place]]);
+            }
             call.extend(args.from(request.options_at).iter().filter(is_expiry));
             calls.push(encoded(&call));
         }
@@ -130,7 +135,8 @@ impl Composed<'_, '_> {
     }
 
     fn rename(&mut self, replaces: bool) -> Result<bool, WireError> {
-        let (args, is_copied) = (self.args, self.copy(self.database, replaces)?);
+        let args = self.args;
+        let is_copied = self.copy(self.database, replaces)?;
         if is_copied == Some(true) {
             self.call(&[b"DEL", &args[1]])?;
         }
@@ -145,6 +151,7 @@ impl Composed<'_, '_> {
         requests.extend(Dumped::requests(&args[1]));
         let mut replies = self.ask(self.database, &requests)?;
         let Some(value) = Dumped::pop(&mut replies) else { return Ok(None) };
+
         let options = restore_options(replies.first(), replaces);
         match self.ask(database, &[value.restore(&args[2], &options)]) {
             Err(WireError::Other(text)) if text.starts_with("BUSYKEY") => Ok(Some(false)),
@@ -164,6 +171,7 @@ impl Composed<'_, '_> {
                 break;
             }
         }
+
         match &found[..] {
             [] => Reply::new(out, self.version).null_array(),
             [reply] => out.extend_from_slice(reply),
@@ -174,9 +182,11 @@ impl Composed<'_, '_> {
 
     /// Runs `SET … TAGSOF n key…` with the keys replaced by their tags.
     fn set_with_tags(&mut self) -> Result<Vec<u8>, WireError> {
-        let (args, keys) = (self.args, string::parts_of_set(self.args));
+        let args = self.args;
+        let keys = string::parts_of_set(self.args);
         let dumps = self
             .ask(self.database, &keys.clone().map(|key| encoded(&[b"TAG", b"DUMP", &args[key]])).collect::<Vec<_>>())?;
+
         let mut set: Vec<&[u8]> = args.iter().take(keys.start - 2).chain(args.iter().skip(keys.end)).collect();
         set.extend(dumps.iter().flat_map(|dump| [b"TAGDUMP", dump.as_bytes().unwrap_or_default()]));
         Ok((self.wave)(self.database, &[encoded(&set)])?.concat())
@@ -186,9 +196,11 @@ impl Composed<'_, '_> {
     fn compute(&mut self) -> Result<Vec<u8>, WireError> {
         let scratch = self.node.scratch.get_or_init(|| ScratchNode::of(self.node));
         let mut wanted: BTreeSet<Vec<u8>> = keys_of(self.command, self.args).map(<[u8]>::to_vec).collect();
-        let (args, mut values) = (self.args, BTreeMap::new());
+        let args = self.args;
+        let mut values = BTreeMap::new();
         let keeps_tags = self.command.internal_flags.has(InternalFlags::KEEPS_TAGS);
         let tags = keeps_tags.then(|| self.call(&[b"TAG", b"DUMP", &args[1]])).transpose()?;
+
         loop {
             let mut replies =
                 self.ask(self.database, &wanted.iter().flat_map(|key| Dumped::requests(key)).collect::<Vec<_>>())?;

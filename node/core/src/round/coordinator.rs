@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! poll_prepare, once or more ─► commit or abort ─► poll_outcome ─► poll_end
-//!  a step for each owner      ask the deciders                   every share applies the outcome
+//!  a step for each owner      ask the deciders                   every participant applies the outcome
 //! ```
 //!
 //! The coordinator may abort until it has asked a decider to commit. From then on, it can only learn the outcome.
@@ -30,7 +30,7 @@ const BYTES_PER_MS: usize = 16 << 10;
 /// The lowest assumed rate for the keys of a split command. Locking and deleting a short key costs more than its bytes.
 const KEYS_PER_MS: usize = 20;
 
-/// One node's work in a wave, and its result.
+/// One node's work in one round trip, and its result.
 #[derive(Debug)]
 pub(crate) struct Part {
     pub node: NodeId,
@@ -93,7 +93,7 @@ pub(super) fn poll_batches(cx: &RoundContext<'_>, header: DataHeader, parts: &mu
     parts.iter().all(|part| part.result.is_some())
 }
 
-/// Another node that may hold a share.
+/// Another node that may hold a participant.
 #[derive(Debug)]
 struct Remote {
     node: NodeId,
@@ -106,11 +106,11 @@ struct Remote {
 #[derive(Debug)]
 enum Stage {
     Open,
-    /// The local share's records are being replicated.
+    /// The local participant's records are being replicated.
     Confirming(Box<Confirmation>),
     Deciding(Inquiry),
     Decided(Cut),
-    /// The local share has ended. In a strong round, its end records are being replicated.
+    /// The local participant has ended. In a strong round, its end records are being replicated.
     Ending(Cut, Option<Box<Confirmation>>),
     Closed(Cut),
 }
@@ -136,26 +136,25 @@ pub(crate) struct Round {
 
 impl Round {
     pub fn new(node: &Node, holder: Holder, now: Duration, probe_timeout: Duration) -> Round {
-        let (id, deciders, local_replies, remotes, allowance, doubt, abort_cause) = Default::default();
-        let (local, stage) = (Participant::new(node, holder), Stage::Open);
         Round {
-            id,
-            deciders,
-            local,
-            local_replies,
-            remotes,
-            stage,
+            id: None,
+            deciders: None,
+            local: Participant::new(node, holder),
+            local_replies: Vec::new(),
+            remotes: Vec::new(),
+            stage: Stage::Open,
             probe_timeout,
-            allowance,
+            allowance: Duration::ZERO,
             since: now,
-            doubt,
-            abort_cause,
+            doubt: None,
+            abort_cause: None,
         }
     }
 
     fn id(&mut self, node: &Node) -> RoundId {
         *self.id.get_or_insert_with(|| {
-            let ((number, seq), config) = (node.rounds.lanes.lock().open(), node.config());
+            let (number, seq) = node.rounds.lanes.lock().open();
+            let config = node.config();
             RoundId { lane: LaneId { number, node: config.id, incarnation: config.incarnation }, seq }
         })
     }
@@ -166,8 +165,10 @@ impl Round {
 
     /// Makes the round strong. It must have no deciders yet, and must later use `partition`.
     pub fn anchor_in(&mut self, cx: &RoundContext<'_>, partition: PartitionId) {
-        let (id, anchor) =
-            (self.id(cx.node), Anchor { partition, term: cx.view.metadata.table[partition.index()].term });
+        let id = self.id(cx.node);
+        let term = cx.view.metadata.table[partition.index()].term;
+        let anchor = Anchor { partition, term };
+
         self.deciders = Some(Deciders::Anchor(anchor));
         self.local.log_as(id, Some(anchor));
     }
@@ -186,8 +187,8 @@ impl Round {
         matches!(self.stage, Stage::Open)
     }
 
-    /// Sends a step to the node of each part. Returns `true` once all have a result, or once one has a setback, which
-    /// is then the round's. The setbacks of a pipeline's parts are left to the caller.
+    /// Runs the prepare phase: sends a step to the node of each part. Returns `true` once all have a result, or once
+    /// one has an abort cause, which becomes the round's. The abort causes of a pipeline's parts are left to the caller.
     pub fn poll_prepare(
         &mut self,
         cx: &RoundContext<'_>,
@@ -195,52 +196,52 @@ impl Round {
         mode: (Locking, Timing),
         parts: &mut [Part],
     ) -> bool {
-        let ((locking, timing), me) = (mode, cx.view.me);
+        let (locking, timing) = mode;
+        let me = cx.view.me;
         parts.sort_by_key(|part| (locking != Locking::Ordered && part.node != me, part.node));
+
         let others = || parts.iter().map(|part| part.node).filter(|node| *node != me);
-        // The only other node can reserve and commit in one step, because the local share is ready by then.
+        // The only other node can reserve and commit in one step, because the local participant is ready by then.
         let commits = mode == (Locking::Try, Timing::Deferred) && others().count() == 1;
         if self.deciders.is_none() && others().next().is_some() {
             self.deciders = Some(Deciders::Nodes(others().collect()));
         }
-        let (mut is_done, mut has_sent) = (true, false);
+
+        let mut is_done = true;
+        let mut has_sent = false;
         for part in parts.iter_mut().filter(|part| part.result.is_none()) {
             let ms = part.work.calls.len() / BYTES_PER_MS + part.split_keys / KEYS_PER_MS;
             self.allowance = self.allowance.max(Duration::from_millis(ms as u64));
+
             if part.node == me {
-                let mut replies = Vec::new();
-                let Some(status) = self.local.step(cx, header, mode, part.work.borrow(), &mut replies) else {
-                    self.local.claim.wait(cx.now + cx.node.failure_timeout().gateway_retry(), true, cx.waker());
-                    return false;
-                };
-                part.result = Some(Ok(Response { status, replies }));
+                let Some(response) = self.prepare_local(cx, header, mode, part) else { return false };
+                part.result = Some(Ok(response));
             } else if let Some((_, sent)) = part.sent {
                 part.collect(cx);
                 if part.result.is_none() && self.is_silent(cx, part.node, sent) {
                     part.result = Some(Err(ForwardError::TimedOut));
                 }
             } else if let Some(deciders) = self.deciders.clone() {
-                let (id, probe_timeout, is_first) =
-                    (self.id(cx.node), self.probe_timeout + self.allowance, !self.involves(part.node));
-                let step =
-                    Step { id, deciders, probe_timeout, locking, timing, is_first, commits, work: part.work.borrow() };
-                let may_wait = matches!(locking, Locking::Ordered | Locking::Overtake);
-                let wait = if may_wait { cx.node.failure_timeout().gateway_retry() } else { Duration::ZERO };
-                let call = cx.send_as(header, part.node, &Message::Step(step), wait + self.allowance);
-                let commit = commits.then(|| Arc::clone(&call));
-                self.remotes.extend(is_first.then_some(Remote {
-                    node: part.node,
-                    call: commit,
-                    answer: None,
-                    is_told: false,
-                }));
+                let step = Step {
+                    id: self.id(cx.node),
+                    deciders,
+                    probe_timeout: self.probe_timeout + self.allowance,
+                    locking,
+                    timing,
+                    is_first: !self.involves(part.node),
+                    commits,
+                    work: part.work.borrow(),
+                };
+                let call = self.send_step(cx, header, part.node, step);
                 part.send(cx, call);
+
                 if !std::mem::replace(&mut has_sent, true) {
                     cx.count_round_trip();
                 }
             }
+
             match part.abort_cause() {
-                // The pipeline is cut before this node's calls, so its share, if it has one, never runs.
+                // The pipeline is cut before this node's calls, so its participant, if any, never runs.
                 Some(_) if locking == Locking::Prefix => self.remotes.retain(|remote| remote.node != part.node),
                 Some(abort_cause) => {
                     self.abort_cause = Some(abort_cause);
@@ -253,6 +254,43 @@ impl Round {
         is_done
     }
 
+    /// Runs the local participant's step. Returns `None` while it waits for intents.
+    fn prepare_local(
+        &mut self,
+        cx: &RoundContext<'_>,
+        header: DataHeader,
+        mode: (Locking, Timing),
+        part: &Part,
+    ) -> Option<Response> {
+        let mut replies = Vec::new();
+        let Some(status) = self.local.step(cx, header, mode, part.work.borrow(), &mut replies) else {
+            self.local.claim.wait(cx.now + cx.node.failure_timeout().gateway_retry(), true, cx.waker());
+            return None;
+        };
+
+        Some(Response { status, replies })
+    }
+
+    /// Sends a step to `node`, and records the node as a participant if this is its first step.
+    fn send_step(
+        &mut self,
+        cx: &RoundContext<'_>,
+        header: DataHeader,
+        node: NodeId,
+        step: Step<'_>,
+    ) -> Arc<RemoteCall> {
+        let Step { locking, is_first, commits, .. } = step;
+        let may_wait = matches!(locking, Locking::Ordered | Locking::Overtake);
+        let wait = if may_wait { cx.node.failure_timeout().gateway_retry() } else { Duration::ZERO };
+        let call = cx.send_as(header, node, &Message::Step(step), wait + self.allowance);
+
+        if is_first {
+            let commit = commits.then(|| Arc::clone(&call));
+            self.remotes.push(Remote { node, call: commit, answer: None, is_told: false });
+        }
+        call
+    }
+
     fn is_silent(&mut self, cx: &RoundContext<'_>, node: NodeId, sent: Duration) -> bool {
         let Some(waited) = cx.since(sent).checked_sub(PROBE_AFTER) else { return false };
         // The longer a round has run, the more a needless abort costs.
@@ -262,11 +300,12 @@ impl Round {
         cx.node.busy_nodes().has_timed_out(Some(node), silence, probe_timeout)
     }
 
-    /// Asks the deciders to commit the calls before `cut`, or aborts if the round has had a setback.
+    /// Asks the deciders to commit the calls before `cut`, or aborts if the round has an abort cause.
     pub fn finish(&mut self, cx: &RoundContext<'_>, cut: Cut) {
         self.since = cx.now;
         let has_asked = self.remotes.iter().any(|remote| remote.call.is_some());
         let is_strong = self.anchor().is_some() && !self.is_alone();
+
         let mut is_prepared = || self.local.is_intact(cx.node) && (!is_strong || self.local.enlist(cx).is_ok());
         if self.abort_cause.is_none() && !has_asked && !is_prepared() {
             self.abort_cause = Some(AbortCause::NotServing(cx.view.me));
@@ -274,17 +313,28 @@ impl Round {
         if self.abort_cause.is_some() || cut == Cut::ABORT {
             return self.decide(cx, Cut::ABORT);
         }
+
         if is_strong {
             let waits = std::mem::take(&mut self.local.commit_waits);
-            return self.stage = Stage::Confirming(Box::new(Confirmation::new(cx, waits)));
+            self.stage = Stage::Confirming(Box::new(Confirmation::new(cx, waits)));
+            return;
         }
+
+        self.ask_deciders(cx, cut, has_asked);
+    }
+
+    /// Starts the commit of an eventual round, or decides it at once if it has no remote participant. `has_asked` is
+    /// set if a step has already carried the commit.
+    fn ask_deciders(&mut self, cx: &RoundContext<'_>, cut: Cut, has_asked: bool) {
         let (Some(id), Some(deciders), false) = (self.id, &self.deciders, self.remotes.is_empty()) else {
             self.deciders = None;
             return self.decide(cx, cut);
         };
+
         let mut inquiry = Inquiry::new(cx, id, deciders);
         // A decider that is not asked cannot commit.
         inquiry.tally.waiting.retain(|node| self.involves(*node));
+
         if !has_asked {
             cx.count_round_trip();
             for remote in self.remotes.iter_mut().filter(|remote| inquiry.tally.waiting.contains(&remote.node)) {
@@ -292,17 +342,21 @@ impl Round {
                 remote.call = Some(cx.send_as(DataHeader::default(), remote.node, &commit, self.allowance));
             }
         }
+
         self.stage = Stage::Deciding(inquiry);
     }
 
     fn decide(&mut self, cx: &RoundContext<'_>, cut: Cut) {
-        self.id.iter().for_each(|id| cx.node.rounds.lanes.lock().decide(*id, cut));
+        if let Some(id) = self.id {
+            cx.node.rounds.lanes.lock().decide(id, cut);
+        }
         self.stage = Stage::Decided(cut);
     }
 
     /// Returns the outcome once it is known.
     pub fn poll_outcome(&mut self, cx: &RoundContext<'_>) -> Option<Cut> {
         self.collect_answers();
+
         let anchor = self.anchor();
         let cut = match &mut self.stage {
             Stage::Open => return None,
@@ -321,6 +375,7 @@ impl Round {
                 .poll(cx, |node| self.remotes.iter().any(|remote| remote.node == node && remote.call.is_some()))?,
             Stage::Decided(cut) | Stage::Ending(cut, _) | Stage::Closed(cut) => return Some(*cut),
         };
+
         self.decide(cx, cut);
         Some(cut)
     }
@@ -333,22 +388,33 @@ impl Round {
                 Err(ForwardError::LinkLost | ForwardError::TimedOut) => None,
                 Err(_) => Some(Status::Promised),
             };
+
             match (vote, &mut self.stage) {
                 (Some(vote), Stage::Deciding(inquiry)) => inquiry.tally.record(remote.node, vote),
                 (Some(Status::Promised | Status::Decided(Cut::ABORT)), _) => {}
                 // The node may have committed before it was marked down.
                 _ => self.doubt = Some(remote.node),
             }
+
             if vote == Some(Status::Promised) {
                 self.abort_cause = AbortCause::of(remote.node, &answer);
             }
-            (remote.call, remote.answer) = (None, Some(answer));
+            remote.call = None;
+            remote.answer = Some(answer);
         }
     }
 
     /// Applies the outcome everywhere. Returns it once there is nothing left to wait for.
     pub fn poll_end(&mut self, cx: &RoundContext<'_>) -> Option<Cut> {
         let cut = self.poll_outcome(cx)?;
+
+        self.announce_outcome(cx, cut);
+        self.end_local(cx, cut);
+        self.poll_close(cx, cut)
+    }
+
+    /// Sends the outcome, once, to each remote participant that does not know it.
+    fn announce_outcome(&mut self, cx: &RoundContext<'_>, cut: Cut) {
         for remote in self.remotes.iter_mut().filter(|remote| remote.call.is_none() && !remote.is_told) {
             remote.is_told = true;
             let knows = matches!(&remote.answer, Some(Ok(response)) if response.status.outcome().is_some());
@@ -358,23 +424,34 @@ impl Round {
                 remote.call = Some(call).filter(|_| cut != Cut::ABORT);
             }
         }
+    }
+
+    /// Applies the outcome to the local participant. The round stays `Decided` if that must be retried.
+    fn end_local(&mut self, cx: &RoundContext<'_>, cut: Cut) {
         if matches!(self.stage, Stage::Decided(_))
             && self.local.end(cx, cut, self.deciders.is_some(), &mut self.local_replies)
         {
             self.doubt = self.doubt.or(self.local.has_leaked(cx.node).then_some(cx.view.me));
+
             let waits =
                 (self.anchor().is_some() && cut != Cut::ABORT).then(|| std::mem::take(&mut self.local.commit_waits));
             self.stage = Stage::Ending(cut, waits.map(|waits| Box::new(Confirmation::new(cx, waits))));
         }
+    }
+
+    /// Closes the round's lane once all participants have replied and the wait for the end records is over.
+    fn poll_close(&mut self, cx: &RoundContext<'_>, cut: Cut) -> Option<Cut> {
         match &mut self.stage {
             Stage::Ending(_, confirmation) if self.remotes.iter().all(|remote| remote.call.is_none()) => {
                 let is_durable = confirmation.as_mut().map_or(Some(true), |confirmation| confirmation.poll(cx))?;
+
                 if let Some(id) = self.id {
                     let has_ended =
                         |remote: &Remote| matches!(remote.answer, Some(Ok(Response { status: Status::Ended(_), .. })));
                     let is_over = is_durable && self.remotes.iter().all(has_ended) && self.local.is_intact(cx.node);
                     cx.node.rounds.lanes.lock().close(id, cut != Cut::ABORT && !is_over, cx.now);
                 }
+
                 self.stage = Stage::Closed(cut);
                 Some(cut)
             }
@@ -383,7 +460,7 @@ impl Round {
         }
     }
 
-    /// Returns whether the replies of tentative calls are final, so that the client need not wait for the other shares.
+    /// Returns whether the replies of tentative calls are final, so that the client need not wait for other nodes.
     pub fn is_committed(&self, node: &Node) -> bool {
         let has_ended = matches!(self.stage, Stage::Ending(Cut::COMMIT, _) | Stage::Closed(Cut::COMMIT));
         // Without deciders, only the end record commits the round, and a former primary has not written it.
@@ -405,6 +482,7 @@ impl Round {
             |remote: &&Remote| !matches!(remote.answer, Some(Ok(Response { status: Status::Ended(_), .. })));
         let node = self.remotes.iter().find(is_silent).map_or(cx.view.me, |remote| remote.node);
         let name = cx.view.node(node).map_or_else(|| node.to_string(), |node| node.name.clone());
+
         let reason = match self.anchor() {
             Some(_) => "the transaction runs completely or not at all".into(),
             None => {

@@ -1,4 +1,4 @@
-//! One node's share of a round: its intents, and the calls that it has deferred or run tentatively.
+//! One node's participant in a round: its intents, and the calls that it has deferred or run tentatively.
 
 use super::calls::{Calls, ParsedCall, REPLY_BYTES_MAX, put_reply, state_of};
 use super::tasks::{RoundContext, Task};
@@ -42,9 +42,18 @@ pub(crate) struct Participant {
 
 impl Participant {
     pub fn new(node: &Node, holder: Holder) -> Participant {
-        let (is_waiting, tenures, stamped, deferred, undo, events, ready, now_ms, commit_waits) = Default::default();
-        let claim = node.intents.claim(holder);
-        Participant { claim, is_waiting, tenures, stamped, deferred, undo, events, ready, now_ms, commit_waits }
+        Participant {
+            claim: node.intents.claim(holder),
+            is_waiting: false,
+            tenures: Vec::new(),
+            stamped: Vec::new(),
+            deferred: None,
+            undo: None,
+            events: Vec::new(),
+            ready: Vec::new(),
+            now_ms: None,
+            commit_waits: Vec::new(),
+        }
     }
 
     /// Logs all further undo data in the partitions.
@@ -74,7 +83,7 @@ impl Participant {
         self.tenures.iter().all(|(partition, _)| node.replication().is_open(*partition))
     }
 
-    /// Returns whether a new primary may have kept changes that this share can no longer undo.
+    /// Returns whether a new primary may have kept changes that this participant can no longer undo.
     pub fn has_leaked(&self, node: &Node) -> bool {
         self.undo.as_ref().is_some_and(|undo| undo.has_unlogged()) && !self.is_intact(node)
     }
@@ -84,7 +93,7 @@ impl Participant {
         found.ok().is_none_or(|at| tenures[at].1 == node.replication().tenure(partition))
     }
 
-    /// Records that the share uses a slot on which it has an intent.
+    /// Records that the participant uses a slot on which it has an intent.
     pub fn touch(&mut self, node: &Node, view: &View, slot: u16) {
         let Some(partition) = Slot::new(slot).filter(|slot| view.is_mine(*slot)).map(|slot| view.partition_of(slot))
         else {
@@ -141,6 +150,7 @@ impl Participant {
         if resumed == Some(Grant::Waiting) {
             return Ok(None);
         }
+
         let mut calls = Calls::parse(cx, work.calls).ok_or(WireError::Syntax)?;
         let mut state = state_of(cx, header).ok_or(WireError::NotServing)?;
         if cx.view.has_lost_since(header.epoch) {
@@ -158,15 +168,8 @@ impl Participant {
             Locking::Ordered => OnConflict::Queue,
             Locking::Overtake => OnConflict::Overtake,
         };
-        let mut intents: Vec<Intent> = work.slots().map(Intent::on_slot).collect();
-        intents.extend(work.watched().map(|(database, key, _)| node.intent_on(cx.view, database, key, true)));
-        let is_mine = |intent: &Intent| Slot::new(intent.slot).is_some_and(|slot| cx.view.is_mine(slot));
-        if !intents.iter().all(is_mine) || !calls.list.iter().all(|call| calls.is_mine(cx, call)) {
-            return Err(WireError::NotServing);
-        }
-        for call in &calls.list {
-            intents.extend(node.intents_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine));
-        }
+
+        let intents = intents_for(cx, work, &calls)?;
         let grant = resumed.unwrap_or_else(|| self.claim.acquire(&intents, on_conflict));
         self.is_waiting = grant == Grant::Waiting;
         match grant {
@@ -175,11 +178,15 @@ impl Participant {
             Grant::Denied(Denial::Conflict | Denial::TimedOut) => return Ok(Some(Status::Conflict)),
             Grant::Denied(denial) => return Err(denial.into()),
         }
-        intents.iter().for_each(|intent| self.touch(node, cx.view, intent.slot));
+
+        for intent in &intents {
+            self.touch(node, cx.view, intent.slot);
+        }
         self.stamped.extend(intents.iter().filter(|intent| !intent.is_shared).map(|intent| intent.slot));
         if !self.is_intact(node) || !self.is_served(node) {
             return Err(WireError::NotServing);
         }
+
         if work.watched().any(|(database, key, fingerprint)| number_of(node, cx.view, database, key) != fingerprint) {
             return Ok(Some(Status::Changed));
         }
@@ -190,24 +197,42 @@ impl Participant {
                 return Err(WireError::OutOfMemory);
             }
         }
+
         if timing == Timing::Deferred {
             self.deferred = Some((calls, header));
             return Ok(Some(Status::Ready(Cut::COMMIT)));
         }
-        let now_ms = *self.now_ms.get_or_insert(now_ms);
-        for call in calls.prefetched(cx) {
-            let invocation = calls.invocation(cx.call_site(now_ms), call, RunMode::Admitted);
-            if !put_reply(&mut state, out, |state, out| self.run(&invocation, timing, state, out)) {
-                return Err(WireError::NotServing);
-            }
-        }
+
+        self.run_now(cx, &calls, timing, now_ms, &mut state, out)?;
         calls.recycle();
         Ok(Some(Status::Ready(Cut::COMMIT)))
     }
 
+    /// Runs a step's calls before the outcome is known, and appends their replies.
+    fn run_now(
+        &mut self,
+        cx: &RoundContext<'_>,
+        calls: &Calls,
+        timing: Timing,
+        now_ms: u64,
+        state: &mut ClientState,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
+        let now_ms = *self.now_ms.get_or_insert(now_ms);
+        for call in calls.prefetched(cx) {
+            let invocation = calls.invocation(cx.call_site(now_ms), call, RunMode::Admitted);
+            if !put_reply(state, out, |state, out| self.run(&invocation, timing, state, out)) {
+                return Err(WireError::NotServing);
+            }
+        }
+        Ok(())
+    }
+
     /// Takes the intents of a pipeline's leading calls, drops the other calls, and returns the first dropped index.
     fn take_prefix(&mut self, cx: &RoundContext<'_>, calls: &mut Calls, now_ms: u64) -> Cut {
-        let (mut intents, mut request_bytes, mut reply_bytes) = (Vec::with_capacity(calls.list.len()), 0, 0);
+        let mut intents = Vec::with_capacity(calls.list.len());
+        let mut request_bytes = 0;
+        let mut reply_bytes = 0;
         for call in calls.list.iter().take_while(|call| calls.is_mine(cx, call)) {
             let Some(place) = call.place.filter(|_| reply_bytes < REPLY_BYTES_MAX) else { break };
             // An earlier call may store the value that this one returns.
@@ -224,15 +249,19 @@ impl Participant {
                 ),
             });
         }
+
         let held = self.claim.acquire_prefix(&intents);
         cx.node.intents.await_announced(cx.thread);
         self.tenures.reserve(held);
-        intents[..held].iter().for_each(|intent| self.touch(cx.node, cx.view, intent.slot));
+        for intent in &intents[..held] {
+            self.touch(cx.node, cx.view, intent.slot);
+        }
+
         let count = calls.list[..held].iter().take_while(|call| check(cx, calls, call).is_ok()).count();
         calls.list.drain(count..).next().map_or(Cut::COMMIT, |call| Cut(call.index))
     }
 
-    /// Runs a command on keys that the share holds, before the round has committed.
+    /// Runs a command on keys that the participant holds, before the round has committed.
     #[inline]
     pub fn run(
         &mut self,
@@ -251,6 +280,7 @@ impl Participant {
             false => run(),
         };
         self.ready.append(&mut state.ready);
+
         match result {
             // The command ran in part, which the undo will reverse.
             Err(WireError::TryAgain { .. }) if timing == Timing::Tentative => Err(WireError::NotServing),
@@ -262,13 +292,15 @@ impl Participant {
     /// Applies the round's outcome and releases the intents. Appends the replies of the deferred calls before `cut`.
     /// Returns `false` if a partition accepts no changes at the moment, in which case it must be called again.
     pub fn end(&mut self, cx: &RoundContext<'_>, cut: Cut, has_deciders: bool, out: &mut Vec<u8>) -> bool {
-        let (node, tenures) = (cx.node, &self.tenures);
+        let node = cx.node;
+        let tenures = &self.tenures;
         let holds = |partition| Participant::holds(tenures, node, partition);
         let is_paused =
             |(partition, _): &(PartitionId, u64)| !node.replication().accepts_changes(*partition) && holds(*partition);
         if self.deferred.is_some() && cut != Cut::ABORT && tenures.iter().any(is_paused) {
             return false;
         }
+
         if let Some(undo) = &mut self.undo {
             let ending = match cut {
                 Cut::ABORT => Ending::Abort,
@@ -284,6 +316,7 @@ impl Participant {
                 return false;
             }
         }
+
         if cut != Cut::ABORT {
             let mut waits = std::mem::take(&mut self.commit_waits);
             ReplyBuffer::with_parts(out, &mut waits, |out| self.run_deferred(cx, cut, out));
@@ -294,15 +327,17 @@ impl Participant {
             }
             self.publish_events(node);
         }
+
         if !self.ready.is_empty() {
             let _turn = node.intents.act_for(cx.thread, &self.claim);
             node.wake_blocked(cx.view, cx.thread, &mut self.ready);
         }
+
         self.claim.release();
         true
     }
 
-    /// Ends the share of an aborted round, in the background if necessary.
+    /// Ends the participant of an aborted round, in the background if necessary.
     pub fn abort(mut self, cx: &RoundContext<'_>) {
         if !self.poll(cx) {
             cx.spawn(self);
@@ -312,13 +347,17 @@ impl Participant {
     fn run_deferred(&mut self, cx: &RoundContext<'_>, cut: Cut, out: &mut ReplyBuffer) {
         let Some((calls, header)) = self.deferred.take() else { return };
         let Some(mut state) = state_of(cx, header) else { return };
-        let (node, now_ms, is_intact) = (cx.node, cx.node.time.entry_ms(cx.now), self.is_intact(cx.node));
+        let node = cx.node;
+        let now_ms = cx.node.time.entry_ms(cx.now);
+        let is_intact = self.is_intact(cx.node);
         let _turn = node.intents.act_for(cx.thread, &self.claim);
+
         for call in calls.prefetched(cx).take_while(|call| call.index < cut.0) {
             let ParsedCall { command, database, .. } = *call;
             let args = calls.args(call);
             let holds =
                 |key| Participant::holds(&self.tenures, node, cx.view.partition_of(cx.view.slot_in(database, key)));
+
             // The lease was checked when the intents were taken. Losing it since must not split the round.
             let is_guarded = call.place.is_none() || node.spread_of(cx.view, command, args, database).strong.is_some();
             let mode = if is_guarded { RunMode::Admitted } else { RunMode::Committed };
@@ -327,6 +366,7 @@ impl Participant {
             if !((is_intact || keys_of(command, args).all(holds)) && put_reply(&mut state, out, run)) {
                 put_bytes(&[], out);
             }
+
             // Only a pipeline, which stamps nothing, serves blocked clients between its commands.
             if self.stamped.is_empty() {
                 node.wake_blocked(cx.view, cx.thread, &mut state.ready);
@@ -355,9 +395,27 @@ impl Task for Participant {
     }
 }
 
+/// Returns the intents that a step needs. Fails if this node does not own all of its slots and keys.
+fn intents_for(cx: &RoundContext<'_>, work: Work<&[u8]>, calls: &Calls) -> Result<Vec<Intent>, WireError> {
+    let node = cx.node;
+    let mut intents: Vec<Intent> = work.slots().map(Intent::on_slot).collect();
+    intents.extend(work.watched().map(|(database, key, _)| node.intent_on(cx.view, database, key, true)));
+
+    let is_mine = |intent: &Intent| Slot::new(intent.slot).is_some_and(|slot| cx.view.is_mine(slot));
+    if !intents.iter().all(is_mine) || !calls.list.iter().all(|call| calls.is_mine(cx, call)) {
+        return Err(WireError::NotServing);
+    }
+
+    for call in &calls.list {
+        intents.extend(node.intents_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine));
+    }
+    Ok(intents)
+}
+
 /// Checks the lease, the term and the replicas for a call, without running it.
 fn check(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), WireError> {
-    let (RoundContext { node, view, now, .. }, ParsedCall { command, database, place, .. }) = (*cx, *call);
+    let RoundContext { node, view, now, .. } = *cx;
+    let ParsedCall { command, database, place, .. } = *call;
     node.replication().check_replica_memory(node.engine(), view, command, calls.args(call), database)?;
     node.replicator().guard(view, now, command, calls.args(call), database, place).begin().map(drop)
 }

@@ -48,6 +48,7 @@ impl Pipeline {
                 |part: &Part| matches!(part.result, Some(Err(ForwardError::LinkLost | ForwardError::TimedOut)));
             return Some(if self.parts.iter().any(is_lost) { Cut::COMMIT } else { Cut::ABORT });
         }
+
         let mut first = Retries::default();
         if self.round.is_none() && first.may_start(cx, self.parts.iter().map(|part| part.node)) != Ok(true) {
             return Some(Cut::ABORT);
@@ -55,6 +56,7 @@ impl Pipeline {
         let round = self
             .round
             .get_or_insert_with(|| Box::new(Round::new(cx.node, Holder::Brief, cx.now, first.probe_timeout(cx))));
+
         if round.is_open() {
             round.poll_prepare(cx, self.header, (Locking::Prefix, Timing::Deferred), &mut self.parts).then_some(())?;
             let reserved = |part: &Part| match part.result {
@@ -64,6 +66,7 @@ impl Pipeline {
             self.cut = Cut(self.parts.iter().map(reserved).min().unwrap_or(0));
             round.finish(cx, self.cut);
         }
+
         let attempted = match round.poll_end(cx) {
             None if !round.is_overdue(cx) => return None,
             Some(Cut::ABORT) if round.doubt.is_none() => Cut::ABORT,

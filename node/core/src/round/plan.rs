@@ -55,6 +55,7 @@ impl Plan {
         let mut call = |node, request: &[u8]| {
             Call { index: 0, database, request }.encode(&mut Part::work_of(&mut self.parts, node).calls)
         };
+
         let sources = match (command.gateway, route::implied_slot(command, database)) {
             (Gateway::Local, _) => Sources::None,
             (Gateway::Everywhere(gather), None) => {
@@ -62,12 +63,18 @@ impl Plan {
                 if let Some(owner) = owners.iter().find(|owner| !view.is_reachable(owner) || owner.is_waited_for) {
                     return Err(route::down(owner));
                 }
-                owners.iter().for_each(|owner| call(owner.id, request));
+
+                for owner in owners.iter() {
+                    call(owner.id, request);
+                }
                 Sources::All(gather, owners.iter().map(|owner| owner.id).collect())
             }
             (Gateway::Split(merge), _) => {
-                let (groups, width) = (by_owner(view, database, command, args)?, usize::from(command.keys[0].step));
-                let (mut fragment, mut encoded) = (Vec::with_capacity(args.len()), Vec::with_capacity(request.len()));
+                let groups = by_owner(view, database, command, args)?;
+                let width = usize::from(command.keys[0].step);
+                let mut fragment = Vec::with_capacity(args.len());
+                let mut encoded = Vec::with_capacity(request.len());
+
                 for (node, places) in &groups {
                     let indexes = places.iter().flat_map(|place| 1 + place * width..1 + (place + 1) * width);
                     fragment.extend(std::iter::once(0).chain(indexes).filter_map(|index| args.get(index)));
@@ -76,6 +83,7 @@ impl Plan {
                     fragment.clear();
                     encoded.clear();
                 }
+
                 for part in &mut self.parts {
                     let group = groups.iter().find(|(node, _)| *node == part.node);
                     part.split_keys += group.map_or(0, |(_, places)| places.len());
@@ -93,6 +101,7 @@ impl Plan {
                 Sources::One(node)
             }
         };
+
         self.commands.push((command, sources));
         Ok(())
     }
@@ -123,6 +132,7 @@ impl Plan {
         let mut next = |node: &NodeId| {
             take_bytes(&mut unread.iter_mut().find(|(other, _)| other == node)?.1).filter(|reply| !reply.is_empty())
         };
+
         for (command, sources) in &self.commands {
             let start = out.len();
             match sources {

@@ -33,33 +33,50 @@ pub(super) struct Recovery {
 }
 
 impl Node {
-    /// Starts a task for each inherited round, and for each share whose coordinator has gone quiet.
+    /// Starts a task for each inherited round, and for each participant whose coordinator has gone quiet.
     pub(super) fn recover_rounds(&self) {
-        let (rounds, now) = (&self.rounds, self.now());
-        let mut recovery = rounds.recovery.lock();
+        let now = self.now();
+        let mut recovery = self.rounds.recovery.lock();
+
+        self.adopt_inherited_rounds(&mut recovery);
+        if self.has_intents() {
+            self.watch_quiet_coordinators(now);
+        }
+
+        recovery.commit_cleanup = recovery.commit_cleanup.and_then(|pass| self.replication().forget_commits(pass, now));
+        if now >= recovery.cleaned_at + CLEANUP_INTERVAL {
+            self.forget_old_outcomes(&mut recovery, now);
+        }
+    }
+
+    fn adopt_inherited_rounds(&self, recovery: &mut Recovery) {
         for (partition, id, anchor) in self.replication().inherited_rounds() {
             if recovery.inherited.insert((partition, id)) {
-                rounds.spawn(0, Inherited { partition, id, anchor, inquiry: None });
+                self.rounds.spawn(0, Inherited { partition, id, anchor, inquiry: None });
             }
         }
-        if self.has_intents() {
-            for (lane_id, shared) in rounds.ledger.0.read().iter() {
-                let Some(mut lane) = shared.try_lock().filter(|lane| now >= lane.heard + PROBE_AFTER) else { continue };
-                if lane.held.as_mut().is_some_and(|held| !std::mem::replace(&mut held.is_watched, true)) {
-                    let (id, probed_at) = (RoundId { lane: *lane_id, seq: lane.ballot.seq }, lane.heard);
-                    rounds.spawn(0, Watch { lane: Arc::clone(shared), id, probe: None, probed_at, inquiry: None });
-                }
+    }
+
+    fn watch_quiet_coordinators(&self, now: Duration) {
+        let rounds = &self.rounds;
+        for (lane_id, shared) in rounds.ledger.0.read().iter() {
+            let Some(mut lane) = shared.try_lock().filter(|lane| now >= lane.heard + PROBE_AFTER) else { continue };
+            if lane.held.as_mut().is_some_and(|held| !std::mem::replace(&mut held.is_watched, true)) {
+                let id = RoundId { lane: *lane_id, seq: lane.ballot.seq };
+                let probed_at = lane.heard;
+                rounds.spawn(0, Watch { lane: Arc::clone(shared), id, probe: None, probed_at, inquiry: None });
             }
         }
-        recovery.commit_cleanup = recovery.commit_cleanup.and_then(|pass| self.replication().forget_commits(pass, now));
-        if now < recovery.cleaned_at + CLEANUP_INTERVAL {
-            return;
-        }
+    }
+
+    fn forget_old_outcomes(&self, recovery: &mut Recovery, now: Duration) {
+        let rounds = &self.rounds;
         let view = self.view();
         if view.slots_served() < SLOTS || view.nodes().iter().any(|node| node.is_waited_for) {
             recovery.degraded_at = now;
         }
         recovery.cleaned_at = now;
+
         let before = now.checked_sub(OUTCOME_RETENTION).filter(|at| *at > recovery.degraded_at).unwrap_or_default();
         rounds.ledger.0.write().retain(|_, shared| {
             let Some(mut lane) = shared.try_lock().filter(|_| Arc::strong_count(shared) == 1) else { return true };
@@ -68,12 +85,13 @@ impl Node {
             }
             lane.held.is_some() || lane.heard >= before
         });
+
         rounds.lanes.lock().forget_before(before);
         recovery.commit_cleanup.get_or_insert(CommitCleanup::new(before));
     }
 }
 
-/// Checks on the coordinator of a share, and asks the deciders if it does not answer.
+/// Checks on the coordinator of a participant, and asks the deciders if it does not answer.
 struct Watch {
     lane: Arc<Mutex<Lane>>,
     id: RoundId,
@@ -89,6 +107,7 @@ impl Task for Watch {
         if ballot.seq != self.id.seq {
             return true;
         }
+
         let last_sign = self.probed_at.max(*heard);
         // The longer a round has run, the more a needless abort costs.
         let probe_timeout = held.probe_timeout + last_sign.saturating_sub(held.began) / 4;
@@ -107,18 +126,23 @@ impl Task for Watch {
                 ballot.promise()
             }
             None if cx.since(last_sign) >= PROBE_AFTER.max(probe_timeout / 2) => {
-                (self.probe, self.probed_at) = (Some(cx.send(self.id.lane.node, &Message::Probe(self.id))), cx.now);
+                self.probe = Some(cx.send(self.id.lane.node, &Message::Probe(self.id)));
+                self.probed_at = cx.now;
             }
             _ => {}
         }
+
         if ballot.vote == Vote::Promised {
             if !held.is_ready || is_broken(Rule::SharesAskDeciders) {
                 lane.abort_participant(cx);
                 return true;
             }
             let inquiry = self.inquiry.get_or_insert_with(|| Inquiry::new(cx, self.id, &held.deciders));
-            inquiry.poll(cx, |_| false).into_iter().for_each(|cut| ballot.learn(cut));
+            if let Some(cut) = inquiry.poll(cx, |_| false) {
+                ballot.learn(cut);
+            }
         }
+
         let mut replies = ReplyBuffer::default();
         let status = lane.end(cx, &mut replies);
         lane.unclaimed = lane.held.is_none().then_some((status, replies));
@@ -144,6 +168,7 @@ impl Task for Inherited {
             Some(Cut::ABORT) if !is_broken(Rule::InheritedRoundsAreUndone) => Ending::Abort,
             Some(_) => Ending::Commit,
         };
+
         // If this fails, the round stays in the log, and the next node to serve the partition starts again.
         let _ = cx.node.replicator().end_logged_round(cx.view, self.partition, self.id, ending);
         cx.node.rounds.recovery.lock().inherited.remove(&(self.partition, self.id));

@@ -48,7 +48,7 @@ impl AbortCause {
 /// The history of a request's attempts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Retries {
-    /// Time of the first setback.
+    /// Time of the first abort.
     since: Option<Duration>,
     pub conflicts: u32,
     timeouts: u32,

@@ -64,9 +64,13 @@ impl ScratchNode {
         let view = node.view();
         let record = view.metadata.nodes.values().next().expect("the cluster has at least one node");
         let me = NodeRecord { id: config.id, incarnation: config.incarnation, state: NodeState::Up, ..record.clone() };
+
         let mut metadata = Metadata::standalone(me);
         // Reject values that do not fit, because evicting an input would change the result.
-        metadata.namespaces.values_mut().for_each(|namespace| namespace.eviction = Eviction::None);
+        for namespace in metadata.namespaces.values_mut() {
+            namespace.eviction = Eviction::None;
+        }
+
         ScratchNode(Mutex::new(Box::new(Node::new(config, metadata.into()))))
     }
 
@@ -88,6 +92,7 @@ impl ScratchNode {
                 ))
             })?;
         }
+
         if command.internal_flags.has(InternalFlags::BY_PATTERN) {
             // If the key has the wrong type, the request itself will report that.
             let listed = scratch.request(&encoded(&[b"SORT_RO", &args[1], b"BY", b"nosort"])).unwrap_or(Value::Null);
@@ -105,7 +110,9 @@ impl ScratchNode {
                 return Ok(ScratchOutcome::Wants(wanted));
             }
         }
-        let (reply, mut writes) = (scratch.request_as(&args.encoded(), version), Vec::new());
+
+        let reply = scratch.request_as(&args.encoded(), version);
+        let mut writes = Vec::new();
         for key in written_keys(command, args).filter(|_| command.is_write() && !reply.starts_with(b"-")) {
             let replies = Dumped::requests(key).into_iter().map(|request| scratch.request(&request));
             match Dumped::pop(&mut replies.collect::<Result<_, _>>()?) {

@@ -1,4 +1,4 @@
-//! Serves the messages of other nodes' rounds, and keeps this node's shares of them.
+//! Serves the messages of other nodes' rounds, and keeps this node's participants in them.
 
 use super::calls::run_batch;
 use super::participant::Participant;
@@ -31,19 +31,19 @@ impl Ledger {
 pub(super) struct Lane {
     pub ballot: Ballot,
     pub held: Option<Box<RemoteParticipant>>,
-    /// The response to the share's end, if that happened before the coordinator asked for it.
+    /// The response to the participant's end, if that happened before the coordinator asked for it.
     pub unclaimed: Option<(Status, ReplyBuffer)>,
     /// Time of the last message about the round.
     pub heard: Duration,
 }
 
 pub(super) struct RemoteParticipant {
-    share: Participant,
+    participant: Participant,
     pub deciders: Deciders,
     pub probe_timeout: Duration,
     pub began: Duration,
     had_lease: bool,
-    /// Whether a step has succeeded, so that the coordinator may count on this share.
+    /// Whether a step has succeeded, so that the coordinator may count on this participant.
     pub is_ready: bool,
     /// Whether a task is checking on the coordinator.
     pub is_watched: bool,
@@ -63,7 +63,9 @@ pub(crate) fn serve(
         let mut lane = lane.lock();
         if lane.observe(cx, id.seq) { act(&mut lane) } else { Status::Decided(Cut::ABORT) }
     };
-    let (served, mut parked) = (&cx.node.stats().worker(cx.thread).served_for_peers, None);
+    let served = &cx.node.stats().worker(cx.thread).served_for_peers;
+    let mut parked = None;
+
     let status = match Message::decode(bytes) {
         Some(Message::Batch(calls)) => {
             let (status, count) = run_batch(cx, header, calls, out);
@@ -75,7 +77,7 @@ pub(crate) fn serve(
             match (status, &lane.held) {
                 (None, Some(held)) => {
                     let (job, wake) = Job::parked(header, bytes, cx.now);
-                    held.share.claim.wait(cx.now + cx.node.failure_timeout().gateway_retry(), false, wake);
+                    held.participant.claim.wait(cx.now + cx.node.failure_timeout().gateway_retry(), false, wake);
                     parked = Some(job);
                 }
                 _ => served.add(calls_in(step.work.calls).count() as u64),
@@ -88,20 +90,13 @@ pub(crate) fn serve(
             lane.ballot.learn(cut);
             lane.end(cx, out)
         }),
-        Some(Message::Query(id, anchor)) => in_lane(id, &mut |lane| {
-            lane.ballot.promise();
-            let Some(anchor) = anchor else { return lane.ballot.status() };
-            let Ok((is_committed, wait)) = cx.node.replication().is_committed(anchor, id) else {
-                return Status::NotServing;
-            };
-            out.commit_waits.extend(wait);
-            Status::Decided(if is_committed { Cut::COMMIT } else { Cut::ABORT })
-        }),
+        Some(Message::Query(id, anchor)) => in_lane(id, &mut |lane| lane.query(cx, id, anchor, out)),
         Some(Message::Probe(id)) if id.lane.incarnation == cx.node.config().incarnation => {
             rounds.lanes.lock().status(id)
         }
         Some(Message::Probe(_)) | None => Status::NotServing,
     };
+
     if parked.is_none() {
         status.encode(out);
     }
@@ -123,10 +118,10 @@ impl Lane {
         true
     }
 
-    /// Aborts the share. The round must be unable to commit it.
+    /// Aborts the participant. The round must be unable to commit it.
     pub fn abort_participant(&mut self, cx: &RoundContext<'_>) {
         if let Some(held) = self.held.take() {
-            held.share.abort(cx);
+            held.participant.abort(cx);
         }
     }
 
@@ -142,21 +137,26 @@ impl Lane {
             Deciders::Nodes(nodes) => nodes.iter().all(|node| cx.view.process_of(*node).is_some()),
             Deciders::Anchor(_) => true,
         };
+
         let mut status = if self.ballot.vote == Vote::Open { Status::NotServing } else { Status::Promised };
         if self.ballot.vote == Vote::Open && knows_deciders && (step.is_first || self.held.is_some()) {
             let held = self.held.get_or_insert_with(|| RemoteParticipant::new(cx, step));
             held.probe_timeout = step.probe_timeout;
-            status = held.share.step(cx, header, (step.locking, step.timing), step.work, out)?;
-            if matches!(status, Status::Ready(_)) && step.deciders.anchor().is_some() && held.share.enlist(cx).is_err()
+            status = held.participant.step(cx, header, (step.locking, step.timing), step.work, out)?;
+            if matches!(status, Status::Ready(_))
+                && step.deciders.anchor().is_some()
+                && held.participant.enlist(cx).is_err()
             {
                 status = Status::NotServing;
             }
+
             if let Status::Ready(cut) = status {
                 held.is_ready = true;
-                out.commit_waits.append(&mut held.share.commit_waits);
+                out.commit_waits.append(&mut held.participant.commit_waits);
                 return Some(if step.commits { self.commit(cx, cut, out) } else { status });
             }
         }
+
         self.ballot.promise();
         self.abort_participant(cx);
         Some(status)
@@ -164,8 +164,9 @@ impl Lane {
 
     fn commit(&mut self, cx: &RoundContext<'_>, cut: Cut, out: &mut ReplyBuffer) -> Status {
         // Once its lease has expired, this node may have been marked down and counted as having promised.
-        let may_commit =
-            |held: &RemoteParticipant| held.share.is_intact(cx.node) && (!held.had_lease || cx.node.has_lease(cx.now));
+        let may_commit = |held: &RemoteParticipant| {
+            held.participant.is_intact(cx.node) && (!held.had_lease || cx.node.has_lease(cx.now))
+        };
         if self.held.as_deref().is_some_and(may_commit) {
             self.ballot.commit(cut)
         } else {
@@ -174,30 +175,44 @@ impl Lane {
         self.end(cx, out)
     }
 
-    /// Writes the commit record of a strong round. The share ends later, once the record is known to be committed.
+    /// Promises not to commit, and returns this node's vote or the outcome in the anchor's log.
+    fn query(&mut self, cx: &RoundContext<'_>, id: RoundId, anchor: Option<Anchor>, out: &mut ReplyBuffer) -> Status {
+        self.ballot.promise();
+        let Some(anchor) = anchor else { return self.ballot.status() };
+
+        let Ok((is_committed, wait)) = cx.node.replication().is_committed(anchor, id) else {
+            return Status::NotServing;
+        };
+        out.commit_waits.extend(wait);
+        Status::Decided(if is_committed { Cut::COMMIT } else { Cut::ABORT })
+    }
+
+    /// Writes the commit record of a strong round. The participant ends once the record is known to be committed.
     fn record(&mut self, cx: &RoundContext<'_>, id: RoundId, anchor: Anchor, out: &mut ReplyBuffer) -> Status {
         let mut trial = self.ballot;
         trial.commit(Cut::COMMIT);
-        if trial.vote != Vote::Decided(Cut::COMMIT) || self.held.is_none() && id.lane.node != cx.view.me {
+        if trial.vote != Vote::Decided(Cut::COMMIT) || (self.held.is_none() && id.lane.node != cx.view.me) {
             return Status::Decided(Cut::ABORT);
         }
+
         // The coordinator asks only once, so a round whose record is not written now has aborted.
         let Ok(wait) = cx.node.replication().log_commit(anchor, id) else { return Status::Decided(Cut::ABORT) };
         out.commit_waits.extend(wait);
         Status::Decided(Cut::COMMIT)
     }
 
-    /// Ends the share if the outcome is known, and appends the replies of its deferred calls.
+    /// Ends the participant if the outcome is known, and appends the replies of its deferred calls.
     pub fn end(&mut self, cx: &RoundContext<'_>, out: &mut ReplyBuffer) -> Status {
         if let Some((status, replies)) = self.unclaimed.take() {
             out.append_reply(&replies);
             return status;
         }
+
         if let Vote::Decided(cut) = self.ballot.vote
-            && let Some(held) = self.held.take_if(|held| held.share.end(cx, cut, true, out))
+            && let Some(held) = self.held.take_if(|held| held.participant.end(cx, cut, true, out))
         {
-            out.commit_waits.extend(&held.share.commit_waits);
-            if held.share.is_intact(cx.node) {
+            out.commit_waits.extend(&held.participant.commit_waits);
+            if held.participant.is_intact(cx.node) {
                 return Status::Ended(cut);
             }
         }
@@ -208,15 +223,17 @@ impl Lane {
 impl RemoteParticipant {
     fn new(cx: &RoundContext<'_>, step: &Step<'_>) -> Box<RemoteParticipant> {
         let is_brief = matches!(step.locking, Locking::Try | Locking::Prefix);
-        let mut share = Participant::new(cx.node, if is_brief { Holder::Brief } else { Holder::Round });
-        // The coordinator may retry after this node fails, so a new primary must be able to undo the share.
+        let mut participant = Participant::new(cx.node, if is_brief { Holder::Brief } else { Holder::Round });
+        // The coordinator may retry after this node fails, so a new primary must be able to undo its changes.
         if step.timing == Timing::Tentative {
-            share.log_as(step.id, step.deciders.anchor());
+            participant.log_as(step.id, step.deciders.anchor());
         }
-        let (deciders, probe_timeout, had_lease) =
-            (step.deciders.clone(), step.probe_timeout, cx.node.has_lease(cx.now));
+
+        let deciders = step.deciders.clone();
+        let probe_timeout = step.probe_timeout;
+        let had_lease = cx.node.has_lease(cx.now);
         Box::new(RemoteParticipant {
-            share,
+            participant,
             deciders,
             probe_timeout,
             began: cx.now,

@@ -111,7 +111,9 @@ impl RemoteCall {
     /// Stores the reply and wakes the sender.
     pub fn settle(&self, reply: Result<Vec<u8>, ForwardError>) {
         *self.reply.lock() = Some(reply);
-        self.wake.iter().for_each(|wake| wake());
+        if let Some(wake) = &self.wake {
+            wake();
+        }
     }
 
     pub(crate) fn take_reply(&self) -> Option<Result<Vec<u8>, ForwardError>> {
@@ -133,7 +135,11 @@ pub(super) struct Confirmation {
 
 impl Confirmation {
     pub fn new(cx: &RoundContext<'_>, mut waits: Vec<CommitWait>) -> Confirmation {
-        waits.iter_mut().for_each(|wait| (wait.start, wait.end) = (0, 0));
+        for wait in &mut waits {
+            wait.start = 0;
+            wait.end = 0;
+        }
+
         Confirmation { held: HeldReplies::new(Vec::new(), waits, cx.node.replication(), &cx.waker()), since: cx.now }
     }
 
@@ -227,8 +233,13 @@ impl Executor {
 
     fn place(&self, tasks: &mut Tasks, task: Box<dyn Task>) -> usize {
         let index = tasks.free.pop().unwrap_or_else(|| {
-            let (inbox, index) = (Arc::downgrade(&self.inbox), tasks.places.len());
-            let wake = move || inbox.upgrade().iter().for_each(|inbox| inbox.post(|mail| mail.woken.push(index)));
+            let inbox = Arc::downgrade(&self.inbox);
+            let index = tasks.places.len();
+            let wake = move || {
+                if let Some(inbox) = inbox.upgrade() {
+                    inbox.post(|mail| mail.woken.push(index));
+                }
+            };
             tasks.places.push((None, Arc::new(wake)));
             index
         });
@@ -265,10 +276,12 @@ impl Node {
     /// Polls a worker's woken tasks, and returns the requests to send to other nodes. They need no ordering.
     pub fn poll_rounds(&self, worker: usize) -> Vec<Arc<RemoteCall>> {
         let executor = self.rounds.executor(worker);
-        let (mut tasks, mut mail) = (executor.tasks.lock(), executor.inbox.mail.lock());
+        let mut tasks = executor.tasks.lock();
+        let mut mail = executor.inbox.mail.lock();
         let mut woken = std::mem::replace(&mut mail.woken, std::mem::take(&mut tasks.spare));
         woken.extend(mail.spawned.drain(..).map(|task| executor.place(&mut tasks, task)));
         drop(mail);
+
         let view = self.view();
         for index in woken.drain(..) {
             let (Some(task), wake) = &mut tasks.places[index] else { continue };
@@ -281,7 +294,8 @@ impl Node {
         }
         tasks.spare = woken;
         let mut mail = executor.inbox.mail.lock();
-        let (calls, has_more) = (std::mem::take(&mut mail.calls), !mail.woken.is_empty() || !mail.spawned.is_empty());
+        let calls = std::mem::take(&mut mail.calls);
+        let has_more = !mail.woken.is_empty() || !mail.spawned.is_empty();
         mail.is_expected = false;
         drop(mail);
         if has_more {

@@ -78,7 +78,7 @@ fn state(client: &mut Caller<'_>) -> Vec<Vec<u8>> {
     state
 }
 
-/// Runs `lines` in one share and aborts it. Returns whether they changed anything.
+/// Runs `lines` in one participant and aborts it. Returns whether they changed anything.
 fn run_and_undo(client: &mut Caller<'_>, lines: &[&str], dump: &[u8]) -> bool {
     let (node, view, mut work) = (&client.node, client.node.view(), Work::<Vec<u8>>::default());
     for line in lines {
@@ -87,11 +87,13 @@ fn run_and_undo(client: &mut Caller<'_>, lines: &[&str], dump: &[u8]) -> bool {
         encode_request(&args, &mut request);
         Call { index: 0, database: 0, request: &request }.encode(&mut work.calls);
     }
-    let (cx, mut share) = (RoundContext::new(node, &view, 0), Participant::new(node, Holder::Brief));
-    let status = share.step(&cx, DataHeader::default(), (Locking::Try, Timing::Tentative), work.borrow(), &mut vec![]);
+    let cx = RoundContext::new(node, &view, 0);
+    let mut participant = Participant::new(node, Holder::Brief);
+    let status =
+        participant.step(&cx, DataHeader::default(), (Locking::Try, Timing::Tentative), work.borrow(), &mut vec![]);
     assert!(matches!(status, Some(Status::Ready(_))), "{lines:?}: {status:?}");
-    let has_changes = share.has_changes();
-    share.abort(&cx);
+    let has_changes = participant.has_changes();
+    participant.abort(&cx);
     has_changes
 }
 
