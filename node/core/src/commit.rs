@@ -82,7 +82,7 @@ pub(crate) struct Ballot {
 }
 
 impl Ballot {
-    /// Moves on to round `seq` if it is new, and returns how it compares with the round seen before. Any participant that
+    /// Moves on to round `seq` if it is new, and returns how it compares with the round seen before. A participant that
     /// remains of the older of the two must abort.
     pub fn observe(&mut self, seq: u64) -> Ordering {
         let order = seq.cmp(&self.seq);
@@ -164,16 +164,25 @@ impl Lanes {
             self.lanes.len() as u32 - 1
         });
         let lane = &mut self.lanes[number as usize];
+        debug_assert!(lane.seq == 0 || matches!(lane.vote, Vote::Decided(_)), "a lane has at most one open round");
+
         lane.observe(lane.seq + 1);
         (number, lane.seq)
     }
 
     pub fn decide(&mut self, id: RoundId, cut: Cut) {
-        self.lanes[id.lane.number as usize].learn(cut);
+        let lane = &mut self.lanes[id.lane.number as usize];
+        debug_assert_eq!(lane.seq, id.seq, "only the latest round of a lane is decided");
+        debug_assert_eq!(lane.vote, Vote::Open, "a round has one outcome");
+
+        lane.learn(cut);
     }
 
     /// Closes a decided round. `is_needed` is set if a node may still have to learn that it committed.
     pub fn close(&mut self, id: RoundId, is_needed: bool, now: Duration) {
+        debug_assert!(self.lanes[id.lane.number as usize].seq == id.seq, "only the latest round of a lane is closed");
+        debug_assert!(self.status(id).outcome().is_some(), "only a decided round is closed");
+
         if is_needed { self.retired.push((id.lane.number, now)) } else { self.free.push(id.lane.number) }
     }
 

@@ -314,6 +314,11 @@ impl Claim {
         move |deadline, outlasts_scripts, wake| intents.change(|table| table.wait(id, deadline, outlasts_scripts, wake))
     }
 
+    /// Returns whether the claim has been released, or has never asked for intents.
+    pub fn is_released(&self) -> bool {
+        self.id == 0
+    }
+
     /// Releases all intents.
     pub fn release(&mut self) {
         if self.id != 0 {

@@ -230,6 +230,8 @@ impl Table {
         }
         self.drop_held(id);
         let claim = &mut self.claims[id as usize];
+        debug_assert!(claim.held.is_empty() && claim.wanted.is_empty(), "a released claim has no entries");
+
         claim.held.shrink_to(ENTRIES_KEPT);
         claim.holder = Holder::default();
         claim.grant = Grant::default();
@@ -299,8 +301,20 @@ impl Table {
         Some(&self.claims[entry.claim as usize])
     }
 
+    /// Returns whether a claim other than `id` holds an intent that conflicts with `intent`.
+    fn has_conflicting_holder(&self, id: u32, intent: Intent) -> bool {
+        let mut held = self.queue(intent.slot).iter().take_while(|entry| entry.stage == Stage::Held);
+        held.any(|entry| entry.claim != id && entry.intent.conflicts_with(intent))
+    }
+
     #[inline]
     fn insert(&mut self, claim: u32, intent: Intent, stage: Stage) {
+        debug_assert!(stage != Stage::Held || !self.has_conflicting_holder(claim, intent), "holders never conflict");
+        debug_assert!(
+            stage != Stage::Queued || self.claims[claim as usize].held.is_empty(),
+            "a claim holds nothing while it queues"
+        );
+
         let index = &mut self.queue_of[usize::from(intent.slot)];
         if *index == 0 {
             *index = self.spare_queues.pop().unwrap_or_else(|| {

@@ -165,6 +165,9 @@ impl Round {
 
     /// Makes the round strong. It must have no deciders yet, and must later use `partition`.
     pub fn anchor_in(&mut self, cx: &RoundContext<'_>, partition: PartitionId) {
+        debug_assert!(self.is_open(), "only an open round takes an anchor");
+        debug_assert!(self.deciders.is_none(), "a round chooses its deciders once");
+
         let id = self.id(cx.node);
         let term = cx.view.metadata.table[partition.index()].term;
         let anchor = Anchor { partition, term };
@@ -196,6 +199,8 @@ impl Round {
         mode: (Locking, Timing),
         parts: &mut [Part],
     ) -> bool {
+        debug_assert!(self.is_open(), "only an open round prepares");
+
         let (locking, timing) = mode;
         let me = cx.view.me;
         parts.sort_by_key(|part| (locking != Locking::Ordered && part.node != me, part.node));
@@ -302,6 +307,8 @@ impl Round {
 
     /// Asks the deciders to commit the calls before `cut`, or aborts if the round has an abort cause.
     pub fn finish(&mut self, cx: &RoundContext<'_>, cut: Cut) {
+        debug_assert!(self.is_open(), "a round finishes once");
+
         self.since = cx.now;
         let has_asked = self.remotes.iter().any(|remote| remote.call.is_some());
         let is_strong = self.anchor().is_some() && !self.is_alone();
@@ -347,6 +354,11 @@ impl Round {
     }
 
     fn decide(&mut self, cx: &RoundContext<'_>, cut: Cut) {
+        debug_assert!(
+            matches!(self.stage, Stage::Open | Stage::Confirming(_) | Stage::Deciding(_)),
+            "a round has one outcome"
+        );
+
         if let Some(id) = self.id {
             cx.node.rounds.lanes.lock().decide(id, cut);
         }
@@ -443,6 +455,8 @@ impl Round {
     fn poll_close(&mut self, cx: &RoundContext<'_>, cut: Cut) -> Option<Cut> {
         match &mut self.stage {
             Stage::Ending(_, confirmation) if self.remotes.iter().all(|remote| remote.call.is_none()) => {
+                debug_assert!(self.local.claim.is_released(), "an ended participant holds no intents");
+
                 let is_durable = confirmation.as_mut().map_or(Some(true), |confirmation| confirmation.poll(cx))?;
 
                 if let Some(id) = self.id {

@@ -211,6 +211,8 @@ impl Lane {
         if let Vote::Decided(cut) = self.ballot.vote
             && let Some(held) = self.held.take_if(|held| held.participant.end(cx, cut, true, out))
         {
+            debug_assert!(held.participant.claim.is_released(), "an ended participant holds no intents");
+
             out.commit_waits.extend(&held.participant.commit_waits);
             if held.participant.is_intact(cx.node) {
                 return Status::Ended(cut);
