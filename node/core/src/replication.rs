@@ -572,10 +572,10 @@ impl Replication {
                 ReplicaOutput::Propose { version, change } => {
                     let mut newest = self.proposals.newest.lock();
                     newest.insert(number, (version, change));
-                    if newest.len() == 1 {
-                        if let Some(notify) = self.proposals.waker.get() {
-                            notify();
-                        }
+                    if newest.len() == 1
+                        && let Some(notify) = self.proposals.waker.get()
+                    {
+                        notify();
                     }
                 }
                 ReplicaOutput::ReadChunk { to, attempt, cursor } => {
