@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod density;
 mod layering;
 mod manual;
 mod openapi;
