@@ -29,7 +29,7 @@ fn side_effects_use_loops() {
 
 /// Returns each line outside the tests, without its indentation and with the path of its file.
 fn production_lines() -> Vec<(String, String)> {
-    let test_paths = ["tests", "examples", "command/replies", "transcript", "fixture"];
+    let test_paths = ["tests", "benches", "examples", "command/replies", "transcript", "fixture"];
     let mut lines = Vec::new();
     for (path, text) in rust_files() {
         let path = path.strip_prefix(root()).unwrap().to_str().unwrap();

@@ -130,7 +130,7 @@ fn old_node_of_another_cluster_is_ignored() {
 
     let addresses = nodes[2].addresses();
     let addresses = addresses.each_ref().map(String::as_str);
-    let _stranger = Node::start_at(&home, "stranger", UNSUPPORTED.dcache(&home), addresses, &[]);
+    let _outsider = Node::start_at(&home, "stranger", UNSUPPORTED.dcache(&home), addresses, &[]);
 
     for node in &mut nodes[..2] {
         *node = node.again(&home, &new_build(&home));
