@@ -13,6 +13,9 @@ use std::process::Stdio;
 /// The exit code for incompatible versions.
 const EXIT_VERSION: i32 = 13;
 
+/// Enough keys to cover partitions of every pair of nodes.
+const KEYS: usize = 32;
+
 const ADVICE: &str = "upgrade every node to 0.2.0 first";
 
 #[test]
@@ -99,6 +102,7 @@ fn old_directories_serve_with_a_member_missing() {
     kill(&mut nodes[2]);
     nodes[2] = nodes[2].again(&home, &new_build(&home));
     wait_until("the level rises", || (status(&home, &nodes[0])["level"] == LEVEL).then_some(()));
+    wait_until("all partitions are served", || (accepted_writes(&nodes[0]) == KEYS).then_some(()));
 }
 
 #[test]
@@ -170,18 +174,21 @@ fn secure(home: &Home, node: &Node) {
     wait_until("peer TLS is enabled", || (node.run(home, &["cluster", "secure", "--yes"]).code == 0).then_some(()));
 }
 
-/// Waits until `node` has a quorum and accepts writes to keys of many partitions.
+/// Waits until `node` has a quorum and accepts writes. The partitions of a missing member wait for it, because it may
+/// have the only copy of their keys.
 fn wait_until_serving(home: &Home, node: &Node) {
     wait_until("the node has a quorum", || {
         let status = node.run(home, &["cluster", "status", "-o", "json"]);
         (status.code == 0 && status.json()["quorum"] == true).then_some(())
     });
 
-    for number in 0..32 {
-        let key = format!("key{number}");
-        let set = || RespClient::connect(&node.gateway).request(&["SET", &key, "1"]);
-        wait_until("a write succeeds", || (set() == "+OK\r\n").then_some(()));
-    }
+    wait_until("a write succeeds", || (accepted_writes(node) > 0).then_some(()));
+}
+
+/// Writes `KEYS` keys through `node`, and returns how many it accepted.
+fn accepted_writes(node: &Node) -> usize {
+    let mut client = RespClient::connect(&node.gateway);
+    (0..KEYS).filter(|number| client.request(&["SET", &format!("key{number}"), "1"]) == "+OK\r\n").count()
 }
 
 /// Starts this build as the node `name`, asserts that it refuses with instructions and changes no file, and returns its
