@@ -3,7 +3,7 @@
 //! This module also converts client, control API, error reply and configuration errors to that type.
 
 use crate::exit::Exit;
-use dcache_client::{Distrust, Error as ClientError};
+use dcache_client::{Error as ClientError, HandshakeError};
 use dcache_node::snapshot::SnapshotError;
 use dcache_node::{ConfigError, StartError};
 use dcache_protocol::control::{ApiError, ErrorCode};
@@ -183,7 +183,7 @@ impl From<ClientError> for CliError {
                 .why("the outcome is unknown: the change may have been applied")
                 .hint("check the current state before retrying"),
             ClientError::Lost { .. } => CliError::new(Exit::Unreachable, message).why("nothing was changed"),
-            ClientError::Distrusted { why, .. } => hint_of(&why, CliError::new(Exit::Unreachable, message)),
+            ClientError::TlsHandshake { why, .. } => hint_of(&why, CliError::new(Exit::Unreachable, message)),
             ClientError::TlsFile { .. } => CliError::usage(message)
                 .hint("certificates and keys must be PEM files, and keys must not have a passphrase"),
             ClientError::Api(error) => error.into(),
@@ -197,24 +197,26 @@ impl From<ClientError> for CliError {
 }
 
 /// Adds hints for fixing a failed TLS handshake to `error`.
-fn hint_of(why: &Distrust, error: CliError) -> CliError {
+fn hint_of(why: &HandshakeError, error: CliError) -> CliError {
     let error = error.why("no request was sent, and nothing was changed");
     match why {
-        Distrust::UnknownAuthority => error.hint("pass the CA that signed the node's certificate: --cacert ca.crt"),
-        Distrust::OtherName(_) => error
+        HandshakeError::UnknownAuthority => {
+            error.hint("pass the CA that signed the node's certificate: --cacert ca.crt")
+        }
+        HandshakeError::OtherName(_) => error
             .hint(
                 "connect using a name in the node's certificate, and advertise that name: dcache node start \
                  --announce NAME",
             )
             .hint("or add this name to the certificate as a subject alternative name"),
-        Distrust::Expired => {
+        HandshakeError::Expired => {
             error.hint("renew the node's certificate files; it reloads them within a minute, or on SIGHUP")
         }
-        Distrust::NotTls => error.hint("omit https:// and --cacert, or enable TLS on the node: dcache help tls"),
-        Distrust::Refused(_) => {
+        HandshakeError::NotTls => error.hint("omit https:// and --cacert, or enable TLS on the node: dcache help tls"),
+        HandshakeError::Refused(_) => {
             error.hint("pass a client certificate that the node trusts: --cert FILE --cert-key FILE")
         }
-        Distrust::Other(_) => error.hint("see dcache help tls"),
+        HandshakeError::Other(_) => error.hint("see dcache help tls"),
     }
 }
 

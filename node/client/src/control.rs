@@ -13,7 +13,7 @@ mod tests;
 
 use crate::endpoint::{base_url, is_https, short};
 use crate::login::Login;
-use crate::tls::{Distrust, Tls};
+use crate::tls::{HandshakeError, Tls};
 use crate::{Error, root};
 use dcache_protocol::FailureTimeout;
 use dcache_protocol::control::{API_VERSION, ErrorBody, NodeIdentity};
@@ -276,7 +276,7 @@ impl Control {
         let mut tries: JoinSet<Tried> = JoinSet::new();
         let mut silent: Vec<String> = Vec::new();
         let mut refused: Vec<(String, String)> = Vec::new();
-        let mut distrusted = None;
+        let mut handshake_error = None;
 
         let mut start_attempt = |tries: &mut JoinSet<Tried>, silent: &mut Vec<String>, count: usize| {
             for endpoint in waiting.by_ref().take(count) {
@@ -302,8 +302,8 @@ impl Control {
                     Some(Ok((endpoint, Err(error)))) => {
                         silent.retain(|other| *other != endpoint);
                         refused.push((short(&endpoint), root(&error)));
-                        let why = Distrust::behind(&error);
-                        distrusted = distrusted.or(why.map(|why| Error::Distrusted { endpoint: short(&endpoint), why }));
+                        let why = HandshakeError::find_in(&error);
+                        handshake_error = handshake_error.or(why.map(|why| Error::TlsHandshake { endpoint: short(&endpoint), why }));
                         are_others_left = start_attempt(&mut tries, &mut silent, 1);
                     }
                     // Treat an attempt that panicked as one with no response.
@@ -322,7 +322,7 @@ impl Control {
             Some(endpoint) => {
                 Err(Error::Timeout { endpoint: short(endpoint), after: begun.elapsed(), outcome_unknown: false })
             }
-            None => Err(distrusted.unwrap_or(Error::Unreachable { tried: refused })),
+            None => Err(handshake_error.unwrap_or(Error::Unreachable { tried: refused })),
         }
     }
 
@@ -352,8 +352,8 @@ impl Control {
                     self.record_success(&endpoint);
                     return Ok((endpoint, status, body));
                 }
-                Some(Err(error)) if error.is_connect() => match Distrust::behind(&error) {
-                    Some(why) => return Err(Error::Distrusted { endpoint: short(&endpoint), why }),
+                Some(Err(error)) if error.is_connect() => match HandshakeError::find_in(&error) {
+                    Some(why) => return Err(Error::TlsHandshake { endpoint: short(&endpoint), why }),
                     None => tried.push((short(&endpoint), root(&error))),
                 },
                 Some(Err(error)) => {

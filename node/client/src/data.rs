@@ -3,7 +3,7 @@
 //! Replies are read while requests are still being written, so a pipeline of any depth cannot deadlock. A connection
 //! that fails during a call is never reused, because the next bytes on it would belong to that call.
 
-use crate::tls::{DataStream, Distrust, Tls};
+use crate::tls::{DataStream, HandshakeError, Tls};
 use crate::{Error, root};
 pub use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::parse::ProtocolError;
@@ -48,8 +48,8 @@ impl Data {
                     let limits = Limits::default();
                     return Ok(Data { stream, address, timeout, limits, received: Vec::new(), is_broken: false });
                 }
-                Ok(Err(error)) => match Distrust::behind(&error) {
-                    Some(why) => return Err(Error::Distrusted { endpoint: address.clone(), why }),
+                Ok(Err(error)) => match HandshakeError::find_in(&error) {
+                    Some(why) => return Err(Error::TlsHandshake { endpoint: address.clone(), why }),
                     None => tried.push((address.clone(), root(&error))),
                 },
                 Err(_) => tried.push((address.clone(), format!("timed out after {} ms", share.as_millis()))),
@@ -178,10 +178,10 @@ impl Data {
         let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
         let received = &mut self.received;
         let address = &self.address;
-        let lost = |error: std::io::Error| match Distrust::behind(&error) {
+        let lost = |error: std::io::Error| match HandshakeError::find_in(&error) {
             // The node verifies the client certificate after the client considers the handshake complete, so a
             // rejection surfaces here.
-            Some(why @ Distrust::Refused(_)) => Error::Distrusted { endpoint: address.clone(), why },
+            Some(why @ HandshakeError::Refused(_)) => Error::TlsHandshake { endpoint: address.clone(), why },
             _ => Error::Lost { endpoint: address.clone(), why: root(&error), outcome_unknown: true },
         };
 

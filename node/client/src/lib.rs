@@ -16,7 +16,7 @@ mod users;
 pub use control::{Control, Exchange};
 pub use data::{Data, Limits, Value};
 pub use login::Login;
-pub use tls::{Distrust, Tls, TlsFiles};
+pub use tls::{HandshakeError, Tls, TlsFiles};
 
 use dcache_protocol::control::ApiError;
 use std::time::Duration;
@@ -40,11 +40,11 @@ pub enum Error {
     },
     /// A node was reached, but the TLS handshake failed. Nothing was changed.
     #[error("TLS handshake with {endpoint} failed: {why}")]
-    Distrusted {
+    TlsHandshake {
         /// The node's address.
         endpoint: String,
         /// The reason that the handshake failed.
-        why: Distrust,
+        why: HandshakeError,
     },
     /// A certificate or key file cannot be used.
     #[error("cannot use {path}: {why}")]

@@ -115,7 +115,7 @@ fn explain(error: &rustls::Error) -> Option<&'static str> {
 
 /// The reason that a TLS handshake failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Distrust {
+pub enum HandshakeError {
     /// The node's certificate was not signed by a trusted CA.
     UnknownAuthority,
     /// The node's certificate is not valid for the requested host. Contains the names for which it is valid, if they
@@ -131,65 +131,67 @@ pub enum Distrust {
     Other(String),
 }
 
-impl fmt::Display for Distrust {
+impl fmt::Display for HandshakeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Distrust::UnknownAuthority => f.write_str("the server's certificate was not signed by a trusted CA"),
-            Distrust::OtherName(names) if names.is_empty() => {
+            HandshakeError::UnknownAuthority => f.write_str("the server's certificate was not signed by a trusted CA"),
+            HandshakeError::OtherName(names) if names.is_empty() => {
                 f.write_str("the server's certificate is not valid for this host name")
             }
-            Distrust::OtherName(names) => write!(f, "the server's certificate is valid only for {}", names.join(", ")),
-            Distrust::Expired => f.write_str("the server's certificate has expired"),
-            Distrust::NotTls => f.write_str("the server does not use TLS"),
-            Distrust::Refused(alert) => {
+            HandshakeError::OtherName(names) => {
+                write!(f, "the server's certificate is valid only for {}", names.join(", "))
+            }
+            HandshakeError::Expired => f.write_str("the server's certificate has expired"),
+            HandshakeError::NotTls => f.write_str("the server does not use TLS"),
+            HandshakeError::Refused(alert) => {
                 write!(f, "the server requires a client certificate, or rejected the one provided ({alert})")
             }
-            Distrust::Other(why) => f.write_str(why),
+            HandshakeError::Other(why) => f.write_str(why),
         }
     }
 }
 
-impl Distrust {
+impl HandshakeError {
     /// Searches the source chain of a connection error for a TLS failure.
-    pub(crate) fn behind(error: &(dyn std::error::Error + 'static)) -> Option<Distrust> {
+    pub(crate) fn find_in(error: &(dyn std::error::Error + 'static)) -> Option<HandshakeError> {
         if let Some(error) = error.downcast_ref::<rustls::Error>() {
-            return Some(Distrust::of(error));
+            return Some(HandshakeError::of(error));
         }
         // `io::Error::source` skips the error that it wraps, so inspect that error directly.
         let inner = error.downcast_ref::<io::Error>().and_then(|error| error.get_ref());
-        let inner = inner.and_then(|inner| Distrust::behind(inner));
-        inner.or_else(|| Distrust::behind(error.source()?))
+        let inner = inner.and_then(|inner| HandshakeError::find_in(inner));
+        inner.or_else(|| HandshakeError::find_in(error.source()?))
     }
 
-    fn of(error: &rustls::Error) -> Distrust {
+    fn of(error: &rustls::Error) -> HandshakeError {
         if let Some(why) = explain(error) {
-            return Distrust::Other(format!("the server's certificate {why}"));
+            return HandshakeError::Other(format!("the server's certificate {why}"));
         }
 
         match error {
             rustls::Error::InvalidCertificate(error) => match error {
-                CertificateError::UnknownIssuer => Distrust::UnknownAuthority,
-                CertificateError::NotValidForName => Distrust::OtherName(Vec::new()),
+                CertificateError::UnknownIssuer => HandshakeError::UnknownAuthority,
+                CertificateError::NotValidForName => HandshakeError::OtherName(Vec::new()),
                 CertificateError::NotValidForNameContext { presented, .. } => {
                     // The names are formatted as `DnsName("a.internal")` or `IpAddress(10.0.0.1)`.
                     let plain = |name: &String| {
                         let inner = name.split_once('(').map_or(name.as_str(), |(_, rest)| rest.trim_end_matches(')'));
                         inner.trim_matches('"').to_string()
                     };
-                    Distrust::OtherName(presented.iter().map(plain).collect())
+                    HandshakeError::OtherName(presented.iter().map(plain).collect())
                 }
-                CertificateError::Expired | CertificateError::ExpiredContext { .. } => Distrust::Expired,
-                error => Distrust::Other(format!("the server's certificate is invalid: {error}")),
+                CertificateError::Expired | CertificateError::ExpiredContext { .. } => HandshakeError::Expired,
+                error => HandshakeError::Other(format!("the server's certificate is invalid: {error}")),
             },
-            rustls::Error::InvalidMessage(_) => Distrust::NotTls,
+            rustls::Error::InvalidMessage(_) => HandshakeError::NotTls,
             rustls::Error::AlertReceived(
                 alert @ (AlertDescription::CertificateRequired
                 | AlertDescription::BadCertificate
                 | AlertDescription::UnknownCA
                 | AlertDescription::CertificateExpired
                 | AlertDescription::CertificateUnknown),
-            ) => Distrust::Refused(format!("{alert:?}")),
-            error => Distrust::Other(error.to_string()),
+            ) => HandshakeError::Refused(format!("{alert:?}")),
+            error => HandshakeError::Other(error.to_string()),
         }
     }
 }

@@ -91,7 +91,7 @@ pub enum Gateway {
     /// sequence of calls in a round.
     SameSlot,
     /// The keys' owners are tried in key order until one returns a result.
-    InTurn,
+    Sequential,
     /// Every node runs the command on its own keys, and the replies are combined.
     Everywhere(Gather),
     /// The receiving node runs the command and notifies other nodes before it replies. This also applies on the cluster

@@ -13,12 +13,12 @@ use message::Status;
 use std::cmp::Ordering;
 use std::time::Duration;
 
-/// A sequence of rounds of one coordinator, of which at most one is open.
+/// The identity of a transaction chain: consecutive rounds of one coordinator, of which at most one is open.
 ///
-/// A lane is reused only after its round has aborted or has ended on every node. Nodes therefore need to remember just
-/// the last round of each lane.
+/// A chain is reused only after its round has aborted or has ended on every node. Nodes therefore need to remember just
+/// the last round of each chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct LaneId {
+pub(crate) struct ChainId {
     pub number: u32,
     pub node: NodeId,
     pub incarnation: Incarnation,
@@ -27,7 +27,7 @@ pub(crate) struct LaneId {
 /// The identity of a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RoundId {
-    pub lane: LaneId,
+    pub chain: ChainId,
     pub seq: u64,
 }
 
@@ -63,7 +63,7 @@ impl Deciders {
     }
 }
 
-/// A node's vote on the last round that it has seen in a lane.
+/// A node's vote on the last round that it has seen in a chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Vote {
     /// The node accepts steps and a commit from the coordinator.
@@ -74,7 +74,7 @@ pub(crate) enum Vote {
     Decided(Cut),
 }
 
-/// A node's record of one lane.
+/// A node's record of one chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ballot {
     pub seq: u64,
@@ -147,53 +147,56 @@ impl Tally {
     }
 }
 
-/// A coordinator's lanes.
+/// A coordinator's chains.
 #[derive(Debug, Default)]
-pub(crate) struct Lanes {
-    lanes: Vec<Ballot>,
+pub(crate) struct Chains {
+    chains: Vec<Ballot>,
     free: Vec<u32>,
-    /// Lanes whose committed round may not have ended everywhere, with the time at which they were closed.
+    /// Chains whose committed round may not have ended everywhere, with the time at which they were closed.
     retired: Vec<(u32, Duration)>,
 }
 
-impl Lanes {
-    /// Opens a round, and returns its lane and sequence number.
+impl Chains {
+    /// Opens a round, and returns its chain and sequence number.
     pub fn open(&mut self) -> (u32, u64) {
         let number = self.free.pop().unwrap_or_else(|| {
-            self.lanes.push(Ballot::default());
-            self.lanes.len() as u32 - 1
+            self.chains.push(Ballot::default());
+            self.chains.len() as u32 - 1
         });
-        let lane = &mut self.lanes[number as usize];
-        debug_assert!(lane.seq == 0 || matches!(lane.vote, Vote::Decided(_)), "a lane has at most one open round");
+        let chain = &mut self.chains[number as usize];
+        debug_assert!(chain.seq == 0 || matches!(chain.vote, Vote::Decided(_)), "a chain has at most one open round");
 
-        lane.observe(lane.seq + 1);
-        (number, lane.seq)
+        chain.observe(chain.seq + 1);
+        (number, chain.seq)
     }
 
     pub fn decide(&mut self, id: RoundId, cut: Cut) {
-        let lane = &mut self.lanes[id.lane.number as usize];
-        debug_assert_eq!(lane.seq, id.seq, "only the latest round of a lane is decided");
-        debug_assert_eq!(lane.vote, Vote::Open, "a round has one outcome");
+        let chain = &mut self.chains[id.chain.number as usize];
+        debug_assert_eq!(chain.seq, id.seq, "only the latest round of a chain is decided");
+        debug_assert_eq!(chain.vote, Vote::Open, "a round has one outcome");
 
-        lane.learn(cut);
+        chain.learn(cut);
     }
 
     /// Closes a decided round. `is_needed` is set if a node may still have to learn that it committed.
     pub fn close(&mut self, id: RoundId, is_needed: bool, now: Duration) {
-        debug_assert!(self.lanes[id.lane.number as usize].seq == id.seq, "only the latest round of a lane is closed");
+        debug_assert!(
+            self.chains[id.chain.number as usize].seq == id.seq,
+            "only the latest round of a chain is closed"
+        );
         debug_assert!(self.status(id).outcome().is_some(), "only a decided round is closed");
 
-        if is_needed { self.retired.push((id.lane.number, now)) } else { self.free.push(id.lane.number) }
+        if is_needed { self.retired.push((id.chain.number, now)) } else { self.free.push(id.chain.number) }
     }
 
-    /// Reuses the lanes that were retired before `time`.
+    /// Reuses the chains that were retired before `time`.
     pub fn forget_before(&mut self, time: Duration) {
         self.free.extend(self.retired.extract_if(.., |(_, at)| *at < time).map(|(number, _)| number));
     }
 
     /// Returns the answer for a node that still has a participant in round `id`.
     pub fn status(&self, id: RoundId) -> Status {
-        let lane = self.lanes.get(id.lane.number as usize).filter(|lane| lane.seq == id.seq);
-        lane.map_or(Status::Decided(Cut::ABORT), |lane| lane.status())
+        let chain = self.chains.get(id.chain.number as usize).filter(|chain| chain.seq == id.seq);
+        chain.map_or(Status::Decided(Cut::ABORT), |chain| chain.status())
     }
 }

@@ -23,11 +23,11 @@ pub(crate) mod admit;
 mod apply_barrier;
 pub(crate) mod blocking;
 pub(crate) mod broadcast;
+mod channels;
 mod everywhere;
 mod flush;
 pub(crate) mod in_order;
 mod invalidate;
-mod lines;
 pub(crate) mod merge;
 pub(crate) mod replica_wait;
 mod retry;
@@ -44,8 +44,8 @@ pub(crate) mod zone;
 
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::transaction::steps::PartialReply;
+pub use channels::{CHANNEL_SHIFT, RefusedChannels, SCRIPTS, request_id};
 pub(crate) use everywhere::{everywhere, flush};
-pub use lines::{LINE_SHIFT, RefusedLines, SCRIPTS, request_id};
 pub(crate) use retry::explain;
 pub use serve::Served;
 pub(crate) use serve::serve;
@@ -105,7 +105,7 @@ pub struct Fanout {
     /// A guard that records this request as outstanding, so that the client's later requests are ordered after it until
     /// it finishes.
     underway: Option<InProgress>,
-    /// Whether this is a first attempt that was sent behind an unanswered request on the same line. It may then be
+    /// Whether this is a first attempt that was sent behind an unanswered request on the same channel. It may then be
     /// refused only to keep the order, so its retry is not delayed and does not depend on the retry window.
     is_follower: bool,
     /// The cell that receives the reply instead of the client, if the reply is part of a larger one.
@@ -327,7 +327,7 @@ impl Fanout {
         let outcome = match outcome {
             FanoutOutcome::Again(again) => {
                 if let Some(underway) = &underway {
-                    underway.leave_line();
+                    underway.leave_queue();
                 }
                 let delay = again.retry_delay(node, is_follower);
                 return FanoutOutcome::Again(Fanout { delay, underway, kept, audited, traced, ..again });

@@ -69,7 +69,7 @@ pub(crate) enum Holder {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnConflict {
     Fail,
-    /// Waits for its turn. The claim must be empty, and its round may hold intents only on nodes with lower IDs.
+    /// Waits in the queue. The claim must be empty, and its round may hold intents only on nodes with lower IDs.
     Queue,
     /// Overtakes the queue and waits for [`Holder::Brief`] claims, but fails if another kind is in the way.
     Overtake,
@@ -116,13 +116,13 @@ impl Announcement {
 
 /// A guard during which a thread may use the keys that it has entered or claimed.
 #[must_use]
-pub(crate) struct Turn<'a> {
+pub(crate) struct KeyGuard<'a> {
     cell: &'a AtomicU32,
     before: u32,
     _claim: Option<Claim>,
 }
 
-impl Drop for Turn<'_> {
+impl Drop for KeyGuard<'_> {
     fn drop(&mut self) {
         self.cell.store(self.before, Release);
     }
@@ -170,7 +170,7 @@ impl Intents {
         thread: usize,
         only_slot: Option<u16>,
         intents: impl Iterator<Item = Intent>,
-    ) -> Option<Turn<'_>> {
+    ) -> Option<KeyGuard<'_>> {
         let own = self.announcement(thread);
         let before = own.slot.load(Relaxed);
         let number = own.commands.load(Relaxed).wrapping_add(1);
@@ -178,14 +178,14 @@ impl Intents {
 
         let fresh = number << 16 | only_slot.map_or(MANY, |slot| u32::from(slot) + 1);
         own.slot.store(if before == 0 { fresh } else { before | MANY }, SeqCst);
-        let turn = Turn { cell: &own.slot, before, _claim: None };
+        let key_guard = KeyGuard { cell: &own.slot, before, _claim: None };
 
         let has_intents = |slot| self.counts.of(slot).load(SeqCst) > 0;
         if !only_slot.map_or_else(|| self.are_used(), has_intents) {
-            return Some(turn);
+            return Some(key_guard);
         }
         let mut contended = intents.filter(|intent| has_intents(intent.slot));
-        contended.all(|intent| self.table.lock().admits(own.claim.load(Relaxed), intent)).then_some(turn)
+        contended.all(|intent| self.table.lock().admits(own.claim.load(Relaxed), intent)).then_some(key_guard)
     }
 
     /// Creates an empty claim.
@@ -194,19 +194,19 @@ impl Intents {
     }
 
     /// Lets `thread` use the keys of a granted claim.
-    pub fn act_for(&self, thread: usize, claim: &Claim) -> Turn<'_> {
+    pub fn act_for(&self, thread: usize, claim: &Claim) -> KeyGuard<'_> {
         let cell = &self.announcement(thread).claim;
         let before = cell.load(Relaxed);
         cell.store(claim.id, Relaxed);
-        Turn { cell, before, _claim: None }
+        KeyGuard { cell, before, _claim: None }
     }
 
     /// Waits for announced commands and acts for a granted claim, which is released with the guard.
-    pub fn take_turn(&self, thread: usize, claim: Claim) -> Turn<'_> {
+    pub fn enter_claimed(&self, thread: usize, claim: Claim) -> KeyGuard<'_> {
         self.await_announced(thread);
-        let mut turn = self.act_for(thread, &claim);
-        turn._claim = Some(claim);
-        turn
+        let mut key_guard = self.act_for(thread, &claim);
+        key_guard._claim = Some(claim);
+        key_guard
     }
 
     /// Waits for the commands that other threads may have started before a claim was granted. The calling thread must

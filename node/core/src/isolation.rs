@@ -7,7 +7,7 @@
 //! | the same, if it writes and has strong keys in several partitions | runs as a round |
 
 use crate::command::{Command, Gateway, InternalFlags, key_indexes, keys_of};
-use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict, Turn};
+use crate::intent::{Claim, Denial, Grant, Holder, Intent, KeyGuard, OnConflict};
 use crate::node::Node;
 use crate::route;
 use crate::view::View;
@@ -15,9 +15,9 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, SLOTS};
 
-/// The result of asking for a request's turn.
+/// The result of requesting access to a request's keys.
 pub(crate) enum Admission<'a> {
-    Now(Turn<'a>),
+    Now(KeyGuard<'a>),
     /// The claim is queued. Pass it to [`Node::resume`] when it is woken.
     Queued(Claim),
     Denied(Denial),
@@ -115,19 +115,19 @@ impl Node {
         command: &'static Command,
         args: Args<'_>,
         database: u16,
-    ) -> Option<Turn<'_>> {
+    ) -> Option<KeyGuard<'_>> {
         let key = command.first_key(args).filter(|_| command.gateway == Gateway::Single);
         let only_slot = key.map(|key| view.slot_in(database, key).number());
         self.intents.enter(thread, only_slot, self.intents_of(view, command, args, database))
     }
 
     /// Like [`Node::enter`], for a write to each of `keys`.
-    pub(crate) fn enter_keys(&self, view: &View, thread: usize, database: u16, keys: &[&[u8]]) -> Option<Turn<'_>> {
+    pub(crate) fn enter_keys(&self, view: &View, thread: usize, database: u16, keys: &[&[u8]]) -> Option<KeyGuard<'_>> {
         self.intents.enter(thread, None, keys.iter().map(|key| self.intent_on(view, database, key, false)))
     }
 
     /// Like [`Node::enter`], for a flush.
-    pub(crate) fn enter_all(&self, thread: usize) -> Option<Turn<'_>> {
+    pub(crate) fn enter_all(&self, thread: usize) -> Option<KeyGuard<'_>> {
         self.intents.enter(thread, None, (0..SLOTS).map(Intent::on_slot))
     }
 
@@ -142,11 +142,11 @@ impl Node {
     ) -> Admission<'_> {
         let is_atomic = match command.gateway {
             Gateway::Split(_) if command.is_read() => self.spread_of(view, command, args, database).strong.is_some(),
-            gateway => matches!(gateway, Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn),
+            gateway => matches!(gateway, Gateway::Split(_) | Gateway::SameSlot | Gateway::Sequential),
         };
         let needs_claim = is_atomic && key_indexes(command, args).nth(1).is_some();
-        if !needs_claim && let Some(turn) = self.enter(view, thread, command, args, database) {
-            return Admission::Now(turn);
+        if !needs_claim && let Some(key_guard) = self.enter(view, thread, command, args, database) {
+            return Admission::Now(key_guard);
         }
         let mut intents = Vec::with_capacity(args.len());
         intents.extend(self.intents_of(view, command, args, database));
@@ -157,7 +157,7 @@ impl Node {
     pub(crate) fn admit_with(&self, thread: usize, intents: &[Intent]) -> Admission<'_> {
         let mut claim = self.intents.claim(Holder::Brief);
         match claim.acquire(intents, OnConflict::Queue) {
-            Grant::Granted => Admission::Now(self.intents.take_turn(thread, claim)),
+            Grant::Granted => Admission::Now(self.intents.enter_claimed(thread, claim)),
             _ => self.resume(thread, claim),
         }
     }
@@ -165,7 +165,7 @@ impl Node {
     /// Checks a queued claim again.
     pub(crate) fn resume(&self, thread: usize, claim: Claim) -> Admission<'_> {
         match claim.grant() {
-            Grant::Granted => Admission::Now(self.intents.take_turn(thread, claim)),
+            Grant::Granted => Admission::Now(self.intents.enter_claimed(thread, claim)),
             Grant::Waiting => Admission::Queued(claim),
             Grant::Denied(denial) => Admission::Denied(denial),
         }

@@ -28,7 +28,7 @@ mod tests;
 
 pub use tasks::RemoteCall;
 
-use crate::commit::Lanes;
+use crate::commit::Chains;
 use crate::node::Node;
 use crate::view::View;
 use parking_lot::Mutex;
@@ -46,8 +46,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The state of all rounds on one node.
 pub(crate) struct Rounds {
     executors: Box<[tasks::Executor]>,
-    /// The lanes of the rounds that this node coordinates.
-    lanes: Mutex<Lanes>,
+    /// The chains of the rounds that this node coordinates.
+    chains: Mutex<Chains>,
     ledger: serve::Ledger,
     recovery: Mutex<recovery::Recovery>,
     pings: inquiry::Pings,
@@ -58,7 +58,7 @@ pub(crate) struct Rounds {
 
 impl std::fmt::Debug for Rounds {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Rounds").field("lanes", &self.lanes).finish_non_exhaustive()
+        f.debug_struct("Rounds").field("chains", &self.chains).finish_non_exhaustive()
     }
 }
 
@@ -68,7 +68,7 @@ impl Rounds {
 
         Rounds {
             executors,
-            lanes: Mutex::default(),
+            chains: Mutex::default(),
             ledger: serve::Ledger::default(),
             recovery: Mutex::default(),
             pings: inquiry::Pings::default(),

@@ -37,7 +37,7 @@ pub enum Route<'a> {
     /// Runs on every node that owns slots.
     Everywhere(Gather),
     /// Runs on the owner of each key in turn.
-    InTurn,
+    Sequential,
     /// Carries data between keys on several nodes.
     Together,
 }
@@ -147,7 +147,7 @@ fn route_gateway<'a>(
         },
         Gateway::Single => first.map_or(Ok(Route::Local), |slot| to_owner(view, slot)),
         Gateway::Split(merge) => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::Split(merge))),
-        Gateway::InTurn => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::InTurn)),
+        Gateway::Sequential => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::Sequential)),
         Gateway::Script if view.owns_everything() => Ok(Route::Local),
         Gateway::Script => match first.or(implied_slot(command, database)) {
             None => Ok(Route::Local),

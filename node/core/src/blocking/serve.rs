@@ -141,7 +141,7 @@ impl Node {
     fn serve_key(&self, view: &View, worker: usize, key: &WaitedKey, from: u64, ready: &mut VecDeque<WaitedKey>) {
         let slot = view.slot_in(key.0, &key.1);
         let is_mine = view.is_mine(slot);
-        let Some(_turn) = self.enter_keys(view, worker, key.0, &[&key.1]) else {
+        let Some(_key_guard) = self.enter_keys(view, worker, key.0, &[&key.1]) else {
             // Another request holds the key, so check it again later.
             return self.blocking.schedule_check(key.clone());
         };
@@ -201,7 +201,7 @@ impl Node {
         let request = Arc::clone(&waiter.request.lock());
 
         let ran = transaction::with_request(&request, |command, args| {
-            let Some(_turn) = self.enter(view, worker, command, args, waiter.context.database) else {
+            let Some(_key_guard) = self.enter(view, worker, command, args, waiter.context.database) else {
                 // LOCK: release `placed` before `schedule_check` locks `queues`.
                 let key = waiter.placed.lock().first().cloned();
                 if let Some(key) = key {

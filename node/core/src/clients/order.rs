@@ -52,8 +52,8 @@ pub(crate) struct InProgress {
 impl InProgress {
     /// Marks the request as being retried, possibly on another node. Later requests can no longer queue behind it, and
     /// must wait for it to complete.
-    pub fn leave_line(&self) {
-        self.order.leave_line();
+    pub fn leave_queue(&self) {
+        self.order.leave_queue();
     }
 
     /// See [`RequestOrder::note_script`].
@@ -85,15 +85,15 @@ impl RequestOrder {
         self.requests.lock().script_ended = now;
     }
 
-    /// See [`InProgress::leave_line`].
-    pub fn leave_line(&self) {
+    /// See [`InProgress::leave_queue`].
+    pub fn leave_queue(&self) {
         if let Some(place) = &mut self.requests.lock().place {
             *place = OrderedTarget::Several;
         }
     }
 
     /// Returns whether the outstanding requests are still queued in the order in which they were sent.
-    pub fn is_in_line(&self) -> bool {
+    pub fn is_in_order(&self) -> bool {
         self.requests.lock().place != Some(OrderedTarget::Several)
     }
 
@@ -120,7 +120,7 @@ impl RequestOrder {
     /// or if this request and all outstanding ones are reads.
     pub fn admits(&self, place: OrderedTarget, is_read: bool) -> bool {
         let requests = self.requests.lock();
-        let is_in_line = place != OrderedTarget::Several && requests.place == Some(place);
-        requests.open == 0 || is_in_line || is_read && requests.writes == 0
+        let is_in_order = place != OrderedTarget::Several && requests.place == Some(place);
+        requests.open == 0 || is_in_order || is_read && requests.writes == 0
     }
 }

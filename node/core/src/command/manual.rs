@@ -98,7 +98,7 @@ pub fn at_gateway(gateway: Gateway) -> &'static str {
             "Runs on the node that owns the keys. If they are on several nodes, one of those locks the keys, \
                  fetches the values and writes the result, which is atomic."
         }
-        Gateway::InTurn => "The owners of the keys are tried in key order.",
+        Gateway::Sequential => "The owners of the keys are tried in key order.",
         Gateway::Script => "Runs on the node that owns most of the declared keys. It is atomic across nodes.",
         Gateway::Clients => "Covers the clients of all nodes that are up.",
         Gateway::Everywhere(Gather::Cursor) => "One node at a time returns its own keys.",

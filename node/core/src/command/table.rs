@@ -296,7 +296,7 @@ mod tests {
             assert!(!(command.flags.has(Flags::WRITE) && command.flags.has(Flags::READONLY)), "{name}");
             let by_key = matches!(
                 command.gateway,
-                Gateway::Single | Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn | Gateway::Script
+                Gateway::Single | Gateway::Split(_) | Gateway::SameSlot | Gateway::Sequential | Gateway::Script
             );
             // A shard channel has a key spec but is not a key.
             let has_keys = !command.keys.is_empty() && command.gateway != Gateway::Broadcast;

@@ -1,6 +1,6 @@
 //! Decides whether a forwarded request runs at once, waits for its keys, or becomes a job.
 //!
-//! A request that waits is *parked*: it keeps its place in the queues, and the worker repeats it when its turn comes.
+//! A request that waits is *parked*: it keeps its place in the queues, and the worker repeats it once it is granted.
 //! Other clients' requests on the same link do not wait for it.
 
 use super::blocking;
@@ -34,7 +34,7 @@ enum Way<'a> {
 }
 
 /// Runs a forwarded request, or returns the job that will. `is_own` is set if this node is the request's gateway.
-pub(super) fn serve_in_turn(
+pub(super) fn admit_and_serve(
     cx: &RoundContext<'_>,
     (header, is_own): (DataHeader, bool),
     request: &[u8],
@@ -48,9 +48,9 @@ pub(super) fn serve_in_turn(
     node.stats().worker(thread).served_for_peers.add(u64::from(!is_own));
 
     let served = with_forwarded(header, request, out, |args, out| {
-        let _turn = match way_of(cx, header, is_own, args) {
+        let _key_guard = match way_of(cx, header, is_own, args) {
             Way::Now => None,
-            Way::Admitted(Admission::Now(turn)) => Some(turn),
+            Way::Admitted(Admission::Now(key_guard)) => Some(key_guard),
             Way::Admitted(Admission::Queued(claim)) => {
                 let (job, wake) = Job::parked(header, request, cx.now);
                 claim.wait(cx.now + PEER_WAITS, false, wake);
@@ -182,9 +182,9 @@ impl Node {
 
         let queued_claim = job.queued_claim.lock().take();
         let status = match queued_claim.map(|claim| self.resume(worker, claim)) {
-            // The claim of a step belongs to its share.
+            // The claim of a step belongs to its participant.
             None => round::serve::serve(&cx, header, request, &mut reply).map_or(Ok(DataStatus::Replied), Err)?,
-            Some(Admission::Now(_turn)) => super::serve(self, &view, worker, header, request, &mut reply),
+            Some(Admission::Now(_key_guard)) => super::serve(self, &view, worker, header, request, &mut reply),
             Some(Admission::Denied(busy @ Denial::Busy(_))) => return Ok(JobState::Refused(busy.into())),
             Some(_) => DataStatus::NotOwner,
         };

@@ -164,7 +164,7 @@ fn later(node: &Node, mut blocked: Blocked) -> Blocked {
 }
 
 /// Returns one request for each group of consecutive keys with the same owner.
-pub(crate) fn requests_in_turn(
+pub(crate) fn requests_per_owner(
     view: &View,
     database: u16,
     command: &'static Command,

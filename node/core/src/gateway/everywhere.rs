@@ -175,7 +175,9 @@ impl CompletedFanout<'_> {
             let enter = |args: Args<'_>| {
                 self.node.enter(self.view, origin.worker, origin.command, args, origin.context.database)
             };
-            let Some(_turn) = crate::transaction::with_args(&all.request, enter).flatten() else { return Ok(None) };
+            let Some(_key_guard) = crate::transaction::with_args(&all.request, enter).flatten() else {
+                return Ok(None);
+            };
             match origin.run_here(self.node, self.view, argv, commit_waits) {
                 Err(WireError::NotServing | WireError::NoLease) => Ok(None),
                 ran => ran.map(Some),

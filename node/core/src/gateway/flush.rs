@@ -13,7 +13,7 @@ impl Node {
             return;
         }
         let view = self.view_of_worker(worker);
-        let Some(_turn) = self.enter_all(worker) else { return };
+        let Some(_key_guard) = self.enter_all(worker) else { return };
         let header = DataHeader::default();
         let status = serve(self, &view, worker, header, &flush_request(), &mut ReplyBuffer::default());
         if status == DataStatus::Replied {

@@ -149,7 +149,7 @@ impl CompletedFanout<'_> {
                 Err(ForwardError::NotOwner) if may_wait => {
                     let mut parser = Parser::new(Limits::default());
                     let args: Vec<&[u8]> = own_request(&mut parser, &self.sub_requests[index].request).iter().collect();
-                    let Some(_turn) = self.node.enter_keys(self.view, self.origin.worker, 0, &args[1..2]) else {
+                    let Some(_key_guard) = self.node.enter_keys(self.view, self.origin.worker, 0, &args[1..2]) else {
                         again.sub_requests.push(self.readdress_to_self(index));
                         responses.push(OrderedReply::OfSubRequest(again.sub_requests.len() - 1));
                         continue;

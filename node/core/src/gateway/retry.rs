@@ -3,7 +3,7 @@
 //! A sub-request that did not run is planned again. One that may have run is resent only if it is safe to repeat. Any
 //! other failure becomes an error for the client. `merge.rs` combines the successful replies.
 
-use super::admit::serve_in_turn;
+use super::admit::admit_and_serve;
 use super::serve::Served;
 use super::split::Split;
 use super::{
@@ -66,8 +66,8 @@ impl CompletedFanout<'_> {
         let origin = self.retried();
         let Origin { command, worker, context, .. } = origin;
         let database = context.database;
-        let among = (database, command.first_key(args).map(|key| self.view.slot_in(database, key)));
-        match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
+        let database_and_slot = (database, command.first_key(args).map(|key| self.view.slot_in(database, key)));
+        match route::route(self.view, ListenerKind::Gateway, command, args, database_and_slot, self.node.now())? {
             Route::Remote(to) => {
                 let takes_long = !self.sub_requests[0].extra_timeout.is_zero();
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
@@ -75,7 +75,7 @@ impl CompletedFanout<'_> {
             _ => {
                 let cx = RoundContext::new(self.node, self.view, worker);
                 let header = origin.header();
-                Ok(match serve_in_turn(&cx, (header, true), request, out) {
+                Ok(match admit_and_serve(&cx, (header, true), request, out) {
                     Served::Later(job) => Some(Fanout::script(origin, job, true)),
                     Served::Now(DataStatus::Replied) => None,
                     Served::Now(DataStatus::NotOwner) => Some(self.retry_whole_locally()),

@@ -153,11 +153,13 @@ impl CompletedFanout<'_> {
         let replanned = with_args(&request.bytes, |args| {
             let is_exec = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
             let command = if is_exec { &*transaction::ROW } else { command::resolve(args)? };
-            let among = (database, command.first_key(args).map(|key| self.view.slot_in(database, key)));
+            let database_and_slot = (database, command.first_key(args).map(|key| self.view.slot_in(database, key)));
             let is_tracked = request.tracks && !request.is_one_slot && command.gateway == Gateway::Script;
             let route = match is_exec || is_tracked {
                 true => Route::Local,
-                false => route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())?,
+                false => {
+                    route::route(self.view, ListenerKind::Gateway, command, args, database_and_slot, self.node.now())?
+                }
             };
             if let Route::Remote(to) = route {
                 let origin = Origin { command: if is_exec { command } else { origin.command }, ..origin };

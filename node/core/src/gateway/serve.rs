@@ -1,7 +1,7 @@
 //! Execution of forwarded requests and local fragments. Except for replica reads, a request runs only if this node
 //! owns all of its keys.
 
-use super::admit::serve_in_turn;
+use super::admit::admit_and_serve;
 use super::{apply_barrier, blocking, replica_wait, scripts, watched, zone};
 use crate::command::{self, Command};
 use crate::commit::message::Message;
@@ -65,7 +65,7 @@ impl Node {
         let view = self.view_of_worker(worker);
         let cx = RoundContext::new(self, &view, worker);
         self.check_lease(cx.now);
-        ReplyBuffer::with_parts(out, commit_waits, |out| serve_in_turn(&cx, (header, false), request, out))
+        ReplyBuffer::with_parts(out, commit_waits, |out| admit_and_serve(&cx, (header, false), request, out))
     }
 }
 

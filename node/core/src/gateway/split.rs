@@ -77,10 +77,12 @@ impl Split {
                 Destination::Local => {
                     let is_first = self.fragments.iter().all(|fragment| fragment.completed_reply().is_none());
                     let keys: Vec<&[u8]> = request[1..].iter().step_by(width).copied().collect();
-                    let turn = node
+                    let key_guard = node
                         .enter_keys(view, self.origin.worker, self.origin.context.database, &keys)
                         .ok_or(WireError::NotServing);
-                    match turn.and_then(|_turn| self.origin.run_here(node, view, &request, &mut self.commit_waits)) {
+                    match key_guard
+                        .and_then(|_key_guard| self.origin.run_here(node, view, &request, &mut self.commit_waits))
+                    {
                         Ok(reply) => FragmentReply::Have(reply),
                         Err(WireError::NotServing | WireError::NoLease) if self.is_again => {
                             is_late = true;

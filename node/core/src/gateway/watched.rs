@@ -63,7 +63,7 @@ impl CompletedFanout<'_> {
         let view = self.view;
         let database = self.origin.context.database;
 
-        let _turn = node.enter_keys(view, self.origin.worker, database, &[key])?;
+        let _key_guard = node.enter_keys(view, self.origin.worker, database, &[key])?;
         view.is_mine(view.slot_in(database, key)).then(|| number_of(node, view, database, key))
     }
 }

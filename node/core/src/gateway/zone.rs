@@ -99,7 +99,7 @@ impl<'a> ZoneReader<'a> {
             let request: Vec<&[u8]> =
                 [&args[0]].into_iter().chain(places.iter().map(|place| &args[place + 1])).collect();
             let reply = if primary == view.me {
-                let _turn = node.enter_keys(view, origin.worker, database, &request[1..])?;
+                let _key_guard = node.enter_keys(view, origin.worker, database, &request[1..])?;
                 FragmentReply::Have(origin.run_here(node, view, &request, &mut split.commit_waits).ok()?)
             } else {
                 split.sub_requests.push(origin.sub_request(primary, &request));

@@ -31,9 +31,9 @@ fn intent_excludes_only_conflicting_commands() {
     let claim = queued(&intents, Holder::Brief, &[write(1, 1), read(1, 2), Intent::on_slot(2)]);
     let admitted = [read(1, 1), read(1, 2), write(1, 2), write(1, 3), read(2, 9)].map(|it| admits(&intents, it));
     assert_eq!(admitted, [false, true, false, true, false]);
-    let turn = intents.act_for(0, &claim);
+    let key_guard = intents.act_for(0, &claim);
     assert!(admits(&intents, write(1, 1)), "the holder may use its keys");
-    drop((turn, claim));
+    drop((key_guard, claim));
     assert!(!intents.are_used());
 }
 
@@ -121,19 +121,19 @@ fn random_claims_are_exclusive_and_never_deadlock() {
 
 #[test]
 fn claims_exclude_announced_commands_of_other_threads() {
-    const TURNS: usize = 20_000;
+    const INCREMENTS: usize = 20_000;
     let (intents, counter) = (intents(), AtomicUsize::new(0));
     // This loses an update if two threads run it at once.
     let increment = || counter.store(std::hint::black_box(counter.load(Relaxed)) + 1, Relaxed);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let turns = std::iter::repeat_with(|| intents.enter(1, Some(1), std::iter::once(write(1, 1))));
-            turns.flatten().take(TURNS).for_each(|_turn| increment());
+            let key_guards = std::iter::repeat_with(|| intents.enter(1, Some(1), std::iter::once(write(1, 1))));
+            key_guards.flatten().take(INCREMENTS).for_each(|_key_guard| increment());
         });
-        for _ in 0..TURNS {
-            let _turn = intents.take_turn(0, queued(&intents, Holder::Brief, &[write(1, 1)]));
+        for _ in 0..INCREMENTS {
+            let _key_guard = intents.enter_claimed(0, queued(&intents, Holder::Brief, &[write(1, 1)]));
             increment();
         }
     });
-    assert_eq!(counter.into_inner(), 2 * TURNS);
+    assert_eq!(counter.into_inner(), 2 * INCREMENTS);
 }

@@ -12,7 +12,7 @@
 use super::commit_wait::CommitWait;
 use super::{NOTHING, Partition, PartitionState, Replication};
 use crate::commit::message::{put_bytes, put_round, take_bytes, take_round};
-use crate::commit::{Anchor, LaneId, RoundId};
+use crate::commit::{Anchor, ChainId, RoundId};
 use bytes::{Buf, BufMut, Bytes};
 use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
@@ -51,8 +51,8 @@ fn undo_record(id: RoundId, anchor: Option<Anchor>, index: u32, effect: &[u8]) -
 #[derive(Debug, Default)]
 pub(super) struct RoundRecords {
     open: BTreeMap<RoundId, OpenRound>,
-    /// The last committed round of each lane, and the time at which a [`CommitCleanup`] first saw it.
-    committed: BTreeMap<LaneId, (u64, Option<Duration>)>,
+    /// The last committed round of each chain, and the time at which a [`CommitCleanup`] first saw it.
+    committed: BTreeMap<ChainId, (u64, Option<Duration>)>,
     /// The term and position of the last record that alone made changes final. Strong reads wait for it.
     pub last_commit: (u64, u64),
 }
@@ -74,7 +74,7 @@ impl RoundRecords {
                 round.undo.insert(rest.try_get_u32_le().ok()?, record.slice_ref(rest));
             }
             END => drop(self.open.remove(&id)),
-            _ => drop(self.committed.insert(id.lane, (id.seq, None))),
+            _ => drop(self.committed.insert(id.chain, (id.seq, None))),
         }
         Some(())
     }
@@ -87,8 +87,8 @@ impl RoundRecords {
             }
         }
 
-        for (&lane, &(seq, _)) in &self.committed {
-            put_bytes(&record(COMMIT, RoundId { lane, seq }, None), chunk);
+        for (&chain, &(seq, _)) in &self.committed {
+            put_bytes(&record(COMMIT, RoundId { chain, seq }, None), chunk);
         }
     }
 }
@@ -233,7 +233,7 @@ impl Replication {
         let term = partition.serving.load(Acquire).max(anchor.term);
         let wait = self.log(anchor.partition, Vec::new(), Some(term), false)?;
         let state = partition.state.lock();
-        let is_committed = state.rounds.committed.get(&id.lane).is_some_and(|(seq, _)| *seq == id.seq);
+        let is_committed = state.rounds.committed.get(&id.chain).is_some_and(|(seq, _)| *seq == id.seq);
         if partition.serving.load(Acquire) == term { Ok((is_committed, wait)) } else { Err(WireError::NotServing) }
     }
 
@@ -274,12 +274,12 @@ mod tests {
     use crate::replication::Partitions;
     use dcache_protocol::{Incarnation, NodeId};
 
-    const LANE: LaneId = LaneId { number: 0, node: NodeId(1), incarnation: Incarnation(1) };
+    const CHAIN: ChainId = ChainId { number: 0, node: NodeId(1), incarnation: Incarnation(1) };
 
     #[test]
     fn cleanup_drops_only_old_commits_in_steps() {
         let all = Partitions::new(512).list;
-        all.iter().for_each(|partition| _ = partition.state.lock().rounds.committed.insert(LANE, (1, None)));
+        all.iter().for_each(|partition| _ = partition.state.lock().rounds.committed.insert(CHAIN, (1, None)));
         let kept_after_each_step = |before, now| {
             let mut pass = Some(CommitCleanup::new(Duration::from_secs(before)));
             let step = || {

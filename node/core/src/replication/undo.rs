@@ -9,7 +9,7 @@ use super::effect::{self, Effect};
 use super::{PRIMARY, Partition, Replication, Replicator};
 use crate::clients::memory::{Charge, ClientMemory};
 use crate::commit::message::take_bytes;
-use crate::commit::{Anchor, LaneId, RoundId};
+use crate::commit::{Anchor, ChainId, RoundId};
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
 use dcache_engine::{EntryChange, ValueRef, saves_undo, set_saves_undo};
@@ -211,8 +211,8 @@ impl Replicator<'_> {
             return run(out);
         }
 
-        let lane = LaneId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };
-        let id = RoundId { lane, seq: self.replication.local_rounds.fetch_add(1, Relaxed) };
+        let chain = ChainId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };
+        let id = RoundId { chain, seq: self.replication.local_rounds.fetch_add(1, Relaxed) };
         let mut log =
             Some(Box::new(UndoLog { logged_as: Some((id, None)), is_best_effort: true, ..UndoLog::default() }));
         let start = out.checkpoint();

@@ -1,7 +1,7 @@
 //! Atomic requests whose calls are all known in advance: `MSET`, `DEL`, `MGET`, and `EXEC` without scripts.
 //!
 //! The first attempt takes its intents on all nodes at once and never waits. After a conflict, the next one visits the
-//! nodes in order and waits for its turn on each, so it meets no further conflict.
+//! nodes in order and queues for its intents on each, so it meets no further conflict.
 //!
 //! A read in eventual namespaces first runs without intents. Its result stands unless a round has committed a write to
 //! one of its slots while it ran.

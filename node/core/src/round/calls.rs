@@ -182,8 +182,8 @@ impl ParsedCall {
 }
 
 fn is_forwardable(command: &Command) -> bool {
-    use Gateway::{Everywhere, InTurn, SameSlot, Single, Split};
-    matches!(command.gateway, Single | Split(_) | SameSlot | InTurn | Everywhere(_))
+    use Gateway::{Everywhere, SameSlot, Sequential, Single, Split};
+    matches!(command.gateway, Single | Split(_) | SameSlot | Sequential | Everywhere(_))
 }
 
 /// Returns the state in which a client's calls run, or `None` if this node's metadata is too old for them.
@@ -241,7 +241,7 @@ pub(super) fn run_batch(
         let args = calls.args(call);
         let intents = std::iter::once(()).flat_map(|()| node.intents_of(cx.view, command, args, database));
         let only_slot = call.only_place().map(|place| place.slot.number());
-        let Some(_turn) = node.intents.enter(cx.thread, only_slot, intents) else { break };
+        let Some(_key_guard) = node.intents.enter(cx.thread, only_slot, intents) else { break };
 
         let has_replied = put_reply(&mut state, out, |state, out| {
             calls.invocation(cx.call_site(now_ms), call, RunMode::Standalone).run(state, out)

@@ -12,7 +12,7 @@
 use super::plan::by_owner;
 use super::scratch::{Dumped, ScratchOutcome};
 use crate::command::{Command, Gateway, InternalFlags, key, keys_of, string};
-use crate::gateway::blocking::{join_streams, reads_streams, requests_in_turn};
+use crate::gateway::blocking::{join_streams, reads_streams, requests_per_owner};
 use crate::node::{Node, ScratchNode};
 use crate::view::View;
 use dcache_protocol::error::WireError;
@@ -22,7 +22,7 @@ use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Runs encoded requests in a database, in one round trip, and returns their encoded replies.
-pub(crate) type Wave<'a> = dyn FnMut(u16, &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError> + 'a;
+pub(crate) type RunBatch<'a> = dyn FnMut(u16, &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError> + 'a;
 
 /// A command that is about to run on keys of several nodes.
 pub(crate) struct Composed<'a, 'w> {
@@ -32,7 +32,7 @@ pub(crate) struct Composed<'a, 'w> {
     pub args: Args<'a>,
     pub database: u16,
     pub version: Version,
-    pub wave: &'a mut Wave<'w>,
+    pub run_batch: &'a mut RunBatch<'w>,
 }
 
 impl Composed<'_, '_> {
@@ -52,7 +52,7 @@ impl Composed<'_, '_> {
                 let (database, replaces) = key::copy_options(args, self.view.by_key(), self.database)?;
                 reply.integer((self.copy(database, replaces)? == Some(true)).into());
             }
-            _ if self.command.gateway == Gateway::InTurn => self.try_in_turn(out)?,
+            _ if self.command.gateway == Gateway::Sequential => self.try_each_owner(out)?,
             _ if self.command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) => reply.raw(&self.set_with_tags()?),
             _ => reply.raw(&self.compute()?),
         }
@@ -61,7 +61,7 @@ impl Composed<'_, '_> {
 
     /// Runs requests and decodes their replies. An error reply becomes the command's error.
     fn ask(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Value>, WireError> {
-        (self.wave)(database, requests)?.into_iter().map(|reply| decoded(&reply)).collect()
+        (self.run_batch)(database, requests)?.into_iter().map(|reply| decoded(&reply)).collect()
     }
 
     fn call(&mut self, args: &[&[u8]]) -> Result<Value, WireError> {
@@ -160,10 +160,10 @@ impl Composed<'_, '_> {
     }
 
     /// Runs a command such as `LMPOP` or `XREAD` on one owner after the other, without blocking.
-    fn try_in_turn(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
+    fn try_each_owner(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
         let mut found = Vec::new();
-        for request in requests_in_turn(self.view, self.database, self.command, self.args)? {
-            let reply = (self.wave)(self.database, &[request])?.concat();
+        for request in requests_per_owner(self.view, self.database, self.command, self.args)? {
+            let reply = (self.run_batch)(self.database, &[request])?.concat();
             if decoded(&reply)?.as_slice().is_some() || reply.starts_with(b"%") {
                 found.push(reply);
             }
@@ -189,7 +189,7 @@ impl Composed<'_, '_> {
 
         let mut set: Vec<&[u8]> = args.iter().take(keys.start - 2).chain(args.iter().skip(keys.end)).collect();
         set.extend(dumps.iter().flat_map(|dump| [b"TAGDUMP", dump.as_bytes().unwrap_or_default()]));
-        Ok((self.wave)(self.database, &[encoded(&set)])?.concat())
+        Ok((self.run_batch)(self.database, &[encoded(&set)])?.concat())
     }
 
     /// Fetches all keys, runs the command on the scratch node, and writes back what it changed.

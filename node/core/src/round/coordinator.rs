@@ -13,7 +13,7 @@ use super::participant::Participant;
 use super::retry::AbortCause;
 use super::tasks::{Confirmation, RemoteCall, RoundContext, Task};
 use crate::commit::message::{Locking, Message, Response, Status, Step, Timing, Work, calls_in};
-use crate::commit::{Anchor, Cut, Deciders, LaneId, RoundId};
+use crate::commit::{Anchor, ChainId, Cut, Deciders, RoundId};
 use crate::intent::Holder;
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
@@ -153,9 +153,9 @@ impl Round {
 
     fn id(&mut self, node: &Node) -> RoundId {
         *self.id.get_or_insert_with(|| {
-            let (number, seq) = node.rounds.lanes.lock().open();
+            let (number, seq) = node.rounds.chains.lock().open();
             let config = node.config();
-            RoundId { lane: LaneId { number, node: config.id, incarnation: config.incarnation }, seq }
+            RoundId { chain: ChainId { number, node: config.id, incarnation: config.incarnation }, seq }
         })
     }
 
@@ -360,7 +360,7 @@ impl Round {
         );
 
         if let Some(id) = self.id {
-            cx.node.rounds.lanes.lock().decide(id, cut);
+            cx.node.rounds.chains.lock().decide(id, cut);
         }
         self.stage = Stage::Decided(cut);
     }
@@ -451,7 +451,7 @@ impl Round {
         }
     }
 
-    /// Closes the round's lane once all participants have replied and the wait for the end records is over.
+    /// Closes the round's chain once all participants have replied and the wait for the end records is over.
     fn poll_close(&mut self, cx: &RoundContext<'_>, cut: Cut) -> Option<Cut> {
         match &mut self.stage {
             Stage::Ending(_, confirmation) if self.remotes.iter().all(|remote| remote.call.is_none()) => {
@@ -463,7 +463,7 @@ impl Round {
                     let has_ended =
                         |remote: &Remote| matches!(remote.answer, Some(Ok(Response { status: Status::Ended(_), .. })));
                     let is_over = is_durable && self.remotes.iter().all(has_ended) && self.local.is_intact(cx.node);
-                    cx.node.rounds.lanes.lock().close(id, cut != Cut::ABORT && !is_over, cx.now);
+                    cx.node.rounds.chains.lock().close(id, cut != Cut::ABORT && !is_over, cx.now);
                 }
 
                 self.stage = Stage::Closed(cut);

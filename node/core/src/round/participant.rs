@@ -329,7 +329,7 @@ impl Participant {
         }
 
         if !self.ready.is_empty() {
-            let _turn = node.intents.act_for(cx.thread, &self.claim);
+            let _key_guard = node.intents.act_for(cx.thread, &self.claim);
             node.wake_blocked(cx.view, cx.thread, &mut self.ready);
         }
 
@@ -350,7 +350,7 @@ impl Participant {
         let node = cx.node;
         let now_ms = cx.node.time.entry_ms(cx.now);
         let is_intact = self.is_intact(cx.node);
-        let _turn = node.intents.act_for(cx.thread, &self.claim);
+        let _key_guard = node.intents.act_for(cx.thread, &self.claim);
 
         for call in calls.prefetched(cx).take_while(|call| call.index < cut.0) {
             let ParsedCall { command, database, .. } = *call;

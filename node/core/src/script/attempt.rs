@@ -198,7 +198,7 @@ impl Scripts {
         let grant = job.attempt.lock().as_ref().map(|attempt| attempt.round.local.claim.grant());
         let Some(Grant::Denied(denial)) = grant else { return self.run_soon(job) };
 
-        job.leave_line();
+        job.leave_queue();
         drop(job.attempt.lock().take());
 
         let is_retried = denial == Denial::TimedOut && job.request().is_of_peer;
@@ -228,7 +228,7 @@ impl Ending {
         // Both must happen before the intents are released, or later requests could overtake them.
         let ended = round.poll_outcome(cx).and_then(|cut| {
             match cut {
-                Cut::ABORT => job.leave_line(),
+                Cut::ABORT => job.leave_queue(),
                 _ => {
                     for (kind, channel, message) in messages.drain(..) {
                         cx.node.notifier().publish_as(kind, &channel, &message);

@@ -83,11 +83,11 @@ impl<'a> Execution<'a> {
                 self.fail(AbortCause::NotServing(self.view.me))
             }
             _ if self.host.is_worker() => self.fail(AbortCause::Conflict),
-            Route::Together | Route::InTurn => {
+            Route::Together | Route::Sequential => {
                 let view = self.view;
                 let version = self.state.context.version;
-                let wave = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
-                Composed { node, view, command, args, database, version, wave }.run(out)
+                let run_batch = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
+                Composed { node, view, command, args, database, version, run_batch }.run(out)
             }
             Route::Everywhere(_) if !flushes => self.run_unlocked(command, args, out),
             _ => {

@@ -96,7 +96,7 @@ pub struct Job {
     /// The claim of a parked request.
     pub(crate) queued_claim: Mutex<Option<Claim>>,
     /// The client's outstanding requests, and whether this job was queued behind one of them.
-    line: OnceLock<Arc<RequestOrder>>,
+    order: OnceLock<Arc<RequestOrder>>,
     follows: AtomicBool,
     pub(super) submitted: Duration,
     /// The job's result.
@@ -186,7 +186,7 @@ impl Job {
             spread: Spread::default(),
             attempt: Mutex::new(None),
             queued_claim: Mutex::new(None),
-            line: OnceLock::new(),
+            order: OnceLock::new(),
             follows: AtomicBool::new(false),
             submitted: now,
             reply: JobReply::default(),
@@ -304,22 +304,22 @@ impl Job {
     }
 
     /// Records that the client's later scripts may queue behind this one, and whether it `follows` another itself.
-    pub(crate) fn join_line(&self, order: &Arc<RequestOrder>, follows: bool) {
-        self.line.get_or_init(|| Arc::clone(order));
+    pub(crate) fn join_queue(&self, order: &Arc<RequestOrder>, follows: bool) {
+        self.order.get_or_init(|| Arc::clone(order));
         self.follows.store(follows, Relaxed);
     }
 
     /// Keeps the client's later scripts from running, because this one is about to give up its place.
-    pub(super) fn leave_line(&self) {
+    pub(super) fn leave_queue(&self) {
         self.follows.store(false, Relaxed);
-        if let Some(order) = self.line.get() {
-            order.leave_line();
+        if let Some(order) = self.order.get() {
+            order.leave_queue();
         }
     }
 
     /// Returns whether running now could overtake an earlier request of the same client.
     pub(super) fn is_out_of_order(&self) -> bool {
-        self.follows.load(Relaxed) && self.line.get().is_some_and(|order| !order.is_in_line())
+        self.follows.load(Relaxed) && self.order.get().is_some_and(|order| !order.is_in_order())
     }
 
     pub(crate) fn begin(&self, now: Duration) {

@@ -36,6 +36,9 @@ use std::time::Duration;
 
 pub(crate) const NOSCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
+const OUT_OF_MEMORY: &str =
+    "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'";
+
 /// Size from which a reply counts as a buffer before its connection has taken it.
 const COUNTED_REPLY_BYTES: usize = 16 << 10;
 
@@ -219,7 +222,7 @@ impl LuaVm {
             ScriptOutcome::Replied(bytes) => {
                 // The gateway repeats the request if another node has the script.
                 if bytes.starts_with(b"-NOSCRIPT") && !view.owns_everything() {
-                    job.leave_line();
+                    job.leave_queue();
                 }
                 if bytes.len() >= COUNTED_REPLY_BYTES {
                     job.reply.charge.get_or_init(|| BufferCharge::new(node.clients().memory(), bytes.len()));
@@ -350,6 +353,7 @@ impl LuaVm {
         Ok(())
     }
 
+    /// Resolves a script or function, checks that it may run here, and runs it.
     fn run_script(
         &mut self,
         node: &Node,
@@ -375,35 +379,19 @@ impl LuaVm {
             Err(text) => return fails(&text),
         };
 
-        if rules.is_not_for_clusters && request.is_one_slot {
-            return fails("ERR Can not run script on cluster, 'no-cluster' flag is set.");
-        }
-        if command.name.ends_with("_ro") {
-            if !rules.is_plain && !rules.is_read_only {
-                return fails("ERR Can not execute a script with write flag using *_ro command.");
-            }
-            rules.is_read_only = true;
+        if let Err(text) = apply_flags(&mut rules, command, request) {
+            return fails(text);
         }
 
         {
             let view = node.view_of_worker(self.host.worker);
-            // A tracked script stays on its client's node, which records its reads.
-            let follows_slot = job.script.is_some() && job.slots.len() == 1 && !request.tracks;
-            let is_local = request.is_one_slot || follows_slot;
-            if is_local && !view.owns_everything() && !route::is_all_mine(&view, command, args, database) {
+            if is_misrouted(&view, job, database, command, args) {
                 return ScriptOutcome::Refused(WireError::NotServing);
             }
 
             let first_key = args.get(3).filter(|_| keys > 0);
-            let namespace = || view.namespace_of(database, first_key.unwrap_or_default());
-            let has_full_replica = |key| {
-                node.replication().has_full_replicas()
-                    && node.replication().check_replicas_of(node.engine(), &view, database, key).is_err()
-            };
-            if !rules.is_for_full_nodes && (node.is_full(namespace()) || first_key.is_some_and(has_full_replica)) {
-                return fails(
-                    "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
-                );
+            if !rules.is_for_full_nodes && is_out_of_memory(node, &view, database, first_key) {
+                return fails(OUT_OF_MEMORY);
             }
         }
 
@@ -437,6 +425,45 @@ impl LuaVm {
         let target = ScriptTarget::Script(script.sum);
         Ok(Ready { target, rules, name: None, keys })
     }
+}
+
+/// Checks the script's flags against the way it was called, and makes it read-only for an `_RO` command.
+#[inline]
+fn apply_flags(rules: &mut ScriptRules, command: &Command, request: &EncodedRequest) -> Result<(), &'static str> {
+    if rules.is_not_for_clusters && request.is_one_slot {
+        return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.");
+    }
+
+    if command.name.ends_with("_ro") {
+        if !rules.is_plain && !rules.is_read_only {
+            return Err("ERR Can not execute a script with write flag using *_ro command.");
+        }
+        rules.is_read_only = true;
+    }
+    Ok(())
+}
+
+/// Returns `true` if the script must run on the owner of its keys, and this node does not own all of them.
+#[inline]
+fn is_misrouted(view: &View, job: &Job, database: u16, command: &'static Command, args: Args<'_>) -> bool {
+    let request = job.request();
+    // A tracked script stays on its client's node, which records its reads.
+    let follows_slot = job.script.is_some() && job.slots.len() == 1 && !request.tracks;
+    let is_local = request.is_one_slot || follows_slot;
+
+    is_local && !view.owns_everything() && !route::is_all_mine(view, command, args, database)
+}
+
+/// Returns `true` if the namespace of the script's first key is full on this node, or a replica of that key is full.
+#[inline]
+fn is_out_of_memory(node: &Node, view: &View, database: u16, first_key: Option<&[u8]>) -> bool {
+    let namespace = view.namespace_of(database, first_key.unwrap_or_default());
+    let has_full_replica = |key| {
+        node.replication().has_full_replicas()
+            && node.replication().check_replicas_of(node.engine(), view, database, key).is_err()
+    };
+
+    node.is_full(namespace) || first_key.is_some_and(has_full_replica)
 }
 
 pub(super) fn count_of_keys(args: Args<'_>, otherwise: &'static str) -> Result<usize, &'static str> {

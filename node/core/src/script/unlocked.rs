@@ -74,7 +74,7 @@ impl Execution<'_> {
     fn forward(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let node = &*self.host.node;
         let view = self.view;
-        let _turn = node.intents.act_for(self.host.worker, &self.attempt.round.local.claim);
+        let _key_guard = node.intents.act_for(self.host.worker, &self.attempt.round.local.claim);
         let origin = Origin {
             command,
             worker: self.host.worker,

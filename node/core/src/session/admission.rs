@@ -25,7 +25,7 @@ impl<'a> Request<'a> {
         // The guard must live until the request has run.
         let _admitted = match admission {
             None => None,
-            Some(Admission::Now(turn)) => Some(turn),
+            Some(Admission::Now(key_guard)) => Some(key_guard),
             Some(Admission::Queued(claim)) => {
                 let client = state.client.clone();
                 let deadline = self.started + self.node.failure_timeout().gateway_retry();
@@ -75,7 +75,7 @@ impl<'a> Request<'a> {
 
         let is_local = match command.gateway {
             Gateway::Single => self.place(command, state).is_some_and(|place| view.is_mine(place.slot)),
-            Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn => {
+            Gateway::Split(_) | Gateway::SameSlot | Gateway::Sequential => {
                 view.owns_everything() || route::is_all_mine(view, command, args, database)
             }
             Gateway::Everywhere(_) => command.is_write() || route::implied_slot(command, database).is_some(),

@@ -201,9 +201,25 @@ impl Batch {
         }
     }
 
-    /// Parses requests until the batch is full or the input ends. Returns the number of additional bytes needed if no
-    /// request is complete.
+    /// Replaces the batch with the requests at the start of `input`, and prefetches their keys. Returns the number of
+    /// additional bytes needed if no request is complete.
     fn read(&mut self, node: &Node, database: u16, input: &[u8]) -> Option<usize> {
+        self.reset();
+        let wanted = self.parse(node, database, input);
+
+        if node.has_pins() {
+            self.apply_pins(&node.view(), input);
+        }
+        if self.requests.len() > 1 && !self.is_wide {
+            node.engine().prefetch(&self.keys);
+        }
+
+        (self.requests.is_empty() && self.error.is_none()).then_some(wanted)
+    }
+
+    /// Discards the requests that have run, and releases the memory of a large batch.
+    #[inline(always)]
+    fn reset(&mut self) {
         self.requests.clear();
         self.keys.clear();
         if self.requests.capacity() > REQUESTS_KEPT {
@@ -213,8 +229,14 @@ impl Batch {
 
         self.next = 0;
         self.has_remote = None;
-        let requests_max = if self.is_wide { super::pipeline::REQUESTS_MAX } else { REQUESTS_MAX };
         self.parser.forget();
+    }
+
+    /// Parses requests until the batch is full, the input ends or a protocol error occurs. Returns the number of
+    /// additional bytes needed if the input ended, and 0 otherwise.
+    #[inline(always)]
+    fn parse(&mut self, node: &Node, database: u16, input: &[u8]) -> usize {
+        let requests_max = if self.is_wide { super::pipeline::REQUESTS_MAX } else { REQUESTS_MAX };
 
         let mut at = std::mem::take(&mut self.skipped);
         let mut wanted = 0;
@@ -231,14 +253,7 @@ impl Batch {
                 Ok(Progress::Request { consumed }) => {
                     let kept = self.parser.last();
                     let args = self.parser.args_of(kept, rest);
-                    let command = match self.recent {
-                        Some(command) if kept.is_alike => Some(command),
-                        _ => {
-                            let found = command::find(args);
-                            self.recent = found.filter(|command| command.is_named_alone(args.len()));
-                            found
-                        }
-                    };
+                    let command = find_command(&mut self.recent, args, kept.is_alike);
 
                     let key = command.and_then(|command| command.first_key(args));
                     let place = key.map(|key| KeyPlace::new(node.engine(), &Pins::NONE, database, key));
@@ -260,14 +275,7 @@ impl Batch {
         }
         self.skipped = at - start;
 
-        if node.has_pins() {
-            self.apply_pins(&node.view(), input);
-        }
-        if self.requests.len() > 1 && !self.is_wide {
-            node.engine().prefetch(&self.keys);
-        }
-
-        (self.requests.is_empty() && self.error.is_none()).then_some(wanted)
+        wanted
     }
 
     /// Corrects the slots of the keys that have a pinned prefix.
@@ -281,6 +289,19 @@ impl Batch {
                 place.slot = view.pins().find(place.database, key).unwrap_or(place.slot);
                 self.keys.push((place.slot.number(), place.hash));
             }
+        }
+    }
+}
+
+/// Looks up a request's command. `recent` caches the previous request's, which is reused if this one `is_alike`.
+#[inline(always)]
+fn find_command(recent: &mut Option<&'static Command>, args: Args<'_>, is_alike: bool) -> Option<&'static Command> {
+    match *recent {
+        Some(command) if is_alike => Some(command),
+        _ => {
+            let found = command::find(args);
+            *recent = found.filter(|command| command.is_named_alone(args.len()));
+            found
         }
     }
 }

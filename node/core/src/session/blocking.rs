@@ -20,7 +20,7 @@ use dcache_protocol::resp::value::encode_request;
 /// Returns whether `command` can block its client on keys.
 pub(super) fn may_wait(command: &Command) -> bool {
     command.flags.has(Flags::BLOCKING)
-        && matches!(command.gateway, Gateway::Single | Gateway::SameSlot | Gateway::InTurn)
+        && matches!(command.gateway, Gateway::Single | Gateway::SameSlot | Gateway::Sequential)
 }
 
 impl Request<'_> {
@@ -50,7 +50,7 @@ impl Request<'_> {
 
     /// Runs `LMPOP` or `ZMPOP` on keys of several nodes, as a `BLMPOP` or `BZMPOP` that never blocks.
     #[cold]
-    pub(super) fn pop_in_turn(
+    pub(super) fn pop_from_each_owner(
         &self,
         command: &'static Command,
         state: &ClientState,

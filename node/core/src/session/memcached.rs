@@ -333,12 +333,12 @@ impl Session {
         frame.extend(data);
         self.client.command.store(u32::from(row.id) + 1, Relaxed);
         let origin = self.origin(row, view, begun, is_silent);
-        let Some(turn) = node.enter_keys(view, self.worker, 0, keys) else {
+        let Some(key_guard) = node.enter_keys(view, self.worker, 0, keys) else {
             return RequestOutcome::NotServing(node.scripts.busy_error());
         };
         let start = out.len();
         let planned = Fanout::in_order(node, view, origin, keys, frame, tail, out);
-        drop(turn);
+        drop(key_guard);
         match planned {
             Ok(Some(fanout)) if node.replication().allows_replica_reads() && row.is_read() => {
                 return RequestOutcome::Forward(self.read_in_zone(node, view, command, row, fanout));

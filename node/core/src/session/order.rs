@@ -1,7 +1,7 @@
 //! Request ordering: a client's requests take effect in the order sent, as on a single server, wherever their keys are.
 //!
 //! A session continues while earlier requests are in progress on other nodes or on script threads. Requests for the
-//! same node arrive and run in order, even if one is refused and retried (`gateway/lines.rs`), so they need not wait
+//! same node arrive and run in order, even if one is refused and retried (`gateway/channels.rs`), so they need not wait
 //! for each other. A request waits only if other clients could observe a reordering:
 //!
 //! ```text

@@ -336,7 +336,7 @@ impl Session {
         while sent.results.pop_if(|result| *result == Forwarded::NotRun).is_some() {}
         self.batch.mark_replied(sent.results.iter().map(|result| *result != Forwarded::NotRun));
 
-        // The request at the cut runs alone, and waits for its turn.
+        // The request at the cut runs alone, and queues for its keys.
         self.batch.forwards_from = sent.first + (complete + 1).min(count);
         self.pipelining.adapt_limits(complete, count, sent.writes);
     }

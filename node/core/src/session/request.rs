@@ -240,9 +240,9 @@ impl Request<'_> {
                     _ => Some(self.job(command, state)),
                 })
             }
-            Route::InTurn => {
+            Route::Sequential => {
                 self.note_written(command, target, &mut state.written);
-                self.pop_in_turn(command, state, out)
+                self.pop_from_each_owner(command, state, out)
             }
         }
     }

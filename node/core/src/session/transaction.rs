@@ -101,7 +101,7 @@ impl Request<'_> {
         transaction: &Transaction,
     ) -> Vec<RequestPlace> {
         let requests = &transaction.requests;
-        let mut request_places = transaction::shares_of(
+        let mut request_places = transaction::place_requests(
             self.view,
             self.listener_kind,
             place,

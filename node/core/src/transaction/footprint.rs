@@ -59,8 +59,8 @@ impl Footprint {
             match command.gateway {
                 Gateway::Script => all.needs_thread = true,
                 _ if is_one_slot => {}
-                Gateway::SameSlot | Gateway::InTurn => {
-                    all.needs_thread |= matches!(route(), Ok(Route::Together | Route::InTurn))
+                Gateway::SameSlot | Gateway::Sequential => {
+                    all.needs_thread |= matches!(route(), Ok(Route::Together | Route::Sequential))
                 }
                 Gateway::Everywhere(Gather::Sum | Gather::Ok | Gather::Concat) => {
                     all.covers_nodes |= route::is_everywhere(view, command, database);

@@ -106,7 +106,7 @@ pub(crate) fn place_of(
 
 /// Decides where each request of a transaction runs. `is_with_client` is `true` if the atomic part runs in the client's
 /// own session.
-pub(crate) fn shares_of(
+pub(crate) fn place_requests(
     view: &View,
     listener_kind: ListenerKind,
     place: &TransactionPlace,
@@ -115,7 +115,7 @@ pub(crate) fn shares_of(
     requests: &[Vec<u8>],
 ) -> Vec<RequestPlace> {
     let mut selected_database = database;
-    let mut share = |command: &'static Command, args: Args<'_>| {
+    let mut place_request = |command: &'static Command, args: Args<'_>| {
         let of = selected_database;
         selected_database = selected_by(view, command, args).unwrap_or(selected_database);
         match command.gateway {
@@ -145,5 +145,5 @@ pub(crate) fn shares_of(
         }
     };
     // An unparsable request stays in the atomic part, which replies to it with an error.
-    requests.iter().map(|request| with_request(request, &mut share).unwrap_or(RequestPlace::Together)).collect()
+    requests.iter().map(|request| with_request(request, &mut place_request).unwrap_or(RequestPlace::Together)).collect()
 }

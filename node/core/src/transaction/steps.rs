@@ -81,15 +81,15 @@ impl AtomicRun {
     fn steps(self, version: Version) -> VecDeque<ExecStep> {
         // The connection only resumes after the reply has been stored.
         let reply = self.reply.lock().take().unwrap_or_default();
-        let count = self.requests.iter().filter(|(_, share)| *share != RequestPlace::Apart).count();
+        let count = self.requests.iter().filter(|(_, request_place)| *request_place != RequestPlace::Apart).count();
         let Some(elements) = elements_of(&reply, count, version) else {
             return VecDeque::from([ExecStep::Replied(reply)]);
         };
         let mut elements = elements.into_iter();
         let mut steps = VecDeque::from([ExecStep::Replied(header(self.requests.len(), version).into())]);
-        for (request, share) in self.requests {
-            let completed = if share == RequestPlace::Apart { None } else { elements.next() };
-            steps.push_back(match (share, completed) {
+        for (request, request_place) in self.requests {
+            let completed = if request_place == RequestPlace::Apart { None } else { elements.next() };
+            steps.push_back(match (request_place, completed) {
                 (RequestPlace::Together, Some(reply)) => ExecStep::Replied(reply),
                 _ => ExecStep::Run(request),
             });

@@ -79,11 +79,11 @@ async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>, wakeu
             wakeup.notified().await;
         }
 
-        let line = fanout.client();
+        let channel = fanout.client();
         let request = async |sub_request: &SubRequest| match sub_request.to == worker.shared.id {
             // `NotOwner` causes the request to be routed again, because this node may now be the primary.
             true => Err(ForwardError::NotOwner),
-            false => worker.links.request(sub_request, line, worker).await,
+            false => worker.links.request(sub_request, channel, worker).await,
         };
         let replies = join_all(fanout.sub_requests.iter().map(request)).await;
 

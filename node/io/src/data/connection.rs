@@ -484,7 +484,7 @@ impl Connection {
             let input = &worker.scratch.borrow().input[..length];
             let is_short = length <= prefetch_batch::REQUEST_BYTES_MAX && !event_loop::is_alone();
             let key = is_short.then(|| self.session.read_early(&self.shared.core, input)).flatten();
-            match key.and_then(|key| worker.round.join(input, key)) {
+            match key.and_then(|key| worker.prefetch_batch.join(input, key)) {
                 Some(member) => member,
                 None => return self.process_and_keep(input),
             }

@@ -199,9 +199,9 @@ impl Links {
         open
     }
 
-    /// Sends one request and returns its reply. Requests with the same `line` run in order; line 0, for the node's own
-    /// requests, is unordered.
-    pub async fn request(&self, sub_request: &SubRequest, line: u64, worker: &Rc<Worker>) -> SubReply {
+    /// Sends one request and returns its reply. Requests with the same `channel` run in order; channel 0, for the
+    /// node's own requests, is unordered.
+    pub async fn request(&self, sub_request: &SubRequest, channel: u64, worker: &Rc<Worker>) -> SubReply {
         let notify = Arc::new(TaskNotify::default());
         let open = Rc::new(RefCell::new(OpenFanout {
             fanout: None,
@@ -210,7 +210,7 @@ impl Links {
             is_barrier: false,
             notify: notify.clone(),
         }));
-        self.link(sub_request.to, worker).send(sub_request, Sender::Fanout(open.clone(), 0), line, false);
+        self.link(sub_request.to, worker).send(sub_request, Sender::Fanout(open.clone(), 0), channel, false);
 
         poll_fn(|context| {
             notify.attach(context);
@@ -310,9 +310,9 @@ impl Link {
         self.failed_at.get().is_some_and(|at| at.elapsed() >= RETRY_AFTER)
     }
 
-    /// Queues a sub-request. The peer runs requests with the same `line` in send order; line 0 is unordered. If
-    /// `follows` is set, the peer refuses the request if it has refused the previous one on that line.
-    fn send(&self, sub_request: &SubRequest, sender: Sender, line: u64, follows: bool) {
+    /// Queues a sub-request. The peer runs requests with the same `channel` in send order; channel 0 is unordered. If
+    /// `follows` is set, the peer refuses the request if it has refused the previous one on that channel.
+    fn send(&self, sub_request: &SubRequest, sender: Sender, channel: u64, follows: bool) {
         if self.failed_at.get().is_some() {
             sender.set_reply(Err(ForwardError::Unreachable));
             return;
@@ -327,7 +327,7 @@ impl Link {
             return;
         }
 
-        let id = request_id(line, follows, self.next_id.get());
+        let id = request_id(channel, follows, self.next_id.get());
         self.next_id.set(self.next_id.get() + 1);
         let before = unsent.len();
         sub_request.header(id).encode_frame(&sub_request.request, &mut unsent);

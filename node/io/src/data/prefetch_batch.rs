@@ -21,7 +21,7 @@ const REQUESTS_MAX: usize = 64;
 
 /// A worker's current batch of requests that have been read but not yet run.
 #[derive(Default)]
-pub struct Round {
+pub struct PrefetchBatch {
     /// The bytes of all requests, concatenated.
     bytes: RefCell<Vec<u8>>,
     /// Slot and hash of each request's key. Cleared once the keys have been prefetched.
@@ -30,14 +30,14 @@ pub struct Round {
 }
 
 /// One request's membership of a batch. Dropping it removes the request.
-pub struct RoundMember<'a> {
-    round: &'a Round,
+pub struct BatchMember<'a> {
+    batch: &'a PrefetchBatch,
     at: Range<usize>,
 }
 
-impl Round {
+impl PrefetchBatch {
     /// Adds a request to the batch. Returns `None` if the batch is full or has already started to run.
-    pub fn join(&self, request: &[u8], key: (u16, u64)) -> Option<RoundMember<'_>> {
+    pub fn join(&self, request: &[u8], key: (u16, u64)) -> Option<BatchMember<'_>> {
         let mut bytes = self.bytes.borrow_mut();
         let mut keys = self.keys.borrow_mut();
         if self.members.get() == 0 {
@@ -50,15 +50,15 @@ impl Round {
         self.members.set(self.members.get() + 1);
         keys.push(key);
         bytes.extend_from_slice(request);
-        Some(RoundMember { round: self, at: bytes.len() - request.len()..bytes.len() })
+        Some(BatchMember { batch: self, at: bytes.len() - request.len()..bytes.len() })
     }
 }
 
-impl RoundMember<'_> {
+impl BatchMember<'_> {
     /// Yields to the worker's other ready tasks. The first member to resume prefetches the keys of the whole batch.
     pub async fn wait(&self, prefetch: impl FnOnce(&[(u16, u64)])) {
         event_loop::next_pass().await;
-        let mut keys = self.round.keys.borrow_mut();
+        let mut keys = self.batch.keys.borrow_mut();
         if keys.len() > 1 {
             prefetch(&keys);
         }
@@ -66,13 +66,13 @@ impl RoundMember<'_> {
     }
 
     pub fn request(&self) -> Ref<'_, [u8]> {
-        Ref::map(self.round.bytes.borrow(), |bytes| &bytes[self.at.clone()])
+        Ref::map(self.batch.bytes.borrow(), |bytes| &bytes[self.at.clone()])
     }
 }
 
-impl Drop for RoundMember<'_> {
+impl Drop for BatchMember<'_> {
     fn drop(&mut self) {
-        self.round.members.set(self.round.members.get() - 1);
+        self.batch.members.set(self.batch.members.get() - 1);
     }
 }
 
@@ -82,13 +82,13 @@ mod tests {
 
     #[tokio::test]
     async fn batch_prefetches_once_and_preserves_requests() {
-        let (round, prefetched) = (Round::default(), RefCell::new(Vec::new()));
+        let (batch, prefetched) = (PrefetchBatch::default(), RefCell::new(Vec::new()));
         let prefetch = |keys: &[(u16, u64)]| prefetched.borrow_mut().push(keys.to_vec());
-        let (first, second) = (round.join(b"one", (1, 1)).expect("empty"), round.join(b"three", (2, 2)).expect("open"));
+        let (first, second) = (batch.join(b"one", (1, 1)).expect("empty"), batch.join(b"three", (2, 2)).expect("open"));
         first.wait(prefetch).await;
         assert_eq!(&*first.request(), b"one");
         drop(first);
-        assert!(round.join(b"late", (3, 3)).is_none(), "a running batch must reject new requests so that it finishes");
+        assert!(batch.join(b"late", (3, 3)).is_none(), "a running batch must reject new requests so that it finishes");
         second.wait(prefetch).await;
         assert_eq!(&*second.request(), b"three");
         assert_eq!(*prefetched.borrow(), [[(1, 1), (2, 2)]]);
@@ -96,11 +96,11 @@ mod tests {
 
     #[test]
     fn batch_is_bounded_and_resets_when_empty() {
-        let round = Round::default();
-        let members: Vec<_> = (0..2 * REQUESTS_MAX).filter_map(|_| round.join(b"get", (0, 0))).collect();
+        let batch = PrefetchBatch::default();
+        let members: Vec<_> = (0..2 * REQUESTS_MAX).filter_map(|_| batch.join(b"get", (0, 0))).collect();
         assert_eq!(members.len(), REQUESTS_MAX);
         drop(members);
-        let _member = round.join(b"set", (0, 0)).expect("empty again");
-        assert_eq!(*round.bytes.borrow(), b"set");
+        let _member = batch.join(b"set", (0, 0)).expect("empty again");
+        assert_eq!(*batch.bytes.borrow(), b"set");
     }
 }

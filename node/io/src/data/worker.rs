@@ -4,7 +4,7 @@
 
 use crate::data::dial::Dialer;
 use crate::data::forward::{self, Links};
-use crate::data::prefetch_batch::Round;
+use crate::data::prefetch_batch::PrefetchBatch;
 use crate::data::reply_queue::Spares;
 use crate::data::{api_requests, connection, pubsub_link, replication_link, script_threads};
 use crate::event_loop;
@@ -69,7 +69,7 @@ pub struct Worker {
     /// Pool of empty reply buffers.
     pub spares: Spares,
     /// The current batch of requests whose keys are prefetched together.
-    pub round: Round,
+    pub prefetch_batch: PrefetchBatch,
     /// The script machine for scripts that are known to be short, which run inline on this worker.
     pub machine: RefCell<LuaVm>,
     /// Signalled when there are writes to send to replicas.
@@ -324,7 +324,7 @@ fn run(
         links: Links::default(),
         scratch: RefCell::new(Scratch { input: vec![0; READ_BYTES] }),
         spares: Spares::default(),
-        round: Round::default(),
+        prefetch_batch: PrefetchBatch::default(),
         machine: RefCell::new(machine),
         changed: Notify::new(),
         is_flush_scheduled: Cell::new(false),

@@ -5,7 +5,7 @@ use crate::args::Import;
 use dcache_app::auth::secret;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_client::{Data, Distrust, Error as ClientError, Tls, TlsFiles, Value};
+use dcache_client::{Data, Error as ClientError, HandshakeError, Tls, TlsFiles, Value};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
 
@@ -108,10 +108,10 @@ impl SourceServer {
     /// Returns the error for a failed connection.
     pub fn away(&self, error: &ClientError) -> CliError {
         let hint = match error {
-            ClientError::Distrusted { why: Distrust::UnknownAuthority, .. } => {
+            ClientError::TlsHandshake { why: HandshakeError::UnknownAuthority, .. } => {
                 Some("pass its CA: --source-cacert FILE")
             }
-            ClientError::Distrusted { why: Distrust::Refused(_), .. } | ClientError::Lost { .. }
+            ClientError::TlsHandshake { why: HandshakeError::Refused(_), .. } | ClientError::Lost { .. }
                 if self.tls.is_some() =>
             {
                 Some("if the source requires a client certificate, pass --source-cert FILE --source-cert-key FILE")

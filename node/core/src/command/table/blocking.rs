@@ -46,7 +46,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE,
         Categories::LIST,
         POP,
-        Gateway::InTurn,
+        Gateway::Sequential,
         list(
             "2.0.0",
             "O(N) where N is the number of keys",
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE,
         Categories::LIST,
         POP,
-        Gateway::InTurn,
+        Gateway::Sequential,
         list(
             "2.0.0",
             "O(N) where N is the number of keys",
@@ -115,7 +115,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE_MOVABLE,
         Categories::LIST,
         COUNTED_POP,
-        Gateway::InTurn,
+        Gateway::Sequential,
         list(
             "7.0.0",
             "O(N+M) where N is the number of keys and M the number of elements returned",
@@ -130,7 +130,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE_FAST,
         Categories::SORTED_SET,
         POP,
-        Gateway::InTurn,
+        Gateway::Sequential,
         sorted(
             "5.0.0",
             "O(log(N)) where N is the number of elements",
@@ -145,7 +145,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE_FAST,
         Categories::SORTED_SET,
         POP,
-        Gateway::InTurn,
+        Gateway::Sequential,
         sorted(
             "5.0.0",
             "O(log(N)) where N is the number of elements",
@@ -160,7 +160,7 @@ pub(super) const ROWS: &[Command] = &[
         WRITE_MOVABLE,
         Categories::SORTED_SET,
         COUNTED_POP,
-        Gateway::InTurn,
+        Gateway::Sequential,
         sorted(
             "7.0.0",
             "O(K) + O(M*log(N)) where K is the number of keys, N the size of the set and M the number of \

@@ -17,7 +17,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         keys: &[keys(2, 0, 1, &["RO", "access"])],
         tips: &["nondeterministic_output"],
-        gateway: Gateway::InTurn,
+        gateway: Gateway::Sequential,
         docs: docs(
             "string",
             "0.1.0",

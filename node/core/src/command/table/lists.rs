@@ -242,7 +242,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        gateway: Gateway::InTurn,
+        gateway: Gateway::Sequential,
         ..of(
             "lmpop",
             -4,

@@ -343,7 +343,7 @@ pub(super) const ROWS: &[Command] = &[
         Run::Keys(sorted_set::zpopmax),
     ),
     Command {
-        gateway: Gateway::InTurn,
+        gateway: Gateway::Sequential,
         ..of(
             "zmpop",
             -4,

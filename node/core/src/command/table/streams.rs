@@ -123,7 +123,7 @@ pub(super) const ROWS: &[Command] = &[
     ),
     Command {
         keys: STREAMS,
-        gateway: Gateway::InTurn,
+        gateway: Gateway::Sequential,
         docs: about(
             "5.0.0",
             "O(N) where N is the number of entries returned",
@@ -134,7 +134,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         keys: STREAMS,
-        gateway: Gateway::InTurn,
+        gateway: Gateway::Sequential,
         docs: about(
             "5.0.0",
             "O(N) where N is the number of entries returned",

@@ -98,7 +98,7 @@ pub(super) fn try_or_wait(
     let enter = || {
         node.enter(view, worker, command, args, database).filter(|_| route::is_all_mine(view, command, args, database))
     };
-    let _turn = if only_waits { None } else { Some(enter().ok_or(WireError::NotServing)?) };
+    let _key_guard = if only_waits { None } else { Some(enter().ok_or(WireError::NotServing)?) };
     let may_wait = requester.token != 0;
     let mut state = ClientState::new(context);
     if may_wait {

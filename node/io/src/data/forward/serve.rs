@@ -2,7 +2,7 @@
 //!
 //! Requests run as they arrive, and the replies to each batch are sent in one write. A reply is sent as soon as it is
 //! ready, so it can overtake replies that are waiting for replicas or for a script. The requests of one client run in
-//! order: if one is refused, so are those that were sent behind it ([`RefusedLines`]).
+//! order: if one is refused, so are those that were sent behind it ([`RefusedChannels`]).
 
 use super::OPEN_MAX;
 use super::frames::{Frames, consume, malformed};
@@ -11,7 +11,7 @@ use crate::event_loop;
 use crate::net::stream::Stream;
 use dcache_core::clients::Wake;
 use dcache_core::clients::memory::BufferCharge;
-use dcache_core::gateway::{LINE_SHIFT, RefusedLines, SCRIPTS};
+use dcache_core::gateway::{CHANNEL_SHIFT, RefusedChannels, SCRIPTS};
 use dcache_core::monitoring::stats::WorkerStats;
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::script::Job;
@@ -61,8 +61,8 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
         replies_bytes_max,
         held: VecDeque::new(),
         jobs: VecDeque::new(),
-        lines: RequestQueues::default(),
-        refused: RefusedLines::default(),
+        channels: RequestQueues::default(),
+        refused: RefusedChannels::default(),
     };
     let mut account = BufferCharge::new(worker.shared.core.clients().memory(), 0);
     let mut has_unserved = false;
@@ -73,7 +73,7 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
         responder.write(stream)?;
 
         input.yield_now().await;
-        account.set(responder.replies.capacity() + input.capacity() + responder.lines.waiting_bytes);
+        account.set(responder.replies.capacity() + input.capacity() + responder.channels.waiting_bytes);
         let is_full = responder.is_full();
         let has_replies = !responder.replies.is_empty();
         if has_unserved && !is_full {
@@ -122,15 +122,15 @@ struct Responder<'a> {
     held: VecDeque<HeldReply>,
     /// Requests that run as jobs or wait for their keys, with their request IDs.
     jobs: VecDeque<(u64, Arc<Job>)>,
-    lines: RequestQueues,
-    refused: RefusedLines,
+    channels: RequestQueues,
+    refused: RefusedChannels,
 }
 
 impl Responder<'_> {
     fn is_full(&self) -> bool {
         self.replies.len() > self.replies_bytes_max
-            || self.held.len() + self.jobs.len() + self.lines.waiting.len() > OPEN_MAX
-            || self.lines.waiting_bytes > REPLIES_BYTES_MAX
+            || self.held.len() + self.jobs.len() + self.channels.waiting.len() > OPEN_MAX
+            || self.channels.waiting_bytes > REPLIES_BYTES_MAX
     }
 
     /// Serves requests until their replies reach the limit. Returns the number served.
@@ -146,8 +146,8 @@ impl Responder<'_> {
             }
             for frame in frames {
                 let (header, request) = DataHeader::decode(frame).ok_or_else(malformed)?;
-                match self.lines.is_busy(header.id) {
-                    true => self.lines.wait(header, request),
+                match self.channels.is_busy(header.id) {
+                    true => self.channels.wait(header, request),
                     false => self.serve_one(header, request, &mut timer),
                 }
 
@@ -177,7 +177,7 @@ impl Responder<'_> {
                 self.replies.truncate(start);
                 self.worker.run_script(&job, &self.wake);
                 if let Some(job) = self.settle_job(header.id, job) {
-                    self.lines.enter(header.id);
+                    self.channels.enter(header.id);
                     self.jobs.push_back((header.id, job));
                 }
                 return;
@@ -206,11 +206,11 @@ impl Responder<'_> {
             let Some((id, job)) = self.jobs.pop_front() else { break };
             match self.settle_job(id, job) {
                 Some(job) => self.jobs.push_back((id, job)),
-                None => self.lines.leave(id),
+                None => self.channels.leave(id),
             }
         }
 
-        while let Some((header, request)) = self.lines.next() {
+        while let Some((header, request)) = self.channels.next() {
             self.serve_one(header, &request, &mut RequestTimer::new(core));
         }
 
@@ -315,29 +315,29 @@ fn close_reply(stats: &WorkerStats, report_threshold: Duration, start: usize, st
 /// Requests queued behind an earlier request from the same client that is still a job.
 #[derive(Default)]
 struct RequestQueues {
-    /// The lines (per-client ordering channels) that have a job. Each line has at most one.
+    /// The clients' channels that have a job. Each channel has at most one.
     busy: HashSet<u64>,
     waiting: VecDeque<(DataHeader, Vec<u8>)>,
     waiting_bytes: usize,
 }
 
 impl RequestQueues {
-    /// Returns `true` if the line of request `id` is blocked by a job.
+    /// Returns `true` if the channel of request `id` is blocked by a job.
     ///
-    /// Once [`RequestQueues::next`] returns `None`, only busy lines have queued requests, so a request on any other
-    /// line can run immediately.
+    /// Once [`RequestQueues::next`] returns `None`, only busy channels have queued requests, so a request on any other
+    /// channel can run immediately.
     fn is_busy(&self, id: u64) -> bool {
-        !self.busy.is_empty() && self.busy.contains(&(id >> LINE_SHIFT))
+        !self.busy.is_empty() && self.busy.contains(&(id >> CHANNEL_SHIFT))
     }
 
     fn enter(&mut self, id: u64) {
-        if !matches!(id >> LINE_SHIFT, 0 | SCRIPTS) {
-            self.busy.insert(id >> LINE_SHIFT);
+        if !matches!(id >> CHANNEL_SHIFT, 0 | SCRIPTS) {
+            self.busy.insert(id >> CHANNEL_SHIFT);
         }
     }
 
     fn leave(&mut self, id: u64) {
-        self.busy.remove(&(id >> LINE_SHIFT));
+        self.busy.remove(&(id >> CHANNEL_SHIFT));
     }
 
     fn wait(&mut self, header: DataHeader, request: &[u8]) {
@@ -345,9 +345,9 @@ impl RequestQueues {
         self.waiting.push_back((header, request.to_vec()));
     }
 
-    /// Removes and returns the oldest queued request whose line is no longer busy.
+    /// Removes and returns the oldest queued request whose channel is no longer busy.
     fn next(&mut self) -> Option<(DataHeader, Vec<u8>)> {
-        let at = self.waiting.iter().position(|(header, _)| !self.busy.contains(&(header.id >> LINE_SHIFT)))?;
+        let at = self.waiting.iter().position(|(header, _)| !self.busy.contains(&(header.id >> CHANNEL_SHIFT)))?;
         let next = self.waiting.remove(at)?;
         self.waiting_bytes -= next.1.len();
         Some(next)

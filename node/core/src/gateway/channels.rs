@@ -1,13 +1,13 @@
-//! Lines: the ordering channels on a peer connection. Each client's forwarded requests use one line.
+//! Logical channels, which order the requests on a peer connection. Each client's forwarded requests use one channel.
 //!
 //! ```text
-//! request ID:  │ line, 24 bits │ follows, 1 bit │ sequence number, 39 bits │
+//! request ID:  │ channel, 24 bits │ follows, 1 bit │ sequence number, 39 bits │
 //! ```
 //!
 //! A gateway sends a client's requests without waiting for earlier replies from the same node. If that node refuses one
 //! of them, the gateway retries it, so the requests behind it must not run first. The gateway therefore marks a request
-//! that *follows* an unanswered one. After a refusal, the receiver also refuses the marked requests on that line, until
-//! an unmarked one arrives. The gateway then retries them in order.
+//! that *follows* an unanswered one. After a refusal, the receiver also refuses the marked requests on that channel,
+//! until an unmarked one arrives. The gateway then retries them in order.
 //!
 //! ```text
 //! SET k 1 ─► refused: no lease      GET k (follows) ─► refused      SET k 1 ─► OK      GET k ─► 1
@@ -21,33 +21,33 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The line reserved for requests sent by scripts and rounds, which need no order. Clients share the lower line numbers,
-/// so with more clients than lines, one client can be delayed by another's script.
+/// The channel reserved for requests sent by scripts and rounds, which need no order. Clients share the lower
+/// numbers, so with more clients than channels, one client can be delayed by another's script.
 pub const SCRIPTS: u64 = (1 << 24) - 1;
 
-/// Bit position of the line number in a request ID. The peer echoes the ID in its reply.
-pub const LINE_SHIFT: u32 = 40;
+/// Bit position of the channel number in a request ID. The peer echoes the ID in its reply.
+pub const CHANNEL_SHIFT: u32 = 40;
 
-/// The bit in a request ID that marks a request as following an unanswered one on its line.
-const FOLLOWS: u64 = 1 << (LINE_SHIFT - 1);
+/// The bit in a request ID that marks a request as following an unanswered one on its channel.
+const FOLLOWS: u64 = 1 << (CHANNEL_SHIFT - 1);
 
 /// Minimum time for which a refusal is remembered. The requests behind it have timed out by then.
 const REFUSAL_RETENTION: Duration = Duration::from_secs(60);
 
 /// Builds the ID of a forwarded request.
-pub fn request_id(line: u64, follows: bool, sequence: u64) -> u64 {
-    line << LINE_SHIFT | if follows { FOLLOWS } else { 0 } | sequence & (FOLLOWS - 1)
+pub fn request_id(channel: u64, follows: bool, sequence: u64) -> u64 {
+    channel << CHANNEL_SHIFT | if follows { FOLLOWS } else { 0 } | sequence & (FOLLOWS - 1)
 }
 
-/// The lines of one incoming peer connection on which a request was refused and has not been retried yet.
+/// The channels of one incoming peer connection on which a request was refused and has not been retried yet.
 #[derive(Debug, Default)]
-pub struct RefusedLines {
-    /// The time of the last refusal on each line.
+pub struct RefusedChannels {
+    /// The time of the last refusal on each channel.
     refused_at: BTreeMap<u64, Duration>,
     next_prune: Duration,
 }
 
-impl RefusedLines {
+impl RefusedChannels {
     /// Returns `false` if the request `id` must be refused, because it would overtake an earlier one.
     #[inline]
     pub fn admits(&mut self, id: u64) -> bool {
@@ -55,9 +55,9 @@ impl RefusedLines {
             return true;
         }
         if id & FOLLOWS == 0 {
-            self.refused_at.remove(&(id >> LINE_SHIFT));
+            self.refused_at.remove(&(id >> CHANNEL_SHIFT));
         }
-        !self.refused_at.contains_key(&(id >> LINE_SHIFT))
+        !self.refused_at.contains_key(&(id >> CHANNEL_SHIFT))
     }
 
     /// Records the outcome of the request `id`, which was admitted.
@@ -75,7 +75,7 @@ impl RefusedLines {
             self.refused_at.retain(|_, at| now.saturating_sub(*at) < REFUSAL_RETENTION);
             self.next_prune = now + REFUSAL_RETENTION;
         }
-        self.refused_at.insert(id >> LINE_SHIFT, now);
+        self.refused_at.insert(id >> CHANNEL_SHIFT, now);
     }
 }
 
@@ -110,17 +110,17 @@ impl Fanout {
         };
 
         if let (OrderedTarget::Slot(_), Some(job), Some(order)) = (place, self.job(), order) {
-            job.join_line(order, behind.is_some());
+            job.join_queue(order, behind.is_some());
         }
         Fanout { underway, is_follower, ..self }
     }
 
-    /// Returns the line that this client's requests use.
+    /// Returns the channel that this client's requests use.
     pub fn client(&self) -> u64 {
         self.origin.context.client % SCRIPTS
     }
 
-    /// Returns `true` if the sub-request at `index` must not run if an earlier request on its line was refused.
+    /// Returns `true` if the sub-request at `index` must not run if an earlier request on its channel was refused.
     pub fn follows(&self, index: usize) -> bool {
         // A memcached retrieval can send several sub-requests to one node.
         self.is_follower || (index > 0 && matches!(self.plan, FanoutPlan::InOrder(_)))
@@ -130,7 +130,7 @@ impl Fanout {
     /// request could otherwise overtake the retry on a new peer connection.
     pub fn hold_back_later_requests(&self) {
         if let Some(underway) = &self.underway {
-            underway.leave_line();
+            underway.leave_queue();
         }
     }
 }
