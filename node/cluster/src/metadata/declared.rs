@@ -3,8 +3,9 @@
 //! Ownership ends when an object is deleted by any means, so an object that is later created manually under the same
 //! name is never pruned.
 
+use super::error::changed_or_so;
 use super::users::{UserRoles, UserRules};
-use super::{ChangeRefused, Metadata, changed_or_so};
+use super::{ChangeRefused, Metadata};
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::apply::ObjectKind;
 use dcache_protocol::settings::SettingValues;

@@ -466,7 +466,7 @@ impl Metadata {
             if keeps_files {
                 partition.await_files();
             }
-            super::recover(partition, &registry, keeps_files);
+            super::disk_recovery::recover(partition, &registry, keeps_files);
         }
         Ok(())
     }

@@ -1,10 +1,13 @@
 //! Tests that commands have their documented effect, refused commands change nothing, and all nodes reach the same
 //! state.
 
-use super::libraries::{Function, LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_BYTES_MAX, Restore, find};
+use super::libraries::{Function, LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_BYTES_MAX, Library, Restore, find};
+use super::users::UserRules;
 use super::*;
-use crate::placement::{self, Candidate};
-use dcache_protocol::{Eviction, Match, Persist, Placement};
+use crate::failover::Member;
+use crate::placement::{self, Assignment, Candidate};
+use dcache_protocol::operation::OperationKind;
+use dcache_protocol::{Eviction, Incarnation, Match, NodeState, Persist, Placement};
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 
