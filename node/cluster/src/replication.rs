@@ -48,16 +48,23 @@
 //! In debug builds each rule can be disabled, to prove that the simulator detects the violation.
 
 mod backup;
+mod configure;
 mod dirty;
+mod error;
 mod incomplete;
 mod log;
+mod message;
 mod moving;
+#[cfg(debug_assertions)]
+mod mutant;
+mod output;
 mod primary;
+mod serving;
+mod switchover;
 #[cfg(test)]
 mod tests;
 
-use crate::failover::{Change, Configuration, Member};
-use bytes::Bytes;
+use crate::failover::{Configuration, Member};
 use dcache_protocol::FailureTimeout;
 use dirty::Dirty;
 use log::Log;
@@ -65,11 +72,12 @@ use moving::Carry;
 use primary::ReplicaProgress;
 use std::time::Duration;
 
+pub use error::Refusal;
+pub use message::{Body, EffectBytes, Entry, Message, Position};
+#[cfg(debug_assertions)]
+pub use mutant::Mutant;
+pub use output::ReplicaOutput;
 pub use primary::{Lag, SyncState};
-
-/// The encoded effect of a write, which replicas replay. It contains absolute values and times, so replay is
-/// deterministic. An empty effect is a no-op.
-pub type EffectBytes = Bytes;
 
 /// Maximum number of entries in one message.
 const BATCH: usize = 512;
@@ -92,202 +100,6 @@ const DOUBLED_MAX: u32 = 5;
 
 /// Time after which a proposal is repeated, in case it was lost.
 const REPROPOSE_AFTER: Duration = Duration::from_millis(100);
-
-/// The position of an entry in the log. Two logs that share a position are identical up to it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Position {
-    /// The term of the primary that wrote the entry.
-    pub term: u64,
-    /// The entry's sequence number.
-    pub seq: u64,
-}
-
-/// An entry of the replication log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
-    /// The entry's position in the log.
-    pub position: Position,
-    /// The effect to apply to the store.
-    pub effect: EffectBytes,
-}
-
-/// A message between the holders of a partition. It is valid only within its generation and term.
-#[derive(Clone, Debug, PartialEq)]
-pub struct Message {
-    /// The sender.
-    pub from: Member,
-    /// The sender's generation of the partition.
-    pub generation: u64,
-    /// The sender's term.
-    pub term: u64,
-    /// The payload.
-    pub body: Body,
-}
-
-/// The payload of a replication [`Message`].
-#[derive(Clone, Debug, PartialEq)]
-pub enum Body {
-    /// Log entries and the commit point, sent by the primary.
-    Append {
-        /// The position in the primary's log just before `entries`.
-        previous: Position,
-        /// The entries to append. May be empty.
-        entries: Vec<Entry>,
-        /// The highest committed sequence number.
-        commit: u64,
-        /// The primary's last sequence number at the start of its term.
-        term_start: u64,
-    },
-    /// A replica's acknowledgement of log entries.
-    Ack {
-        /// The sequence number up to which the replica's log matches the primary's.
-        seq: u64,
-        /// The highest sequence number applied to the replica's store.
-        applied: u64,
-        /// The number of the replica's current or next full sync.
-        attempt: u64,
-        /// Whether the replica's store is complete. `false` during a full sync.
-        has_data: bool,
-        /// The configuration version that the replica has applied, if it reports one.
-        config_version: Option<u64>,
-    },
-    /// A replica's rejection of an `Append` that does not connect to its log, or its request for a new full sync.
-    Behind {
-        /// A position from which the replica may be able to resume, or `None` if it has no data.
-        known: Option<Position>,
-        /// The attempt number that a full sync must use to be accepted.
-        attempt: u64,
-    },
-    /// One chunk of the primary's store, sent during a full sync.
-    Chunk {
-        /// The full sync that the chunk belongs to.
-        attempt: u64,
-        /// The chunk's index within the sync, starting at 0.
-        index: u64,
-        /// The position after which the learner's log starts.
-        start: Position,
-        /// The sequence number up to which the chunk reflects all writes.
-        as_of: u64,
-        /// The encoded store entries.
-        state: EffectBytes,
-        /// Set on the last chunk. The learner's store is complete once it has applied this sequence number.
-        end: Option<u64>,
-    },
-    /// A learner's acknowledgement of chunks.
-    Loaded {
-        /// The full sync that the chunks belong to.
-        attempt: u64,
-        /// The index of the last chunk loaded into the store.
-        index: u64,
-    },
-    /// The primary has aborted a full sync, and the learner must request a new one.
-    GivenUp {
-        /// The aborted sync.
-        attempt: u64,
-    },
-    /// The rejection of a message from an older term or generation.
-    Newer,
-}
-
-/// An action for the caller. Outputs must be performed in order.
-#[derive(Clone, Debug, PartialEq)]
-pub enum ReplicaOutput {
-    /// Sends a message to another holder of the partition.
-    Send(Member, Message),
-    /// Submits a configuration change to the metadata leader.
-    Propose {
-        /// The configuration version that the change is based on.
-        version: u64,
-        /// The proposed change.
-        change: Change,
-    },
-    /// Applies these effects to the store, in order.
-    Apply(Vec<EffectBytes>),
-    /// Empties the store.
-    Clear,
-    /// Loads a chunk into the store, overwriting existing entries with the same keys.
-    Load(EffectBytes),
-    /// Reads the next chunk of the store and passes it to [`Replica::send_chunk`]. This may be deferred, provided that
-    /// [`Replica::wants_chunk`] still returns `true`.
-    ReadChunk {
-        /// The learner that the chunk is for.
-        to: Member,
-        /// The full sync that the chunk belongs to.
-        attempt: u64,
-        /// The scan cursor, or `None` to start from the beginning.
-        cursor: Option<u64>,
-    },
-    /// Appends the next chunk of unreplicated keys to the log, then calls [`Replica::carried`]. This may be deferred,
-    /// provided that [`Replica::wants_unreplicated`] still returns `true`.
-    ReadUnreplicated {
-        /// The future primary, to which the entries are addressed.
-        to: Member,
-        /// The scan cursor, or `None` to start from the beginning.
-        cursor: Option<u64>,
-    },
-    /// Fetches the committed configuration, because a peer has a newer one.
-    FetchConfiguration,
-}
-
-/// The reason why a request was rejected before it started. The request definitely had no effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// This node is not the primary, or lacks the partition's data.
-    #[error("this node is not the primary")]
-    NotPrimary,
-    /// The primary's lease has expired.
-    #[error("the lease has expired, so this node may have been replaced")]
-    NoLease,
-    /// The primary is paused for a switchover.
-    #[error("a switchover of the partition is in progress")]
-    Parked,
-    /// The primary has evicted keys that other replicas hold, and cannot serve while they are in sync.
-    #[error("this primary has lost entries and cannot serve until it is the only in-sync node")]
-    AloneFirst,
-    /// Fewer members are in sync than writes require.
-    #[error("fewer nodes are in sync than the namespace requires")]
-    TooFewInSync,
-}
-
-/// A deliberate protocol bug that the simulator must detect.
-#[cfg(debug_assertions)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mutant {
-    /// The primary keeps serving after its lease has expired.
-    ReadsWithoutLease,
-    /// Commits do not wait for a member that is joining the in-sync set.
-    CommitIgnoresPending,
-    /// Replies are released before their writes are committed.
-    AckBeforeAll,
-    /// Reads do not wait for uncommitted writes.
-    ReadsUncommitted,
-    /// The primary keeps serving during a switchover.
-    TransferWithoutParking,
-    /// A replica keeps log entries that conflict with the new primary's.
-    KeepsConflictingTail,
-    /// A replica truncates its log to the end of each `Append`, even a resent one.
-    CutsBeyondResend,
-    /// A learner with an outdated configuration is admitted to the in-sync set.
-    TakesInWhoIsLate,
-    /// A learner accepts the first chunk of an obsolete sync.
-    AcceptsOldAttempt,
-    /// A learner loads a chunk that is older than the entries it has applied.
-    LoadsOldChunk,
-    /// A learner treats its store as complete before applying the log up to the last chunk.
-    WholeBeforeEnd,
-    /// A learner is admitted to the in-sync set before its store is complete.
-    ExpandsBeforeEnd,
-    /// A partly synced store is treated as complete after a change of term.
-    ServesHalfInNewTerm,
-    /// The primary trims log entries that a running sync still needs.
-    KeepsNoLogForSync,
-    /// A primary that has evicted keys on its own serves while other members are in sync.
-    LossyServesImmediately,
-    /// A primary that has evicted keys on its own lets replicas resume from its log instead of forcing a full sync.
-    LossyResumesFromLog,
-    /// An incomplete primary replaces the other replicas, as a lossy one does.
-    IncompleteReplacesOthers,
-}
 
 /// The completeness of a replica's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -556,251 +368,6 @@ impl Replica {
     /// Returns whether this replica has evicted keys on its own, and so must not serve while others are in sync.
     fn must_be_alone(&self) -> bool {
         self.is_lossy && !broken!(self, LossyServesImmediately)
-    }
-
-    #[inline]
-    fn refusal(&self, now: Duration) -> Option<Refusal> {
-        if !self.is_primary() || !self.has_data() {
-            return Some(Refusal::NotPrimary);
-        }
-        if now >= self.lease_end && !broken!(self, ReadsWithoutLease) {
-            return Some(Refusal::NoLease);
-        }
-        if self.must_be_alone() {
-            return Some(Refusal::AloneFirst);
-        }
-        (self.parked.is_some() && !broken!(self, TransferWithoutParking)).then_some(Refusal::Parked)
-    }
-
-    /// Returns whether this replica can serve clients at `now`. At most one holder of a partition serves at any time.
-    pub fn serves(&self, now: Duration) -> bool {
-        self.refusal(now).is_none()
-    }
-
-    /// Appends a write's effect to the log and returns its sequence number. The reply may be sent once that number is
-    /// committed.
-    ///
-    /// The write must already be in the store, or be applied before any other. `key` is the hash of the written key, so
-    /// that reads of it wait for the commit too. If it is `None`, reads do not wait.
-    pub fn write(&mut self, now: Duration, key: Option<u64>, effect: EffectBytes) -> Result<u64, Refusal> {
-        if let Some(refusal) = self.refusal(now) {
-            return Err(refusal);
-        }
-        if self.configuration.in_sync.len() < self.min_in_sync {
-            return Err(Refusal::TooFewInSync);
-        }
-
-        debug_assert_eq!(self.applied, self.log.last().seq, "a primary has applied its whole log");
-
-        let seq = self.log.last().seq + 1;
-        self.log.push(Entry { position: Position { term: self.configuration.term, seq }, effect });
-        self.applied = seq;
-
-        if let Some(key) = key {
-            self.dirty.note(key, seq, self.commit);
-        }
-        Ok(seq)
-    }
-
-    /// Returns the sequence number that must be committed before a read of `key` is answered. If it is at most
-    /// [`Replica::commit`], the reply can be sent immediately.
-    pub fn read(&self, now: Duration, key: u64) -> Result<u64, Refusal> {
-        if let Some(refusal) = self.refusal(now) {
-            return Err(refusal);
-        }
-        if broken!(self, ReadsUncommitted) {
-            return Ok(0);
-        }
-        Ok(self.dirty.seq(key).max(self.term_start))
-    }
-
-    /// Returns the sequence number whose commit proves that earlier reads were up to date, without relying on clocks.
-    ///
-    /// If every in-sync member acknowledges an entry that was first sent after the read, none of them had been promoted
-    /// at the time of the read. An unsent entry is used if there is one; otherwise a no-op is appended. If the result
-    /// is at most [`Replica::commit`], no other member could have been promoted.
-    pub fn confirm(&mut self, now: Duration) -> Result<u64, Refusal> {
-        if let Some(refusal) = self.refusal(now) {
-            return Err(refusal);
-        }
-
-        let last = self.log.last().seq;
-        if self.counted().next().is_none() || last > self.sent_through {
-            return Ok(last);
-        }
-
-        debug_assert_eq!(self.applied, last, "a primary has applied its whole log");
-        self.log.push(Entry {
-            position: Position { term: self.configuration.term, seq: last + 1 },
-            effect: EffectBytes::new(),
-        });
-        self.applied = last + 1;
-        Ok(last + 1)
-    }
-
-    /// Returns the sequence number up to which client replies held back during `term` may be sent. Returns `None` if
-    /// they must never be sent, in which case the outcome of their requests is unknown.
-    pub fn watermark(&self, now: Duration, term: u64) -> Option<u64> {
-        if self.configuration.term != term
-            || !self.is_primary()
-            || (now >= self.lease_end && !broken!(self, ReadsWithoutLease))
-        {
-            return None;
-        }
-        Some(if broken!(self, AckBeforeAll) { self.log.last().seq } else { self.commit })
-    }
-
-    /// Pauses serving until the next configuration, so that `successor` can become primary once all entries are
-    /// committed. Returns whether the primary is paused.
-    pub fn park(&mut self, now: Duration, successor: Member) -> bool {
-        if self.drains_first && self.serves(now) {
-            self.draining = Some(successor);
-            return false;
-        }
-        self.park_now(now, successor)
-    }
-
-    /// Makes every switchover wait for [`Replica::drained`], so that the caller can finish its transactions.
-    pub fn drain_before_parking(&mut self) {
-        self.drains_first = true;
-    }
-
-    /// Returns whether a switchover is waiting for [`Replica::drained`].
-    pub fn is_draining(&self) -> bool {
-        self.draining.is_some()
-    }
-
-    /// Continues a switchover once no transaction uses the partition.
-    pub fn drained(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
-        if self.draining.take().is_some_and(|successor| self.park_now(now, successor)) {
-            self.tick(now, out);
-        }
-    }
-
-    fn park_now(&mut self, now: Duration, successor: Member) -> bool {
-        let may = self.serves(now) && self.pending.is_none() && self.configuration.in_sync.contains(&successor);
-        if may && successor != self.me {
-            self.parked = Some(successor);
-            self.proposed_at = None;
-        }
-        self.parked.is_some()
-    }
-
-    /// Applies the committed configuration `new`. `learners` are the live members of the replica set that are not in
-    /// sync.
-    pub fn configure(
-        &mut self,
-        now: Duration,
-        new: &Configuration,
-        learners: Vec<Member>,
-        out: &mut Vec<ReplicaOutput>,
-    ) {
-        if new.version < self.configuration.version {
-            return;
-        }
-
-        self.learners = learners;
-        let is_newer = new.version > self.configuration.version;
-        if is_newer {
-            self.adopt(new, out);
-        }
-
-        if self.is_primary() {
-            self.begin_alone();
-            self.keep_peers(now);
-            self.advance();
-            if self.configuration.moving.is_some() || !self.configuration.departed.is_empty() {
-                self.propose_next(now, out);
-            }
-        } else if is_newer {
-            self.ack_config_version(out);
-        }
-    }
-
-    fn adopt(&mut self, new: &Configuration, out: &mut Vec<ReplicaOutput>) {
-        debug_assert!(new.version > self.configuration.version, "configuration versions only increase");
-
-        let old = std::mem::replace(&mut self.configuration, new.clone());
-        self.pending = None;
-        self.parked = None;
-        self.draining = None;
-        self.proposed_at = None;
-        self.keep_carry(new.version > old.version + 1);
-
-        if new.generation != old.generation {
-            self.clear(out);
-            self.commit = 0;
-            // A member that is already in sync when it first sees a generation must be its initial member, even if it
-            // is no longer the primary. Its empty store is therefore complete.
-            self.data =
-                if self.configuration.in_sync.contains(&self.me) { ReplicaData::All } else { ReplicaData::None };
-        }
-
-        let is_departed = new.departed.contains(&self.me);
-        if self.is_diverged && !is_departed {
-            self.clear(out);
-        }
-
-        if new.term == old.term {
-            return;
-        }
-
-        self.peers.clear();
-        self.dirty.clear();
-        if matches!(self.data, ReplicaData::Some { .. }) {
-            // The chunks may contain effects that the new primary never received.
-            if broken!(self, ServesHalfInNewTerm) {
-                self.data = ReplicaData::All;
-            } else {
-                self.clear(out);
-            }
-        }
-
-        // A sync requested from the previous primary is obsolete.
-        self.attempt += 1;
-        self.awaits_sync = false;
-
-        if self.is_primary() {
-            // Entries not known to be committed may still have been acknowledged, so apply all of them.
-            self.apply(u64::MAX, out);
-            self.applied = self.log.last().seq;
-            self.term_start = self.applied;
-            self.sent_through = self.applied;
-        } else if self.applied > self.commit && !self.configuration.in_sync.contains(&self.me) && old.version > 0 {
-            // The store contains writes that the others may never receive. An in-sync member keeps its store, because
-            // it may become primary again. A departed member keeps it, because the new primary may have crashed.
-            match is_departed {
-                true => self.is_diverged = true,
-                false => self.clear(out),
-            }
-        }
-    }
-
-    /// Makes a lossy primary's store authoritative once it is the only in-sync member. The log restarts at a position
-    /// that no other replica has, which forces them into a full sync.
-    fn begin_alone(&mut self) {
-        let is_alone = self.configuration.up_to_date().eq([&self.me]) && self.pending.is_none();
-        if !self.must_be_alone() || !is_alone || !self.is_primary() || !self.has_data() {
-            return;
-        }
-
-        self.is_incomplete = false;
-        if broken!(self, LossyResumesFromLog) {
-            self.is_lossy = false;
-            return;
-        }
-
-        let seq = self.log.last().seq + 1;
-        self.log.begin(Position { term: self.configuration.term, seq });
-        self.applied = seq;
-        self.commit = seq;
-        self.term_start = seq;
-        self.is_lossy = false;
-        self.sent_through = seq;
-
-        for peer in &mut self.peers {
-            peer.lose();
-        }
     }
 
     /// Discards the store and the log. A full sync is needed to restore the data.

@@ -2,6 +2,7 @@
 //! `tests/sim`.
 
 use super::*;
+use crate::failover::Change;
 use dcache_protocol::{Incarnation, NodeId};
 use std::collections::BTreeMap;
 
