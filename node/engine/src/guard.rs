@@ -532,7 +532,7 @@ impl<'a> Guard<'a> {
         now_ms: u64,
     ) -> Result<Word, OutOfMemory> {
         let need = if self.prepared.is_some() { Need::Write } else { Need::Reclaim };
-        let mut run = self.prepared.as_mut().and_then(|prepared| prepared.run.take());
+        let mut run = self.prepared.as_mut().and_then(|prepared| self.stripe.claim_prepared(prepared, namespace));
         let mut word = self.stripe.append(namespace, target, (self.slot, hash), draft, need, &mut run);
 
         let urgency = if self.stripe.evicts(namespace) { ReclaimUrgency::Now } else { ReclaimUrgency::DeadSpace };
@@ -781,5 +781,38 @@ impl Drop for Guard<'_> {
         if let Some(prepared) = self.prepared.take() {
             self.stripe.release_prepared(prepared);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Spliced;
+    use crate::value::ValueRef;
+    use crate::{Engine, EngineConfig, NamespaceId, charge};
+
+    #[test]
+    fn splice_before_reclassification_charges_the_old_namespace() {
+        let engine = Engine::new(EngineConfig { memory_bytes: 64 << 20, slots: 16384, threads: 1, slot_of: |_, _| 0 });
+        let old = NamespaceId::DEFAULT;
+        let new = NamespaceId(1);
+        let key: &[u8] = b"key";
+        let now_ms = 1_000;
+
+        let mut guard = engine.reserve_and_lock(0, old, charge(key.len(), 1), now_ms).expect("enough memory");
+        guard.set(0, key, ValueRef::String(b"a"), None, old, now_ms).expect("reserved");
+        drop(guard);
+
+        // The key now matches `new`, but its entry has not been moved yet.
+        let patch = vec![b'b'; 256 << 10];
+        let reserve = charge(key.len(), 2 * patch.len() as u64);
+        let mut guard = engine.reserve_and_lock(0, new, reserve, now_ms).expect("enough memory");
+        assert!(guard.stripe.run_bytes(new) >= reserve);
+
+        assert_eq!(guard.splice((0, key), 1, &patch, true, now_ms), Ok(Spliced::Done));
+        drop(guard);
+
+        let guard = engine.lock(0);
+        assert_eq!(guard.stripe.run_bytes(new), 0);
+        assert!(guard.stripe.run_bytes(old) > patch.len() as u64);
     }
 }

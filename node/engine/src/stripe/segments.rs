@@ -99,6 +99,21 @@ impl Stripe {
         }
     }
 
+    /// Returns the reserved pages if they are charged to `namespace`, and releases them otherwise.
+    ///
+    /// A command reserves in the namespace that its key matches now, but an entry that is modified stays in its old
+    /// namespace until it is reclassified.
+    #[inline]
+    pub fn claim_prepared(&mut self, prepared: &mut Prepared, namespace: NamespaceId) -> Option<PageRun> {
+        let run = prepared.run.take()?;
+        if prepared.namespace != namespace {
+            self.give(prepared.namespace, run);
+            return None;
+        }
+
+        Some(run)
+    }
+
     /// Releases the pages that a write reserved but did not use.
     pub fn release_prepared(&mut self, prepared: Prepared) {
         if let Some(run) = prepared.run {
