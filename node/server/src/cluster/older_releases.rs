@@ -19,18 +19,12 @@ use crate::cluster::{Cluster, ShutdownReason};
 use crate::config::data_dir::IdentityFile;
 use dcache_node_io::data::dial;
 use dcache_node_io::error::ConfigError;
-use dcache_node_io::net::tls::authority::certify;
-use dcache_node_io::net::tls::links::LinkTls;
+use dcache_node_io::net::tls::links::{LinkTls, temporary_tls};
 use dcache_node_io::net::tls::token::Enrollment;
-use dcache_node_io::net::tls::trust::LinkVerifier;
 use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::peer::{Hello, LinkKind};
 use dcache_protocol::{Epoch, LEVEL, LEVEL_OLDEST, NodeId, NodeRecord, VERSION};
-use rustls::crypto::aws_lc_rs::default_provider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -82,7 +76,7 @@ impl ReleaseCheck {
     /// It asks every member, because so far only the leader is certain to know that the node was admitted.
     pub fn for_enrolled(node: NodeId, enrollment: &Enrollment) -> anyhow::Result<ReleaseCheck> {
         let addresses = enrollment.known.values().map(|known| known.peers.clone()).collect();
-        let tls = temporary_tls(node, enrollment)?;
+        let tls = temporary_tls(node, enrollment).map_err(anyhow::Error::msg)?;
 
         Ok(ReleaseCheck { addresses, cluster: Some(enrollment.cluster), tls: Some(tls) })
     }
@@ -233,26 +227,6 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, call: &Call) 
 
     let (_, response) = read_frame(&mut stream, CONTROL_FRAME_BYTES_MAX).await?;
     Ok(serde_json::from_slice(&response)?)
-}
-
-/// Returns a client configuration with a certificate for `node` that exists only in memory.
-fn temporary_tls(node: NodeId, enrollment: &Enrollment) -> anyhow::Result<Arc<ClientConfig>> {
-    let pair = certify(&enrollment.authority, &enrollment.key, enrollment.cluster, node, &[]);
-    let pair = pair.map_err(anyhow::Error::msg)?;
-    let certificate = CertificateDer::from_pem_slice(pair.certificate.as_bytes())?;
-    let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes())?;
-
-    let mut roots = RootCertStore::empty();
-    for root in enrollment.authority.roots() {
-        roots.add(CertificateDer::from_pem_slice(root.as_bytes())?)?;
-    }
-
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_protocol_versions(&[&TLS13])?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(LinkVerifier::new(roots)))
-        .with_client_auth_cert(vec![certificate], key)?;
-    Ok(Arc::new(config))
 }
 
 fn release_too_old(peer: &NodeRecord, address: SocketAddr) -> ConfigError {

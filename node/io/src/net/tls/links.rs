@@ -315,6 +315,13 @@ impl LinksFile {
         let Some(authority) = &self.authority else { return Ok(None) };
         let Some(pair) = &self.pair else { return Ok(None) };
 
+        Proof::new(authority, pair).map(Some)
+    }
+}
+
+impl Proof {
+    /// Builds configurations that present `pair` and trust only the roots of `authority`.
+    fn new(authority: &Authority, pair: &CertificatePair) -> Result<Proof, String> {
         let describe = |error: &dyn std::fmt::Display| error.to_string();
         let own = CertificateDer::from_pem_slice(pair.certificate.as_bytes()).map_err(|error| describe(&error))?;
         let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(|error| describe(&error))?;
@@ -345,8 +352,16 @@ impl LinksFile {
         // Disable resumption: peer connections are long-lived, and each one must present its certificate.
         client.resumption = Resumption::disabled();
         server.send_tls13_tickets = 0;
-        Ok(Some(Proof { client: Arc::new(client), server: Arc::new(server) }))
+        Ok(Proof { client: Arc::new(client), server: Arc::new(server) })
     }
+}
+
+/// Returns a client configuration with a certificate for `node` that exists only in memory.
+pub fn temporary_tls(node: NodeId, enrollment: &Enrollment) -> Result<Arc<ClientConfig>, String> {
+    let pair = certify(&enrollment.authority, &enrollment.key, enrollment.cluster, node, &[])?;
+    let proof = Proof::new(&enrollment.authority, &pair)?;
+
+    Ok(proof.client)
 }
 
 /// Returns the node ID in the peer's certificate, if it presented one.
