@@ -354,7 +354,9 @@ mod tests {
                 };
                 assert_eq!(arg.get_long(), Some(expected), "{}", command.get_name());
             }
-            command.get_subcommands().for_each(walk);
+            for subcommand in command.get_subcommands() {
+                walk(subcommand);
+            }
         }
         walk(&tree());
     }

@@ -320,6 +320,7 @@ impl App {
 
     fn act(&mut self, action: Action) -> LoopEffect {
         let Place { screen, pane, .. } = self.place();
+
         match (action, pane) {
             (Action::Quit, _) => return LoopEffect::Quit,
             (Action::Suspend, _) => return LoopEffect::Suspend,
@@ -347,6 +348,7 @@ impl App {
             _ if action.is_change() => return self.begin_change(action),
             _ => return self.act_on_table(action),
         }
+
         LoopEffect::None
     }
 

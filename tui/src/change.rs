@@ -258,6 +258,7 @@ pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
                 ClusterChange::Disconnect { .. } => ("the connection was closed", "the connection no longer exists"),
                 _ => return vec![(Meaning::Plain, "the command ran".into())],
             };
+
             vec![if *reply == Value::Integer(0) {
                 (Meaning::Warning, not_done.into())
             } else {
@@ -267,16 +268,19 @@ pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
         (_, Accepted::Failover(FailoverResult { node, moved, kept, took_ms })) => {
             let mut notice = Vec::new();
             let seconds = *took_ms as f64 / 1000.0;
+
             if *moved > 0 || *kept == 0 {
                 notice.push((
                     Meaning::Good,
                     format!("{} moved off {node} in {seconds:.2} s", counted(moved, "partition")),
                 ));
             }
+
             if *kept > 0 {
                 notice
                     .push((Meaning::Warning, format!("{} not moved: no in-sync replica", counted(kept, "partition"))));
             }
+
             notice
         }
         (ClusterChange::Drain { .. }, Accepted::Operation(operation)) => {

@@ -365,6 +365,7 @@ mod tests {
         ] {
             assert_eq!(again(line).as_deref(), Ok(row));
         }
+
         for (line, why) in [
             (r#"{"key":"a"}"#, "missing value"),
             (r#"{"value":"a"}"#, "missing field `key`"),

@@ -243,9 +243,11 @@ impl Heartbeats {
                 if leads {
                     self.responded_at = now;
                 }
+
                 if lease.is_some() && now.saturating_sub(sent) <= HEARTBEAT_INTERVAL {
                     self.beat_at = Some(now.saturating_sub(AHEAD));
                 }
+
                 if let Some(epoch) = lease {
                     self.granted(epoch, sent, out);
                 }

@@ -254,6 +254,7 @@ pub(crate) struct StripeSetup {
 impl Stripe {
     pub(crate) fn new(parts: StripeSetup) -> Stripe {
         let bytes = parts.budget.arena().limit_bytes() / u64::from(parts.stride.max(1));
+
         Stripe {
             number: parts.number,
             budget: parts.budget,

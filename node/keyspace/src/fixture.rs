@@ -68,7 +68,8 @@ impl Keys {
         let mut parser = Parser::new(Limits::default());
         assert!(matches!(parser.parse(request), Ok(Progress::Request { .. })), "the request is incomplete");
         let args = parser.args(request);
-        let (mut out, mut waits_for) = (Vec::new(), None);
+        let mut out = Vec::new();
+        let mut waits_for = None;
         let mut context = Context {
             keyspace: &self.keyspace,
             namespaces: &self.namespaces,

@@ -485,6 +485,7 @@ impl ClusterEvent {
     pub fn message(&self) -> String {
         let ClusterEvent { count, of, detail, .. } = self;
         let partitions = format!("{count} partition{}", if *count == 1 { "" } else { "s" });
+
         match self.kind {
             EventKind::ClusterFormed => format!("cluster formed: {detail}"),
             EventKind::NodeJoined => "joined".into(),

@@ -104,6 +104,7 @@ pub enum WireError {
 impl fmt::Display for WireError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use WireError::*;
+
         match self {
             WrongType => f.write_str("WRONGTYPE Operation against a key holding the wrong kind of value"),
             Syntax => f.write_str("ERR syntax error"),

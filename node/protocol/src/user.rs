@@ -171,6 +171,7 @@ impl User {
     /// Applies one rule. On error, the user is unchanged.
     pub fn apply(&mut self, rule: &str, check: &CheckCommand<'_>) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word);
+
         match rule.split_at_checked(1) {
             None if rule.is_empty() => {}
             _ if is("on") => self.is_on = true,
@@ -212,6 +213,7 @@ impl User {
             }
             _ => self.selectors.first_mut().ok_or(RuleError::Syntax)?.apply(rule, check)?,
         }
+
         Ok(())
     }
 

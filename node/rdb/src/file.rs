@@ -280,6 +280,7 @@ impl FileReader {
     /// Reads one opcode record or the start of a key.
     fn record(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<Option<Record>> {
         let is_valkey = self.version.is_valkey();
+
         match rest.byte()? {
             codes::END => return self.end(rest),
             codes::DATABASE => self.database = rest.length()?,
@@ -319,6 +320,7 @@ impl FileReader {
             }
             number => return self.key(number, rest).map(Some),
         }
+
         Ok(None)
     }
 

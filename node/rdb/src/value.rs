@@ -274,6 +274,7 @@ impl ValueReader {
 
     fn stepped(&mut self, rest: &mut UnreadBytes<'_>, templates: &Templates) -> Parsed<ReadStep> {
         let part_bytes = self.part_bytes;
+
         match &mut self.shape {
             ValueLayout::Text { left } => text(left, part_bytes, rest),
             ValueLayout::Plain { left: Some(0), .. } => Ok(ReadStep::End),
@@ -288,6 +289,7 @@ impl ValueReader {
                 } else {
                     0
                 };
+
                 *left = Some(rest.length()?);
                 *soonest_ms = soonest;
                 Ok(ReadStep::Silent)

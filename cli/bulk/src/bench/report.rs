@@ -348,6 +348,7 @@ mod tests {
             gateways: 1,
         };
         let latency = BenchLatency { p50: 100.0, p90: 200.0, p99: 400.0, p999: 800.0, longest: 12_000.0 };
+
         BenchReport {
             settings,
             at_unix_ms: 1,

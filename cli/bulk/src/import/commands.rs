@@ -226,7 +226,9 @@ pub mod tests {
 
     fn stream(commands: &[&str]) -> Vec<u8> {
         let mut bytes = Vec::new();
-        commands.iter().for_each(|text| encode_request(&text.split(' ').collect::<Vec<_>>(), &mut bytes));
+        for text in commands {
+            encode_request(&text.split(' ').collect::<Vec<_>>(), &mut bytes);
+        }
         bytes
     }
 
@@ -240,7 +242,8 @@ pub mod tests {
         let mut bytes = b"#TS:1700000000\r\n".to_vec();
         bytes.extend(stream(&["SELECT 3", "SET a 1", "PING", "MULTI", "INCR a", "EXEC", "SELECT 0", "DEL a"]));
         for step in 1..bytes.len() {
-            let (mut reader, mut commands) = (CommandReader::default(), Vec::new());
+            let mut reader = CommandReader::default();
+            let mut commands = Vec::new();
             for chunk in bytes.chunks(step) {
                 reader.rest.extend_from_slice(chunk);
                 commands.extend(reader.next(u64::MAX).unwrap());

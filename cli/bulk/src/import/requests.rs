@@ -186,6 +186,7 @@ impl ImportRequests {
                 if name == b"keydb-subexpire-key" {
                     self.batch.report.partly("expiry of its members, as KeyDB has it", &value);
                 }
+
                 // A replica forwards its primary's stream, which does not start with `SELECT`.
                 if name == b"repl-stream-db" {
                     self.batch.stream_database = String::from_utf8_lossy(&value).parse().ok();
@@ -196,6 +197,7 @@ impl ImportRequests {
                 if self.wanted.replaces {
                     request.push(b"REPLACE".to_vec());
                 }
+
                 request.push(code);
                 self.push(request, Purpose::Library);
             }

@@ -514,6 +514,7 @@ pub fn client_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             ("UNPAUSE", "Stop the current client pause, resuming traffic."),
         ],
     );
+
     Ok(())
 }
 

@@ -184,6 +184,7 @@ pub fn help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         "HELP",
         "    Print this help.",
     ];
+
     help::lines(&mut context.reply, LINES);
     Ok(())
 }

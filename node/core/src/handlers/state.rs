@@ -220,11 +220,13 @@ impl ClientState {
         password: &[u8],
     ) -> bool {
         let now_ms = node.unix_ms();
+
         // The logins in a transaction share one reply and one delay, so the transaction gets only one guess.
         let has_failed = self.access.login_delay.is_some_and(|delay| delay.has_failed);
         let user = std::str::from_utf8(name).ok().and_then(|name| view.users.find(name));
         let user = user.filter(|user| !has_failed && user.account.accepts(password, now_ms));
         let token = user.filter(|user| user.account.accepts_token(password, now_ms)).and(token::id_in(password));
+
         // A token is too long to guess, and a `nopass` user has no secret to protect.
         if token.is_none() && !user.is_some_and(|user| user.account.rules.is_open) {
             let remote = self.client.as_ref().and_then(|client| client.remote.parse::<SocketAddr>().ok());
@@ -235,6 +237,7 @@ impl ClientState {
             self.access.login_delay =
                 (!duration.is_zero()).then_some(LoginDelay { duration, has_failed: user.is_none() });
         }
+
         match user {
             Some(user) => {
                 self.access.log_in(user);
@@ -246,6 +249,7 @@ impl ClientState {
                 node.note_refused_user(DenialReason::Auth, DenialContext::TopLevel, &name, command, client);
             }
         }
+
         user.is_some()
     }
 

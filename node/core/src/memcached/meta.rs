@@ -40,7 +40,9 @@ impl<'a> Item<'a> {
         });
         self.detail(DetailOp::Get { is_hit: found.is_some() });
 
-        if let (None, Some(seconds)) = (&found, options.vivify) {
+        if found.is_none()
+            && let Some(seconds) = options.vivify
+        {
             let expires_at_ms = self.context.expiry_of_write(self.namespace, self.moment(seconds));
             let id = options.new_id.unwrap_or_else(|| self.context.keyspace.random.draw() >> 1 | 1);
             self.put(&mut guard, b"", ItemMeta { flags: 0, id, state: AWAITED }, expires_at_ms, "set")?;
@@ -58,7 +60,9 @@ impl<'a> Item<'a> {
         let left_seconds = found.expires_at_ms.map(|at| at.saturating_sub(self.context.now_ms) / 1000);
         let is_due = options.recache.is_some_and(|bound| left_seconds.is_some_and(|left| left < bound));
         // Do not extend the TTL of an expired value. Only storing a new value renews it.
-        if let (Some(expires_at_ms), None) = (expiry, turn) {
+        if let Some(expires_at_ms) = expiry
+            && turn.is_none()
+        {
             self.set_expiry(&mut guard, expires_at_ms)?;
             found.expires_at_ms = expires_at_ms;
         }
@@ -167,7 +171,7 @@ impl<'a> Item<'a> {
         let differs = wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| wanted != found.note.id);
         // With the `I` flag, a write with an outdated CAS ID is still stored, but marked as stale.
         let is_stale = differs && options.invalidates && matches!(mode, b'S' | b'R');
-        if let (b'S' | b'R', Some(_)) = (mode, wanted_id) {
+        if matches!(mode, b'S' | b'R') && wanted_id.is_some() {
             self.count(match (&found, differs) {
                 (None, _) => MemcachedCounter::CasMisses,
                 (Some(_), true) => MemcachedCounter::CasBadValues,

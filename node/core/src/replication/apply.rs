@@ -299,7 +299,9 @@ impl Replicator<'_> {
             if let Some(partition) = self.replication.of(number)
                 && let Some(replica) = &partition.state.lock().replica
             {
-                replica.due(commit).take(PREFETCH_MAX).for_each(&mut visit);
+                for effect in replica.due(commit).take(PREFETCH_MAX) {
+                    visit(effect);
+                }
             }
         }
     }

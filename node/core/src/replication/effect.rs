@@ -230,6 +230,7 @@ impl<'a> Effect<'a> {
     /// Appends the encoded effect to `out`.
     pub fn encode(&self, out: &mut impl BufMut) {
         let expiry = |at: &Option<u64>| at.unwrap_or(NEVER);
+
         match self {
             Effect::Set { database, slot, key, value, expires_at_ms } => {
                 out.put_u8(1);

@@ -141,14 +141,17 @@ impl Replicator<'_> {
         // The serving state and the lease are checked after the query arrived, which proves that no other node had been
         // promoted when it was sent.
         let Some(partitions) = self.replication.partitions.get() else { return };
+
         let mut levels = Vec::new();
         let mut outputs = Vec::new();
         let now = self.now();
         let has_zone_reads = self.replication.kinds.iter().any(|kind| kind.load(Relaxed) & ZONE_REPLICA != 0);
+
         for (number, partition) in partitions.list.iter().enumerate() {
             if partition.serving.load(Relaxed) == 0 {
                 continue;
             }
+
             let mut state = partition.state.lock();
             let Some(replica) = &mut state.replica else { continue };
             let configuration = replica.configuration();
@@ -156,6 +159,7 @@ impl Replicator<'_> {
                 let partition = PartitionId(number as u16);
                 let term = configuration.term;
                 levels.push(Level { partition, term, seq: replica.last().seq });
+
                 if has_zone_reads {
                     // A replica applies only committed entries, and the writer's reads leave its zone until then.
                     replica.announce_commit(from, now, &mut outputs);
@@ -163,6 +167,7 @@ impl Replicator<'_> {
                 }
             }
         }
+
         if self.lease.is_held(self.now()) {
             self.replication.queues.of(from.node).push(|out| super::wire::encode_levels(requested_at, &levels, out));
         }

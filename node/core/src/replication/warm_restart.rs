@@ -141,14 +141,17 @@ impl Replicator<'_> {
         let Some(partition) = self.replication.of(number) else { return };
         let inventory = logical_time
             .and_then(|logical_time| Inventory::take(self.engine, partition, self.config.member(), logical_time));
+
         let configured = self.replication.configured.lock();
         let Some(metadata) = configured.as_ref() else { return };
         let config = &metadata.table[number.index()];
+
         {
             let _order = partition.order.lock();
             // `None` means that a conflicting configuration was committed, and the loaded entries were dropped.
             let Some(awaited) = partition.awaited.lock().take() else { return };
             partition.stagings.lock().clear();
+
             let as_of = as_of.filter(|_| !awaited.lacks_invalidations);
             if awaited.is_spoilt || as_of.is_none() && inventory.is_none() {
                 self.drop_returned(partition);
@@ -156,6 +159,7 @@ impl Replicator<'_> {
                 let mut replica = Replica::returned(self.config.member(), config, awaited.generation, as_of);
                 replica.renew(Duration::MAX);
                 replica.set_failure_timeout(self.lease.failure_timeout());
+
                 partition.serving.store(0, Release);
                 let mut state = partition.state.lock();
                 state.replica = Some(replica);
@@ -164,9 +168,11 @@ impl Replicator<'_> {
                     state.await_deletions_after(saved_at);
                 }
                 drop(state);
+
                 self.set_role(partition, BACKUP);
             }
         }
+
         self.configure_replica(number, partition, config, &metadata.registry());
     }
 

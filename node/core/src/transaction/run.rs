@@ -57,12 +57,14 @@ impl LocalTransaction<'_> {
         if !self.is_all_served() {
             return Err(WireError::NotServing);
         }
+
         let is_unchanged =
             |(database, key, number): &(u16, &[u8], u64)| number_of(self.node, self.view, *database, key) == *number;
         if !self.watched.iter().all(is_unchanged) {
             Reply::new(out, self.version).null_array();
             return Ok(());
         }
+
         let footprint = || {
             Footprint::of(
                 self.node,
@@ -78,6 +80,7 @@ impl LocalTransaction<'_> {
             .has_strong()
             .then(footprint)
             .is_some_and(|all| all.writes && all.spread.strong.is_some());
+
         match is_strong {
             true => self.node.replicator().all_or_nothing(out, |out| self.run_requests(false, out, run_one)),
             false => self.run_requests(false, out, run_one),

@@ -232,6 +232,7 @@ fn length_of(text: &[u8]) -> Option<u64> {
 fn build(rest: &mut &[u8]) -> Result<Value, ProtocolError> {
     let kind = rest[0];
     let line = take_line(rest);
+
     Ok(match kind {
         b'+' => Value::Simple(text_of(line)),
         b'-' => Value::Error(text_of(line)),
@@ -396,11 +397,16 @@ mod tests {
                     Value::Set(_) => reply.set(values.len()),
                     _ => reply.push(values.len()),
                 }
-                values.iter().for_each(|value| write(value, reply));
+                for value in values {
+                    write(value, reply);
+                }
             }
             Value::Map(pairs) => {
                 reply.map(pairs.len());
-                pairs.iter().for_each(|(key, value)| [key, value].into_iter().for_each(|part| write(part, reply)));
+                for (key, value) in pairs {
+                    write(key, reply);
+                    write(value, reply);
+                }
             }
         }
     }

@@ -129,6 +129,7 @@ impl Session {
             }
             _ => return Err(format!("ERR unknown command '{command}': the Sentinel port serves no keys")),
         }
+
         Ok(())
     }
 

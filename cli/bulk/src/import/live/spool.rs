@@ -121,7 +121,8 @@ mod tests {
     fn spool_round_trips_and_deletes_read_segments() {
         let dir = tempfile::tempdir().unwrap();
         let spool = Spool::new(Some(dir.path())).unwrap();
-        let (mut writer, mut reader) = (spool.writer(), spool.reader());
+        let mut writer = spool.writer();
+        let mut reader = spool.reader();
         let chunk: Vec<u8> = (0..=250).cycle().take(20 << 20).collect();
         let mut read = Vec::new();
         for round in 0..7 {

@@ -113,6 +113,7 @@ fn growing_collections_change_encoding() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let long = "x".repeat(65);
+
     play(
         &mut client,
         &format!(
@@ -133,11 +134,13 @@ fn growing_collections_change_encoding() {
              DEL s l z h => :4"
         ),
     );
+
     for number in 0..1000 {
         assert_eq!(client.run(&format!("RPUSH l item:{number}")), format!(":{}\r\n", number + 1));
         assert_eq!(client.run(&format!("ZADD z {number} m{number}")), ":1\r\n");
         assert_eq!(client.run(&format!("HSET h f{number} {number}")), ":1\r\n");
     }
+
     play(
         &mut client,
         "OBJECT ENCODING l => $9 quicklist
@@ -157,6 +160,7 @@ fn growing_collections_change_encoding() {
          LINDEX l 500 => $8 item:501
          SCAN 0 TYPE zset => *2 $1 0 *1 $1 z",
     );
+
     let mut met = std::collections::BTreeSet::new();
     let mut cursor = "0".to_owned();
     loop {
@@ -168,13 +172,15 @@ fn growing_collections_change_encoding() {
             break;
         }
     }
+
     assert_eq!(met.len(), 1000);
 }
 
 #[test]
 fn multi_key_commands_work_across_nodes() {
     let cluster = Cluster::new(2);
-    let (here, there) = (fixture::key_of(0, 2, 0), fixture::key_of(1, 2, 0));
+    let here = fixture::key_of(0, 2, 0);
+    let there = fixture::key_of(1, 2, 0);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     play(
         &mut client,

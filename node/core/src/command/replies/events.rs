@@ -9,9 +9,11 @@ fn commands_publish_keyspace_events() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
+
     assert_eq!(client.request("CONFIG SET notify-keyspace-events KEAmn"), "+OK|");
     assert_eq!(client.request("CONFIG GET notify-keyspace-events"), "*2|$22|notify-keyspace-events|$4|AKEm|");
     listener.run("PSUBSCRIBE __keyspace@*");
+
     for (line, events) in [
         ("SET k 1", "new set"),
         ("SET k 1 EX 100", "set expire"),
@@ -41,6 +43,7 @@ fn commands_publish_keyspace_events() {
         let shown: Vec<&str> = pushes.split("*4|").skip(1).filter_map(|event| event.split('|').nth(7)).collect();
         assert_eq!(shown.join(" "), events, "{line}");
     }
+
     client.run("CONFIG SET notify-keyspace-events ''");
     client.run("SET k 1");
     assert_eq!(listener.pushes(), "");
@@ -52,31 +55,40 @@ fn collection_events_match_redis() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
+
     client.run("CONFIG SET notify-keyspace-events KAmn");
     listener.run("PSUBSCRIBE __keyspace@*");
-    let (mut expected, mut received) = (String::new(), String::new());
+
+    let mut expected = String::new();
+    let mut received = String::new();
     for line in include_str!("events.txt").lines().filter(|line| !line.starts_with('#')) {
         if let Some(ms) = line.strip_prefix("~ ") {
             fixture::pass(Duration::from_millis(ms.parse().expect("milliseconds")));
             continue;
         }
+
         let (request, events) = line.split_once(" =>").expect("request => events");
         client.run(request);
         let pushes = listener.pushes();
+
         let of = |event: &str| {
             let mut parts = event.split('|').skip(5).step_by(2);
-            let (channel, name) = (parts.next()?, parts.next()?);
+            let channel = parts.next()?;
+            let name = parts.next()?;
             let (database, key) = channel.strip_prefix("__keyspace@")?.split_once("__:")?;
             let database = if database == "0" { String::new() } else { format!("{database}:") };
             Some(format!(" {database}{key}:{name}"))
         };
+
         let published: String = pushes.split("*4|").filter_map(of).collect();
         expected.push_str(&format!("{request} =>{}\n", events.trim_end()));
         received.push_str(&format!("{request} =>{published}\n"));
     }
+
     let wrong: Vec<_> =
         expected.lines().zip(received.lines()).filter(|(expected, received)| expected != received).collect();
     assert!(wrong.is_empty(), "{wrong:#?}");
+
     client.run("SADD s a");
     let event = "*4|$8|pmessage|$12|__keyspace@*|$16|__keyspace@0__:s|$4|sadd|";
     assert_eq!(listener.pushes(), event, "exact wire format");

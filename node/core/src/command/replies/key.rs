@@ -20,7 +20,8 @@ fn scan(client: &mut Caller<'_>, options: &str) -> (Vec<String>, usize) {
         Value::Bulk(bytes) => String::from_utf8(bytes.clone()).expect("test keys are UTF-8"),
         other => panic!("not a bulk string: {other:?}"),
     };
-    let (mut keys, mut cursor) = (Vec::new(), "0".to_string());
+    let mut keys = Vec::new();
+    let mut cursor = "0".to_string();
     for steps in 1..100_000 {
         let reply = client.run(&format!("SCAN {cursor} {options}"));
         let parsed = parse_value(reply.as_bytes(), &Limits::default()).expect("RESP").expect("a complete reply").0;
@@ -102,7 +103,9 @@ fn key_iteration_skips_slots_moved_away() {
     play(client, &format!("SET {key} 1 => +OK\nKEYS * => *1 ${} {key}", key.len()));
     let mut metadata = fixture::metadata(2);
     metadata.epoch.0 += 1;
-    metadata.table.iter_mut().for_each(|partition| *partition = fixture::held_by(1));
+    for partition in metadata.table.iter_mut() {
+        *partition = fixture::held_by(1);
+    }
     cluster.publish(&metadata);
     play(client, "KEYS * => *0\nRANDOMKEY => $-1");
     assert_eq!(scan(client, "").0, [""; 0]);
@@ -146,6 +149,7 @@ fn object_stats_depend_on_eviction_policy() {
     };
     metadata.namespaces.insert(spec.name.clone(), spec);
     cluster.publish(&metadata);
+
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     play(
         client,
@@ -166,16 +170,20 @@ fn object_stats_depend_on_eviction_policy() {
          OBJECT IDLETIME a => :0
          MIGRATE 10.0.0.1 6379 a 0 100 => -ERR MIGRATE is not available to clients in dcache; use: dcache cluster status -o wide",
     );
+
     let frequency = |client: &mut Caller<'_>| client.run("OBJECT FREQ lfu:a")[1..].trim().parse::<i64>();
     let before = frequency(client).expect("a number");
     client.run("GET lfu:a");
     assert!(frequency(client).expect("a number") > before);
+
     client.run("SET lfu:b 1");
     assert_eq!(client.request("OBJECT FREQ lfu:b"), ":5|", "same initial counter as Redis");
+
     // `RESTORE` sets the key's idle time or access frequency from its `IDLETIME` or `FREQ` option.
     let dumped = client.send(b"DUMP a\r\n");
     let start = dumped.iter().position(|byte| *byte == b'\n').expect("a length") + 1;
     let dumped = &dumped[start..dumped.len() - 2];
+
     for (key, option, value, shown) in [
         ("c", "IDLETIME", "1000", "OBJECT IDLETIME c"),
         ("lfu:c", "FREQ", "100", "OBJECT FREQ lfu:c"),
@@ -236,11 +244,14 @@ fn large_collection_moves_or_stays_intact_on_oom() {
         metadata.namespaces.insert(spec.name.clone(), spec);
     }
     cluster.publish(&metadata);
+
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     client.run("CONFIG SET notify-keyspace-events KA");
+
     let members: Vec<String> = (0..40_000).map(|number| format!("member:{number}")).collect();
     let request: Vec<&str> = ["SADD", "{k}"].into_iter().chain(members.iter().map(String::as_str)).collect();
     assert_eq!(client.call(&request), ":40000\r\n");
+
     play(
         client,
         "EXPIRE {k} 1000 => :1

@@ -91,7 +91,9 @@ fn comparisons_need_read_permission() {
 fn stream_deletion_respects_consumer_groups() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, Gateway);
-    (1..=5).for_each(|id| drop(client.run(&format!("XADD s {id} f v"))));
+    for id in 1..=5 {
+        client.run(&format!("XADD s {id} f v"));
+    }
     client.run("XGROUP CREATE s g 0\r\nXREADGROUP GROUP g c COUNT 4 STREAMS s >\r\nXACK s g 3");
     play(
         client,

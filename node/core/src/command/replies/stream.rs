@@ -131,12 +131,14 @@ fn blocked_readers_receive_new_entries() {
     let mut writer = cluster.client(0, ListenerKind::Gateway);
     writer.run("XADD s 1-1 f 1");
     writer.run("XGROUP CREATE s g $");
+
     let mut readers =
         [waiting(&cluster, "XREAD BLOCK 0 STREAMS s none $ 0"), waiting(&cluster, "XREAD BLOCK 0 STREAMS s 1-1")];
     let mut given = [
         waiting(&cluster, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >"),
         waiting(&cluster, "XREADGROUP GROUP g b BLOCK 0 STREAMS s >"),
     ];
+
     assert_eq!(writer.request("XADD s 1-2 f 2"), "$3|1-2|");
     let received = "*1|*2|$1|s|*1|*2|$3|1-2|*2|$1|f|$1|2|";
     assert_eq!(readers.each_mut().map(|reader| reader.received()), [received, received], "every reader gets the entry");
@@ -145,25 +147,30 @@ fn blocked_readers_receive_new_entries() {
         [received, ""],
         "only one consumer in the group gets the entry"
     );
+
     writer.run("XADD s 1-3 f 3");
     assert_eq!(given[1].received(), "*1|*2|$1|s|*1|*2|$3|1-3|*2|$1|f|$1|3|");
     assert_eq!(
         writer.request("XREAD BLOCK 0 STREAMS s 0-9"),
         "*1|*2|$1|s|*3|*2|$3|1-1|*2|$1|f|$1|1|*2|$3|1-2|*2|$1|f|$1|2|*2|$3|1-3|*2|$1|f|$1|3|"
     );
+
     let gone = "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option|";
     let mut last = waiting(&cluster, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >");
     writer.run("XGROUP DESTROY s g");
     assert_eq!(last.received(), gone);
+
     writer.run("XGROUP CREATE s g $");
     let mut last = waiting(&cluster, "XREADGROUP GROUP g a BLOCK 0 STREAMS s >");
     writer.run("DEL s");
     assert_eq!(last.received(), gone);
+
     let mut late = waiting(&cluster, "XREAD BLOCK 100 STREAMS s $");
     fixture::pass(Duration::from_millis(99));
     assert_eq!(late.received(), "");
     fixture::pass(Duration::from_millis(1));
     assert_eq!(late.received(), "*-1|");
+
     for (line, error) in [
         ("XREAD BLOCK -1 STREAMS s $", "-ERR timeout is negative|"),
         ("EVAL \"return redis.call('xread', 'BLOCK', '0', 'STREAMS', 's', '$')\" 0", "$-1|"),
@@ -184,6 +191,7 @@ fn stream_commands_publish_keyspace_events() {
     let mut listener = cluster.client(0, ListenerKind::Gateway);
     client.run("CONFIG SET notify-keyspace-events KEA");
     listener.run("PSUBSCRIBE __keyspace@0__:s");
+
     let mut received = Vec::new();
     for line in [
         "XADD s 1-1 f 1",
@@ -204,6 +212,7 @@ fn stream_commands_publish_keyspace_events() {
         let names: Vec<&str> = pushes.split('|').filter(|part| part.starts_with('x')).collect();
         received.push(names.join(" "));
     }
+
     let expected = [
         "xadd",
         "xadd xtrim",
@@ -228,22 +237,27 @@ fn cross_node_stream_reads_are_merged() {
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let names = keys.join(" ");
+
     assert_eq!(client.request(&format!("XREAD STREAMS {names} 0 0 0")), "*-1|");
     for key in [&keys[2], &keys[0]] {
         client.run(&format!("XADD {key} 1-1 f v"));
         client.run(&format!("XADD {key} 2-1 f w"));
     }
+
     let of = |key: &str, ids: &[&str]| {
         let entry = |id: &&str| format!("*2|$3|{id}|*2|$1|f|$1|{}|", if *id == "1-1" { "v" } else { "w" });
         format!("${}|{key}|*{}|{}", key.len(), ids.len(), ids.iter().map(entry).collect::<String>())
     };
-    let (first, last) = (of(&keys[0], &["1-1", "2-1"]), of(&keys[2], &["1-1", "2-1"]));
+    let first = of(&keys[0], &["1-1", "2-1"]);
+    let last = of(&keys[2], &["1-1", "2-1"]);
     assert_eq!(client.request(&format!("XREAD STREAMS {names} 0 0 0")), format!("*2|*2|{first}*2|{last}"));
     let newest = of(&keys[2], &["2-1"]);
     assert_eq!(client.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ 1-1")), format!("*1|*2|{newest}"));
     assert_eq!(client.request(&format!("XREAD COUNT 5 STREAMS {names} 2-1 0 +")), format!("*1|*2|{newest}"));
+
     client.run("HELLO 3");
     assert_eq!(client.request(&format!("XREAD STREAMS {names} 0 0 0")), format!("%2|{first}{last}"));
+
     // `$` stands for each stream's last ID at the time the client blocked.
     let mut waiting = cluster.client(1, ListenerKind::Gateway);
     assert_eq!(waiting.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
@@ -251,10 +265,12 @@ fn cross_node_stream_reads_are_merged() {
     client.run(&format!("XADD {} 1-1 f v", keys[1]));
     cluster.exchange_interests();
     assert_eq!(waiting.received(), format!("*1|*2|{}", of(&keys[1], &["1-1"])));
+
     assert_eq!(waiting.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
     client.run(&format!("XADD {} 3-1 f w", keys[0]));
     cluster.exchange_interests();
     assert!(waiting.received().contains("3-1"));
+
     for key in &keys {
         client.run(&format!("XGROUP CREATE {key} g 0 MKSTREAM"));
     }

@@ -66,12 +66,14 @@ fn table(lua: &Lua, settings: Rc<Cell<JsonSettings>>) -> Result<Table> {
         let settings = Rc::clone(&settings);
         table.raw_set(name, lua.create_function(move |lua, args: MultiValue| run(lua, &settings, &args))?)
     };
+
     set("encode", |lua, settings, args| {
         let [value] = one(lua, args, "encode")?;
         let mut out = Vec::new();
         Encoder { lua, settings: &settings.get() }.append(&value, 0, &mut out)?;
         Ok(MultiValue::from_vec(vec![Value::String(lua.create_string(out)?)]))
     })?;
+
     set("decode", |lua, settings, args| {
         let [value] = one(lua, args, "decode")?;
         let got = value.type_name();
@@ -84,10 +86,12 @@ fn table(lua: &Lua, settings: Rc<Cell<JsonSettings>>) -> Result<Table> {
         })?;
         Ok(MultiValue::from_vec(vec![value]))
     })?;
+
     set("new", |lua, _, _| {
         let fresh = self::table(lua, Rc::new(Cell::new(JsonSettings::default())))?;
         Ok(MultiValue::from_vec(vec![Value::Table(fresh)]))
     })?;
+
     set("encode_sparse_array", |lua, settings, args| {
         at_most(lua, args, 3, "encode_sparse_array")?;
         let mut now = settings.get();
@@ -98,18 +102,21 @@ fn table(lua: &Lua, settings: Rc<Cell<JsonSettings>>) -> Result<Table> {
         let numbers = [now.sparse_ratio, now.sparse_safe].map(|number| Value::Number(number as f64));
         Ok(MultiValue::from_vec([Value::Boolean(now.sparse_convert)].into_iter().chain(numbers).collect()))
     })?;
+
     set("encode_max_depth", |lua, settings, args| {
         let mut now = settings.get();
         depth(lua, args, "encode_max_depth", &mut now.encode_depth)?;
         settings.set(now);
         Ok(MultiValue::from_vec(vec![Value::Number(now.encode_depth as f64)]))
     })?;
+
     set("decode_max_depth", |lua, settings, args| {
         let mut now = settings.get();
         depth(lua, args, "decode_max_depth", &mut now.decode_depth)?;
         settings.set(now);
         Ok(MultiValue::from_vec(vec![Value::Number(now.decode_depth as f64)]))
     })?;
+
     set("encode_number_precision", |lua, settings, args| {
         at_most(lua, args, 1, "encode_number_precision")?;
         let mut now = settings.get();
@@ -117,6 +124,7 @@ fn table(lua: &Lua, settings: Rc<Cell<JsonSettings>>) -> Result<Table> {
         settings.set(now);
         Ok(MultiValue::from_vec(vec![Value::Number(now.precision as f64)]))
     })?;
+
     set("encode_keep_buffer", |lua, settings, args| {
         at_most(lua, args, 1, "encode_keep_buffer")?;
         let mut now = settings.get();
@@ -124,18 +132,21 @@ fn table(lua: &Lua, settings: Rc<Cell<JsonSettings>>) -> Result<Table> {
         settings.set(now);
         Ok(MultiValue::from_vec(vec![Value::Boolean(now.keep_buffer)]))
     })?;
+
     set("encode_invalid_numbers", |lua, settings, args| {
         let mut now = settings.get();
         let setting = invalid(lua, args, "encode_invalid_numbers", &mut now.encode_invalid)?;
         settings.set(now);
         Ok(setting)
     })?;
+
     set("decode_invalid_numbers", |lua, settings, args| {
         let mut now = settings.get();
         let setting = invalid(lua, args, "decode_invalid_numbers", &mut now.decode_invalid)?;
         settings.set(now);
         Ok(setting)
     })?;
+
     table.raw_set("null", Value::NULL)?;
     table.raw_set("_NAME", "cjson")?;
     table.raw_set("_VERSION", "2.1.0")?;
@@ -280,6 +291,7 @@ impl Encoder<'_> {
             return Err(error_at(self.lua, &format!("Cannot serialise, excessive depth ({depth})")));
         }
         self.has_capacity(0, out)?;
+
         if let Some(length) = self.array_length(table)? {
             out.push(b'[');
             for index in 1..=length {
@@ -291,6 +303,7 @@ impl Encoder<'_> {
             out.push(b']');
             return Ok(());
         }
+
         out.push(b'{');
         let mut is_first = true;
         for pair in table.pairs::<Value, Value>() {
@@ -299,6 +312,7 @@ impl Encoder<'_> {
                 out.push(b',');
             }
             is_first = false;
+
             match &key {
                 Value::Integer(number) => {
                     out.push(b'"');
@@ -313,9 +327,11 @@ impl Encoder<'_> {
                 Value::String(text) => self.string(&text.as_bytes(), out)?,
                 other => return Err(self.refuse(kind_of(other), "table key must be a number or string")),
             }
+
             out.push(b':');
             self.append(&value, depth, out)?;
         }
+
         out.push(b'}');
         Ok(())
     }
@@ -516,6 +532,7 @@ impl Decoder<'_> {
         while matches!(self.byte(0), b' ' | b'\t' | b'\n' | b'\r') {
             self.at += 1;
         }
+
         let at = self.at;
         let rest = self.text.get(at..).unwrap_or_default();
         let single = match self.byte(0) {
@@ -550,6 +567,7 @@ impl Decoder<'_> {
             }
             _ => return (JsonToken::Error("invalid token"), at),
         };
+
         self.at += 1;
         (single, at)
     }
@@ -567,6 +585,7 @@ impl Decoder<'_> {
     fn string(&mut self, at: usize) -> (JsonToken, usize) {
         self.at += 1;
         let mut text = Vec::new();
+
         loop {
             let byte = match self.byte(0) {
                 b'"' => break,
@@ -592,9 +611,11 @@ impl Decoder<'_> {
                 }
                 byte => byte,
             };
+
             text.push(byte);
             self.at += 1;
         }
+
         self.at += 1;
         (JsonToken::String(text), at)
     }
@@ -641,16 +662,19 @@ fn parse_number(text: &[u8]) -> Option<(f64, usize)> {
     let signed = |number: f64| if text.first() == Some(&b'-') { -number } else { number };
     let rest = &text[sign..];
     let has = |word: &[u8]| rest.len() >= word.len() && rest[..word.len()].eq_ignore_ascii_case(word);
+
     for (word, number) in [(&b"infinity"[..], f64::INFINITY), (b"inf", f64::INFINITY), (b"nan", f64::NAN)] {
         if has(word) {
             return Some((signed(number), sign + word.len()));
         }
     }
+
     if has(b"0x") && rest.get(2).is_some_and(u8::is_ascii_hexdigit) {
         let digits = rest[2..].iter().take_while(|byte| byte.is_ascii_hexdigit()).count();
         let value = |all: f64, byte: &u8| all * 16.0 + f64::from(char::from(*byte).to_digit(16).unwrap_or(0));
         return Some((signed(rest[2..2 + digits].iter().fold(0.0, value)), sign + 2 + digits));
     }
+
     let digits = |from: usize| rest[from.min(rest.len())..].iter().take_while(|byte| byte.is_ascii_digit()).count();
     let whole = digits(0);
     let mut end = whole;
@@ -663,6 +687,7 @@ fn parse_number(text: &[u8]) -> Option<(f64, usize)> {
     } else if whole == 0 {
         return None;
     }
+
     if matches!(rest.get(end), Some(b'e' | b'E')) {
         let sign = usize::from(matches!(rest.get(end + 1), Some(b'-' | b'+')));
         let exponent = digits(end + 1 + sign);
@@ -670,6 +695,7 @@ fn parse_number(text: &[u8]) -> Option<(f64, usize)> {
             end += 1 + sign + exponent;
         }
     }
+
     let number = std::str::from_utf8(&rest[..end]).ok()?.parse::<f64>().ok()?;
     Some((signed(number), sign + end))
 }

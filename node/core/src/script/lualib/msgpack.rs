@@ -257,8 +257,10 @@ impl MsgpackReader<'_> {
         if depth > DECODE_DEPTH_MAX {
             return Err(error_at(self.lua, "MessagePack input is nested too deeply"));
         }
+
         let [kind] = self.take::<1>()?;
         let number = |number: f64| Ok(Value::Number(number));
+
         match kind {
             0x00..=0x7f => number(f64::from(kind)),
             0xe0..=0xff => number(f64::from(kind as i8)),

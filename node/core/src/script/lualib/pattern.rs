@@ -128,6 +128,7 @@ impl<'a> Matcher<'a> {
     fn run_on(&mut self, mut s: usize, mut p: usize) -> MatchEnd {
         loop {
             self.step()?;
+
             match (self.at(p), self.at(p + 1)) {
                 _ if p >= self.pattern.len() => return Ok(Some(s)),
                 (b'(', b')') => return self.open(s, p + 2, CaptureLength::Position),
@@ -143,12 +144,14 @@ impl<'a> Matcher<'a> {
                     if self.at(p_set) != b'[' {
                         return Err(PatternError::Pattern("missing '[' after '%f' in pattern"));
                     }
+
                     let end = self.class_end(p_set)?;
                     let before = s.checked_sub(1).map_or(0, |before| self.text[before]);
                     let here = self.text.get(s).copied().unwrap_or(0);
                     if self.is_in_set(before, p_set, end - 1) || !self.is_in_set(here, p_set, end - 1) {
                         return Ok(None);
                     }
+
                     p = end;
                 }
                 (b'%', digit) if digit.is_ascii_digit() => match self.again(s, digit)? {

@@ -134,13 +134,16 @@ fn pack(lua: &Lua, args: MultiValue) -> Result<mlua::LuaString> {
     let mut format = FormatReader::new(lua, &text, "pack");
     let mut out: Vec<u8> = Vec::new();
     let mut index = 1;
+
     while let Some((option, size)) = format.next()? {
         let padding = format.padding(out.len(), option, size);
         out.extend(std::iter::repeat_n(0, padding));
+
         match option {
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
                 let number = number_of(lua, &args, index, "pack")?;
                 index += 1;
+
                 // Out-of-range values convert as a C cast does on x86-64.
                 const TOO_MUCH: f64 = 9_223_372_036_854_775_808.0;
                 let bits = match number {
@@ -149,6 +152,7 @@ fn pack(lua: &Lua, args: MultiValue) -> Result<mlua::LuaString> {
                     _ if number > 0.0 => 0,
                     _ => 1 << 63,
                 };
+
                 let low = bits.to_le_bytes();
                 let byte = |place: usize| low.get(place).copied().unwrap_or(0);
                 match format.is_little {
@@ -174,6 +178,7 @@ fn pack(lua: &Lua, args: MultiValue) -> Result<mlua::LuaString> {
                 let Some(text) = text.get(..size) else {
                     return Err(argument_error(lua, index + 1, "pack", "string too short"));
                 };
+
                 out.extend_from_slice(text);
                 if option == b's' {
                     out.push(0);
@@ -181,16 +186,19 @@ fn pack(lua: &Lua, args: MultiValue) -> Result<mlua::LuaString> {
             }
             _ => format.control(option)?,
         }
+
         if out.len() > MADE_BYTES_MAX || !heap::reserve_output(lua, out.len()) {
             return Err(error_at(lua, "packed string is too long"));
         }
     }
+
     lua.create_string(out)
 }
 
 fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
     let text = text_of(lua, &args, 0, "unpack")?;
     let data = text_of(lua, &args, 1, "unpack")?;
+
     let begin = match args.get(2) {
         None | Some(Value::Nil) => 1.0,
         Some(_) => number_of(lua, &args, 2, "unpack")?,
@@ -199,10 +207,12 @@ fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
     if !(1.0..).contains(&begin) {
         return Err(argument_error(lua, 3, "unpack", "offset must be 1 or greater"));
     }
+
     let short = || argument_error(lua, 2, "unpack", "data string too short");
     let mut at = begin as usize - 1;
     let mut format = FormatReader::new(lua, &text, "unpack");
     let mut values: Vec<Value> = Vec::new();
+
     while let Some((option, mut size)) = format.next()? {
         at = at.saturating_add(format.padding(at, option, size));
         if size > data.len() || at > data.len() - size {
@@ -211,6 +221,7 @@ fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
         if values.len() >= RESULTS_MAX {
             return Err(error_at(lua, "stack overflow (too many results)"));
         }
+
         let bytes = &data[at..at + size];
         match option {
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
@@ -249,8 +260,10 @@ fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
             }
             _ => format.control(option)?,
         }
+
         at += size;
     }
+
     values.push(Value::Number((at + 1) as f64));
     Ok(MultiValue::from_vec(values))
 }

@@ -165,6 +165,7 @@ pub fn similar(name: &str) -> Option<&'static str> {
 impl Syntax {
     fn parse(self, args: &[String]) -> Result<String, String> {
         let words: Vec<&str> = args.iter().flat_map(|arg| arg.split_ascii_whitespace()).collect();
+
         let (value, expected) = match (self, args) {
             (_, []) => (None, "a value".into()),
             (Syntax::Words, _) => return Ok(words.join(" ")),
@@ -193,6 +194,7 @@ impl Syntax {
             }
             _ => (None, "one value; quote a value with spaces, and put comments on lines of their own".into()),
         };
+
         value.ok_or_else(|| format!("expected {expected}"))
     }
 }
