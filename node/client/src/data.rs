@@ -259,7 +259,8 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let (mut total, mut buffer) = (0, vec![0; 1 << 16]);
+            let mut total = 0;
+            let mut buffer = vec![0; 1 << 16];
             loop {
                 let n = stream.read(&mut buffer).await.unwrap();
                 total += n;
@@ -288,8 +289,13 @@ mod tests {
             Value::Error("ERR no".into()),
         ];
         assert_eq!(values, expected);
-        let (mut bytes, mut replies) = (Vec::new(), Vec::new());
-        requests.iter().for_each(|request| encode_request(request, &mut bytes));
+
+        let mut bytes = Vec::new();
+        for request in requests.iter() {
+            encode_request(request, &mut bytes);
+        }
+
+        let mut replies = Vec::new();
         data.pipeline_encoded(&bytes, 4, |reply| replies.push(reply.to_vec())).await.unwrap();
         assert_eq!(replies, [&b"+OK\r\n"[..], b":7\r\n", b"$3\r\na\r\n\r\n", b"-ERR no\r\n"]);
     }

@@ -68,6 +68,7 @@ impl Keys {
         let mut parser = Parser::new(Limits::default());
         assert!(matches!(parser.parse(request), Ok(Progress::Request { .. })), "the request is incomplete");
         let args = parser.args(request);
+
         let mut out = Vec::new();
         let mut waits_for = None;
         let mut context = Context {
@@ -86,8 +87,10 @@ impl Keys {
             first_key: None,
             promised: &[],
             waits_for: &mut waits_for,
+
             reply: Reply::new(&mut out, Version::Resp2),
         };
+
         if let Err(error) = command_of(&args[0], args.get(1))(&mut context) {
             out.clear();
             Reply::new(&mut out, Version::Resp2).error(&error);

@@ -118,6 +118,7 @@ pub(crate) fn place_requests(
     let mut place_request = |command: &'static Command, args: Args<'_>| {
         let of = selected_database;
         selected_database = selected_by(view, command, args).unwrap_or(selected_database);
+
         match command.gateway {
             Gateway::Everywhere(gather)
                 if listener_kind != ListenerKind::Cluster && route::is_everywhere(view, command, of) =>
@@ -144,6 +145,7 @@ pub(crate) fn place_requests(
             _ => RequestPlace::Together,
         }
     };
+
     // An unparsable request stays in the atomic part, which replies to it with an error.
     requests.iter().map(|request| with_request(request, &mut place_request).unwrap_or(RequestPlace::Together)).collect()
 }
