@@ -87,7 +87,6 @@ impl Keys {
             first_key: None,
             promised: &[],
             waits_for: &mut waits_for,
-
             reply: Reply::new(&mut out, Version::Resp2),
         };
 
