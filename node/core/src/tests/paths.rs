@@ -69,6 +69,23 @@ const CASES: [Case; 7] = [
     POP,
 ];
 
+/// A blocking command on the list `k`, and a change of permissions that denies it.
+struct Denial {
+    command: &'static str,
+    /// The `ACL SETUSER` rules that withdraw the permission.
+    rules: &'static str,
+    reason: &'static str,
+}
+
+const KEY_DENIED: &str = "No permissions to access a key";
+
+const DENIALS: [Denial; 4] = [
+    Denial { command: "BLPOP k 0", rules: "resetkeys ~other", reason: KEY_DENIED },
+    Denial { command: "BLPOP k 0", rules: "-blpop", reason: "User ana has no permissions to run the 'blpop' command" },
+    Denial { command: "BLMOVE k target LEFT RIGHT 0", rules: "resetkeys ~other ~target", reason: KEY_DENIED },
+    Denial { command: "BLMOVE k target LEFT RIGHT 0", rules: "resetkeys ~other ~k", reason: KEY_DENIED },
+];
+
 impl Path {
     fn connect(self, cluster: &Cluster) -> Caller<'_> {
         let node = match self {
@@ -154,6 +171,29 @@ fn calls(cluster: &Cluster, request: &str) -> u64 {
     rest.split(',').next().and_then(|count| count.parse().ok()).expect("a count")
 }
 
+/// Returns the cluster-wide number of reads that found their key.
+fn hits(cluster: &Cluster) -> u64 {
+    let info = cluster.client(GATEWAY, Gateway).request("INFO stats");
+    let (_, rest) = info.split_once("|keyspace_hits:").expect("a field of this section");
+    rest.split('|').next().and_then(|count| count.parse().ok()).expect("a count")
+}
+
+/// Applies `rules` to the user `ana`, from another connection.
+fn set_rules(cluster: &Cluster, rules: &str) {
+    assert_eq!(cluster.client(PRIMARY, Gateway).request(&format!("ACL SETUSER ana {rules}")), "+OK|", "{rules}");
+}
+
+/// Creates the user `ana` with access to all commands and keys, and authenticates `client` as that user.
+fn log_in(client: &mut Caller<'_>) {
+    set_rules(client.cluster, "on nopass +@all ~*");
+    assert_eq!(client.request("AUTH ana any"), "+OK|");
+}
+
+/// Returns the lengths of the lists `k` and `target`.
+fn lengths(cluster: &Cluster) -> String {
+    cluster.client(PRIMARY, Gateway).request("LLEN k\r\nLLEN target")
+}
+
 #[test]
 fn replies_events_wakeups_and_counters_agree() {
     let mut differences = Vec::new();
@@ -231,6 +271,68 @@ fn denied_command_runs_on_no_path() {
 }
 
 #[test]
+fn denied_command_neither_pops_nor_blocks() {
+    for Denial { command, rules, reason } in DENIALS {
+        for (setup, expected_lengths) in [(POP.setup, ":2|:0|"), ("DEL k", ":0|:0|")] {
+            for path in PATHS {
+                let cluster = cluster_after(path, setup);
+                let mut client = path.connect(&cluster);
+                log_in(&mut client);
+                set_rules(&cluster, rules);
+
+                let reply = path.send(&mut client, command);
+
+                assert!(reply.contains(reason), "{command} with {rules} by {path:?}: {reply}");
+                assert!(client.blocked.is_none(), "{command} with {rules} by {path:?}");
+                assert_eq!(lengths(&cluster), expected_lengths, "{command} with {rules} by {path:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn denial_while_blocked_agrees_with_immediate_one() {
+    for Denial { command, rules, reason } in DENIALS {
+        for node in [PRIMARY, GATEWAY] {
+            let case = format!("{command} with {rules} on node {node}");
+            let cluster = cluster_after(Path::Local, "DEL k");
+            let mut subscriber = subscribe(&cluster);
+            let mut client = cluster.client(node, Gateway);
+            log_in(&mut client);
+            assert_eq!(client.request(command), "", "{case}");
+
+            // The elements arrive before the client's connection has noticed the denial.
+            set_rules(&cluster, rules);
+            cluster.client(PRIMARY, Gateway).request(POP.setup);
+            cluster.exchange_interests();
+
+            let reply = client.received();
+            assert_eq!(reply, format!("-NOPERM {reason}|"), "{case}");
+            assert_eq!(client.request(command), reply, "{case}");
+            assert_eq!(subscriber.pushes(), messages(&["rpush"]), "{case}");
+            assert_eq!(lengths(&cluster), ":2|:0|", "{case}");
+        }
+    }
+}
+
+#[test]
+fn blocked_client_survives_unrelated_denial() {
+    for node in [PRIMARY, GATEWAY] {
+        let cluster = cluster_after(Path::Local, "DEL k");
+        let mut client = cluster.client(node, Gateway);
+        log_in(&mut client);
+        assert_eq!(client.request(POP.command), "");
+
+        set_rules(&cluster, "resetkeys ~k -blmove");
+        assert_eq!(client.received(), "", "node {node}");
+
+        cluster.client(PRIMARY, Gateway).request(POP.setup);
+        cluster.exchange_interests();
+        assert_eq!(client.received(), POP.reply, "node {node}");
+    }
+}
+
+#[test]
 fn no_touch_holds_on_every_path() {
     for path in PATHS {
         for (mode, is_touched) in [("on", false), ("off", true)] {
@@ -251,6 +353,47 @@ fn no_touch_holds_on_every_path() {
             let idle = client.request("OBJECT IDLETIME k");
             let seconds: u64 = idle.trim_matches([':', '|']).parse().expect("an integer");
             assert_eq!(seconds < 5, is_touched, "{path:?} with NO-TOUCH {mode}: {idle}");
+        }
+    }
+}
+
+/// The write that wakes a client resets the key's idle time itself, so this test counts hits, which `NO-TOUCH` also
+/// suppresses. It uses `XREAD` because the other blocking commands write.
+#[test]
+fn no_touch_holds_for_woken_read() {
+    let add = "XADD k 1-1 f v";
+    let entries = "*1|*2|$1|k|*1|*2|$3|1-1|*2|$1|f|$1|v|";
+
+    for (mode, expected_hits) in [("on", 0), ("off", 1)] {
+        let no_touch = format!("CLIENT NO-TOUCH {mode}");
+
+        for path in PATHS {
+            let cluster = cluster_after(path, add);
+            let mut client = path.connect(&cluster);
+            assert_eq!(client.request(&no_touch), "+OK|");
+            let hits_before = hits(&cluster);
+
+            assert_eq!(path.send(&mut client, "XREAD STREAMS k 0"), entries, "{path:?}");
+
+            assert_eq!(hits(&cluster) - hits_before, expected_hits, "{path:?} with NO-TOUCH {mode}");
+        }
+
+        for node in [PRIMARY, GATEWAY] {
+            let cluster = cluster_after(Path::Local, "DEL k");
+            let mut client = cluster.client(node, Gateway);
+            assert_eq!(client.request(&no_touch), "+OK|");
+            assert_eq!(client.request("XREAD BLOCK 0 STREAMS k 0"), "");
+            let hits_before = hits(&cluster);
+
+            // The writer has the opposite mode, which must not apply to the read that it wakes.
+            let mut writer = cluster.client(PRIMARY, Gateway);
+            let opposite = if mode == "on" { "off" } else { "on" };
+            assert_eq!(writer.request(&format!("CLIENT NO-TOUCH {opposite}")), "+OK|");
+            assert_eq!(writer.request(add), "$3|1-1|");
+            cluster.exchange_interests();
+
+            assert_eq!(client.received(), entries, "node {node}");
+            assert_eq!(hits(&cluster) - hits_before, expected_hits, "node {node} with NO-TOUCH {mode}");
         }
     }
 }

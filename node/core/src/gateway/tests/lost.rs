@@ -14,6 +14,27 @@ fn open_split(client: &mut Caller<'_>, args: &[&str]) -> Fanout {
     crate::transaction::with_args(&request, plan).expect("one request").expect("all owners are up")
 }
 
+/// Runs a started request to its end, with 10 ms between hops, and returns its reply with `|` for each CRLF.
+///
+/// A round retries at once after a timeout, and a broken node reports one without any time passing. Under
+/// [`Cluster::run_until`], the retry window would therefore never end.
+fn finish_in_steps(client: &mut Caller<'_>, fanout: Fanout) -> String {
+    let cluster = client.cluster;
+    let deadline = client.node.now() + 2 * client.node.failure_timeout().gateway_retry();
+
+    while !fanout.is_ready() {
+        assert!(client.node.now() < deadline, "the request has outlived its retry window");
+
+        fixture::pass(std::time::Duration::from_millis(10));
+        for node in &cluster.nodes {
+            node.maintain_rounds(0);
+        }
+        cluster.hop();
+    }
+
+    client.finish(fanout)
+}
+
 #[test]
 fn owner_errors_are_passed_to_client() {
     let cluster = Cluster::new(3);
@@ -129,15 +150,63 @@ fn forwarding_errors_state_whether_request_ran() {
         assert_eq!(client.node.traffic().forward_errors - errors_before, 4);
 
         // A round that one node has not run takes effect on no other node.
-        if !matches!(error, ForwardError::LinkLost | ForwardError::TimedOut) {
+        if matches!(error, ForwardError::LinkLost | ForwardError::TimedOut) {
+            // With two other nodes, a write commits only after both have replied, so its outcome is known.
+            for args in [
+                vec!["MGET", &mine, &there],
+                vec!["MGET", &mine, &there, &other],
+                vec!["EXISTS", &mine, &there, &other],
+                vec!["MSET", &mine, "v", &there, "v", &other, "v"],
+            ] {
+                let fanout = client.start(&args);
+                let reply = finish_in_steps(&mut client, fanout);
+
+                assert!(reply.starts_with(down) && reply.contains("node n2"), "{error:?} {args:?}: {reply}");
+                assert_eq!(reply.matches('|').count(), 1, "{error:?} {args:?}: only the error is sent: {reply}");
+                assert!(!reply.contains("may have run"), "{error:?} {args:?}: {reply}");
+            }
+        } else {
             assert_eq!(client.call(&["MGET", &mine, &there, &other]), format!("{text}\r\n"));
             assert_eq!(client.call(&["MSET", &mine, "v", &there, "v", &other, "v"]), format!("{text}\r\n"));
-            assert_eq!(client.call(&["EXISTS", &mine, &other]), ":0\r\n");
         }
+        assert_eq!(client.call(&["EXISTS", &mine, &other]), ":0\r\n", "{error:?}");
     }
 
     cluster.broken.borrow_mut().clear();
     assert_eq!(client.call(&["MGET", &mine, &there]), "*2\r\n$-1\r\n$-1\r\n");
+}
+
+/// The only other node of a round commits in the first step, so the gateway cannot tell a lost request from a lost reply.
+#[test]
+fn unanswered_commit_is_reported_as_unconfirmed() {
+    let [mine, there] = [0, 1].map(|n| key_of(n, 3, 0));
+    let unconfirmed = "-TIMEOUT the write is not confirmed: node n2 did not reply, \
+                       and its part of the transaction may be missing or be the only one|";
+
+    for error in [ForwardError::LinkLost, ForwardError::TimedOut] {
+        for (has_arrived, values) in [(false, "*2|$-1|$-1|"), (true, "*2|$1|v|$1|v|")] {
+            let cluster = Cluster::new(3);
+            let mut client = gateway(&cluster);
+            cluster.lease();
+
+            let fanout = client.start(&["MSET", &mine, "v", &there, "v"]);
+            let calls = client.node.poll_rounds(0);
+            let [call] = &calls[..] else { panic!("expected one call: {calls:?}") };
+            if has_arrived {
+                cluster.carry(&call.sub_request).expect("the owner replies");
+            }
+            call.settle(Err(error));
+            cluster.broken.borrow_mut().insert(id(1), error);
+
+            assert_eq!(finish_in_steps(&mut client, fanout), unconfirmed, "{error:?}");
+            assert_eq!(cluster.nodes[1].items(), u64::from(has_arrived), "{error:?}");
+
+            // Once the owner answers again, the gateway's part follows the owner's.
+            cluster.broken.borrow_mut().clear();
+            cluster.run_until(|| !client.node.has_open_rounds(0));
+            assert_eq!(client.request(&format!("MGET {mine} {there}")), values, "{error:?}");
+        }
+    }
 }
 
 #[test]

@@ -1,18 +1,61 @@
-//! Tests of the order in which one client's requests take effect across nodes, when each is forwarded on its own.
-//! `round/tests.rs` covers requests that are forwarded together.
+//! Tests of the order in which one client's requests take effect across nodes, whether they arrive one at a time or as
+//! a pipeline. `round/tests.rs` covers the rounds that run pipelines.
 
 use crate::clients::listener_kind::ListenerKind;
-use crate::gateway::{Fanout, FanoutOutcome, RefusedLines, request_id};
+use crate::gateway::{Fanout, FanoutOutcome, RefusedChannels, request_id};
 use crate::session::Step;
 use crate::sub_request::ForwardError;
-use crate::tests::fixture::{Caller, Cluster, key_of};
+use crate::tests::fixture::{Caller, Cluster, id, key_of};
 use dcache_protocol::peer::DataStatus;
 
-/// Feeds `lines` to the session until it stops, one at a time so that they are not forwarded together. Returns the
-/// fan-outs in progress and the unconsumed input.
-fn in_progress(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, String) {
+/// The way in which requests arrive. In neither case does the client wait for replies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Feed {
+    /// One request per read, so that each is forwarded on its own.
+    OneByOne,
+    /// All requests in one read, so that they can be forwarded together.
+    Pipeline,
+}
+
+/// Sequences of requests, each with the number that the session consumes before any node has replied: first with
+/// [`Feed::OneByOne`], then with [`Feed::Pipeline`]. Requests that are forwarded together are consumed only afterwards.
+const SEQUENCES: &[(&[&str], usize, usize)] = &[
+    (&["SET ONE 1", "SET ONE+ 1", "GET ONE", "DEL ONE+"], 4, 0),
+    (&["SET ONE 1", "SET TWO 1", "SET TWO 2"], 1, 1),
+    (&["SET ONE 1", "SET TWO 1", "SET HERE 1"], 1, 0),
+    (&["INCR ONE", "INCR TWO", "GET ONE", "INCR HERE", "SET ONE 5", "GET TWO", "INCR ONE"], 1, 0),
+    (&["SET ONE 1", "SET HERE 1"], 1, 1),
+    (&["SET ONE 1", "GET TWO"], 1, 1),
+    (&["SET ONE 1", "PUBLISH c m"], 1, 1),
+    (&["SET ONE 1", "DBSIZE"], 1, 1),
+    (&["GET ONE", "GET TWO", "GET HERE", "MGET ONE TWO HERE", "GET ONE+"], 5, 0),
+    (&["GET ONE", "SET TWO 1"], 1, 1),
+    (&["GET ONE", "GET TWO", "SET TWO 1"], 2, 1),
+    (&["SET ONE 1", "PING", "ECHO x", "SELECT 0", "GET ONE"], 5, 5),
+    (&["SET ONE 1", "MULTI", "SET ONE+ 1", "EXEC"], 4, 4),
+    (&["SET ONE 1", "MULTI", "SET TWO 1", "EXEC"], 3, 3),
+    (&["MSET ONE 1 TWO 2", "GET ONE"], 1, 1),
+    (&["EVAL return(1) 1 HERE", "SET ONE 1"], 1, 1),
+    (&["EVAL return(1) 1 HERE", "GET ONE"], 1, 1),
+];
+
+/// Replaces `HERE`, `ONE` and `TWO` with keys of nodes 0, 1 and 2 of three, and `ONE+` with a second key of node 1.
+fn with_keys(request: &str) -> String {
+    request
+        .replace("HERE", &key_of(0, 3, 0))
+        .replace("ONE+", &key_of(1, 3, 1))
+        .replace("ONE", &key_of(1, 3, 0))
+        .replace("TWO", &key_of(2, 3, 0))
+}
+
+/// Feeds `lines` to the session until it stops. Returns the fan-outs in progress and the unconsumed input.
+fn in_progress(client: &mut Caller<'_>, feed: Feed, lines: &[String]) -> (Vec<Fanout>, String) {
     let mut unsent = lines.iter().map(|line| format!("{line}\r\n"));
     let mut input = String::new();
+    if feed == Feed::Pipeline {
+        input.extend(unsent.by_ref());
+    }
+
     let mut fanouts = Vec::new();
     loop {
         let advance = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new());
@@ -35,93 +78,142 @@ fn in_progress(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, Strin
 #[test]
 fn requests_overlap_only_if_reordering_is_unobservable() {
     let cluster = Cluster::new(3);
-    let (here, one, two) = (key_of(0, 3, 0), key_of(1, 3, 0), key_of(2, 3, 0));
-    let one_more = key_of(1, 3, 1);
-    let lines = |requests: &[&str]| -> Vec<String> {
-        let named = |request: &&str| {
-            request.replace("HERE", &here).replace("ONE+", &one_more).replace("ONE", &one).replace("TWO", &two)
-        };
-        requests.iter().map(named).collect()
-    };
-    for (requests, concurrency) in [
-        (&["SET ONE 1", "SET ONE+ 1", "GET ONE", "DEL ONE+"][..], 4),
-        (&["SET ONE 1", "SET TWO 1", "SET TWO 2"], 1),
-        (&["SET ONE 1", "SET HERE 1"], 1),
-        (&["SET ONE 1", "GET TWO"], 1),
-        (&["SET ONE 1", "PUBLISH c m"], 1),
-        (&["SET ONE 1", "DBSIZE"], 1),
-        (&["GET ONE", "GET TWO", "GET HERE", "MGET ONE TWO HERE", "GET ONE+"], 5),
-        (&["GET ONE", "SET TWO 1"], 1),
-        (&["GET ONE", "GET TWO", "SET TWO 1"], 2),
-        (&["SET ONE 1", "PING", "ECHO x", "SELECT 0", "GET ONE"], 5),
-        (&["SET ONE 1", "MULTI", "SET ONE+ 1", "EXEC"], 4),
-        (&["SET ONE 1", "MULTI", "SET TWO 1", "EXEC"], 3),
-        (&["MSET ONE 1 TWO 2", "GET ONE"], 1),
-        (&["EVAL return(1) 1 HERE", "SET ONE 1"], 1),
-        (&["EVAL return(1) 1 HERE", "GET ONE"], 1),
-    ] {
-        let mut client = cluster.client(0, ListenerKind::Gateway);
-        let (fanouts, left) = in_progress(&mut client, &lines(requests));
-        assert_eq!(requests.len() - left.lines().count(), concurrency, "{requests:?}");
-        let node = client.node.clone();
-        for fanout in fanouts {
-            cluster.finish(&node, fanout, &mut Vec::new());
+    for &(requests, one_by_one, pipelined) in SEQUENCES {
+        let lines: Vec<String> = requests.iter().copied().map(with_keys).collect();
+
+        for (feed, consumed) in [(Feed::OneByOne, one_by_one), (Feed::Pipeline, pipelined)] {
+            let mut client = cluster.client(0, ListenerKind::Gateway);
+            let (fanouts, left) = in_progress(&mut client, feed, &lines);
+            assert_eq!(requests.len() - left.lines().count(), consumed, "{feed:?} {requests:?}");
+            if consumed == 0 {
+                assert_eq!(fanouts.len(), 1, "{requests:?}: later requests wait for those forwarded together");
+            }
+
+            for fanout in fanouts {
+                cluster.finish(&client.node, fanout, &mut Vec::new());
+            }
+            let replies = String::from_utf8(client.send(left.as_bytes())).expect("text");
+            assert!(!replies.contains("-ERR"), "{feed:?} {requests:?}: {replies}");
         }
-        let replies = String::from_utf8(client.send(left.as_bytes())).expect("text");
-        assert!(!replies.contains("-ERR"), "{requests:?}: {replies}");
+    }
+}
+
+#[test]
+fn pipeline_agrees_with_awaiting_each_reply() {
+    let read_all = with_keys("MGET HERE ONE ONE+ TWO");
+    for &(requests, ..) in SEQUENCES {
+        let lines: Vec<String> = requests.iter().copied().map(with_keys).collect();
+        let clusters = [Cluster::new(3), Cluster::new(3)];
+        let mut awaiting = clusters[0].client(0, ListenerKind::Gateway);
+        let mut pipelining = clusters[1].client(0, ListenerKind::Gateway);
+
+        let expected: String = lines.iter().map(|line| awaiting.request(line)).collect();
+
+        assert_eq!(pipelining.request(&lines.join("\r\n")), expected, "{requests:?}");
+        assert_eq!(pipelining.request(&read_all), awaiting.request(&read_all), "{requests:?}");
+    }
+}
+
+#[test]
+fn pipelined_write_does_not_overtake_a_stalled_one() {
+    for owners in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
+        for stalled in [1, 2] {
+            let cluster = Cluster::new(3);
+            let mut client = cluster.client(0, ListenerKind::Gateway);
+            let lines = owners.map(|owner| format!("INCR {}", key_of(owner, 3, 0)));
+            cluster.set_stopped(stalled, true);
+
+            let (fanouts, left) = in_progress(&mut client, Feed::Pipeline, &lines);
+            while cluster.hop() {}
+
+            let applied = owners.map(|owner| cluster.nodes[owner].items());
+            assert!(applied.is_sorted_by(|earlier, later| earlier >= later), "{owners:?}, {stalled}: {applied:?}");
+            assert_eq!(cluster.nodes[stalled].items(), 0, "{owners:?}, {stalled}");
+
+            cluster.set_stopped(stalled, false);
+            let mut replies = Vec::new();
+            for fanout in fanouts {
+                cluster.finish(&client.node, fanout, &mut replies);
+            }
+            replies.extend(client.send(left.as_bytes()));
+            assert_eq!(replies, b":1\r\n:1\r\n:1\r\n", "{owners:?}, {stalled}");
+        }
     }
 }
 
 #[test]
 fn retried_request_is_not_overtaken() {
-    let cluster = Cluster::new(2);
-    let mut client = cluster.client(0, ListenerKind::Gateway);
-    let key = key_of(1, 2, 0);
-    let (mut fanouts, _) = in_progress(&mut client, &[format!("SET {key} 1")]);
-    let (node, fanout) = (client.node.clone(), fanouts.remove(0));
-    // Simulate a slot that is briefly unavailable during a move.
-    let FanoutOutcome::Again(again) = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut Vec::new()) else {
-        panic!("expected a retry")
-    };
-    let (fanouts, left) = in_progress(&mut client, &[format!("SET {key} 2")]);
-    assert!(fanouts.is_empty(), "{fanouts:?}");
-    cluster.finish(&node, again, &mut Vec::new());
-    client.send(left.as_bytes());
-    assert_eq!(client.request(&format!("GET {key}")), "$1|2|");
+    for feed in [Feed::OneByOne, Feed::Pipeline] {
+        let cluster = Cluster::new(2);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        let key = key_of(1, 2, 0);
+        let (mut fanouts, _) = in_progress(&mut client, feed, &[format!("SET {key} 1")]);
+
+        // Simulate a slot that is briefly unavailable during a move.
+        let outcome = fanouts.remove(0).finish(&client.node, vec![Err(ForwardError::NotOwner)], &mut Vec::new());
+        let FanoutOutcome::Again(again) = outcome else { panic!("expected a retry") };
+
+        let (fanouts, left) = in_progress(&mut client, feed, &[format!("APPEND {key} 2"), format!("APPEND {key} 3")]);
+        assert!(fanouts.is_empty(), "{feed:?}: {fanouts:?}");
+
+        cluster.finish(&client.node, again, &mut Vec::new());
+        client.send(left.as_bytes());
+        assert_eq!(client.request(&format!("GET {key}")), "$3|123|", "{feed:?}");
+    }
 }
 
 #[test]
 fn requests_behind_a_refused_one_run_after_it() {
-    for (listener_kind, requests, expected) in [
-        (ListenerKind::Gateway, ["SET K 1", "GET K", "SET K 2", "GET K"], "+OK|$1|1|+OK|$1|2|"),
-        (
-            ListenerKind::Memcached,
-            ["set K 0 0 1\r\n1", "mg K v", "set K 0 0 1\r\n2", "mg K v"],
-            "STORED|VA 1|1|STORED|VA 1|2|",
-        ),
+    let resp = (["SET K 1", "GET K", "SET K 2", "GET K"], "+OK|$1|1|+OK|$1|2|");
+    let memcached = (["set K 0 0 1\r\n1", "mg K v", "set K 0 0 1\r\n2", "mg K v"], "STORED|VA 1|1|STORED|VA 1|2|");
+
+    // A RESP pipeline is refused as a whole, which `refused_pipeline_is_retried_in_order` covers.
+    for (listener_kind, feed, (requests, expected)) in [
+        (ListenerKind::Gateway, Feed::OneByOne, resp),
+        (ListenerKind::Memcached, Feed::OneByOne, memcached),
+        (ListenerKind::Memcached, Feed::Pipeline, memcached),
     ] {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, listener_kind);
         let requests = requests.map(|request| request.replace('K', &key_of(1, 2, 0)));
-        let (fanouts, _) = in_progress(&mut client, &requests);
+        let (fanouts, _) = in_progress(&mut client, feed, &requests);
         // The owner refuses only the first request, as if its lease were renewed right after that.
-        let mut lines = RefusedLines::default();
+        let mut channels = RefusedChannels::default();
         let id = |fanout: &Fanout| request_id(fanout.client(), fanout.follows(0), 7);
-        assert!(lines.admits(id(&fanouts[0])));
-        lines.note_outcome(&cluster.nodes[1], id(&fanouts[0]), DataStatus::NotOwner, b"");
-        assert!(fanouts[1..].iter().all(|fanout| !lines.admits(id(fanout))), "{listener_kind:?}");
-        assert!(lines.admits(request_id(fanouts[0].client() + 1, true, 7)), "other clients are not affected");
+        assert!(channels.admits(id(&fanouts[0])));
+        channels.note_outcome(&cluster.nodes[1], id(&fanouts[0]), DataStatus::NotOwner, b"");
+        assert!(fanouts[1..].iter().all(|fanout| !channels.admits(id(fanout))), "{listener_kind:?}");
+        assert!(channels.admits(request_id(fanouts[0].client() + 1, true, 7)), "other clients are not affected");
         let mut out = Vec::new();
         for (index, fanout) in fanouts.into_iter().enumerate() {
             let FanoutOutcome::Again(again) = fanout.finish(&client.node, vec![Err(ForwardError::NotOwner)], &mut out)
             else {
                 panic!("expected a retry")
             };
-            assert!(lines.admits(id(&again)));
+            assert!(channels.admits(id(&again)));
             assert_eq!(again.delay.is_zero(), index > 0, "only the first retry waits");
-            assert!(in_progress(&mut client, &requests[..1]).0.is_empty(), "new requests wait for the retries");
+            assert!(in_progress(&mut client, feed, &requests[..1]).0.is_empty(), "new requests wait for the retries");
             cluster.finish(&client.node, again, &mut out);
         }
         assert_eq!(String::from_utf8_lossy(&out).replace("\r\n", "|"), expected);
     }
+}
+
+#[test]
+fn refused_pipeline_is_retried_in_order() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let lines = ["SET ONE 1", "GET ONE", "SET ONE 2", "GET ONE"].map(with_keys);
+
+    cluster.broken.borrow_mut().insert(id(1), ForwardError::NotOwner);
+    let (mut fanouts, left) = in_progress(&mut client, Feed::Pipeline, &lines);
+    assert_eq!((fanouts.len(), left.lines().count()), (1, 4), "the requests are forwarded together");
+    assert_eq!(client.finish(fanouts.remove(0)), "");
+    cluster.broken.borrow_mut().clear();
+
+    // Nothing was consumed, so the session sees the same input again.
+    let (mut fanouts, left) = in_progress(&mut client, Feed::Pipeline, &lines);
+    assert_eq!((fanouts.len(), left.lines().count()), (1, 3), "the others wait for the first request");
+    assert_eq!(client.finish(fanouts.remove(0)), "+OK|");
+    assert_eq!(client.send(left.as_bytes()), b"$1\r\n1\r\n+OK\r\n$1\r\n2\r\n");
 }
