@@ -9,7 +9,8 @@ use std::path::Path;
 /// The encryption key of the samples that are encrypted at rest.
 const KEY: &str = "command:printf %064d 0";
 
-fn copy(from: &Path, to: &Path) {
+/// Copies a directory tree.
+pub(super) fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
         let (path, target) = entry.map(|entry| (entry.path(), to.join(entry.file_name()))).unwrap();
