@@ -248,6 +248,11 @@ impl Intents {
         self.table.lock().drain(slots, now)
     }
 
+    /// Returns whether no request holds or waits for intents on `slots`.
+    pub fn are_free(&self, slots: RangeInclusive<u16>) -> bool {
+        self.table.lock().are_free(slots)
+    }
+
     /// Ends the effect of [`Intents::drain`].
     pub fn reopen(&self, slots: &RangeInclusive<u16>) {
         self.table.lock().reopen(slots);

@@ -73,6 +73,7 @@ use dcache_cluster::replication::{Lag, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{Invalidations, NamespaceId, Tags};
 use dcache_keyspace::events::Events;
 use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
+use disk_recovery::RecoveryStage;
 use disk_writes::{DISK, DiskWrites};
 use effect::Effect;
 use freshness::ReplicaFreshness;
@@ -298,8 +299,8 @@ struct Partition {
     log_bytes: AtomicU64,
     /// The sweep of stale entries in progress, if any. LOCK: taken before the stripe locks.
     stale: Mutex<Option<StaleSweep>>,
-    /// Set if the partition has been recovered from this node's disk but is not being served yet.
-    is_recovered: AtomicBool,
+    /// The progress of a recovery from this node's disk. LOCK: changed under `order`, and taken last.
+    disk_recovery: Mutex<RecoveryStage>,
     /// Set while the state machine's start is deferred until the partition's file is loaded. LOCK: taken last.
     awaited: Mutex<Option<AwaitedFromDisk>>,
     order: Mutex<()>,
@@ -812,7 +813,7 @@ impl Partition {
             stale: Mutex::default(),
             has_stale: AtomicBool::new(false),
             is_tapped: AtomicBool::new(false),
-            is_recovered: AtomicBool::new(false),
+            disk_recovery: Mutex::default(),
             awaited: Mutex::default(),
             order: Mutex::default(),
             roles: Mutex::default(),

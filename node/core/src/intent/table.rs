@@ -270,10 +270,14 @@ impl Table {
 
     pub fn drain(&mut self, slots: RangeInclusive<u16>, now: Duration) -> bool {
         let since = self.drain_of(*slots.start()).map_or(now, |drain| drain.since);
-        let is_empty = slots.clone().all(|slot| self.queue(slot).is_empty());
+        let is_empty = self.are_free(slots.clone());
         self.reopen(&slots);
         self.drains.push(Drain { slots, since, renewed: now, is_empty });
         is_empty
+    }
+
+    pub fn are_free(&self, mut slots: RangeInclusive<u16>) -> bool {
+        slots.all(|slot| self.queue(slot).is_empty())
     }
 
     pub fn reopen(&mut self, slots: &RangeInclusive<u16>) {

@@ -16,11 +16,44 @@ use super::apply::Applier;
 use super::capacity::protected_namespace;
 use super::invalidated::Loaded;
 use super::saving::Omissions;
-use super::{Replicator, SAVED, effect};
-use dcache_cluster::failover::DiskRecovery;
+use super::{Partition, Replicator, SAVED, effect};
+use dcache_cluster::failover::{Configuration, DiskRecovery, Member};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::{Consistency, PartitionId};
-use std::sync::atomic::Ordering::{Acquire, Release};
+
+/// The progress of a partition's recovery from this node's disk.
+///
+/// The disk thread acts on a view, which can be older than the partition's configuration. The stage decides whether it
+/// may touch the entries, so that it never overwrites a partition that is already served or replicated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum RecoveryStage {
+    /// This process is not chosen to recover the partition.
+    #[default]
+    Idle,
+    Due,
+    Loading,
+    /// The file is loaded, but the partition is not served yet.
+    Loaded,
+}
+
+impl Partition {
+    /// Starts or ends the recovery as `config` requires, and returns the previous stage.
+    pub(super) fn follow_disk_recovery(&self, config: &Configuration, me: Member) -> RecoveryStage {
+        let is_chosen = config.disk_recovery.is_some_and(|recovery| recovery.member == me);
+        let stage = self.recovery_stage();
+        if is_chosen == (stage != RecoveryStage::Idle) {
+            return stage;
+        }
+
+        let next = if is_chosen { RecoveryStage::Due } else { RecoveryStage::Idle };
+        let _order = self.order.lock();
+        std::mem::replace(&mut self.disk_recovery.lock(), next)
+    }
+
+    fn recovery_stage(&self) -> RecoveryStage {
+        *self.disk_recovery.lock()
+    }
+}
 
 impl Replicator<'_> {
     /// Returns the partitions that this process has been chosen to recover and can load now.
@@ -34,20 +67,29 @@ impl Replicator<'_> {
         let disk_recovery = |number: PartitionId| view.metadata.table[number.index()].disk_recovery;
         let numbers = (0..view.metadata.partitions).map(PartitionId);
         let own = numbers.filter_map(|number| Some((number, disk_recovery(number).filter(|by| by.member == me)?)));
-        own.filter(|(number, _)| !self.has_recovered(*number)).collect()
+        own.filter(|(number, _)| self.is_in_stage(*number, RecoveryStage::Due)).collect()
     }
 
     /// Returns `true` if this process has loaded the partition from disk but is not serving it yet.
     pub fn has_recovered(&self, number: PartitionId) -> bool {
-        self.replication.of(number).is_some_and(|partition| partition.is_recovered.load(Acquire))
+        self.is_in_stage(number, RecoveryStage::Loaded)
     }
 
-    /// Clears the partition in preparation for its first chunk.
-    pub fn begin_disk_recovery(&self, number: PartitionId) {
-        if let Some(partition) = self.replication.of(number) {
-            let _order = partition.order.lock();
-            self.drop_everything(partition, false);
+    fn is_in_stage(&self, number: PartitionId, stage: RecoveryStage) -> bool {
+        self.replication.of(number).is_some_and(|partition| partition.recovery_stage() == stage)
+    }
+
+    /// Clears the partition in preparation for its first chunk. Returns `false` if its recovery is no longer due.
+    pub fn begin_disk_recovery(&self, number: PartitionId) -> bool {
+        let Some(partition) = self.replication.of(number) else { return false };
+        let _order = partition.order.lock();
+        if partition.recovery_stage() != RecoveryStage::Due {
+            return false;
         }
+
+        self.drop_everything(partition, false);
+        *partition.disk_recovery.lock() = RecoveryStage::Loading;
+        true
     }
 
     /// Loads a chunk that was written by [`Replicator::save_on`]. `logical_time` is the invalidation time at which the
@@ -62,6 +104,10 @@ impl Replicator<'_> {
         let view = self.view();
         let Some(partition) = self.replication.of(number) else { return Omissions::None };
         let _order = partition.order.lock();
+        if partition.recovery_stage() != RecoveryStage::Loading {
+            return Omissions::None;
+        }
+
         let me = self.config.id;
         let now_ms = self.unix_ms();
         let stagings = partition.stagings.lock();
@@ -107,10 +153,78 @@ impl Replicator<'_> {
     /// entries are dropped.
     pub fn end_disk_recovery(&self, number: PartitionId, is_whole: bool) {
         let Some(partition) = self.replication.of(number) else { return };
+        let _order = partition.order.lock();
+        if partition.recovery_stage() != RecoveryStage::Loading {
+            return;
+        }
+
         partition.stagings.lock().clear();
         if !is_whole {
-            self.begin_disk_recovery(number);
+            self.drop_everything(partition, false);
         }
-        partition.is_recovered.store(is_whole, Release);
+        *partition.disk_recovery.lock() = if is_whole { RecoveryStage::Loaded } else { RecoveryStage::Due };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::Node;
+    use crate::tests::fixture::{held_by, lease, member, metadata, node};
+    use dcache_cluster::metadata::Metadata;
+    use dcache_engine::{NamespaceId, ValueRef};
+    use std::sync::Arc;
+
+    const FIRST: PartitionId = PartitionId(0);
+
+    /// Returns metadata in which node 0 recovers the first partition.
+    fn recovering() -> Metadata {
+        let disk_recovery = Some(DiskRecovery { member: member(0), is_complete: true });
+        let mut metadata = metadata(1);
+        *metadata.table.get_mut(0).expect("a partition") = Configuration { primary: None, disk_recovery, ..held_by(0) };
+        metadata
+    }
+
+    /// Returns a node that has begun to load the first partition, and has loaded one key.
+    fn loading_node() -> Arc<Node> {
+        let node = node(0, &recovering());
+        node.publish(Arc::new(recovering()), None);
+        lease(&node);
+        assert_eq!(node.replicator().pending_disk_recoveries().len(), 1);
+
+        assert!(node.replicator().begin_disk_recovery(FIRST));
+        node.engine()
+            .lock(0)
+            .set(0, b"key", ValueRef::String(b"value"), None, NamespaceId::DEFAULT, node.unix_ms())
+            .expect("the key fits");
+        node
+    }
+
+    #[test]
+    fn served_partition_is_not_loaded_again() {
+        let node = loading_node();
+        node.replicator().end_disk_recovery(FIRST, true);
+
+        // Publishing configures the partitions before it replaces the view.
+        let served = self::node(0, &metadata(1)).view();
+        node.replicator().configure_replication(&served);
+
+        assert!(node.replicator().pending_disk_recoveries().is_empty());
+        assert!(!node.replicator().begin_disk_recovery(FIRST));
+        assert!(node.replicator().has_entries(FIRST));
+    }
+
+    #[test]
+    fn interrupted_recovery_starts_from_scratch() {
+        let node = loading_node();
+        let mut withdrawn = recovering();
+        withdrawn.table.get_mut(0).expect("a partition").disk_recovery = None;
+
+        node.publish(Arc::new(withdrawn), None);
+        node.publish(Arc::new(recovering()), None);
+        node.replicator().end_disk_recovery(FIRST, true);
+
+        assert!(!node.replicator().has_recovered(FIRST));
+        assert_eq!(node.replicator().pending_disk_recoveries().len(), 1);
     }
 }

@@ -6,6 +6,7 @@
 use super::apply::{After, Applier, Stored};
 use super::capacity::Reservations;
 use super::comparing::{Comparing, Comparison, Inventory};
+use super::disk_recovery::RecoveryStage;
 use super::effect::Effect;
 use super::persistence_hook;
 use super::wire::{self, NodeMessage};
@@ -73,7 +74,8 @@ impl Replicator<'_> {
         if !metadata.is_formed() {
             if metadata.nodes.contains_key(&self.config.id) {
                 let alone = self.replication.standalone.get_or_init(all);
-                for partition in &alone.list {
+                for (partition, config) in alone.list.iter().zip(&metadata.table) {
+                    partition.follow_disk_recovery(config, self.config.member());
                     partition.alone.store(1, Release);
                 }
             }
@@ -111,17 +113,18 @@ impl Replicator<'_> {
         if self.awaits_file(partition, config) {
             return;
         }
+
+        let recovery = partition.follow_disk_recovery(config, me);
         if config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me) {
             // The data is being recovered from disk rather than from another node.
             self.drop_replica(partition);
             return;
         }
-        let is_recovered = partition.is_recovered.swap(false, Relaxed);
         if !config.is_replicated() && config.primary == Some(me) {
             self.serve_alone(number, partition, config);
             return;
         }
-        let is_alone = is_recovered || partition.alone.load(Relaxed) == config.generation;
+        let is_alone = recovery == RecoveryStage::Loaded || partition.alone.load(Relaxed) == config.generation;
         let is_alone = is_alone && config.in_sync == [me] && config.primary.is_none_or(|primary| primary == me);
         if !config.is_replicated() && is_alone {
             // This node is marked down and the cluster is waiting for it. Keep its data, which remains authoritative.
@@ -284,6 +287,7 @@ impl Replicator<'_> {
         let is_drained =
             replica.is_draining() && (self.intents.drain(partition.slots(), now) || is_broken(Rule::SwitchoversDrain));
         if is_drained {
+            debug_assert!(self.intents.are_free(partition.slots()), "no request holds intents at a switchover");
             replica.drained(now, outputs);
         }
         self.replication.discarded.fetch_add(replica.discarded() - discarded, Relaxed);

@@ -62,7 +62,9 @@ impl Store {
 
     /// Loads one partition. If keys are left out, ensures that the next save does not destroy their only copy.
     fn recover(&self, metadata: &Metadata, partition: PartitionId, is_complete: bool) -> Omissions {
-        self.core.replicator().begin_disk_recovery(partition);
+        if !self.core.replicator().begin_disk_recovery(partition) {
+            return Omissions::None;
+        }
 
         let mut omissions = Omissions::None;
         let read = self.dir.read(partition, |head, frame| {
