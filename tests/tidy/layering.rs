@@ -30,7 +30,7 @@ const IO_DEPENDENCIES: [&str; 8] = ["tokio", "reqwest", "axum", "openraft", "soc
 const CORE: &str = "node/core/src";
 
 /// The top-level modules of `node/core`, from the highest layer to the lowest.
-const CORE_MODULES: &str = "session gateway memcached script round blocking handlers transaction isolation route node \
+const CORE_MODULES: &str = "session gateway memcached script job round blocking handlers transaction isolation route node \
     notifications invalidation replication monitoring idle lease view clients access command commit intent \
     sub_request config time";
 
@@ -48,12 +48,12 @@ const FILES_WITH_NODE_METHODS: [&str; 17] = [
     "gateway/zone/replica.rs",
     "handlers/acl.rs",
     "isolation.rs",
+    "job.rs",
     "round.rs",
     "round/recovery.rs",
     "round/tasks.rs",
     "script/attempt.rs",
     "script/change.rs",
-    "script/job.rs",
     "session/tls.rs",
 ];
 
@@ -99,6 +99,7 @@ fn core_modules_import_downwards() {
     let known = [
         // The node holds the state of these modules.
         ("node", "blocking"),
+        ("node", "job"),
         ("node", "round"),
         ("node", "script"),
         // The messages of blocked clients travel with the notifications between nodes.
@@ -113,7 +114,9 @@ fn core_modules_import_downwards() {
         ("script", "gateway"),
         // A round reports its result through a job, and merges replies as the gateway does.
         ("round", "gateway"),
-        ("round", "script"),
+        ("round", "job"),
+        // A job holds the state of its script.
+        ("job", "script"),
     ];
     assert_eq!(upward_imports(CORE, CORE_MODULES), BTreeSet::from(known));
 }

@@ -9,7 +9,7 @@ pub enum Rule {
     /// A node that has promised not to commit a round refuses its coordinator's commit.
     PromisesAreKept,
     /// A share whose coordinator is silent asks the deciders, instead of aborting.
-    SharesAskDeciders,
+    ParticipantsAskDeciders,
     /// A new primary undoes the writes of the aborted rounds in its log.
     InheritedRoundsAreUndone,
     /// A switchover waits for the intents in its partition.

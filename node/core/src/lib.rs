@@ -31,6 +31,7 @@ mod idle;
 mod intent;
 mod invalidation;
 mod isolation;
+pub mod job;
 mod lease;
 mod memcached;
 pub mod monitoring;

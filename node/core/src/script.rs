@@ -17,7 +17,7 @@
 //! The Lua runtime is in [`machine`] and its libraries are in [`lualib`]. `gateway/scripts.rs` finds scripts that only
 //! other nodes have cached.
 
-mod attempt;
+pub(crate) mod attempt;
 pub(crate) mod cache;
 pub(crate) mod change;
 pub(crate) mod convert;
@@ -25,7 +25,6 @@ pub(crate) mod declared;
 mod execute;
 pub(crate) mod functions;
 mod heap;
-pub(crate) mod job;
 pub(crate) mod library;
 pub(crate) mod loop_free;
 pub(crate) mod lualib;
@@ -38,12 +37,12 @@ mod stack;
 mod unlocked;
 
 pub use change::Proposal;
-pub use job::{Job, JobReply};
 pub use machine::{LuaVm, Outside};
 
 use crate::clients::Wake;
 use crate::clients::memory::ClientMemory;
 use crate::intent::{Denial, Holder};
+use crate::job::{AbortReason, Job};
 use cache::Cache;
 use dcache_protocol::error::WireError;
 use parking_lot::Mutex;
@@ -262,7 +261,7 @@ impl Scripts {
         let running = self.running();
         let older_than = |age| running.iter().filter(move |job| now.saturating_sub(job.began()) >= age);
         for job in older_than(self.time_limit()) {
-            job.end_by(job::AbortReason::TimeLimit);
+            job.end_by(AbortReason::TimeLimit);
         }
 
         self.wake_if(self.queue.set_stuck(older_than(LONG).count()));
@@ -279,7 +278,7 @@ impl Scripts {
         let mut killed = Killed::Unkillable;
         for job in long.iter().filter(|job| !job.has_written()) {
             if job.function().is_some() == functions {
-                job.end_by(job::AbortReason::Killed);
+                job.end_by(AbortReason::Killed);
                 killed = Killed::Yes;
             } else if killed == Killed::Unkillable {
                 killed = Killed::Other(busy_with(job));

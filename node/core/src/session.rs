@@ -216,28 +216,17 @@ impl Session {
     pub fn advance_with(
         &mut self,
         node: &Node,
-        machine: Option<&mut LuaVm>,
-        input: &[u8],
-        out: &mut Vec<u8>,
-    ) -> Advance {
-        if self.listener_kind == ListenerKind::Memcached {
-            return self.advance_memcached(node, input, out);
-        }
-
-        let mut buffer = ReplyBuffer::from(std::mem::take(out));
-        let advance = self.advance_resp(node, machine, input, &mut buffer);
-        *out = buffer.bytes;
-        advance
-    }
-
-    #[inline]
-    fn advance_resp(
-        &mut self,
-        node: &Node,
         mut machine: Option<&mut LuaVm>,
         input: &[u8],
-        out: &mut ReplyBuffer,
+        output: &mut Vec<u8>,
     ) -> Advance {
+        if self.listener_kind == ListenerKind::Memcached {
+            return self.advance_memcached(node, input, output);
+        }
+
+        let mut buffer = ReplyBuffer::from(std::mem::take(output));
+        let out = &mut buffer;
+
         node.mark_active();
         let mut view = self.current_view(node);
         let stats = node.stats().worker(self.worker);
@@ -348,13 +337,14 @@ impl Session {
         span.end();
         self.log_slow_requests(node, &mut span, input);
 
-        let commit_waits = std::mem::take(&mut out.commit_waits);
+        let ReplyBuffer { bytes, commit_waits } = buffer;
+        *output = bytes;
         let held = std::mem::take(&mut span.held);
         let held = held.into_iter().map(|held| held.keep(self.worker, &self.client, input, &commit_waits)).collect();
 
         self.note_waiting_input(stalled, &cursor, input, span.since, &step);
         stats.bytes_in.add(cursor.consumed as u64);
-        stats.bytes_out.add(out.len().saturating_sub(written) as u64);
+        stats.bytes_out.add(output.len().saturating_sub(written) as u64);
 
         Advance { consumed: cursor.consumed, step, commit_waits, held }
     }

@@ -28,7 +28,7 @@ pub(crate) type WaitedKey = (u16, Box<[u8]>);
 
 impl Waiters {
     /// Appends to `ready` the keys with waiters that a command may have changed, for [`Node::wake_blocked`].
-    #[inline]
+    #[inline(always)]
     pub fn queue_wakeups(&self, command: &'static Command, args: Args<'_>, ready: &mut Vec<WaitedKey>) {
         if self.has_waiters() && command.is_write() {
             self.waited(command, args, ready);

@@ -12,11 +12,11 @@ use super::{
 };
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::Merge;
+use crate::job::EncodedRequest;
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
-use crate::script::job::EncodedRequest;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::NodeId;

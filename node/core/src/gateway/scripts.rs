@@ -8,13 +8,13 @@
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Gateway, InternalFlags};
+use crate::job::{EncodedRequest, Job, JobState, Kind};
 use crate::memcached;
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
 use crate::script::cache::{self, Sum};
 use crate::script::functions::NOT_FOUND;
-use crate::script::job::{EncodedRequest, Job, JobState, Kind};
 use crate::script::run::NOSCRIPT;
 use crate::transaction::{self, with_args};
 use dcache_cluster::metadata::libraries;

@@ -7,11 +7,11 @@ use crate::command::{self, Command};
 use crate::commit::message::Message;
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, RunMode};
+use crate::job::Job;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::RoundContext;
-use crate::script;
 use crate::transaction::{LocalTransaction, with_args};
 use crate::view::View;
 use crate::{memcached, route, transaction};
@@ -34,7 +34,7 @@ pub enum Served {
     Now(DataStatus),
     /// The request was deferred. Pass the job to [`Node::submit`], then get its outcome from
     /// [`Node::settled`].
-    Later(Arc<script::Job>),
+    Later(Arc<Job>),
 }
 
 impl Node {

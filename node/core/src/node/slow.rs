@@ -3,10 +3,10 @@
 use super::Node;
 use crate::clients::Client;
 use crate::command::{self, Command, Flags, shown_args};
+use crate::job::Job;
 use crate::monitoring::slow::{Measurement, SlowLogKind, length_of};
 use crate::monitoring::stages::Stages;
 use crate::monitoring::usage::groups;
-use crate::script::Job;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::usage::name_text;

@@ -16,11 +16,10 @@ use crate::commit::Cut;
 use crate::commit::message::{Locking, Response, Status, Timing};
 use crate::intent::Holder;
 use crate::isolation::Spread;
+use crate::job::{Job, JobState};
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
-use crate::script::Job;
-use crate::script::job::JobState;
 use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::error::WireError;
@@ -293,16 +292,30 @@ impl Attempt {
     fn unlocked_result(&self, cx: &RoundContext<'_>) -> Result<ReplyBuffer, AbortCause> {
         self.plan.parts.iter().find_map(Part::abort_cause).map_or(Ok(()), Err)?;
 
-        // The margin covers a difference in the rates of the nodes' clocks.
-        let took = cx.since(self.began).as_micros() * 17 / 16 + 2;
-        let is_recent = |part: &Part| matches!(part.result, Some(Ok(Response { status: Status::Ran(age), .. })) if u128::from(age) <= took);
-        if self.plan.parts.iter().any(is_recent) && !is_broken(Rule::ReadsCheckStamps) {
+        if self.may_be_torn(cx) && !is_broken(Rule::ReadsCheckStamps) {
             return Err(AbortCause::Conflict);
         }
 
+        self.merge_unlocked(cx).ok_or(AbortCause::Conflict)
+    }
+
+    /// Returns whether a round may have changed the keys of one part while another was being read.
+    fn may_be_torn(&self, cx: &RoundContext<'_>) -> bool {
+        // The margin covers a difference in the rates of the nodes' clocks.
+        let took = cx.since(self.began).as_micros() * 17 / 16 + 2;
+
+        self.plan.parts.iter().any(|part| match part.result {
+            Some(Ok(Response { status: Status::Ran(age), .. })) => u128::from(age) <= took,
+            _ => false,
+        })
+    }
+
+    fn merge_unlocked(&self, cx: &RoundContext<'_>) -> Option<ReplyBuffer> {
+        debug_assert!(!self.may_be_torn(cx), "a read without intents overlaps no round");
+
         let mut reply = ReplyBuffer::default();
-        self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {}).ok_or(AbortCause::Conflict)?;
-        Ok(reply)
+        self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {})?;
+        Some(reply)
     }
 }
 

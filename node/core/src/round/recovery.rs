@@ -133,8 +133,8 @@ impl Task for Watch {
         }
 
         if ballot.vote == Vote::Promised {
-            if !held.is_ready || is_broken(Rule::SharesAskDeciders) {
-                chain.abort_participant(cx);
+            if !held.is_ready || is_broken(Rule::ParticipantsAskDeciders) {
+                chain.abandon_participant(cx);
                 return true;
             }
             let inquiry = self.inquiry.get_or_insert_with(|| Inquiry::new(cx, self.id, &held.deciders));
@@ -168,6 +168,8 @@ impl Task for Inherited {
             Some(Cut::ABORT) if !is_broken(Rule::InheritedRoundsAreUndone) => Ending::Abort,
             Some(_) => Ending::Commit,
         };
+        debug_assert!(ending == Ending::Abort || self.anchor.is_some(), "only an anchor commits an inherited round");
+        debug_assert!(ending == Ending::Abort || outcome != Some(Cut::ABORT), "an inherited round obeys its anchor");
 
         // If this fails, the round stays in the log, and the next node to serve the partition starts again.
         let _ = cx.node.replicator().end_logged_round(cx.view, self.partition, self.id, ending);

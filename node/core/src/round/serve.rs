@@ -6,8 +6,8 @@ use super::tasks::RoundContext;
 use crate::commit::message::{Locking, Message, Status, Step, Timing, calls_in};
 use crate::commit::{Anchor, Ballot, ChainId, Cut, Deciders, RoundId, Vote};
 use crate::intent::Holder;
+use crate::job::Job;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::script::Job;
 use dcache_protocol::peer::DataHeader;
 use parking_lot::{Mutex, RwLock};
 use std::cmp::Ordering;
@@ -118,8 +118,19 @@ impl Chain {
         true
     }
 
+    /// Aborts the participant without asking the deciders.
+    pub fn abandon_participant(&mut self, cx: &RoundContext<'_>) {
+        debug_assert_eq!(self.ballot.vote, Vote::Promised, "an abandoned participant accepts no more steps");
+        debug_assert!(
+            self.held.as_ref().is_none_or(|held| !held.is_ready),
+            "only the deciders end a ready participant"
+        );
+
+        self.abort_participant(cx);
+    }
+
     /// Aborts the participant. The round must be unable to commit it.
-    pub fn abort_participant(&mut self, cx: &RoundContext<'_>) {
+    fn abort_participant(&mut self, cx: &RoundContext<'_>) {
         if let Some(held) = self.held.take() {
             held.participant.abort(cx);
         }
@@ -167,11 +178,14 @@ impl Chain {
         let may_commit = |held: &RemoteParticipant| {
             held.participant.is_intact(cx.node) && (!held.had_lease || cx.node.has_lease(cx.now))
         };
+        let vote = self.ballot.vote;
         if self.held.as_deref().is_some_and(may_commit) {
             self.ballot.commit(cut)
         } else {
             self.ballot.promise()
         }
+        debug_assert!(vote == Vote::Open || self.ballot.vote == vote, "a commit overrides no promise or outcome");
+
         self.end(cx, out)
     }
 

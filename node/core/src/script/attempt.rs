@@ -10,7 +10,6 @@
 //! A job occupies a thread only while it runs, and then never waits for another job. Jobs therefore cannot deadlock,
 //! either on intents or on threads. The exception is a job without undo data, which waits until a timeout.
 
-use super::job::{Job, JobState};
 use super::{PEER_WAITS, Scripts};
 use crate::clients::memory::Charge;
 use crate::clients::subscribed::SubscriptionKind;
@@ -18,6 +17,7 @@ use crate::command::{Gateway, keys_of};
 use crate::commit::Cut;
 use crate::commit::message::{Locking, Timing};
 use crate::intent::{Denial, Grant, Intent, OnConflict};
+use crate::job::{Job, JobState};
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::coordinator::{Part, Round};
@@ -175,7 +175,7 @@ fn is_mine(cx: &RoundContext<'_>, slot: u16) -> bool {
 
 impl Node {
     /// Queues a job for its declared local slots, and then for a script thread.
-    pub(super) fn queue_for_thread(&self, thread: usize, job: &Arc<Job>) {
+    pub(crate) fn queue_for_thread(&self, thread: usize, job: &Arc<Job>) {
         let view = self.view();
         let cx = RoundContext::new(self, &view, thread);
         let (attempt, grant) = Attempt::first(&cx, job, OnConflict::Queue);

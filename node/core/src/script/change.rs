@@ -8,7 +8,6 @@
 //! ```
 
 use super::functions::{LOAD_TIMEOUT, head_of};
-use super::job::{EncodedRequest, Job, JobState, Kind};
 use super::machine::LuaVm;
 use super::repeats::Repeats;
 use super::run::ScriptOutcome;
@@ -16,6 +15,7 @@ use super::{Scripts, WakeCell};
 use crate::access::AclStore;
 use crate::clients::Wake;
 use crate::command::Command;
+use crate::job::{EncodedRequest, Job, JobState, Kind};
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_cluster::metadata::Command as Change;

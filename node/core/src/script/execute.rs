@@ -5,7 +5,6 @@
 //! an abort cause and must stop.
 
 use super::attempt::Attempt;
-use super::job::{AbortReason, Job};
 use super::machine::{ScriptHost, stopped};
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::memory::Charge;
@@ -17,6 +16,7 @@ use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::intent::{Denial, Grant, Intent, OnConflict};
 use crate::isolation::Spread;
+use crate::job::{AbortReason, Job};
 use crate::round::compose::Composed;
 use crate::round::plan::{Plan, owner_of};
 use crate::round::retry::AbortCause;

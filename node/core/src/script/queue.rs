@@ -1,6 +1,7 @@
 //! The jobs that hold their intents and wait for a script thread, and the number of threads to keep awake.
 
-use super::{Job, THREADS_MAX};
+use super::THREADS_MAX;
+use crate::job::Job;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -5,7 +5,6 @@
 
 use super::attempt::Attempt;
 use super::cache::{self, Script};
-use super::job::{EncodedRequest, Job, JobState};
 use super::machine::{LuaVm, RunningScript, ScriptRules, ScriptTarget, first_line};
 use super::stack::ScriptArgs;
 use crate::access::Access;
@@ -14,6 +13,7 @@ use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::handlers::ClientState;
 use crate::handlers::config::needs_consensus;
 use crate::intent::{Grant, OnConflict};
+use crate::job::{EncodedRequest, Job, JobState};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
@@ -66,7 +66,7 @@ pub(super) struct Ready {
 }
 
 /// Returns the script that a request runs, either from the cache or from the source in the request.
-pub(super) fn script_of(node: &Node, command: &Command, args: Args<'_>) -> Option<Arc<Script>> {
+pub(crate) fn script_of(node: &Node, command: &Command, args: Args<'_>) -> Option<Arc<Script>> {
     let named = args.get(1)?;
     match command.name {
         "evalsha" | "evalsha_ro" => node.scripts.cache.lock().find(&cache::parse_sum(named)?),

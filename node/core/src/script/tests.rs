@@ -288,7 +288,7 @@ fn request_on_script_slot_waits_then_gets_busy() {
     two.session.advance(&node, &rest, &mut out);
     assert_eq!(String::from_utf8_lossy(&out), format!("-{}\r\n", super::BUSY));
     assert_eq!(two.request("SCRIPT KILL"), "+OK|");
-    assert_eq!(taken.end(), super::job::AbortReason::Killed);
+    assert_eq!(taken.end(), crate::job::AbortReason::Killed);
     node.scripts().end(0);
     drop(taken.attempt.lock().take());
     assert_eq!(two.request("GET k"), "$11|by a script|");
@@ -305,7 +305,7 @@ fn time_limit_aborts_script_despite_pcall() {
     let job = fanout.job().expect("a job").clone();
     node.submit(0, &job, Arc::new(|| {}));
     // Request the abort in advance, because the script will occupy this thread.
-    job.end_by(super::job::AbortReason::TimeLimit);
+    job.end_by(crate::job::AbortReason::TimeLimit);
     let mut machine = LuaVm::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
     while machine.run_next() {}
     let mut out = Vec::new();

@@ -9,10 +9,10 @@ use super::{Replies, Session};
 use crate::access::AccessChecks;
 use crate::command::{Command, Gateway};
 use crate::gateway::Fanout;
+use crate::job::Job;
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
-use crate::script::Job;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 

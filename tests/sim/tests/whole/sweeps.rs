@@ -286,6 +286,8 @@ fn same_seed_produces_the_same_trace() {
 mod mutants {
     use super::*;
     use dcache_cluster::mutant::{Rule, break_rule};
+    use std::cell::RefCell;
+    use std::sync::Once;
 
     /// Returns seeds that caught `rule` before. Trying them first only saves time: a change to the nodes can alter what
     /// a seed does. `--nocapture` prints the current ones.
@@ -305,7 +307,7 @@ mod mutants {
             Some(Rule::IsolatedNodesStopServing) => &[50],
             Some(Rule::RecordsKeepTheirTime) => &[6],
             Some(Rule::EmptiedFilesAreReplaced) => &[1],
-            Some(Rule::SharesAskDeciders) => &[33],
+            Some(Rule::ParticipantsAskDeciders) => &[33],
             Some(Rule::InheritedRoundsAreUndone) => &[2],
             Some(Rule::SwitchoversDrain) => &[6],
             Some(Rule::ReadsCheckStamps) => &[3],
@@ -404,21 +406,43 @@ mod mutants {
     }
 
     #[test]
-    fn transfers_catch_round_mutants() {
-        for (rule, consistency) in [
-            (Rule::SharesAskDeciders, Consistency::Eventual),
-            (Rule::InheritedRoundsAreUndone, Consistency::Strong),
-            (Rule::SwitchoversDrain, Consistency::Eventual),
-            (Rule::ReadsCheckStamps, Consistency::Eventual),
-            (Rule::PromisesAreKept, Consistency::Eventual),
+    fn round_mutants_trip_assertions() {
+        for (rule, consistency, invariant) in [
+            (Rule::ParticipantsAskDeciders, Consistency::Eventual, "only the deciders end a ready participant"),
+            (Rule::InheritedRoundsAreUndone, Consistency::Strong, "an inherited round"),
+            (Rule::SwitchoversDrain, Consistency::Eventual, "no request holds intents at a switchover"),
+            (Rule::ReadsCheckStamps, Consistency::Eventual, "a read without intents overlaps no round"),
+            (Rule::PromisesAreKept, Consistency::Eventual, "a commit overrides no promise"),
         ] {
             break_rule(Some(rule));
-            let seen = caught(Some(rule), transfers(consistency));
+            let mut seeds = known_seeds(Some(rule)).iter().copied().chain(1..=number("DCACHE_SIM_SEEDS", 150));
+            let seen = seeds.find_map(|seed| Some((seed, first_panic(|| world::run(seed, transfers(consistency)))?)));
             eprintln!("{rule:?}: {seen:?}");
-            let (seed, _) = seen.unwrap_or_else(|| panic!("not caught: {rule:?}"));
+
+            let (seed, message) = seen.unwrap_or_else(|| panic!("not caught: {rule:?}"));
+            assert!(message.contains(invariant), "{rule:?}: {message}");
+
             break_rule(None);
             assert_eq!(world::run(seed, transfers(consistency)).violation, None, "seed {seed} fails without {rule:?}");
         }
+    }
+
+    /// Returns the message of the first panic in `run`. The runtime replaces that of a task with one of its own.
+    fn first_panic<T>(run: impl FnOnce() -> T + std::panic::UnwindSafe) -> Option<String> {
+        thread_local!(static FIRST: RefCell<Option<String>> = const { RefCell::new(None) });
+        static HOOK: Once = Once::new();
+
+        HOOK.call_once(|| {
+            let report = std::panic::take_hook();
+            std::panic::set_hook(Box::new(move |info| {
+                FIRST.with_borrow_mut(|first| _ = first.get_or_insert_with(|| info.to_string()));
+                report(info);
+            }));
+        });
+
+        FIRST.set(None);
+        std::panic::catch_unwind(run).err()?;
+        FIRST.take()
     }
 
     #[test]

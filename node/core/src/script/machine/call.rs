@@ -3,11 +3,11 @@
 use super::{Argument, RESTART, RunningScript, ScriptHost, ScriptRules};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{self, Command, Flags, Gateway, InternalFlags};
+use crate::job::AbortReason;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::route::Route;
 use crate::script::execute::Execution;
-use crate::script::job::AbortReason;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};

@@ -3,7 +3,7 @@
 use super::begin;
 use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::FanoutOutcome;
-use crate::script::job::{AbortReason, Job};
+use crate::job::{AbortReason, Job};
 use crate::script::{BUSY_WITH_FUNCTION, LuaVm, Outside};
 use crate::session::Step;
 use crate::tests::fixture::{Caller, Cluster, key_of, pass};

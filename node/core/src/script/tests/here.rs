@@ -2,8 +2,8 @@
 
 use super::{begin, eval};
 use crate::clients::listener_kind::ListenerKind;
+use crate::job::Job;
 use crate::node::Node;
-use crate::script::job::Job;
 use crate::script::{LuaVm, Outside};
 use crate::session::Step;
 use crate::tests::fixture::{Caller, Cluster, hold, pass};

@@ -4,11 +4,11 @@
 use super::{RequestOutcome, Session};
 use crate::command;
 use crate::gateway::{self, Fanout};
+use crate::job::{EncodedRequest, Job};
 use crate::memcached::dump::Dump;
 use crate::memcached::{BAD_FORMAT, RELATIVE_SECONDS_MAX, error_line, number_of, stats};
 use crate::monitoring::memcached::MemcachedCounter;
 use crate::node::Node;
-use crate::script::job::{EncodedRequest, Job};
 use crate::view::View;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;

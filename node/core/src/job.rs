@@ -1,7 +1,5 @@
 //! Jobs: requests that complete after the call that received them has returned, and their results.
 
-use super::attempt::Attempt;
-use super::cache::Script;
 use crate::access::permissions::Permissions;
 use crate::clients::Wake;
 use crate::clients::memory::BufferCharge;
@@ -15,6 +13,8 @@ use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::atomic::AtomicRequest;
 use crate::round::pipeline::PipelineReplies;
 use crate::route;
+use crate::script::attempt::Attempt;
+use crate::script::cache::Script;
 use crate::transaction::{self, Footprint};
 use crate::view::View;
 use dcache_protocol::error::WireError;
@@ -87,22 +87,22 @@ pub struct Job {
     pub(crate) kind: Kind,
     request: EncodedRequest,
     /// The script to run, if the job is a single script. It may not be cached yet.
-    pub(super) script: Option<Arc<Script>>,
+    pub(crate) script: Option<Arc<Script>>,
     /// The declared slots of a job for a thread, sorted and deduplicated, and the partitions that they are in.
     pub(crate) slots: Vec<u16>,
-    pub(super) spread: Spread,
+    pub(crate) spread: Spread,
     /// The attempt that waits for its intents or for a thread.
-    pub(super) attempt: Mutex<Option<Box<Attempt>>>,
+    pub(crate) attempt: Mutex<Option<Box<Attempt>>>,
     /// The claim of a parked request.
     pub(crate) queued_claim: Mutex<Option<Claim>>,
     /// The client's outstanding requests, and whether this job was queued behind one of them.
     order: OnceLock<Arc<RequestOrder>>,
     follows: AtomicBool,
-    pub(super) submitted: Duration,
+    pub(crate) submitted: Duration,
     /// The job's result.
     pub reply: JobReply,
     wake: Mutex<Option<Wake>>,
-    pub(super) has_started: AtomicBool,
+    pub(crate) has_started: AtomicBool,
     /// Start time in nanoseconds on the monotonic clock.
     began: AtomicU64,
     has_written: AtomicBool,
@@ -138,7 +138,7 @@ pub struct JobReply {
     is_settled: AtomicBool,
     state: Mutex<JobState>,
     /// The memory of a large reply.
-    pub(super) charge: OnceLock<BufferCharge>,
+    pub(crate) charge: OnceLock<BufferCharge>,
 }
 
 impl JobReply {
@@ -231,7 +231,7 @@ impl Job {
             return Arc::new(Job::new(Kind::Atomic, request, now));
         }
 
-        let script = super::run::script_of(node, command, args);
+        let script = crate::script::run::script_of(node, command, args);
         let spread = node.spread_of(view, command, args, database);
         let slots = sorted(route::slots_of(view, command, args, database));
         Arc::new(Job { script, slots, spread, ..Job::new(Kind::Thread, request, now) })
@@ -276,7 +276,7 @@ impl Job {
         }
     }
 
-    pub(super) fn holder(&self) -> Holder {
+    pub(crate) fn holder(&self) -> Holder {
         Holder::Script(std::ptr::from_ref(self).addr())
     }
 
@@ -293,7 +293,7 @@ impl Job {
         }
     }
 
-    pub(super) fn wake_if_settled(&self) {
+    pub(crate) fn wake_if_settled(&self) {
         if self.reply.is_settled() {
             self.wake();
         }
@@ -310,7 +310,7 @@ impl Job {
     }
 
     /// Keeps the client's later scripts from running, because this one is about to give up its place.
-    pub(super) fn leave_queue(&self) {
+    pub(crate) fn leave_queue(&self) {
         self.follows.store(false, Relaxed);
         if let Some(order) = self.order.get() {
             order.leave_queue();
@@ -318,7 +318,7 @@ impl Job {
     }
 
     /// Returns whether running now could overtake an earlier request of the same client.
-    pub(super) fn is_out_of_order(&self) -> bool {
+    pub(crate) fn is_out_of_order(&self) -> bool {
         self.follows.load(Relaxed) && self.order.get().is_some_and(|order| !order.is_in_order())
     }
 
@@ -342,16 +342,16 @@ impl Job {
     }
 
     /// Sets whether the script has written, and returns the previous value.
-    pub(super) fn set_written(&self, has: bool) -> bool {
+    pub(crate) fn set_written(&self, has: bool) -> bool {
         self.has_written.swap(has, Relaxed)
     }
 
-    pub(super) fn has_written(&self) -> bool {
+    pub(crate) fn has_written(&self) -> bool {
         self.has_written.load(Relaxed)
     }
 
     /// Records the function's name. If a transaction calls several functions, the first name is kept.
-    pub(super) fn set_function(&self, name: &str) {
+    pub(crate) fn set_function(&self, name: &str) {
         let _ = self.function.set(name.into());
     }
 
@@ -359,7 +359,7 @@ impl Job {
         self.function.get().map(|name| &**name)
     }
 
-    pub(super) fn end_by(&self, end: AbortReason) {
+    pub(crate) fn end_by(&self, end: AbortReason) {
         let number = match end {
             AbortReason::Not => return,
             AbortReason::Killed => 1,
@@ -370,7 +370,7 @@ impl Job {
         let _ = self.end.compare_exchange(0, number, Relaxed, Relaxed);
     }
 
-    pub(super) fn end(&self) -> AbortReason {
+    pub(crate) fn end(&self) -> AbortReason {
         match self.end.load(Relaxed) {
             0 => AbortReason::Not,
             1 => AbortReason::Killed,
