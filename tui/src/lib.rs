@@ -9,6 +9,8 @@
 //! each poll in its own task, so a slow cluster never freezes the screen. The terminal is restored on exit, including
 //! after an error, a panic or a signal.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 mod app;
 mod change;
 mod cluster;
@@ -147,12 +149,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
     let mut app = App::new(options.theme, cluster.context.clone(), cluster.protected, unix_ms());
     let mut recorder = begin_recording(options)?;
     app.is_recorded = recorder.as_ref().map(|_| true);
-    app.read_only |= options.read_only;
-    app.contexts = options.contexts.clone();
-    app.commands = options.commands.clone();
-    app.screen = options.screen;
-    app.size = terminal.size().context("reading the terminal size")?;
-    app.refresh = options.refresh;
+    configure(&mut app, options, terminal)?;
 
     let opened = Instant::now();
     let mut keys = EventStream::new();
@@ -160,10 +157,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
     let mut frames = tokio::time::interval(FRAME);
     frames.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
 
-    let mut poll = Some(start(&cluster, app.wants(), &recorder, opened));
-    let mut poll_at = Instant::now();
-    // Set if a refresh is requested during a poll, whose result may then be out of date.
-    let mut is_repeated = false;
+    let mut poller = Poller::new(&cluster, app.wants(), &recorder, opened);
     let mut calls = FuturesUnordered::new();
     // The query that is running, and its future.
     let mut query = None;
@@ -196,17 +190,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                     continue;
                 }
             },
-            fetched = poll_result(&mut poll) => {
-                // Poll again immediately if the screen changed during the poll and needs data that was not fetched.
-                let lacks = std::mem::take(&mut is_repeated) || fetched.lacks(app.wants());
-                let pause = fetch::pause(options.refresh, if fetched.cluster.is_ok() { 0 } else { app.failures + 1 });
-                poll_at = Instant::now() + if lacks { Duration::ZERO } else { pause - Duration::from_millis(1) };
-                if let Some(recorder) = &mut recorder {
-                    recorder.note(&fetched);
-                    app.is_recorded = Some(recorder.done.broke_off.is_none());
-                }
-                Event::Fetched(Box::new(fetched))
-            }
+            fetched = poll_result(&mut poller.task) => poller.finish(fetched, &mut app, &mut recorder, options.refresh),
             Some(response) = calls.next() => {
                 // A read that began before the change may be out of date.
                 reading.clear();
@@ -224,10 +208,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
         is_drawn &= matches!(event, Event::Tick { unix_ms, .. } if unix_ms / 1000 == app.unix_ms / 1000);
         match app.update(event) {
             LoopEffect::None | LoopEffect::Skip(_) => {}
-            LoopEffect::FetchNow => {
-                poll_at = Instant::now();
-                is_repeated = poll.is_some();
-            }
+            LoopEffect::FetchNow => poller.request_now(),
             LoopEffect::Call(call) => {
                 let control = cluster.control.clone().with_timeout(options.change_timeout);
                 calls.push(fetch::call(Cluster { control, ..cluster.clone() }, call));
@@ -237,11 +218,10 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
             LoopEffect::Switch(name) => match (options.open_context)(&name) {
                 Ok(other) => {
                     app.switch(name, other.protected, options.read_only);
-                    poll.take().inspect(|poll| poll.abort());
+                    poller.restart();
                     reading.clear();
                     cluster = other;
                     query = None;
-                    poll_at = Instant::now();
                 }
                 Err(why) => app.notice = Some(why),
             },
@@ -249,9 +229,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
             LoopEffect::Suspend => *terminal = terminal::suspend(options.mouse)?,
         }
 
-        if poll.is_none() && Instant::now() >= poll_at {
-            poll = Some(start(&cluster, app.wants(), &recorder, opened));
-        }
+        poller.start_if_due(&cluster, &app, &recorder);
         if query != app.query() {
             query = app.query();
             reading = query.iter().map(|query| query::run(cluster.clone(), query.clone())).collect();
@@ -263,6 +241,77 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
             is_drawn = true;
             drawn_at = Instant::now();
         }
+    }
+}
+
+/// Applies the options and the terminal's size to a new `app`.
+fn configure(app: &mut App, options: &Options, terminal: &ratatui::DefaultTerminal) -> anyhow::Result<()> {
+    app.read_only |= options.read_only;
+    app.contexts = options.contexts.clone();
+    app.commands = options.commands.clone();
+    app.screen = options.screen;
+    app.size = terminal.size().context("reading the terminal size")?;
+    app.refresh = options.refresh;
+    Ok(())
+}
+
+/// The dashboard's poll schedule. At most one poll runs at a time.
+struct Poller {
+    /// The running poll.
+    task: Option<JoinHandle<PollResult>>,
+    /// The earliest start of the next poll.
+    due_at: Instant,
+    /// Whether a refresh was requested during the running poll, whose result may then be out of date.
+    is_repeated: bool,
+    /// The time at which the dashboard opened.
+    opened: Instant,
+}
+
+impl Poller {
+    /// Starts the first poll.
+    fn new(cluster: &Cluster, wants: Wants, recorder: &Option<Recorder>, opened: Instant) -> Poller {
+        let task = Some(start(cluster, wants, recorder, opened));
+        Poller { task, due_at: Instant::now(), is_repeated: false, opened }
+    }
+
+    fn start_if_due(&mut self, cluster: &Cluster, app: &App, recorder: &Option<Recorder>) {
+        if self.task.is_none() && Instant::now() >= self.due_at {
+            self.task = Some(start(cluster, app.wants(), recorder, self.opened));
+        }
+    }
+
+    /// Requests a poll now, or as soon as the running one finishes.
+    fn request_now(&mut self) {
+        self.due_at = Instant::now();
+        self.is_repeated = self.task.is_some();
+    }
+
+    /// Aborts the running poll and makes the next one due now.
+    fn restart(&mut self) {
+        if let Some(task) = self.task.take() {
+            task.abort();
+        }
+        self.due_at = Instant::now();
+    }
+
+    /// Schedules the next poll, records the finished one and returns it as an event.
+    fn finish(
+        &mut self,
+        fetched: PollResult,
+        app: &mut App,
+        recorder: &mut Option<Recorder>,
+        refresh: Duration,
+    ) -> Event {
+        // Poll again immediately if the screen changed during the poll and needs data that was not fetched.
+        let lacks = std::mem::take(&mut self.is_repeated) || fetched.lacks(app.wants());
+        let pause = fetch::pause(refresh, if fetched.cluster.is_ok() { 0 } else { app.failures + 1 });
+        self.due_at = Instant::now() + if lacks { Duration::ZERO } else { pause - Duration::from_millis(1) };
+
+        if let Some(recorder) = recorder {
+            recorder.note(&fetched);
+            app.is_recorded = Some(recorder.done.broke_off.is_none());
+        }
+        Event::Fetched(Box::new(fetched))
     }
 }
 

@@ -248,18 +248,8 @@ impl Config {
         check_header(&file, options.file.as_deref())?;
         let mut warnings = [options.warnings.clone(), filter::startup_warnings()].concat();
 
-        let name = options.name.clone().or(file.name).unwrap_or_else(default_name);
-        if !is_name(&name) {
-            return Err(ConfigError::usage(format!("invalid node name {name:?}"))
-                .why("a name must have 1 to 64 letters, digits, '-', '_' or '.'")
-                .hint("set a valid name: dcache node start --name cache-a1"));
-        }
-
-        let zone = options.zone.clone().or(file.zone).unwrap_or_default();
-        if !zone.is_empty() && !is_name(&zone) {
-            return Err(ConfigError::usage(format!("invalid zone {zone:?}"))
-                .why("a zone must have 1 to 64 letters, digits, '-', '_' or '.'"));
-        }
+        let name = node_name(options.name.as_ref().or(file.name.as_ref()))?;
+        let zone = zone_name(options.zone.as_ref().or(file.zone.as_ref()))?;
 
         let weight = options.weight.or(file.weight);
         if let Some(weight) = weight.filter(|weight| !(1..=10_000).contains(weight)) {
@@ -268,13 +258,89 @@ impl Config {
 
         let (memory_bytes, memory_is_default) =
             memory(options.memory.as_deref().or(file.memory.as_deref()), &mut warnings)?;
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let workers = options.workers.or(file.workers).unwrap_or(cores.min(WORKERS_MAX));
-        if !(1..=WORKERS_MAX).contains(&workers) {
-            return Err(ConfigError::usage(format!("invalid worker count {workers}: must be from 1 to {WORKERS_MAX}"))
-                .hint("omit the option to use one worker per CPU core"));
-        }
+        let workers = worker_count(options.workers.or(file.workers))?;
+        let network = Network::resolve(&options, &file, &name, &mut warnings)?;
 
+        let password =
+            options.password_file.clone().or(file.password_file).map(|path| password_in(&path)).transpose()?;
+        let password = password.or_else(|| redis.first_password.clone());
+
+        let log = LogFormat::parse(options.log_format.as_deref().or(file.log_format.as_deref()))?;
+        let audit = AuditTo::parse(options.audit.as_deref().or(file.audit.as_deref()))?;
+        let otlp = options.otlp_endpoint.as_ref().or(file.otlp_endpoint.as_ref());
+        let otlp = otlp.map(|text| OtlpEndpoint::resolve(text, &mut warnings)).transpose()?;
+
+        let persist_within = persist_timeout(options.persist_within.as_deref().or(file.persist_within.as_deref()))?;
+        let persist_key = if options.persist_key.is_empty() { &file.persist_key } else { &options.persist_key };
+        let persist_keys = persist_key.iter().map(|text| key_source(text)).collect::<Result<_, _>>()?;
+
+        let tls = tls::resolve(&options.tls, file.tls, network.memcached.is_some(), &mut warnings)?;
+
+        Ok(Config {
+            name,
+            zone,
+            weight,
+            memory_bytes,
+            memory_is_default,
+            workers,
+            gateway: network.gateway,
+            cluster: network.cluster,
+            control: network.control,
+            peers: network.peers,
+            memcached: network.memcached,
+            sentinel: network.sentinel,
+            sentinel_password: network.sentinel_password,
+            sockets: network.sockets,
+            socket_mode: network.socket_mode,
+            redis,
+            announce: network.announce,
+            host_names: network.host_names,
+            join: network.join,
+            token_file: network.token_file,
+            data_dir: network.data_dir,
+            insecure: network.insecure,
+            password,
+            debug_commands: options.debug_commands.unwrap_or(file.debug_commands),
+            log,
+            audit,
+            otlp,
+            persist_within,
+            persist_keys,
+            tls,
+            warnings,
+        })
+    }
+}
+
+/// The listeners of a node and its way into a cluster. The fields are documented on [`Config`].
+///
+/// The data directory belongs here because the membership stored in it decides where the peer port may listen.
+struct Network {
+    gateway: SocketAddr,
+    cluster: SocketAddr,
+    control: SocketAddr,
+    peers: SocketAddr,
+    memcached: Option<SocketAddr>,
+    sentinel: Option<SocketAddr>,
+    sentinel_password: Option<String>,
+    sockets: Vec<(PathBuf, ListenerKind)>,
+    socket_mode: u32,
+    announce: Option<String>,
+    host_names: Vec<String>,
+    join: Vec<String>,
+    token_file: Option<PathBuf>,
+    data_dir: PathBuf,
+    insecure: bool,
+}
+
+impl Network {
+    /// Merges and validates the network options of the node called `name`.
+    fn resolve(
+        options: &StartOptions,
+        file: &NodeFile,
+        name: &str,
+        warnings: &mut Vec<String>,
+    ) -> Result<Network, ConfigError> {
         let insecure = options.insecure.unwrap_or(file.insecure);
         let bind = options.bind.as_deref().or(file.bind.as_deref()).map(bind_address).transpose()?;
         let resolve = |flag: &str, given: Option<&String>, port: u16, is_guarded: bool| {
@@ -288,22 +354,13 @@ impl Config {
         let join = if options.join.is_empty() { &file.join } else { &options.join };
         let join: Vec<String> =
             join.iter().map(|text| address("join", text, "127.0.0.1:7402")).collect::<Result<_, _>>()?;
-        let token_file = options.token_file.clone().or(file.token_file);
+        let token_file = options.token_file.clone().or_else(|| file.token_file.clone());
         if token_file.is_some() && join.is_empty() {
             return Err(ConfigError::usage("--token-file requires --join")
                 .hint("specify the cluster to join: dcache node start --join HOST:PORT --token-file FILE"));
         }
 
-        let data_dir = match options.data_dir.clone().or(file.data_dir) {
-            Some(dir) => expand_dir(dir)?,
-            None => xdg::data_dir()
-                .ok_or_else(|| {
-                    ConfigError::usage("cannot determine the default data directory")
-                        .hint("specify a directory: --data-dir DIR")
-                })?
-                .join("dcache")
-                .join(&name),
-        };
+        let data_dir = resolve_data_dir(options.data_dir.as_ref().or(file.data_dir.as_ref()), name)?;
 
         let is_guarded = insecure || refuses_remote_peers(&data_dir, token_file.is_some() || join.is_empty());
         let peers = resolve("peers", options.peers.as_ref().or(file.peers.as_ref()), 7402, is_guarded)?;
@@ -314,16 +371,19 @@ impl Config {
 
         let sentinel = options.sentinel.as_ref().or(file.sentinel.as_ref());
         let sentinel = sentinel.map(|address| resolve("sentinel", Some(address), 26379, insecure)).transpose()?;
-        let sentinel_password = options.sentinel_password_file.clone().or(file.sentinel_password_file);
+        let sentinel_password = options.sentinel_password_file.clone().or_else(|| file.sentinel_password_file.clone());
         let sentinel_password = sentinel_password.map(|path| password_in(&path)).transpose()?;
         if sentinel_password.is_some() && sentinel.is_none() {
             warnings.push("--sentinel-password-file has no effect without --sentinel".into());
         }
 
         let (sockets, socket_mode) = unix_sockets(
-            [options.socket.clone().or(file.socket), options.memcached_socket.clone().or(file.memcached_socket)],
-            options.socket_mode.clone().or(file.socket_mode),
-            &mut warnings,
+            [
+                options.socket.clone().or_else(|| file.socket.clone()),
+                options.memcached_socket.clone().or_else(|| file.memcached_socket.clone()),
+            ],
+            options.socket_mode.clone().or_else(|| file.socket_mode.clone()),
+            warnings,
         )?;
 
         if let Some(bind) = bind
@@ -352,39 +412,14 @@ impl Config {
         listeners.extend(memcached.map(|address| ("memcached", address)));
         advertise::check_distinct(&listeners)?;
 
-        let given = [options.bind.clone().or(file.bind), options.control.clone().or(file.control)];
+        let given = [
+            options.bind.clone().or_else(|| file.bind.clone()),
+            options.control.clone().or_else(|| file.control.clone()),
+        ];
         let host_names = given.into_iter().chain([announce.clone(), os::host_name()]).flatten();
         let host_names = host_names.map(|name| name.split(':').next().unwrap_or_default().trim().to_owned()).collect();
 
-        let password =
-            options.password_file.clone().or(file.password_file).map(|path| password_in(&path)).transpose()?;
-        let password = password.or_else(|| redis.first_password.clone());
-
-        let log = LogFormat::parse(options.log_format.as_deref().or(file.log_format.as_deref()))?;
-        let audit = AuditTo::parse(options.audit.as_deref().or(file.audit.as_deref()))?;
-        let otlp = options.otlp_endpoint.as_ref().or(file.otlp_endpoint.as_ref());
-        let otlp = otlp.map(|text| OtlpEndpoint::resolve(text, &mut warnings)).transpose()?;
-
-        let persist_within = match options.persist_within.as_deref().or(file.persist_within.as_deref()) {
-            None => PERSIST_TIMEOUT,
-            Some(text) => parse_duration_ms(text).map(Duration::from_millis).map_err(|why| {
-                ConfigError::usage(format!("invalid duration {text:?} for --persist-timeout"))
-                    .why(why)
-                    .hint("for example: --persist-timeout 30s")
-            })?,
-        };
-        let persist_key = if options.persist_key.is_empty() { &file.persist_key } else { &options.persist_key };
-        let persist_keys = persist_key.iter().map(|text| key_source(text)).collect::<Result<_, _>>()?;
-
-        let tls = tls::resolve(&options.tls, file.tls, memcached.is_some(), &mut warnings)?;
-
-        Ok(Config {
-            name,
-            zone,
-            weight,
-            memory_bytes,
-            memory_is_default,
-            workers,
+        Ok(Network {
             gateway,
             cluster,
             control,
@@ -394,24 +429,63 @@ impl Config {
             sentinel_password,
             sockets,
             socket_mode,
-            redis,
             announce,
             host_names,
             join,
             token_file,
             data_dir,
             insecure,
-            password,
-            debug_commands: options.debug_commands.unwrap_or(file.debug_commands),
-            log,
-            audit,
-            otlp,
-            persist_within,
-            persist_keys,
-            tls,
-            warnings,
         })
     }
+}
+
+fn node_name(given: Option<&String>) -> Result<String, ConfigError> {
+    let name = given.cloned().unwrap_or_else(default_name);
+    if !is_name(&name) {
+        return Err(ConfigError::usage(format!("invalid node name {name:?}"))
+            .why("a name must have 1 to 64 letters, digits, '-', '_' or '.'")
+            .hint("set a valid name: dcache node start --name cache-a1"));
+    }
+    Ok(name)
+}
+
+fn zone_name(given: Option<&String>) -> Result<String, ConfigError> {
+    let zone = given.cloned().unwrap_or_default();
+    if !zone.is_empty() && !is_name(&zone) {
+        return Err(ConfigError::usage(format!("invalid zone {zone:?}"))
+            .why("a zone must have 1 to 64 letters, digits, '-', '_' or '.'"));
+    }
+    Ok(zone)
+}
+
+fn worker_count(given: Option<usize>) -> Result<usize, ConfigError> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let workers = given.unwrap_or(cores.min(WORKERS_MAX));
+    if !(1..=WORKERS_MAX).contains(&workers) {
+        return Err(ConfigError::usage(format!("invalid worker count {workers}: must be from 1 to {WORKERS_MAX}"))
+            .hint("omit the option to use one worker per CPU core"));
+    }
+    Ok(workers)
+}
+
+fn resolve_data_dir(given: Option<&PathBuf>, name: &str) -> Result<PathBuf, ConfigError> {
+    if let Some(dir) = given {
+        return expand_dir(dir.clone());
+    }
+
+    let base = xdg::data_dir().ok_or_else(|| {
+        ConfigError::usage("cannot determine the default data directory").hint("specify a directory: --data-dir DIR")
+    })?;
+    Ok(base.join("dcache").join(name))
+}
+
+fn persist_timeout(given: Option<&str>) -> Result<Duration, ConfigError> {
+    let Some(text) = given else { return Ok(PERSIST_TIMEOUT) };
+    parse_duration_ms(text).map(Duration::from_millis).map_err(|why| {
+        ConfigError::usage(format!("invalid duration {text:?} for --persist-timeout"))
+            .why(why)
+            .hint("for example: --persist-timeout 30s")
+    })
 }
 
 /// Validates the paths of the sockets for Redis and memcached clients, and their permissions.

@@ -67,7 +67,7 @@ use dcache_node_io::telemetry::audit::Audit;
 use dcache_node_io::{persist, telemetry};
 use dcache_protocol::peer::LinkKind;
 use dcache_protocol::{LEVEL, LEVEL_OLDEST, NodeId, NodeRecord, VERSION};
-use listeners::{Listeners, OwnedFile};
+use listeners::{BoundAddresses, Listeners, OwnedFile};
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -196,39 +196,13 @@ fn serve(
 ) -> anyhow::Result<ExitAction> {
     let Listeners { clients, control: control_listener, peers, sentinel, bound, socket_files: _socket_files } =
         listeners;
-    let me = NodeRecord {
-        zone: config.zone.clone(),
-        weight: config.weight.unwrap_or(NodeRecord::WEIGHT_DEFAULT),
-        addresses: bound.advertised(config.announce.as_deref()),
-        memory_bytes: config.memory_bytes,
-        ..NodeRecord::new(identity.state.id, identity.incarnation, &config.name)
-    };
+    let me = node_record(&config, &identity, &bound);
     let mut metadata = identity.first_metadata(&me, !config.join.is_empty());
     let import = redis::apply(&config, &mut identity, &mut metadata)?;
 
     let (stop, stopping) = watch::channel(StopPhase::No);
-    let files = process::raise_open_files();
-    let clients_max = files.saturating_sub(FILES_RESERVED).clamp(16, CLIENTS_MAX) as usize;
-    let clients_max = clients_max.min(config.redis.value("maxclients").parse().unwrap_or(usize::MAX));
-    let core = Arc::new(dcache_core::Node::new(
-        dcache_core::Config {
-            id: me.id,
-            incarnation: me.incarnation,
-            workers: config.workers,
-            memory_bytes: config.memory_bytes,
-            clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
-            clients_max,
-            seed: process::random_u64().context("cannot generate a random seed")?,
-            fill_secret: |bytes| rand::RngCore::fill_bytes(&mut rand::thread_rng(), bytes),
-            process_id: std::process::id(),
-        },
-        Arc::new(metadata.clone()),
-    ));
-    compression::prepare(&core);
-    core.show_directives(config.redis.values.clone());
-    if let Some(cluster) = &identity.state.cluster {
-        core.set_failure_timeout(cluster.failure_timeout);
-    }
+    let clients_max = raise_client_limit(&config);
+    let core = new_core(&config, &identity, &me, &metadata, clients_max)?;
 
     let owner = identity.state.cluster.as_ref().map_or(me.id, |cluster| cluster.cluster_id);
     let store = Store::open(core.clone(), &config.data_dir, owner, &config.persist_keys)
@@ -237,11 +211,7 @@ fn serve(
     let metadata = Arc::new(metadata);
     core.publish(metadata.clone(), None);
 
-    let book = AddressBook::default();
-    for (id, addresses) in identity.state.known.iter().filter(|(id, _)| **id != me.id) {
-        book.learn(*id, addresses);
-    }
-
+    let book = address_book(&identity, me.id);
     let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("cannot start the audit log")?;
     let shared = Arc::new(Shared {
         watchdog: Watchdog::new(config.workers, process::monotonic()),
@@ -269,14 +239,7 @@ fn serve(
         spans: config.otlp.is_some().then(Arc::default),
     });
 
-    audit::listen(&shared.core, shared.audit.clone());
-    if config.insecure {
-        shared.audit.record(audit::AuditEvent {
-            event: "insecure".into(),
-            result: "ok",
-            ..audit::AuditEvent::default()
-        });
-    }
+    connect_audit(&shared, config.insecure);
 
     script_threads::start(&shared).context("cannot start the script threads")?;
     shared.core.process().set_system_memory(os::memory_bytes().unwrap_or(0));
@@ -291,11 +254,7 @@ fn serve(
     let cluster = Cluster::new(shared.clone(), identity, me.clone(), metadata, inputs, beats, handles);
     acl_store::install(&config, &cluster);
     *cluster.warnings.lock() = ConfigWarnings::of(&config);
-    if let Some(address) = bound.sentinel {
-        let host = me.addresses.gateway.rsplit_once(':').map(|(host, _)| host);
-        let host = config.announce.as_deref().or(host.filter(|_| address.ip().is_unspecified()));
-        cluster.sentinel.get_or_init(|| listeners::advertised(address, host));
-    }
+    advertise_sentinel(&config, &me, &cluster, &bound);
 
     banner(&config, &me, &cluster, &bound);
     let main_runtime = runtime().context("cannot create the signal runtime")?;
@@ -327,18 +286,112 @@ fn serve(
     let (shutdown_reason, saved) =
         main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, config.persist_within, begun));
 
+    finish(&cluster, export, &main_runtime);
+    shared.audit.finish();
+
+    exit_action(shutdown_reason, saved, &cluster, &me, &config.join, &config.data_dir)
+}
+
+fn node_record(config: &Config, identity: &Identity, bound: &BoundAddresses) -> NodeRecord {
+    NodeRecord {
+        zone: config.zone.clone(),
+        weight: config.weight.unwrap_or(NodeRecord::WEIGHT_DEFAULT),
+        addresses: bound.advertised(config.announce.as_deref()),
+        memory_bytes: config.memory_bytes,
+        ..NodeRecord::new(identity.state.id, identity.incarnation, &config.name)
+    }
+}
+
+/// Raises the open file limit, and returns the maximum number of clients under that limit and `maxclients`.
+fn raise_client_limit(config: &Config) -> usize {
+    let files = process::raise_open_files();
+    let clients_max = files.saturating_sub(FILES_RESERVED).clamp(16, CLIENTS_MAX) as usize;
+    clients_max.min(config.redis.value("maxclients").parse().unwrap_or(usize::MAX))
+}
+
+fn new_core(
+    config: &Config,
+    identity: &Identity,
+    me: &NodeRecord,
+    metadata: &Metadata,
+    clients_max: usize,
+) -> anyhow::Result<Arc<dcache_core::Node>> {
+    let core = Arc::new(dcache_core::Node::new(
+        dcache_core::Config {
+            id: me.id,
+            incarnation: me.incarnation,
+            workers: config.workers,
+            memory_bytes: config.memory_bytes,
+            clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
+            clients_max,
+            seed: process::random_u64().context("cannot generate a random seed")?,
+            fill_secret: |bytes| rand::RngCore::fill_bytes(&mut rand::thread_rng(), bytes),
+            process_id: std::process::id(),
+        },
+        Arc::new(metadata.clone()),
+    ));
+
+    compression::prepare(&core);
+    core.show_directives(config.redis.values.clone());
+    if let Some(cluster) = &identity.state.cluster {
+        core.set_failure_timeout(cluster.failure_timeout);
+    }
+    Ok(core)
+}
+
+/// Returns the stored addresses of every node except `me`.
+fn address_book(identity: &Identity, me: NodeId) -> AddressBook {
+    let book = AddressBook::default();
+    for (id, addresses) in identity.state.known.iter().filter(|(id, _)| **id != me) {
+        book.learn(*id, addresses);
+    }
+    book
+}
+
+/// Sends the core's events to the audit log, and records a start with `--insecure`.
+fn connect_audit(shared: &Shared, is_insecure: bool) {
+    audit::listen(&shared.core, shared.audit.clone());
+    if is_insecure {
+        shared.audit.record(audit::AuditEvent {
+            event: "insecure".into(),
+            result: "ok",
+            ..audit::AuditEvent::default()
+        });
+    }
+}
+
+/// Sets the advertised address of the Sentinel port, if it is enabled.
+fn advertise_sentinel(config: &Config, me: &NodeRecord, cluster: &Cluster, bound: &BoundAddresses) {
+    if let Some(address) = bound.sentinel {
+        let host = me.addresses.gateway.rsplit_once(':').map(|(host, _)| host);
+        let host = config.announce.as_deref().or(host.filter(|_| address.ip().is_unspecified()));
+        cluster.sentinel.get_or_init(|| listeners::advertised(address, host));
+    }
+}
+
+/// Saves the peers' addresses, then stops the exporter and the metadata log.
+fn finish(cluster: &Arc<Cluster>, export: Option<otlp::OtlpExporter>, runtime: &timers::Runtime) {
     cluster.remember_addresses();
     if let Some(exporter) = export {
         exporter.finish();
     }
     if let Some(log) = cluster.log() {
-        main_runtime.block_on(async {
+        runtime.block_on(async {
             // Committed entries are already on disk, so it is safe to exit if the log does not stop in time.
             let _ = tokio::time::timeout(Duration::from_secs(1), log.shutdown()).await;
         });
     }
-    shared.audit.finish();
+}
 
+/// Decides whether a stopped node exits, restarts or fails. `saved` is the result of writing its keys to disk.
+fn exit_action(
+    shutdown_reason: Option<ShutdownReason>,
+    saved: std::io::Result<()>,
+    cluster: &Cluster,
+    me: &NodeRecord,
+    join: &[String],
+    data_dir: &Path,
+) -> anyhow::Result<ExitAction> {
     if let Some(ShutdownReason::Outdated { level }) = shutdown_reason {
         anyhow::bail!(
             "the cluster is at protocol level {level}, but {VERSION} supports only up to level {LEVEL}: \
@@ -352,9 +405,9 @@ fn serve(
 
     // A node that is started with `--join` after its removal is meant to join again, which takes a new identity.
     let rejoins = shutdown_reason == Some(ShutdownReason::Removed)
-        && !config.join.is_empty()
+        && !join.is_empty()
         && !cluster.was_registered.load(Ordering::Relaxed)
-        && Identity::is_removed(&config.data_dir);
+        && Identity::is_removed(data_dir);
     if rejoins || shutdown_reason == Some(ShutdownReason::Restart) {
         tracing::info!(node = me.name, "stopped, restarting");
         return Ok(ExitAction::Restart);
