@@ -121,66 +121,20 @@ impl StreamReader {
         let next = match self.at {
             StreamPhase::Start => StreamPhase::Blocks { left: rest.length()? },
             StreamPhase::Blocks { left: 0 } => StreamPhase::State,
-            StreamPhase::Blocks { left } => {
-                let first =
-                    rest.text()?.try_into().map_err(|_| Interruption::Bad("stream block has an invalid base ID"))?;
-                self.block = Some(block(Id::from_raw(first), rest.text()?)?);
-                StreamPhase::Blocks { left: left - 1 }
-            }
-            StreamPhase::State => {
-                let _length = rest.length()?;
-                let last_id = id(rest)?;
-                let counts = match number {
-                    types::STREAM => None,
-                    _ => {
-                        let _first_id = id(rest)?;
-                        let max_deleted_id = id(rest)?;
-                        Some(StreamCounts { max_deleted_id, entries_added: rest.length()? })
-                    }
-                };
-                return Ok((StreamPhase::Groups, Some(Element::State { last_id, counts })));
-            }
+            StreamPhase::Blocks { left } => self.read_block(rest, left)?,
+            StreamPhase::State => return Ok((StreamPhase::Groups, Some(self.read_state(rest)?))),
             StreamPhase::Groups => StreamPhase::Group { left: rest.length()? },
             StreamPhase::Group { left: 0 } if number < types::STREAM_WITH_PRODUCERS => StreamPhase::End,
             StreamPhase::Group { left: 0 } => StreamPhase::Producers,
-            StreamPhase::Group { left } => {
-                let name = rest.text()?;
-                let last_delivered = id(rest)?;
-                let entries_read = if number == types::STREAM { None } else { known(rest.length()?) };
-                let pending = rest.length()?;
-
-                self.has_consumer = false;
-                let group = Element::Group { name, last_delivered, entries_read };
-                return Ok((StreamPhase::Pending { left: pending, groups: left - 1 }, Some(group)));
-            }
+            StreamPhase::Group { left } => return self.read_group(rest, left),
             StreamPhase::Pending { left: 0, groups } => StreamPhase::Consumers { groups },
-            StreamPhase::Pending { left, groups } => {
-                let id = Id::from_raw(rest.array()?);
-                let delivery = (rest.word()?, rest.length()?);
-                if self.deliveries.insert(id, delivery).is_some() {
-                    return Err(Interruption::Bad("duplicate pending stream entry"));
-                }
-                StreamPhase::Pending { left: left - 1, groups }
-            }
+            StreamPhase::Pending { left, groups } => self.read_pending(rest, left, groups)?,
             StreamPhase::Consumers { groups } => StreamPhase::Consumer { left: rest.length()?, groups },
             StreamPhase::Consumer { left: 0, groups } if number >= types::STREAM_WITH_REFUSED => {
                 StreamPhase::Unassigned { left: None, groups }
             }
-            StreamPhase::Consumer { left: 0, groups } => {
-                if !self.deliveries.is_empty() {
-                    return Err(Interruption::Bad("pending stream entry has no consumer"));
-                }
-                StreamPhase::Group { left: groups }
-            }
-            StreamPhase::Consumer { left, groups } => {
-                let name = rest.text()?;
-                let seen_ms = rest.word()?;
-                let active_ms = if number >= types::STREAM_WITH_ACTIVITY { known(rest.word()?) } else { Some(seen_ms) };
-                let next = StreamPhase::Owned { left: rest.length()?, consumers: left - 1, groups };
-
-                self.has_consumer = true;
-                return Ok((next, Some(Element::Consumer { name, seen_ms, active_ms })));
-            }
+            StreamPhase::Consumer { left: 0, groups } => self.end_group(groups)?,
+            StreamPhase::Consumer { left, groups } => return self.read_consumer(rest, left, groups),
             StreamPhase::Owned { left: 0, consumers, groups } => StreamPhase::Consumer { left: consumers, groups },
             StreamPhase::Owned { left, consumers, groups } => {
                 let pending = self.claimed(Id::from_raw(rest.array()?))?;
@@ -189,12 +143,7 @@ impl StreamReader {
             StreamPhase::Unassigned { left: None, groups } => {
                 StreamPhase::Unassigned { left: Some(rest.length()?), groups }
             }
-            StreamPhase::Unassigned { left: Some(0), groups } => {
-                if !self.deliveries.is_empty() {
-                    return Err(Interruption::Bad("pending stream entry has no consumer"));
-                }
-                StreamPhase::Group { left: groups }
-            }
+            StreamPhase::Unassigned { left: Some(0), groups } => self.end_group(groups)?,
             StreamPhase::Unassigned { left, groups } if !self.has_consumer => {
                 self.has_consumer = true;
                 let placeholder =
@@ -213,12 +162,7 @@ impl StreamReader {
                 rest.skip_lengths(2)?;
                 StreamPhase::End
             }
-            StreamPhase::Producer { left } => {
-                rest.text()?;
-                let count = rest.length()?;
-                self.has_producers = true;
-                StreamPhase::Produced { left: count, producers: left - 1 }
-            }
+            StreamPhase::Producer { left } => self.read_producer(rest, left)?,
             StreamPhase::Produced { left: 0, producers } => StreamPhase::Producer { left: producers },
             StreamPhase::Produced { left, producers } => {
                 rest.text()?;
@@ -228,6 +172,82 @@ impl StreamReader {
             StreamPhase::End => StreamPhase::End,
         };
         Ok((next, None))
+    }
+
+    /// Opens the next of `left` blocks.
+    fn read_block(&mut self, rest: &mut UnreadBytes<'_>, left: u64) -> Parsed<StreamPhase> {
+        let first = rest.text()?.try_into().map_err(|_| Interruption::Bad("stream block has an invalid base ID"))?;
+        self.block = Some(block(Id::from_raw(first), rest.text()?)?);
+        Ok(StreamPhase::Blocks { left: left - 1 })
+    }
+
+    /// Reads the stream's metadata, which follows its blocks.
+    fn read_state(&self, rest: &mut UnreadBytes<'_>) -> Parsed<Element> {
+        let _length = rest.length()?;
+        let last_id = id(rest)?;
+        let counts = match self.number {
+            types::STREAM => None,
+            _ => {
+                let _first_id = id(rest)?;
+                let max_deleted_id = id(rest)?;
+                Some(StreamCounts { max_deleted_id, entries_added: rest.length()? })
+            }
+        };
+        Ok(Element::State { last_id, counts })
+    }
+
+    /// Reads the header of the next of `left` groups.
+    fn read_group(&mut self, rest: &mut UnreadBytes<'_>, left: u64) -> Parsed<(StreamPhase, Option<Element>)> {
+        let name = rest.text()?;
+        let last_delivered = id(rest)?;
+        let entries_read = if self.number == types::STREAM { None } else { known(rest.length()?) };
+        let pending = rest.length()?;
+
+        self.has_consumer = false;
+        let group = Element::Group { name, last_delivered, entries_read };
+        Ok((StreamPhase::Pending { left: pending, groups: left - 1 }, Some(group)))
+    }
+
+    /// Reads the next of `left` pending entries, and keeps it until a consumer claims it.
+    fn read_pending(&mut self, rest: &mut UnreadBytes<'_>, left: u64, groups: u64) -> Parsed<StreamPhase> {
+        let id = Id::from_raw(rest.array()?);
+        let delivery = (rest.word()?, rest.length()?);
+        if self.deliveries.insert(id, delivery).is_some() {
+            return Err(Interruption::Bad("duplicate pending stream entry"));
+        }
+        Ok(StreamPhase::Pending { left: left - 1, groups })
+    }
+
+    /// Reads the header of the next of `left` consumers.
+    fn read_consumer(
+        &mut self,
+        rest: &mut UnreadBytes<'_>,
+        left: u64,
+        groups: u64,
+    ) -> Parsed<(StreamPhase, Option<Element>)> {
+        let name = rest.text()?;
+        let seen_ms = rest.word()?;
+        let active_ms = if self.number >= types::STREAM_WITH_ACTIVITY { known(rest.word()?) } else { Some(seen_ms) };
+        let next = StreamPhase::Owned { left: rest.length()?, consumers: left - 1, groups };
+
+        self.has_consumer = true;
+        Ok((next, Some(Element::Consumer { name, seen_ms, active_ms })))
+    }
+
+    /// Checks that every pending entry of the current group has been claimed, and moves on to the remaining `groups`.
+    fn end_group(&self, groups: u64) -> Parsed<StreamPhase> {
+        if !self.deliveries.is_empty() {
+            return Err(Interruption::Bad("pending stream entry has no consumer"));
+        }
+        Ok(StreamPhase::Group { left: groups })
+    }
+
+    /// Reads the header of the next of `left` producers.
+    fn read_producer(&mut self, rest: &mut UnreadBytes<'_>, left: u64) -> Parsed<StreamPhase> {
+        rest.text()?;
+        let count = rest.length()?;
+        self.has_producers = true;
+        Ok(StreamPhase::Produced { left: count, producers: left - 1 })
     }
 
     fn claimed(&mut self, id: Id) -> Parsed<Element> {

@@ -4,7 +4,7 @@
 //! [`crate::operation`] decides on the next step, and this module checks that the step is allowed.
 
 use super::{ChangeRefused, Configurations, Metadata};
-use crate::failover::StaleProposal;
+use crate::failover::{Registry, StaleProposal};
 use crate::snapshot::schedule::last_success;
 use dcache_protocol::level::LAST_SNAPSHOT;
 use dcache_protocol::operation::{
@@ -208,75 +208,19 @@ impl Metadata {
 
         let mut changed = 0;
         match step {
-            OperationStep::Begin(moves) => {
-                for (partition, version) in moves {
-                    let Some(planned) = waiting(operation, *partition) else { continue };
-                    let Some(held) = self.table.get_mut(partition.index()) else { continue };
-                    if held.begin_move(*version, &planned.to) == Ok(()) {
-                        planned.state = MoveState::Moving;
-                        changed += 1;
-                    }
-                }
-            }
+            OperationStep::Begin(moves) => changed += begin_moves(operation, &mut self.table, moves),
             OperationStep::CancelMoves { moves, waits, why } => {
-                let mut failed = Vec::new();
-                for (partition, version) in moves {
-                    let Some(planned) = of(operation, *partition, MoveState::Moving) else { continue };
-                    let Some(held) = self.table.get_mut(partition.index()) else { continue };
-                    let is_there = held.moving.is_none();
-                    if !is_there && held.end_move(*version, &registry) == Err(StaleProposal) {
-                        continue;
-                    }
-                    planned.state = if *waits { MoveState::Waiting } else { MoveState::Failed };
-                    failed.push(*partition);
-                    changed += 1;
-                }
-                if let Some(text) = describe_partitions(&failed, "rolled back", why) {
+                let cancelled = cancel_moves(operation, &mut self.table, &registry, moves, *waits);
+                if let Some(text) = describe_partitions(&cancelled, "rolled back", why) {
                     note(operation, at_unix_ms, text);
                 }
+                changed += cancelled.len();
             }
-            OperationStep::GiveUp { moves, why } => {
-                let mut failed = Vec::new();
-                for partition in moves {
-                    let Some(planned) = waiting(operation, *partition) else { continue };
-                    planned.state = MoveState::Failed;
-                    failed.push(*partition);
-                    changed += 1;
-                }
-                if let Some(text) = describe_partitions(&failed, "abandoned", why) {
-                    note(operation, at_unix_ms, text);
-                }
-            }
+            OperationStep::GiveUp { moves, why } => changed += abandon_moves(operation, moves, why, at_unix_ms),
             OperationStep::BeginNodeUpgrade(node) | OperationStep::EndNodeUpgrade(node) => {
-                let Some(upgrade) = &mut operation.upgrade else {
-                    return Err(ChangeRefused::Invalid("the operation is not an upgrade".into()));
-                };
-
                 let name = self.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
-                // A node that reverted to another build is upgraded again.
-                upgrade.done.retain(|done| done != node);
-                let text = match step {
-                    OperationStep::BeginNodeUpgrade(node) => {
-                        upgrade.current = Some(*node);
-                        format!("{name}: in progress")
-                    }
-                    _ => {
-                        upgrade.current = None;
-                        upgrade.done.push(*node);
-                        match upgrade.to.as_str() {
-                            "" => format!("{name} has restarted"),
-                            version => format!("{name} runs {version}"),
-                        }
-                    }
-                };
-
-                if !operation.nodes.contains(node) {
-                    // The node joined with an old build after the upgrade started.
-                    operation.nodes.push(*node);
-                    operation.names.push(name);
-                }
-                operation.held = None;
-                note(operation, at_unix_ms, text);
+                let is_done = matches!(step, OperationStep::EndNodeUpgrade(_));
+                record_node_upgrade(operation, *node, name, is_done, at_unix_ms)?;
                 changed += 1;
             }
             OperationStep::Wrote(files) => changed += wrote(operation, files),
@@ -296,87 +240,42 @@ impl Metadata {
                 operation.held.clone_from(held);
             }
             OperationStep::Pause | OperationStep::Resume | OperationStep::Cancel => {
-                let (state, text) = match (step, operation.state) {
-                    (OperationStep::Pause, OperationState::Running) => (OperationState::Paused, "paused"),
-                    (OperationStep::Resume, OperationState::Paused) => (OperationState::Running, "resumed"),
-                    (OperationStep::Cancel, OperationState::Running | OperationState::Paused) => {
-                        let text = match operation.kind {
-                            OperationKind::Upgrade => "cancelled: every node keeps its current build",
-                            OperationKind::Secure => {
-                                "cancelled: peer connections keep their previous security settings"
-                            }
-                            OperationKind::Restart => "cancelled: no more nodes will be restarted",
-                            OperationKind::Snapshot => "cancelled: files already written are deleted",
-                            _ => "cancelled: moves that have not switched over are rolled back",
-                        };
-                        (OperationState::Cancelling, text)
-                    }
-                    // A repeated request changes nothing. Pausing or resuming during a cancellation is refused.
-                    (OperationStep::Pause, OperationState::Paused)
-                    | (OperationStep::Resume, OperationState::Running) => {
-                        return Err(ChangeRefused::NoChange);
-                    }
-                    (OperationStep::Cancel, OperationState::Cancelling) => return Err(ChangeRefused::NoChange),
-                    (_, state) => return Err(ChangeRefused::OperationOver { id, state }),
-                };
-
-                operation.state = state;
-                operation.held = None;
-                note(operation, at_unix_ms, text.into());
+                change_state(operation, id, step, at_unix_ms)?;
                 changed += 1;
             }
-            OperationStep::Pace(pace) => {
-                if !(1..=Pace::MAX_CONCURRENT_MOVES).contains(&pace.moves_at_once) {
-                    let why = format!(
-                        "the maximum number of concurrent moves must be between 1 and {}",
-                        Pace::MAX_CONCURRENT_MOVES
-                    );
-                    return Err(ChangeRefused::Invalid(why));
-                }
-                changed += usize::from(operation.pace != *pace);
-                operation.pace = *pace;
-            }
+            OperationStep::Pace(pace) => changed += set_pace(operation, *pace)?,
             OperationStep::End { state, why } => {
-                if !state.is_over() || operation.count(MoveState::Moving) > 0 {
-                    return Err(ChangeRefused::Invalid("the operation still has moves in progress".into()));
-                }
-
-                operation.totals = Totals::of(&operation.moves);
-                operation.moves = Vec::new();
-                if let Some(snapshot) = &mut operation.snapshot {
-                    *snapshot = snapshot_in(std::mem::take(&mut snapshot.dir));
-                }
-                operation.state = *state;
-                operation.held = None;
-                operation.why.clone_from(why);
-                operation.ended_unix_ms = Some(at_unix_ms);
-                if *state == OperationState::Cancelled {
-                    // Cancelled moves do not count as failures.
-                    operation.totals.failed = 0;
-                }
+                end_operation(operation, *state, why.as_deref(), at_unix_ms)?;
                 if *state == OperationState::Done {
                     self.replicas = new_replica_count(operation).or(self.replicas);
                 }
-
-                let kind = operation.kind;
-                let nodes = operation.nodes.clone();
-                // After a cancelled drain, the node keeps its remaining partitions and may receive more.
-                if matches!(kind, OperationKind::Drain | OperationKind::Remove) && *state == OperationState::Cancelled {
-                    for node in nodes {
-                        self.nodes.entry(node).and_modify(|record| record.share = Share::Full);
-                    }
-                }
-                // After a cancelled add, nodes that received nothing go back to waiting to be added.
-                if kind == OperationKind::Add && *state == OperationState::Cancelled {
-                    for node in holding_nothing(&self.table, &self.operations[&id].nodes) {
-                        self.nodes.entry(node).and_modify(|record| record.share = Share::Joined);
-                    }
+                if *state == OperationState::Cancelled {
+                    self.restore_shares(id);
                 }
                 changed += 1;
             }
         }
 
         if changed == 0 { Err(ChangeRefused::NoChange) } else { Ok(()) }
+    }
+
+    /// Restores the shares of the nodes that the cancelled operation `id` applied to.
+    fn restore_shares(&mut self, id: OperationId) {
+        let operation = &self.operations[&id];
+
+        // After a cancelled drain, the node keeps its remaining partitions and may receive more.
+        if matches!(operation.kind, OperationKind::Drain | OperationKind::Remove) {
+            for node in &operation.nodes {
+                self.nodes.entry(*node).and_modify(|record| record.share = Share::Full);
+            }
+        }
+
+        // After a cancelled add, nodes that received nothing go back to waiting to be added.
+        if operation.kind == OperationKind::Add {
+            for node in holding_nothing(&self.table, &operation.nodes) {
+                self.nodes.entry(node).and_modify(|record| record.share = Share::Joined);
+            }
+        }
     }
 
     /// Marks the moves of `partitions` as done.
@@ -475,6 +374,168 @@ impl Metadata {
 /// Returns the replica count that `operation` establishes, if it changes the count.
 pub(super) fn new_replica_count(operation: &Operation) -> Option<u8> {
     operation.to.as_ref().filter(|_| operation.kind == OperationKind::Replicas)?.parse().ok()
+}
+
+/// Starts the waiting moves whose partitions still have the given versions, and returns the number started.
+fn begin_moves(operation: &mut Operation, table: &mut Configurations, moves: &[(PartitionId, u64)]) -> usize {
+    let mut changed = 0;
+    for (partition, version) in moves {
+        let Some(planned) = waiting(operation, *partition) else { continue };
+        let Some(held) = table.get_mut(partition.index()) else { continue };
+        if held.begin_move(*version, &planned.to) == Ok(()) {
+            planned.state = MoveState::Moving;
+            changed += 1;
+        }
+    }
+    changed
+}
+
+/// Rolls back moves in progress, and returns their partitions. If `waits` is set, the moves are retried later.
+fn cancel_moves(
+    operation: &mut Operation,
+    table: &mut Configurations,
+    registry: &Registry,
+    moves: &[(PartitionId, u64)],
+    waits: bool,
+) -> Vec<PartitionId> {
+    let mut cancelled = Vec::new();
+    for (partition, version) in moves {
+        let Some(planned) = of(operation, *partition, MoveState::Moving) else { continue };
+        let Some(held) = table.get_mut(partition.index()) else { continue };
+        let is_there = held.moving.is_none();
+        if !is_there && held.end_move(*version, registry) == Err(StaleProposal) {
+            continue;
+        }
+
+        planned.state = if waits { MoveState::Waiting } else { MoveState::Failed };
+        cancelled.push(*partition);
+    }
+    cancelled
+}
+
+/// Marks waiting moves as failed, and returns the number marked.
+fn abandon_moves(operation: &mut Operation, moves: &[PartitionId], why: &str, at_unix_ms: u64) -> usize {
+    let mut failed = Vec::new();
+    for partition in moves {
+        let Some(planned) = waiting(operation, *partition) else { continue };
+        planned.state = MoveState::Failed;
+        failed.push(*partition);
+    }
+
+    if let Some(text) = describe_partitions(&failed, "abandoned", why) {
+        note(operation, at_unix_ms, text);
+    }
+    failed.len()
+}
+
+/// Records that the upgrade or restart of `node` has begun or, if `is_done` is set, has finished.
+fn record_node_upgrade(
+    operation: &mut Operation,
+    node: NodeId,
+    name: String,
+    is_done: bool,
+    at_unix_ms: u64,
+) -> Result<(), ChangeRefused> {
+    let Some(upgrade) = &mut operation.upgrade else {
+        return Err(ChangeRefused::Invalid("the operation is not an upgrade".into()));
+    };
+
+    // A node that reverted to another build is upgraded again.
+    upgrade.done.retain(|done| *done != node);
+    let text = if is_done {
+        upgrade.current = None;
+        upgrade.done.push(node);
+        match upgrade.to.as_str() {
+            "" => format!("{name} has restarted"),
+            version => format!("{name} runs {version}"),
+        }
+    } else {
+        upgrade.current = Some(node);
+        format!("{name}: in progress")
+    };
+
+    if !operation.nodes.contains(&node) {
+        // The node joined with an old build after the upgrade started.
+        operation.nodes.push(node);
+        operation.names.push(name);
+    }
+    operation.held = None;
+    note(operation, at_unix_ms, text);
+    Ok(())
+}
+
+/// Applies a `Pause`, `Resume` or `Cancel` step.
+fn change_state(
+    operation: &mut Operation,
+    id: OperationId,
+    step: &OperationStep,
+    at_unix_ms: u64,
+) -> Result<(), ChangeRefused> {
+    let (state, text) = match (step, operation.state) {
+        (OperationStep::Pause, OperationState::Running) => (OperationState::Paused, "paused"),
+        (OperationStep::Resume, OperationState::Paused) => (OperationState::Running, "resumed"),
+        (OperationStep::Cancel, OperationState::Running | OperationState::Paused) => {
+            let text = match operation.kind {
+                OperationKind::Upgrade => "cancelled: every node keeps its current build",
+                OperationKind::Secure => "cancelled: peer connections keep their previous security settings",
+                OperationKind::Restart => "cancelled: no more nodes will be restarted",
+                OperationKind::Snapshot => "cancelled: files already written are deleted",
+                _ => "cancelled: moves that have not switched over are rolled back",
+            };
+            (OperationState::Cancelling, text)
+        }
+        // A repeated request changes nothing. Pausing or resuming during a cancellation is refused.
+        (OperationStep::Pause, OperationState::Paused) | (OperationStep::Resume, OperationState::Running) => {
+            return Err(ChangeRefused::NoChange);
+        }
+        (OperationStep::Cancel, OperationState::Cancelling) => return Err(ChangeRefused::NoChange),
+        (_, state) => return Err(ChangeRefused::OperationOver { id, state }),
+    };
+
+    operation.state = state;
+    operation.held = None;
+    note(operation, at_unix_ms, text.into());
+    Ok(())
+}
+
+/// Validates and sets the pace. Returns 1 if it changed, and 0 otherwise.
+fn set_pace(operation: &mut Operation, pace: Pace) -> Result<usize, ChangeRefused> {
+    if !(1..=Pace::MAX_CONCURRENT_MOVES).contains(&pace.moves_at_once) {
+        let why =
+            format!("the maximum number of concurrent moves must be between 1 and {}", Pace::MAX_CONCURRENT_MOVES);
+        return Err(ChangeRefused::Invalid(why));
+    }
+
+    let changed = usize::from(operation.pace != pace);
+    operation.pace = pace;
+    Ok(changed)
+}
+
+/// Puts the operation in its final `state`, and replaces its moves with their totals.
+fn end_operation(
+    operation: &mut Operation,
+    state: OperationState,
+    why: Option<&str>,
+    at_unix_ms: u64,
+) -> Result<(), ChangeRefused> {
+    if !state.is_over() || operation.count(MoveState::Moving) > 0 {
+        return Err(ChangeRefused::Invalid("the operation still has moves in progress".into()));
+    }
+
+    operation.totals = Totals::of(&operation.moves);
+    operation.moves = Vec::new();
+    if let Some(snapshot) = &mut operation.snapshot {
+        *snapshot = snapshot_in(std::mem::take(&mut snapshot.dir));
+    }
+    operation.state = state;
+    operation.held = None;
+    operation.why = why.map(str::to_owned);
+    operation.ended_unix_ms = Some(at_unix_ms);
+    if state == OperationState::Cancelled {
+        // Cancelled moves do not count as failures.
+        operation.totals.failed = 0;
+    }
+    Ok(())
 }
 
 /// Returns the nodes in `nodes` that are in no replica set.

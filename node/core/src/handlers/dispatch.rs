@@ -9,6 +9,7 @@ use crate::memcached;
 use dcache_protocol::error::WireError;
 
 /// Returns the function that `handler` names.
+#[expect(clippy::too_many_lines, reason = "a flat table with one arm per handler")]
 pub(super) fn resolve(handler: Handler) -> fn(&mut CommandContext<'_>) -> Result<(), WireError> {
     match handler {
         Handler::AclWhoami => acl::acl_whoami,

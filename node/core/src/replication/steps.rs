@@ -9,6 +9,7 @@ use super::comparing::{Comparing, Comparison, Inventory};
 use super::disk_recovery::RecoveryStage;
 use super::effect::Effect;
 use super::persistence_hook;
+use super::saving::Tap;
 use super::wire::{self, NodeMessage};
 use super::{
     ANY_REPLICA, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED,
@@ -30,6 +31,29 @@ use std::time::Duration;
 /// Time without ticks after the replicas have acknowledged a partition's whole log. Only the commit position is then
 /// left to send, which the state machine delays for longer than this.
 const TICK_PAUSE: Duration = Duration::from_millis(50);
+
+/// The state of a partition's state machine before a step.
+struct BeforeStep {
+    term: u64,
+    commit: u64,
+    discarded: u64,
+    is_primary: bool,
+    is_moving: bool,
+    is_lossy: bool,
+}
+
+impl BeforeStep {
+    fn from_replica(replica: &Replica) -> BeforeStep {
+        BeforeStep {
+            term: replica.configuration().term,
+            commit: replica.commit(),
+            discarded: replica.discarded(),
+            is_primary: replica.is_primary(),
+            is_moving: replica.addressee().is_some(),
+            is_lossy: replica.is_lossy(),
+        }
+    }
+}
 
 /// Replication operations that need access to the engine.
 impl Replicator<'_> {
@@ -275,82 +299,52 @@ impl Replicator<'_> {
         } = &mut *state;
         let replica = replica.as_mut()?;
         let outputs = &mut Vec::new();
-        let before = (replica.configuration().term, replica.is_primary(), replica.commit());
-        let was_moving = replica.addressee().is_some();
-        let discarded = replica.discarded();
-        let was_lossy = replica.is_lossy();
+        let before = BeforeStep::from_replica(replica);
         replica.drain_before_parking();
         let now = self.now();
         let result = step(replica, reservations, now, outputs);
         reservations.release(Some(replica), &self.replication.reserved_bytes);
 
-        let is_drained =
-            replica.is_draining() && (self.intents.drain(partition.slots(), now) || is_broken(Rule::SwitchoversDrain));
-        if is_drained {
-            debug_assert!(self.intents.are_free(partition.slots()), "no request holds intents at a switchover");
-            replica.drained(now, outputs);
-        }
-        self.replication.discarded.fetch_add(replica.discarded() - discarded, Relaxed);
+        let is_drained = self.drain_intents(partition, replica, now, outputs);
+        self.replication.discarded.fetch_add(replica.discarded() - before.discarded, Relaxed);
         let term = replica.configuration().term;
         let serves = replica.serves(Duration::ZERO);
-        let is_same = before.0 == term && before.1 == replica.is_primary();
+        let is_same = before.term == term && before.is_primary == replica.is_primary();
         if !is_same || !serves {
             // Stop recording changes. Everything recorded so far is in the log, and the step above has taken it into
             // account.
-            if partition.serving.load(Relaxed) != 0 {
-                let now = u64::try_from(self.now().as_nanos()).unwrap_or(u64::MAX);
-                partition.ceased_at.store(now, Relaxed);
-            }
-            partition.serving.store(0, Release);
+            self.stop_serving(partition);
         }
         if is_drained {
             self.intents.reopen(&partition.slots());
         }
+
         partition.committed.store(replica.commit(), Release);
-        if !is_same && before.1 {
-            *ended = (before.0, before.2);
+        if !is_same && before.is_primary {
+            *ended = (before.term, before.commit);
         }
-        if !is_same || !replica.has_data() {
-            *awaited_level = None;
-            partition.fresh_at.store(0, Relaxed);
-        }
-        let fresh_at =
-            awaited_level.take_if(|(_, seq)| replica.applied().seq >= *seq).map(|(requested_at, _)| requested_at);
+        let fresh_at = take_reached_level(partition, replica, awaited_level, is_same);
         if !is_same {
             checkpoints.clear();
             for (_, wake) in std::mem::take(waiters) {
                 wake();
             }
-        } else if replica.commit() != before.2 {
+        } else if replica.commit() != before.commit {
             wake_committed(waiters, replica.commit());
         }
+
         comparing.inventory.take_if(|_| replica.configuration().in_sync.contains(&self.config.member()));
         comparing.tend(self.replication, number, replica, outputs);
-        let mut changes = Vec::new();
-        self.replication.hand_out(number, outputs, |output| changes.push(output));
-        for change in &changes {
-            match change {
-                ReplicaOutput::Apply(effects) => Partition::tap(tap, effects.iter()),
-                _ => *tap = None,
-            }
-        }
+        let changes = self.dispatch_outputs(number, outputs, tap);
+
         let is_primary = replica.is_primary();
         let after = After { term: replica.applied().term, has_data: replica.has_data() };
-        if replica.configuration().moving.is_some() != partition.is_moving.load(Relaxed) {
-            partition.is_moving.store(replica.configuration().moving.is_some(), Relaxed);
-            partition.progress.store(0, Relaxed);
-        }
-        partition.addressee.store(replica.addressee().map_or(0, |node| node.0), Release);
-        partition.is_unsettled.store(!is_settled(replica), Release);
-        partition.in_sync.store(replica.configuration().in_sync.len().min(255) as u8, Relaxed);
-        match replica.is_idle() {
-            true => partition.is_busy.store(false, Relaxed),
-            false => partition.raise(&partition.is_busy),
-        }
-        let is_caught_up = is_same && serves && replica.commit() != before.2 && is_settled(replica);
+        publish_status(partition, replica);
+        let is_caught_up = is_same && serves && replica.commit() != before.commit && is_settled(replica);
         let tick_after = if is_caught_up && is_steady(replica) { now + TICK_PAUSE } else { Duration::ZERO };
         partition.tick_after.store(tick_after.as_micros() as u64, Relaxed);
         self.replication.trim(partition, Some(replica));
+
         let role = if is_primary { PRIMARY } else { BACKUP };
         let is_new_role = partition.role.load(Relaxed) != role;
         if changes.is_empty() && !is_new_role && (!serves || partition.serving.load(Relaxed) == term) {
@@ -362,48 +356,133 @@ impl Replicator<'_> {
             }
             return Some(result);
         }
+
         partition.is_applying.store(true, Relaxed);
         let mut inventory = comparing.inventory.take();
         // The state machine assumes that the store was cleared, but the inventory still lists the entries that were
         // evicted.
-        let keeps_loss = was_lossy && inventory.is_some() && changes.iter().any(Inventory::is_needed_by);
+        let keeps_loss = before.is_lossy && inventory.is_some() && changes.iter().any(Inventory::is_needed_by);
         drop(state);
+
         if is_new_role && role == BACKUP {
             self.set_role(partition, BACKUP);
             // A move has carried the unreplicated keys to the new primary.
-            self.drop_unreplicated(partition, before.1 && !was_moving);
+            self.drop_unreplicated(partition, before.is_primary && !before.is_moving);
         }
-        let mut stored = Stored::All;
-        if !changes.is_empty() {
-            let applied = changes
-                .iter()
-                .filter_map(|change| if let ReplicaOutput::Apply(effects) = change { Some(effects) } else { None });
-            let flushes = persistence_hook::flushes_in(applied.flatten());
-            stored = self.carry_out(partition, changes, after, &mut inventory);
-            if keeps_loss {
-                stored = stored.max(Stored::LostEvictable);
-            }
-            if partition.refused_keys.load(Relaxed) > 0 {
-                self.lost_keys.add(LossCause::NoMemory, partition.refused_keys.swap(0, Relaxed));
-            }
-            // A save may have started since the flush entry arrived.
-            self.replication.discard(Some(number), &flushes);
-        }
+        let stored = self.apply_changes(number, partition, changes, after, &mut inventory, keeps_loss);
         if is_new_role && role == PRIMARY {
-            // The old primary will not send the remaining parts, and this node sends whole values to the other replicas
-            // from scratch.
-            partition.stagings.lock().clear();
-            self.drop_all_stale(partition);
-            // Term 1 has no previous primary, so it is not a promotion.
-            self.replication.taken_over.fetch_add(u64::from(term > 1), Relaxed);
-            self.set_role(partition, PRIMARY);
+            self.complete_promotion(partition, term);
         }
+        self.finish_applying(partition, inventory, stored, fresh_at);
+        Some(result)
+    }
+
+    /// Drains the partition's intents if a switchover is waiting for them. Returns `true` once they are drained, in
+    /// which case the caller must reopen them.
+    fn drain_intents(
+        &self,
+        partition: &Partition,
+        replica: &mut Replica,
+        now: Duration,
+        outputs: &mut Vec<ReplicaOutput>,
+    ) -> bool {
+        let is_drained =
+            replica.is_draining() && (self.intents.drain(partition.slots(), now) || is_broken(Rule::SwitchoversDrain));
+        if is_drained {
+            debug_assert!(self.intents.are_free(partition.slots()), "no request holds intents at a switchover");
+            replica.drained(now, outputs);
+        }
+        is_drained
+    }
+
+    /// Stops serving the partition, and records the time if it was being served.
+    fn stop_serving(&self, partition: &Partition) {
+        if partition.serving.load(Relaxed) != 0 {
+            let now = u64::try_from(self.now().as_nanos()).unwrap_or(u64::MAX);
+            partition.ceased_at.store(now, Relaxed);
+        }
+        partition.serving.store(0, Release);
+    }
+
+    /// Dispatches a step's outputs, and returns the changes to apply to the engine. Buffers effects for the saves in
+    /// progress; any other change abandons those saves.
+    fn dispatch_outputs(
+        &self,
+        number: PartitionId,
+        outputs: &mut Vec<ReplicaOutput>,
+        tap: &mut Option<Tap>,
+    ) -> Vec<ReplicaOutput> {
+        let mut changes = Vec::new();
+        self.replication.hand_out(number, outputs, |output| changes.push(output));
+
+        for change in &changes {
+            match change {
+                ReplicaOutput::Apply(effects) => Partition::tap(tap, effects.iter()),
+                _ => *tap = None,
+            }
+        }
+        changes
+    }
+
+    /// Applies a step's changes to the engine. Called with the `order` lock held and the `state` lock released.
+    fn apply_changes(
+        &self,
+        number: PartitionId,
+        partition: &Partition,
+        changes: Vec<ReplicaOutput>,
+        after: After,
+        inventory: &mut Option<Inventory>,
+        keeps_loss: bool,
+    ) -> Stored {
+        if changes.is_empty() {
+            return Stored::All;
+        }
+
+        let applied = changes
+            .iter()
+            .filter_map(|change| if let ReplicaOutput::Apply(effects) = change { Some(effects) } else { None });
+        let flushes = persistence_hook::flushes_in(applied.flatten());
+
+        let mut stored = self.carry_out(partition, changes, after, inventory);
+        if keeps_loss {
+            stored = stored.max(Stored::LostEvictable);
+        }
+        if partition.refused_keys.load(Relaxed) > 0 {
+            self.lost_keys.add(LossCause::NoMemory, partition.refused_keys.swap(0, Relaxed));
+        }
+
+        // A save may have started since the flush entry arrived.
+        self.replication.discard(Some(number), &flushes);
+        stored
+    }
+
+    /// Switches the partition to the primary role. Called with the `order` lock held and the `state` lock released.
+    fn complete_promotion(&self, partition: &Partition, term: u64) {
+        // The old primary will not send the remaining parts, and this node sends whole values to the other replicas
+        // from scratch.
+        partition.stagings.lock().clear();
+        self.drop_all_stale(partition);
+        // Term 1 has no previous primary, so it is not a promotion.
+        self.replication.taken_over.fetch_add(u64::from(term > 1), Relaxed);
+        self.set_role(partition, PRIMARY);
+    }
+
+    /// Takes the `state` lock again, reports any loss to the state machine, and starts serving if it allows. Called
+    /// with the `order` lock held.
+    fn finish_applying(
+        &self,
+        partition: &Partition,
+        inventory: Option<Inventory>,
+        stored: Stored,
+        fresh_at: Option<u64>,
+    ) {
         let mut state = partition.state.lock();
         partition.is_applying.store(false, Relaxed);
         state.comparing.inventory = inventory;
         if !state.deletions.is_empty() {
             state.review_deletions(self.config.member());
         }
+
         if let Some(replica) = state.replica.as_mut() {
             match (stored, fresh_at) {
                 (Stored::All, Some(requested_at)) => partition.note_fresh(requested_at),
@@ -420,7 +499,6 @@ impl Replicator<'_> {
                 self.lost_keys.add(LossCause::NoMemory, partition.missing_keys.swap(0, Relaxed));
             }
         }
-        Some(result)
     }
 
     pub(super) fn receive_replication_frame(&self, from: Member, frame: &[u8]) -> bool {
@@ -590,6 +668,37 @@ impl Replicator<'_> {
             RECORDED.with_borrow_mut(|recorded| recorded.push((number, position)));
         }
         Ok(())
+    }
+}
+
+/// Returns the time of the pending freshness query if the replica has now applied the awaited entry. Resets freshness
+/// if the replica has no data, or if `is_same` is `false` because its term or role changed.
+fn take_reached_level(
+    partition: &Partition,
+    replica: &Replica,
+    awaited_level: &mut Option<(u64, u64)>,
+    is_same: bool,
+) -> Option<u64> {
+    if !is_same || !replica.has_data() {
+        *awaited_level = None;
+        partition.fresh_at.store(0, Relaxed);
+    }
+
+    awaited_level.take_if(|(_, seq)| replica.applied().seq >= *seq).map(|(requested_at, _)| requested_at)
+}
+
+/// Copies the state machine's status to the partition's atomics, which are read without the `state` lock.
+fn publish_status(partition: &Partition, replica: &Replica) {
+    if replica.configuration().moving.is_some() != partition.is_moving.load(Relaxed) {
+        partition.is_moving.store(replica.configuration().moving.is_some(), Relaxed);
+        partition.progress.store(0, Relaxed);
+    }
+    partition.addressee.store(replica.addressee().map_or(0, |node| node.0), Release);
+    partition.is_unsettled.store(!is_settled(replica), Release);
+    partition.in_sync.store(replica.configuration().in_sync.len().min(255) as u8, Relaxed);
+    match replica.is_idle() {
+        true => partition.is_busy.store(false, Relaxed),
+        false => partition.raise(&partition.is_busy),
     }
 }
 
