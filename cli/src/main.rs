@@ -1,5 +1,7 @@
 //! The `dcache` binary: parses the command line, runs the command, prints any error and sets the exit code.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 mod args;
 mod bug;
 mod command;

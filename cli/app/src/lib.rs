@@ -2,6 +2,8 @@
 //!
 //! The commands themselves are in `cli/src` and `cli/bulk`. Nothing here depends on them.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 mod app;
 pub mod auth;
 pub mod candidates;

@@ -2,6 +2,8 @@
 //!
 //! They are a crate of their own so that release builds can optimise them and leave the rest of the CLI unoptimised.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 pub mod args;
 pub mod bench;
 pub mod encoding;

@@ -4,6 +4,8 @@
 //! Both are thin wrappers, and bodies use the types in `dcache_protocol`. Every failure is an [`Error`] that identifies
 //! the endpoint and whether a change may have taken effect anyway. The caller decides how to present it to the user.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 mod control;
 mod data;
 mod endpoint;

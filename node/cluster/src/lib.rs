@@ -4,6 +4,8 @@
 //! ([`ring`], [`placement`]) and the planning of moves ([`plan`]). All of it is pure: it uses no I/O, clocks,
 //! randomness or async code, and only deterministic containers.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 pub mod capacity;
 pub mod control;
 pub mod disk_recovery;

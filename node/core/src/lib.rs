@@ -19,6 +19,8 @@
 //! - Each counter is written by a single worker.
 //! - Client names and background work lists have their own small locks.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 pub mod access;
 pub mod blocking;
 pub mod clients;

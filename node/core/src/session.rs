@@ -64,6 +64,7 @@ use pipeline::{Pipelined, Pipelining};
 use plain::Common;
 use request::{Executed, Request};
 use span::{Span, note_slow};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -266,16 +267,11 @@ impl Session {
             }
 
             if self.state.unfinished_exec.is_some() {
-                match self.resume_exec(node, &view, out) {
-                    Executed::NotServing(_) => break Step::Pause,
-                    Executed::Waiting => break Step::Waiting,
-                    Executed::Forwarded(fanout) => break Step::Forward(fanout.followed(&self.state.order)),
-                    Executed::Blocked(blocked) => break Step::Wait(blocked),
-                    Executed::Refused | Executed::Queued | Executed::Replied { .. } | Executed::Traced { .. } => {
-                        span.skip();
-                        continue;
-                    }
+                if let Some(step) = self.resume_exec(node, &view, out).into_step(&self.state) {
+                    break step;
                 }
+                span.skip();
+                continue;
             }
 
             let rest = &input[cursor.consumed..];
@@ -285,11 +281,7 @@ impl Session {
                     cursor.consumed += bytes;
                     break Step::NeedInput { wanted };
                 }
-                NextInBatch::Broken(error) => {
-                    Reply::new(out, self.state.context.version).error(&format_args!("ERR {error}"));
-                    node.record_error(self.worker, b"ERR", None, Some(&self.client));
-                    break Step::Close;
-                }
+                NextInBatch::Broken(error) => break self.reject_input(node, &error, out),
             }
 
             let common = Common { node, view: &view, stats, sampler, bounds };
@@ -347,6 +339,14 @@ impl Session {
         stats.bytes_out.add(output.len().saturating_sub(written) as u64);
 
         Advance { consumed: cursor.consumed, step, commit_waits, held }
+    }
+
+    /// Reports input that is not valid RESP. The connection must then close.
+    #[cold]
+    fn reject_input(&self, node: &Node, error: &dyn Display, out: &mut ReplyBuffer) -> Step {
+        Reply::new(out, self.state.context.version).error(&format_args!("ERR {error}"));
+        node.record_error(self.worker, b"ERR", None, Some(&self.client));
+        Step::Close
     }
 
     /// Runs the current request on the general path. Returns the caller's next step if the session must stop.
@@ -571,6 +571,19 @@ impl Session {
     /// Returns the client's ID, as reported by `CLIENT ID`.
     pub fn id(&self) -> u64 {
         self.client.id
+    }
+}
+
+impl Executed {
+    /// Returns the step with which the session must stop, or `None` if it can continue.
+    fn into_step(self, state: &ClientState) -> Option<Step> {
+        match self {
+            Executed::NotServing(_) => Some(Step::Pause),
+            Executed::Waiting => Some(Step::Waiting),
+            Executed::Forwarded(fanout) => Some(Step::Forward(fanout.followed(&state.order))),
+            Executed::Blocked(blocked) => Some(Step::Wait(blocked)),
+            Executed::Refused | Executed::Queued | Executed::Replied { .. } | Executed::Traced { .. } => None,
+        }
     }
 }
 

@@ -53,6 +53,7 @@
 //! | a namespace's policy state, shared by all stripes | a leaf lock, taken after a stripe lock |
 //! | the arena's free ranges | a leaf lock, taken after a stripe lock |
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
 #![cfg_attr(all(test, not(feature = "volume")), allow(dead_code, reason = "the volume tests use the rest"))]
 
 mod budget;

@@ -15,6 +15,8 @@
 //! error       startup errors
 //! ```
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 pub mod data;
 pub mod error;
 mod event_loop;

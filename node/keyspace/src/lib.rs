@@ -15,6 +15,8 @@
 //! The command table, access control, routing, clients, scripts and clustering are in the `core` crate, which builds
 //! the context of each command.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 pub mod bitmap;
 pub mod blocking;
 pub mod changes;

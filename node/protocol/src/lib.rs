@@ -8,6 +8,8 @@
 //! replicated metadata, a worker's view and the dashboard. This crate does no I/O, reads no clock and has no async
 //! code. Redis's RDB file format is in the `dcache-rdb` crate.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 pub mod address;
 pub mod advice;
 pub mod apply;

@@ -19,6 +19,8 @@
 //! gone silent. [`Leadership`] corrects both. openraft also blocks all its work on disk writes, including heartbeats,
 //! so a leader whose disk stalls for longer than an election timeout loses its leadership.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 mod alone;
 mod disk;
 mod election;

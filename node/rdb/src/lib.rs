@@ -13,6 +13,8 @@
 //!
 //! This crate does not compress data or build in-memory values.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 mod bytes;
 mod checksum;
 pub mod export;

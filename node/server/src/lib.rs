@@ -11,6 +11,8 @@
 //! config     flags, node.yaml, redis.conf and the data directory
 //! ```
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 mod cluster;
 pub mod config;
 mod http;

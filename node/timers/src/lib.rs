@@ -6,6 +6,8 @@
 //!
 //! On a thread that has not called [`begin`], deadlines are not aligned.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 use std::cell::Cell;
 use std::io;
 use std::time::Duration;

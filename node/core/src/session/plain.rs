@@ -58,6 +58,19 @@ fn is_local_call(parsed: &ParsedRequest, command: &Command, view: &View, databas
 }
 
 impl Session {
+    /// Returns whether the client is logged in, in no special mode, and has no request in progress.
+    #[inline(always)]
+    fn is_in_usual_state(&self) -> bool {
+        let state = &self.state;
+
+        !state.is_special
+            && state.replies == Replies::All
+            && state.queued_claim.is_none()
+            && !state.has_open_requests()
+            && self.paused_since.is_none()
+            && !matches!(state.access.limits, AccessChecks::Login)
+    }
+
     /// Runs the current request and those after it for as long as they qualify for the fast path. Returns `false` if
     /// the request that is then current must take the general path.
     #[inline]
@@ -72,7 +85,6 @@ impl Session {
         let Common { node, view, stats, sampler, bounds } = *common;
         let database = self.state.context.database;
         let client = &*self.client;
-        let state = &mut self.state;
         let intents = &*node.intents;
         let announcement = node.intents.announcement(self.worker);
 
@@ -80,20 +92,13 @@ impl Session {
         let Some(command) = first.command.filter(|command| command.is_plain()) else { return false };
         let Run::Keys(run) = command.run else { return false };
 
-        let is_usual = !state.is_special
-            && state.replies == Replies::All
-            && state.queued_claim.is_none()
-            && !state.has_open_requests()
-            && self.paused_since.is_none();
-        if !is_usual || !is_local_call(first, command, view, database) {
+        if !self.is_in_usual_state() || !is_local_call(first, command, view, database) {
             return false;
         }
 
         // Clone the permissions, because commands borrow the whole client state.
+        let state = &mut self.state;
         let permissions = state.access.permissions();
-        if matches!(state.access.limits, AccessChecks::Login) {
-            return false;
-        }
         let key_rules = permissions.as_deref().map(|permissions| (permissions, permissions.key_rules(command)));
 
         client.command.store(u32::from(command.id) + 1, Relaxed);

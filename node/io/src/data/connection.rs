@@ -225,30 +225,8 @@ impl Connection {
             let event = if next_wait == NextWait::Read && self.is_idle() {
                 poll_fn(|context| self.poll_event(next_wait, true, context)).await?
             } else {
-                // Push messages that were queued while the client was blocked must precede the reply that unblocks it.
-                let waited = self.outbox.is_waiting();
-                self.settle();
-                if waited && !self.outbox.is_waiting() {
-                    self.write_pushes(true)?;
-                }
-                if self.is_waiting {
-                    self.write_replies()?;
-                }
-                self.write_pushes(false)?;
-                self.write_replies()?;
-                if self.awaits_buffer_space.get() {
-                    self.update_account();
-                }
+                next_wait = self.resume(next_wait)?;
 
-                if next_wait == NextWait::Unblock && !self.is_blocked(&self.input[self.input_start..]) {
-                    next_wait = self.process_buffered();
-                    self.write_pushes(false)?;
-                    self.write_replies()?;
-                }
-
-                if self.is_at_end && (next_wait == NextWait::Read || self.outbox.is_waiting()) {
-                    next_wait = NextWait::Close;
-                }
                 let is_stuck = next_wait == NextWait::Unblock && self.is_waiting && self.is_far_ahead();
                 let overflows_at = is_stuck.then(|| self.progress_at.max(self.read_at) + OVERFLOW_AFTER);
                 if overflows_at.is_some_and(|at| at <= Instant::now()) {
@@ -306,7 +284,7 @@ impl Connection {
                 && std::mem::take(&mut self.waits)
                 && self.is_blocked(&self.input[self.input_start..])
             {
-                // Release the ticket for the next request, so that a client that does not read its replies cannot block others.
+                // Release the claim of the next request, so that a client that does not read its replies cannot block others.
                 self.session.release_claim();
             }
 
@@ -339,6 +317,36 @@ impl Connection {
                 ConnectionEvent::Writable | ConnectionEvent::Notified => {}
             }
         }
+    }
+
+    /// Writes the replies that have become ready, and runs the requests that waited for them.
+    #[inline(always)]
+    fn resume(&mut self, mut next_wait: NextWait) -> io::Result<NextWait> {
+        // Push messages that were queued while the client was blocked must precede the reply that unblocks it.
+        let waited = self.outbox.is_waiting();
+        self.settle();
+        if waited && !self.outbox.is_waiting() {
+            self.write_pushes(true)?;
+        }
+        if self.is_waiting {
+            self.write_replies()?;
+        }
+        self.write_pushes(false)?;
+        self.write_replies()?;
+        if self.awaits_buffer_space.get() {
+            self.update_account();
+        }
+
+        if next_wait == NextWait::Unblock && !self.is_blocked(&self.input[self.input_start..]) {
+            next_wait = self.process_buffered();
+            self.write_pushes(false)?;
+            self.write_replies()?;
+        }
+
+        if self.is_at_end && (next_wait == NextWait::Read || self.outbox.is_waiting()) {
+            next_wait = NextWait::Close;
+        }
+        Ok(next_wait)
     }
 
     /// Returns `true` if there is nothing to write or check, so the connection only has to wait for the next request.
