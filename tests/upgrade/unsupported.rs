@@ -37,6 +37,21 @@ fn member_refuses_to_start_and_changes_no_file() {
 }
 
 #[test]
+fn rolling_upgrade_is_refused_before_it_starts() {
+    let home = Home::for_busy_failover();
+    let nodes = UNSUPPORTED.cluster(&home);
+    let to = env!("CARGO_PKG_VERSION");
+
+    for args in [&["cluster", "upgrade", "plan", "--to", to][..], &["cluster", "upgrade", "start", "--to", to, "--yes"]]
+    {
+        let refused = nodes[0].run(&home, args);
+        assert_eq!(refused.code, 7, "{}", refused.stderr);
+        assert!(refused.stderr.contains(ADVICE), "{}", refused.stderr);
+    }
+    nodes[0].ok(&home, &["cluster", "upgrade", "plan", "--to", "0.2.0"]);
+}
+
+#[test]
 fn joining_node_refuses_and_changes_no_file() {
     let home = Home::for_busy_failover();
     let nodes = UNSUPPORTED.cluster(&home);

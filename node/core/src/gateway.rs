@@ -265,6 +265,7 @@ impl Fanout {
     }
 
     /// Extends the timeout of the sub-requests to that of a script if `may` is set.
+    #[inline(always)]
     pub(crate) fn may_take_long(mut self, may: bool) -> Fanout {
         if may {
             for sub_request in &mut self.sub_requests {
@@ -377,6 +378,7 @@ impl Fanout {
     }
 
     /// Settles the fan-out. If the request is complete, writes its reply in the client's format and records it.
+    #[inline(always)]
     fn conclude(
         mut self,
         node: &Node,

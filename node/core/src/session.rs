@@ -131,8 +131,9 @@ pub enum Step {
     },
     /// The output has reached [`OUTPUT_BYTES_MAX`]. Write as much as possible and call again.
     OutputFull,
-    /// The last request must be forwarded. Its reply belongs after all replies so far and before all later ones.
-    Forward(Fanout),
+    /// The last request must be forwarded. Its reply belongs after all replies so far and before all later ones. The
+    /// fan-out is boxed because it is moved many times before it finishes.
+    Forward(Box<Fanout>),
     /// The last request is blocked waiting for data. Its reply is ordered like a forwarded one, and no later request
     /// may run until it completes.
     Wait(Blocked),
@@ -331,8 +332,10 @@ impl Session {
 
         let ReplyBuffer { bytes, commit_waits } = buffer;
         *output = bytes;
-        let held = std::mem::take(&mut span.held);
-        let held = held.into_iter().map(|held| held.keep(self.worker, &self.client, input, &commit_waits)).collect();
+        let mut held = Vec::with_capacity(span.held.len());
+        for request in std::mem::take(&mut span.held) {
+            held.push(request.keep(self.worker, &self.client, input, &commit_waits));
+        }
 
         self.note_waiting_input(stalled, &cursor, input, span.since, &step);
         stats.bytes_in.add(cursor.consumed as u64);

@@ -15,13 +15,13 @@ use dcache_app::flags::Format;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
-use dcache_protocol::NodeState;
 use dcache_protocol::control::{ClusterStatus, NodeStatus};
 use dcache_protocol::operation::{
     OperationId, OperationKind, OperationState, OperationStatus, Pace, Plan, PlanRequest, StartRequest, UpgradePhase,
     UpgradeStatus,
 };
 use dcache_protocol::text::counted;
+use dcache_protocol::{LEVEL_OLDEST, NodeState};
 use serde::Serialize;
 
 const KINDS: &[OperationKind] = &[OperationKind::Upgrade];
@@ -65,6 +65,18 @@ async fn make(control: &Control, to: &str) -> Result<Plan> {
     Ok(control.plan(&wanted(to)).await?)
 }
 
+/// Fails if `to` is this release, and its nodes would refuse to start beside those that are running.
+fn require_supported(status: &ClusterStatus, to: &str) -> Result<()> {
+    let is_older = |node: &NodeStatus| node.state == NodeState::Up && node.version != to;
+    if to != env!("CARGO_PKG_VERSION") || status.level >= LEVEL_OLDEST || !status.nodes.iter().any(is_older) {
+        return Ok(());
+    }
+
+    let error = CliError::new(Exit::Conflict, format!("this cluster cannot be upgraded to {to} one node at a time"));
+    let why = format!("it is at protocol level {}, and {to} needs level {LEVEL_OLDEST}", status.level);
+    Err(error.why(why).hint("upgrade every node to 0.2.0 first; see dcache help upgrade-notes"))
+}
+
 /// Handles `upgrade plan`: prints the plan without starting the upgrade.
 async fn show_plan(app: &App, args: &UpgradePlan) -> Result<Exit> {
     if is_describing(app) {
@@ -75,6 +87,7 @@ async fn show_plan(app: &App, args: &UpgradePlan) -> Result<Exit> {
     let control = app.control()?;
     let made = make(&control, &args.to).await?;
     let status = control.cluster().await?;
+    require_supported(&status, &args.to)?;
 
     print_plan(app, &made, &status, &args.to)?;
     if !made.nodes.is_empty() {
@@ -159,6 +172,7 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
 
     let made = make(&control, &args.to).await?;
     let status = control.cluster().await?;
+    require_supported(&status, &args.to)?;
     if args.dry_run {
         print_plan(app, &made, &status, &args.to)?;
         app.out.status("no changes made");

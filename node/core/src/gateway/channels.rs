@@ -81,7 +81,7 @@ impl RefusedChannels {
 
 impl Fanout {
     /// Registers this fan-out in `order`, so that the client's later requests can check for conflicts with it.
-    pub(crate) fn followed(self, order: &Option<Arc<RequestOrder>>) -> Fanout {
+    pub(crate) fn followed(mut self: Box<Self>, order: &Option<Arc<RequestOrder>>) -> Box<Fanout> {
         let only_node = match &self.sub_requests[..] {
             [sub_request] => OrderedTarget::Node(sub_request.to),
             _ => OrderedTarget::Several,
@@ -112,7 +112,10 @@ impl Fanout {
         if let (OrderedTarget::Slot(_), Some(job), Some(order)) = (place, self.job(), order) {
             job.join_queue(order, behind.is_some());
         }
-        Fanout { underway, is_follower, ..self }
+
+        self.underway = underway;
+        self.is_follower = is_follower;
+        self
     }
 
     /// Returns the channel that this client's requests use.

@@ -141,7 +141,7 @@ pub(super) fn dispatch(
 }
 
 /// Runs the handler of a forwarded request. Returns `None`, and runs nothing, if this node does not own the keys.
-#[inline]
+#[inline(always)]
 fn run_handler(
     node: &Node,
     view: &View,

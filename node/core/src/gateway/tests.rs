@@ -56,7 +56,7 @@ fn open(client: &mut Caller<'_>, args: &[&str]) -> Fanout {
     encode_request(args, &mut request);
     let mut out = Vec::new();
     match client.session.advance(&client.node, &request, &mut out).step {
-        Step::Forward(fanout) => fanout,
+        Step::Forward(fanout) => *fanout,
         other => panic!("{other:?} {}", String::from_utf8_lossy(&out)),
     }
 }

@@ -74,7 +74,7 @@ impl<'a> CallSite<'a> {
     }
 
     /// Like [`Invocation::new`], for a command whose first key has not been hashed yet.
-    #[inline]
+    #[inline(always)]
     pub fn invocation(self, command: &'static Command, args: Args<'a>, database: u16, mode: RunMode) -> Invocation<'a> {
         let place =
             command.first_key(args).map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), database, key));

@@ -233,6 +233,6 @@ fn invalidation_completes_if_last_peer_fails_between_rounds() {
     metadata.epoch.0 += 1;
     metadata.nodes.get_mut(&id(1)).expect("a node").state = NodeState::Down;
     cluster.publish(&metadata);
-    cluster.finish(&client.node, fanout, &mut out);
+    cluster.finish(&client.node, *fanout, &mut out);
     assert_eq!(out, b"+OK\r\n");
 }

@@ -310,7 +310,7 @@ fn latency_is_measured_by_node_clock() {
     let mut out = Vec::new();
     let Step::Forward(fanout) = client.session.advance(node, &request, &mut out).step else { panic!("{out:?}") };
     pass(Duration::from_millis(3));
-    cluster.finish(node, fanout, &mut out);
+    cluster.finish(node, *fanout, &mut out);
     node.sample();
     let get = node.command_stats().into_iter().find(|stats| stats.name == "get").expect("called");
     assert!(

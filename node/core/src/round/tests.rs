@@ -116,7 +116,7 @@ fn watch_follows_a_moved_key() {
         let step = client.session.advance(&client.node, format!("WATCH {b} {c}\r\n").as_bytes(), &mut Vec::new()).step;
         let crate::Step::Forward(watch) = step else { panic!("{step:?}") };
         move_partitions(&cluster, 1, to);
-        assert_eq!(client.finish(watch), "+OK|");
+        assert_eq!(client.finish(*watch), "+OK|");
         assert_eq!(pipeline(&mut client, &format!("INCR {b}|MULTI|INCR {a}|EXEC")), ":1|+OK|+QUEUED|*-1|");
     }
 }
@@ -170,7 +170,7 @@ fn pipeline_is_cut_at_a_held_key() {
     let input = format!("INCR {b}\r\nINCR {a}\r\nINCR {c}\r\nINCR {a}\r\nINCR {b}\r\n");
     let advance = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new());
     let crate::Step::Forward(fanout) = advance.step else { panic!("{advance:?}") };
-    assert_eq!(client.finish(fanout), "");
+    assert_eq!(client.finish(*fanout), "");
     assert_eq!(cluster.client(1, Gateway).request(&format!("MGET {a} {b}")), "*2|$1|1|$1|1|");
     drop(held);
     assert_eq!(client.send(input.as_bytes()), b":1\r\n:1\r\n:1\r\n:2\r\n:2\r\n");

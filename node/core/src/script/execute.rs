@@ -46,24 +46,35 @@ pub(super) struct Execution<'a> {
     pub state: &'a mut ClientState,
 }
 
+/// The place at which a command runs.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub route: Route<'a>,
+    first_key: Option<KeyPlace>,
+}
+
 impl<'a> Execution<'a> {
     /// Returns where a command runs.
     #[inline]
-    pub fn route(&self, command: &'static Command, args: Args<'_>) -> Result<Route<'a>, WireError> {
-        if self.view.owns_everything() || self.job.request().is_one_slot {
-            return Ok(Route::Local);
+    pub fn target(&self, command: &'static Command, args: Args<'_>) -> Result<Target<'a>, WireError> {
+        let view = self.view;
+        let database = self.state.context.database;
+        let engine = self.host.node.engine();
+        let first_key = command.first_key(args).map(|key| KeyPlace::new(engine, view.pins(), database, key));
+        if view.owns_everything() || self.job.request().is_one_slot {
+            return Ok(Target { route: Route::Local, first_key });
         }
 
-        let database = self.state.context.database;
-        let first = command.first_key(args).map(|key| self.view.slot_in(database, key));
-        route::route(self.view, ListenerKind::Gateway, command, args, (database, first), Duration::ZERO)
+        let first = first_key.map(|place| place.slot);
+        let route = route::route(view, ListenerKind::Gateway, command, args, (database, first), Duration::ZERO)?;
+        Ok(Target { route, first_key })
     }
 
     /// Runs a command and appends its reply.
     #[inline]
     pub fn execute(
         &mut self,
-        route: Route<'_>,
+        target: Target<'_>,
         command: &'static Command,
         args: Args<'_>,
         out: &mut Vec<u8>,
@@ -77,8 +88,8 @@ impl<'a> Execution<'a> {
             return self.fail(AbortCause::CannotUndo);
         }
 
-        match route {
-            Route::Local => self.run_here(command, args, out),
+        match target.route {
+            Route::Local => self.run_here(target.first_key, command, args, out),
             _ if self.attempt.held.iter().filter_map(|slot| Slot::new(*slot)).any(|slot| !self.view.is_mine(slot)) => {
                 self.fail(AbortCause::NotServing(self.view.me))
             }
@@ -137,8 +148,8 @@ impl<'a> Execution<'a> {
 
     /// Routes and runs a command outside a script.
     pub fn run(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let route = self.route(command, args).map_err(|error| self.stop_if_down(error))?;
-        self.execute(route, command, args, out)
+        let target = self.target(command, args).map_err(|error| self.stop_if_down(error))?;
+        self.execute(target, command, args, out)
     }
 
     fn fail<T>(&mut self, abort_cause: AbortCause) -> Result<T, WireError> {
@@ -247,11 +258,16 @@ impl<'a> Execution<'a> {
     }
 
     #[inline]
-    fn run_here(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+    fn run_here(
+        &mut self,
+        place: Option<KeyPlace>,
+        command: &'static Command,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
         let node = &*self.host.node;
         let view = self.view;
         let database = self.state.context.database;
-        let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), self.view.pins(), database, key));
         for (index, key) in keys_of(command, args).enumerate() {
             self.use_key(database, key)?;
             let slot =

@@ -309,7 +309,7 @@ fn time_limit_aborts_script_despite_pcall() {
     let mut machine = LuaVm::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
     while machine.run_next() {}
     let mut out = Vec::new();
-    cluster.finish(&node, fanout, &mut out);
+    cluster.finish(&node, *fanout, &mut out);
     let reply = String::from_utf8_lossy(&out);
     assert!(reply.starts_with("-ERR Script stopped: it ran longer than script-time-max"), "{reply}");
     assert_eq!(client.request("GET k"), "$1|1|");

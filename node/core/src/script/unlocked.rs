@@ -87,9 +87,10 @@ impl Execution<'_> {
             is_shared: false,
         };
 
-        let mut next = match self.route(command, args)? {
+        let target = self.target(command, args)?;
+        let mut next = match target.route {
             Route::Everywhere(gather) => gateway::everywhere(node, view, origin, gather, args, out)?,
-            route => return self.execute(route, command, args, out),
+            _ => return self.execute(target, command, args, out),
         };
 
         while let Some(fanout) = next.take() {

@@ -81,7 +81,7 @@ impl Request<'_> {
         let Executed::Replied { command, .. } = executed else { return executed };
         let Some(delay) = state.access.login_delay.take() else { return executed };
         let origin = self.origin(command, state);
-        Executed::Forwarded(Fanout::late(origin, out.split_off_reply(start), delay.duration))
+        Executed::Forwarded(Box::new(Fanout::late(origin, out.split_off_reply(start), delay.duration)))
     }
 
     /// Returns whether the client lacks permission for this request, without logging or replying.

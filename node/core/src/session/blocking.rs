@@ -93,14 +93,14 @@ impl Request<'_> {
         let origin = self.origin(command, state);
         if let (false, Some(node)) = (state.may_wait, node) {
             self.stats.forwarded.add(1);
-            return Ok(Executed::Forwarded(Fanout::whole(origin, node, self.args)));
+            return Ok(Executed::Forwarded(Box::new(Fanout::whole(origin, node, self.args))));
         }
 
         let blocked = if state.may_wait { self.blocked(command, state)? } else { None };
         match begin(self.node, self.view, origin, blocked, self.args, out)? {
             NextAttempt::Forward(fanout) => {
                 self.stats.forwarded.add(fanout.sub_requests.len() as u64);
-                Ok(Executed::Forwarded(fanout))
+                Ok(Executed::Forwarded(Box::new(fanout)))
             }
             NextAttempt::Wait(blocked) => Ok(Executed::Blocked(blocked)),
             NextAttempt::Done => Ok(Executed::Replied { command, outcome: CommandOutcome::Replied }),

@@ -183,7 +183,7 @@ impl Session {
                     consumed += length;
                     self.reading.skipped = request.excess;
                     self.paused_since = None;
-                    break Step::Forward(fanout.followed(&self.state.order));
+                    break Step::Forward(Box::new(fanout).followed(&self.state.order));
                 }
             }
             self.note_error(node, &out[start..]);

@@ -234,7 +234,7 @@ impl Session {
             Sent { job: Some(Arc::clone(&job)), first, writes, since: origin.started, parts: Vec::new(), results };
         self.pipelining.sent = Some(Box::new(sent));
         self.batch.put_back();
-        Pipelined::Stop(Step::Forward(Fanout::pipeline(origin, job)))
+        Pipelined::Stop(Step::Forward(Box::new(Fanout::pipeline(origin, job))))
     }
 
     fn survey(&self, common: &Common<'_>, input: &[u8]) -> Run {

@@ -72,7 +72,7 @@ impl Request<'_> {
             (.., Gateway::Split(merge)) => reader.split(self.origin(command, state), merge, self.args)?,
             _ => return None,
         };
-        Some(Executed::Forwarded(reader.divert(fanout)))
+        Some(Executed::Forwarded(Box::new(reader.divert(fanout))))
     }
 
     /// Returns the partition whose local replica may serve this request, subject to a freshness check. The request must
@@ -94,7 +94,7 @@ impl Request<'_> {
     }
 
     /// Serves the read from the local replica. Returns `false`, and writes nothing, if the replica is too stale, may
-    /// lack one of the client's writes, or the read fails.
+    /// lack one of the client's writes, or the read fails or would block.
     pub(super) fn read_from_replica(
         &self,
         command: &'static Command,
@@ -120,9 +120,13 @@ impl Request<'_> {
         if !is_fresh() || state.needs_primary() || !written_until.is_some_and(has_writes) {
             return false;
         }
+
         let start = out.len();
-        // Check freshness again afterwards, because the replica may have been cleared during the read.
-        if self.invocation(command, state, RunMode::Unowned).run(state, out).is_ok() && is_fresh() {
+        let result = self.invocation(command, state, RunMode::Unowned).run(state, out);
+        // Only the primary can wake a blocked client.
+        let would_block = state.waits_for.take().is_some();
+        // Check freshness again, because the replica may have been cleared during the read.
+        if result.is_ok() && !would_block && is_fresh() {
             self.stats.replica_reads.add(1);
             return true;
         }

@@ -62,7 +62,7 @@ pub(super) enum Executed {
     Queued,
     /// The request matches no entry in the command table.
     Refused,
-    Forwarded(Fanout),
+    Forwarded(Box<Fanout>),
     /// The command found no data, and the client blocks.
     Blocked(Blocked),
     /// Nothing ran, because the slot is moving or this node has no lease.
@@ -147,7 +147,7 @@ impl Request<'_> {
             Ok(Some(fanout)) => {
                 self.note_written(command, target, &mut state.written);
                 self.stats.forwarded.add(fanout.sub_requests.len() as u64);
-                Executed::Forwarded(fanout)
+                Executed::Forwarded(Box::new(fanout))
             }
             Err(error) => self.reply_error(command, error, state, out),
         };

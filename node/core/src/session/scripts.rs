@@ -61,7 +61,7 @@ impl Session {
         (LocalScript { command, job }, reply): (LocalScript, Option<ReplyBuffer>),
         (input, consumed): (&[u8], &mut usize),
         out: &mut ReplyBuffer,
-    ) -> Option<Fanout> {
+    ) -> Option<Box<Fanout>> {
         let Common { node, view, .. } = *common;
         let state = &self.state;
         let started = span.since;
@@ -73,7 +73,8 @@ impl Session {
         let Some(reply) = reply else {
             let origin = Request { started, ..self.request_of(common, parsed, args) }.origin(command, state);
             let has_started = job.has_started();
-            let fanout = Fanout::script(origin, job, command.first_key(args).is_none()).followed(&state.order);
+            let fanout =
+                Box::new(Fanout::script(origin, job, command.first_key(args).is_none())).followed(&state.order);
             // A job that restarts has left the queue of its slot, so later scripts could overtake it.
             if has_started {
                 fanout.hold_back_later_requests();

@@ -331,7 +331,7 @@ impl<'a> Caller<'a> {
                 }
                 Step::OutputFull => {}
                 Step::Pause => pass(crate::session::PAUSE),
-                Step::Forward(fanout) => self.blocked = self.cluster.finish(&self.node, fanout, &mut replies),
+                Step::Forward(fanout) => self.blocked = self.cluster.finish(&self.node, *fanout, &mut replies),
                 Step::Wait(blocked) => self.blocked = Some(blocked),
                 Step::Waiting => {
                     let before = self.woken.load(Relaxed);

@@ -211,7 +211,7 @@ fn transaction_stays_atomic_while_its_slot_moves() {
     let advance = client.session.advance(&node, request.as_bytes(), &mut out);
     let crate::Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
     cluster.nodes[0].publish(std::sync::Arc::new(moved), None);
-    cluster.finish(&node, fanout, &mut out);
+    cluster.finish(&node, *fanout, &mut out);
     assert_eq!(String::from_utf8_lossy(&out), "*2\r\n+OK\r\n:2\r\n");
     assert_eq!(client.request(&format!("GET {key}")), "$1|2|");
 }

@@ -54,7 +54,7 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
         match advance.step {
             Step::Pause | Step::Waiting => sleep(PAUSE).await,
             Step::Forward(fanout) => {
-                let waits = carry(worker, fanout, &mut out, &wakeup, &wake).await;
+                let waits = carry(worker, *fanout, &mut out, &wakeup, &wake).await;
                 if !session.has_unfinished_work() {
                     return confirmed(worker, out, waits, &wakeup, &wake).await;
                 }

@@ -33,7 +33,7 @@ use dcache_protocol::peer::{
 };
 use frames::{consume, malformed};
 use std::cell::{Cell, RefCell};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
@@ -66,7 +66,7 @@ type SubReply = Result<Vec<u8>, ForwardError>;
 
 /// A fan-out whose sub-requests are in flight.
 pub struct OpenFanout {
-    fanout: Option<Fanout>,
+    fanout: Option<Box<Fanout>>,
     replies: Vec<Option<SubReply>>,
     missing: usize,
     is_barrier: bool,
@@ -76,7 +76,7 @@ pub struct OpenFanout {
 impl OpenFanout {
     /// Returns `true` if every sub-request has a result and the fan-out is ready to finish.
     pub fn is_complete(&self) -> bool {
-        self.missing == 0 && self.fanout.as_ref().is_some_and(Fanout::is_ready)
+        self.missing == 0 && self.fanout.as_deref().is_some_and(Fanout::is_ready)
     }
 
     /// Returns `true` if the client's later requests must wait for this fan-out.
@@ -86,12 +86,12 @@ impl OpenFanout {
 
     /// See [`Fanout::waits_for_replicas`].
     pub fn waits_for_replicas(&self) -> bool {
-        self.fanout.as_ref().is_some_and(Fanout::waits_for_replicas)
+        self.fanout.as_deref().is_some_and(Fanout::waits_for_replicas)
     }
 
     /// Returns the memory held by the replies received so far, in bytes.
     pub fn held_bytes(&self) -> usize {
-        let collected = self.fanout.as_ref().map_or(0, Fanout::held_bytes);
+        let collected = self.fanout.as_deref().map_or(0, Fanout::held_bytes);
         collected + self.replies.iter().flatten().flatten().map(Vec::capacity).sum::<usize>()
     }
 
@@ -100,7 +100,7 @@ impl OpenFanout {
     /// # Panics
     ///
     /// Panics if the fan-out is incomplete or has already been taken.
-    pub fn take(&mut self) -> (Fanout, Vec<SubReply>, Arc<TaskNotify>) {
+    pub fn take(&mut self) -> (Box<Fanout>, Vec<SubReply>, Arc<TaskNotify>) {
         let fanout = self.fanout.take().expect("a fan-out is taken only once");
         let replies = std::mem::take(&mut self.replies).into_iter();
         let replies = replies.map(|reply| reply.expect("a completed fan-out has all its replies")).collect();
@@ -111,7 +111,7 @@ impl OpenFanout {
     ///
     /// A fan-out is complete immediately if it has no sub-requests, all of them failed, or its script ran on this
     /// worker. No later reply would wake the client in those cases.
-    fn sent(&mut self, fanout: Fanout) {
+    fn sent(&mut self, fanout: Box<Fanout>) {
         if self.replies.iter().flatten().any(Result::is_err) {
             fanout.hold_back_later_requests();
         }
@@ -149,7 +149,7 @@ impl OpenFanout {
 /// One worker's data links to other nodes.
 #[derive(Default)]
 pub struct Links {
-    links: RefCell<HashMap<NodeId, Rc<Link>>>,
+    links: RefCell<BTreeMap<NodeId, Rc<Link>>>,
 }
 
 impl Links {
@@ -157,7 +157,7 @@ impl Links {
     /// the fan-out's job has finished.
     pub fn send(
         &self,
-        fanout: Fanout,
+        fanout: Box<Fanout>,
         notify: Arc<TaskNotify>,
         wake: &Wake,
         worker: &Rc<Worker>,

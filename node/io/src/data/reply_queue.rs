@@ -315,7 +315,8 @@ impl Outbox {
                         }
                         FanoutOutcome::Again(fanout) => {
                             let is_script = fanout.job().is_some();
-                            self.queue[index] = OutboxEntry::Open(worker.links.send(fanout, notify, wake, worker));
+                            self.queue[index] =
+                                OutboxEntry::Open(worker.links.send(Box::new(fanout), notify, wake, worker));
                             // A script may have run inline, so check its entry again.
                             if !is_script {
                                 return;
@@ -345,7 +346,7 @@ impl Outbox {
                         }
                         Waited::Forward(fanout) => {
                             self.forwarded += 1;
-                            OutboxEntry::Open(worker.links.send(fanout, notify.clone(), wake, worker))
+                            OutboxEntry::Open(worker.links.send(Box::new(fanout), notify.clone(), wake, worker))
                         }
                         Waited::Pending(blocked) => OutboxEntry::Waiting(blocked),
                     };

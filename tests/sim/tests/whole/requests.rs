@@ -62,7 +62,7 @@ impl Process {
             match advance.step {
                 Step::Pause => sleep(PAUSE).await,
                 Step::Waiting => woken.wait().await,
-                Step::Forward(fanout) => commit_waits.extend(self.finish_forwarded(world, fanout, &mut out).await),
+                Step::Forward(fanout) => commit_waits.extend(self.finish_forwarded(world, *fanout, &mut out).await),
                 _ => return self.settle(world, out, commit_waits).await,
             }
         }

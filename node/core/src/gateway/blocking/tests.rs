@@ -509,7 +509,7 @@ fn xreadgroup_returns_partial_result_when_slot_is_busy() {
     let node = client.node.clone();
     let _held = crate::tests::fixture::hold(&node, &here);
     let mut out = Vec::new();
-    cluster.finish(&node, fanout, &mut out);
+    cluster.finish(&node, *fanout, &mut out);
     let reply = String::from_utf8(out).expect("text");
     assert!(reply.starts_with("*1\r\n") && reply.contains(&there), "{reply}");
 }

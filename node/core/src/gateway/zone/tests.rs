@@ -150,6 +150,21 @@ fn local_replica_never_serves_watched_or_tracked_keys() {
 }
 
 #[test]
+fn blocking_read_waits_at_the_primary() {
+    let cluster = cluster_with(Reads::Any, "z2");
+    let is_serving = |_| {
+        replicate(&cluster);
+        cluster.client(REPLICA, Gateway).request("GET a");
+        near_and_far(&cluster).0 > 0
+    };
+    assert!((0..20).any(is_serving));
+
+    let mut reader = cluster.client(REPLICA, Gateway);
+    assert_eq!(reader.request("XREAD BLOCK 0 STREAMS {a}s 0"), "");
+    assert!(reader.blocked.is_some());
+}
+
+#[test]
 fn stateful_reads_stay_on_the_primary() {
     let cluster = cluster();
     for lines in [

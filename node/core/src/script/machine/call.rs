@@ -78,12 +78,12 @@ impl ScriptHost {
         let count =
             |outcome| node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, outcome, 1);
 
-        let route = execution.route(command, args).map_err(|error| execution.stop_if_down(error))?;
+        let target = execution.target(command, args).map_err(|error| execution.stop_if_down(error))?;
 
         // A script without a shebang can hit the memory limit only before its first write, as in Redis.
         if rules.is_plain
             && !job.has_written()
-            && route == Route::Local
+            && target.route == Route::Local
             && node.is_out_of_memory_for(execution.view, command, args, database)
         {
             count(CommandOutcome::Rejected);
@@ -108,10 +108,10 @@ impl ScriptHost {
         let result = match command.name {
             "publish" => publish(SubscriptionKind::Channel),
             "spublish" => publish(SubscriptionKind::Shard),
-            _ => execution.execute(route, command, args, reply),
+            _ => execution.execute(target, command, args, reply),
         };
 
-        match (&result, route) {
+        match (&result, target.route) {
             // A fan-out counts its own command.
             (Err(WireError::NotServing | WireError::NoLease), _) | (_, Route::Everywhere(_)) => {}
             (Ok(()), _) => count(CommandOutcome::Replied),

@@ -67,7 +67,7 @@ fn keyless_script_follows_pinned_database() {
     cluster.publish(&after);
     for fanout in [script, function] {
         let mut out = Vec::new();
-        cluster.finish(&cluster.nodes[owner], fanout, &mut out);
+        cluster.finish(&cluster.nodes[owner], *fanout, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), ":1\r\n");
     }
     assert_eq!(cluster.nodes[owner].engine().count(inside), 0, "nothing is written on the old owner");
@@ -204,7 +204,7 @@ fn slot_move_during_script_retries_or_returns_tryagain() {
         let mut machine = LuaVm::new(&node, 0, Outside { pause: |_| (), log: publish_next });
         while machine.run_next() {}
         let mut out = Vec::new();
-        cluster.finish(&node, fanout, &mut out);
+        cluster.finish(&node, *fanout, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), reply);
     }
     assert_eq!(eval(&mut Cluster::new(1).client(0, ListenerKind::Gateway), "return 1", &[]), ":1|");

@@ -61,7 +61,7 @@ fn in_progress(client: &mut Caller<'_>, feed: Feed, lines: &[String]) -> (Vec<Fa
         let advance = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new());
         input.drain(..advance.consumed);
         match advance.step {
-            Step::Forward(fanout) => fanouts.push(fanout),
+            Step::Forward(fanout) => fanouts.push(*fanout),
             Step::NeedInput { .. } => match unsent.next() {
                 Some(line) => input.push_str(&line),
                 None => return (fanouts, input),
