@@ -132,6 +132,7 @@ fn cluster_after(path: Path, setup: &str) -> Cluster {
     let cluster = Cluster::of((0..3).map(|number| fixture::node(number, &metadata)).collect());
     cluster.publish(&metadata);
     cluster.lease();
+    cluster.exchange_interests();
     cluster.replicate();
     cluster.replicate();
 
