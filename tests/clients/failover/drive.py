@@ -89,7 +89,8 @@ class TlsCluster(Cluster):
         super().__init__(dcache)
         self.authority, self.folder = authority, tempfile.mkdtemp()
         atexit.register(shutil.rmtree, self.folder, ignore_errors=True)
-        self.doors = {f"n{n}": [f"127.0.0.1:{free_port()}" for _ in range(4)] for n in (1, 2, 3)}
+        ports = free_ports()
+        self.doors = {f"n{n}": [f"127.0.0.1:{next(ports)}" for _ in range(4)] for n in (1, 2, 3)}
         self.processes: dict[str, subprocess.Popen] = {}
         os.environ["DCACHE_ENDPOINTS"] = ",".join(map(self.control, self.doors))
         atexit.register(lambda: [process.kill() for process in self.processes.values()])
@@ -130,13 +131,19 @@ class TlsCluster(Cluster):
                 if door.connect_ex(("127.0.0.1", int(doors[2].rsplit(":", 1)[1]))) == 0:
                     return process
             time.sleep(0.05)
-        broken(f"{name} does not start: see {data}.log")
+        with open(f"{data}.log") as log:
+            broken(f"{name} does not start:\n{log.read()[-2000:]}")
 
 
-def free_port() -> int:
-    with socket.socket() as door:
-        door.bind(("127.0.0.1", 0))
-        return door.getsockname()[1]
+def free_ports():
+    """Yields ports below the ephemeral range, so that no outgoing connection takes one while its node is down."""
+    for port in range(22000, 23000):
+        with socket.socket() as probe:
+            try:
+                probe.bind(("127.0.0.1", port))
+            except OSError:
+                continue
+        yield port
 
 
 class Client:
