@@ -35,6 +35,12 @@ impl From<Denial> for WireError {
     }
 }
 
+/// Returns whether `error` is the node's refusal of a write, which undoes the whole atomic request. A command's own
+/// error does not, as in Redis.
+pub(crate) fn is_refusal(error: &WireError) -> bool {
+    matches!(error, WireError::OutOfMemory | WireError::TooFewReplicas)
+}
+
 /// The partitions in which a request has keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Spread {

@@ -73,6 +73,7 @@ pub struct View {
     /// there is no primary, or while recovering it from disk.
     held: Box<[bool]>,
     has_replicas: bool,
+    may_refuse_writes: bool,
     /// Partitions that this node recently switched over to another node, with the time of each switchover.
     handed_over: BTreeMap<PartitionId, Duration>,
     /// The latest epoch at which this node may have lost a partition.
@@ -179,6 +180,10 @@ impl View {
         View {
             held: by_partition(&metadata, before, |view| &view.held, is_held),
             has_replicas: replicated.contains(&true),
+            may_refuse_writes: metadata
+                .namespaces
+                .values()
+                .any(|spec| spec.can_fill_up() || spec.min_in_sync.is_some()),
             handed_over: BTreeMap::new(),
             last_loss,
             replicated,
@@ -248,6 +253,13 @@ impl View {
     #[inline]
     pub fn has_replicas(&self) -> bool {
         self.has_replicas
+    }
+
+    /// Returns whether some namespace can run out of memory or of replicas. A request with several writes then needs
+    /// undo data, because that can happen between two of them.
+    #[inline]
+    pub(crate) fn may_refuse_writes(&self) -> bool {
+        self.may_refuse_writes
     }
 
     /// Returns `true` if `partition` has a replica that could be promoted.

@@ -319,7 +319,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     (
         "script|kill",
         "Stops every script that has run for more than 20 ms, on all nodes. Any script that exceeds \
-             script-time-max (30 s by default) is stopped, even if it has written data.",
+             script-time-max (30 s by default) is stopped, and its writes are undone.",
     ),
     (
         "set",

@@ -143,7 +143,7 @@ impl<'a> Invocation<'a> {
         let guarded = node.replicator().guard(view, now, command, args, database, place);
         let begun = guarded.begin()?;
         if begun.count() > 1 && command.is_write() && !dcache_engine::saves_undo() {
-            return node.replicator().all_or_nothing(out, |out| self.run_guarded(client, out));
+            return node.replicator().all_or_nothing(true, out, |out| self.run_guarded(client, out));
         }
 
         let start = out.len();

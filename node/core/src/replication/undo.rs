@@ -201,9 +201,11 @@ impl Replication {
 }
 
 impl Replicator<'_> {
-    /// Runs changes to one partition so that a failover keeps all of them or none. The caller holds their intents.
+    /// Runs changes, and undoes them if the node refuses one. If `is_strong` is set, they are in one partition, and a
+    /// failover keeps all of them or none. The caller holds their intents.
     pub(crate) fn all_or_nothing(
         &self,
+        is_strong: bool,
         out: &mut ReplyBuffer,
         run: impl FnOnce(&mut ReplyBuffer) -> Result<(), WireError>,
     ) -> Result<(), WireError> {
@@ -213,10 +215,18 @@ impl Replicator<'_> {
 
         let chain = ChainId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };
         let id = RoundId { chain, seq: self.replication.local_rounds.fetch_add(1, Relaxed) };
-        let mut log =
-            Some(Box::new(UndoLog { logged_as: Some((id, None)), is_best_effort: true, ..UndoLog::default() }));
+        let logged_as = is_strong.then_some((id, None));
+        let mut log = Some(Box::new(UndoLog { logged_as, is_best_effort: true, ..UndoLog::default() }));
         let start = out.checkpoint();
         let mut result = UndoLog::record(self.clients.memory(), &mut log, || run(out));
+
+        if let Some(log) = log.as_mut().filter(|log| result.is_err() && !log.is_empty()) {
+            let is_undone =
+                !log.is_full && log.end(*self, &self.view(), Ending::Abort, |_| true, &mut out.commit_waits).is_ok();
+            if !is_undone {
+                result = Err(WireError::TryAgain { reason: "a write was refused: part of the request ran".into() });
+            }
+        }
 
         for (&number, begun) in log.iter().flat_map(|log| &log.logged) {
             let is_same_term = begun.is_none_or(|begun| begun.term == self.replication.serving(number));

@@ -86,6 +86,10 @@ impl Survey {
         for key in keys_of(command, args) {
             self.spread.add(cx.node, cx.view, database, key);
         }
+
+        let can_fill_up = |key| cx.view.namespace(cx.view.namespace_of(database, key)).can_fill_up();
+        self.may_not_fit |=
+            command.may_allocate() && (request.len() > LARGE_BYTES || keys_of(command, args).any(can_fill_up));
         self.writes |= command.is_write();
         self.flushes |= command.internal_flags.has(InternalFlags::FLUSHES);
         self.plan.add(cx.view, database, command, args, request).map_err(|error| match error {
@@ -120,10 +124,7 @@ impl AtomicRequest {
             self.is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
             if !self.is_transaction {
                 let command = command::resolve(args)?;
-                let can_fill_up = |key| view.namespace(view.namespace_of(database, key)).can_fill_up();
                 survey.is_repeatable = route::may_repeat(cx.node.replication(), view, command, args, database);
-                survey.may_not_fit = command.may_allocate()
-                    && (request.bytes.len() > LARGE_BYTES || keys_of(command, args).any(can_fill_up));
                 return survey.add(cx, database, command, args, &request.bytes);
             }
 

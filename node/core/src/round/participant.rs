@@ -9,6 +9,7 @@ use crate::commit::{Anchor, Cut, RoundId};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
+use crate::isolation::is_refusal;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::reply_buffer::ReplyBuffer;
@@ -59,6 +60,11 @@ impl Participant {
     /// Logs all further undo data in the partitions.
     pub fn log_as(&mut self, id: RoundId, anchor: Option<Anchor>) {
         self.undo.get_or_insert_default().logged_as = Some((id, anchor));
+    }
+
+    /// Makes all further calls see the time `now_ms`.
+    pub fn freeze_time(&mut self, now_ms: u64) {
+        self.now_ms = Some(now_ms);
     }
 
     pub fn has_changes(&self) -> bool {
@@ -218,11 +224,26 @@ impl Participant {
         state: &mut ClientState,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
+        // A step that only takes intents may come long before the script starts.
+        if calls.list.is_empty() {
+            return Ok(());
+        }
+
         let now_ms = *self.now_ms.get_or_insert(now_ms);
         for call in calls.prefetched(cx) {
             let invocation = calls.invocation(cx.call_site(now_ms), call, RunMode::Admitted);
-            if !put_reply(state, out, |state, out| self.run(&invocation, timing, state, out)) {
+            let mut refusal = None;
+            let run = |state: &mut ClientState, out: &mut Vec<u8>| {
+                let result = self.run(&invocation, timing, state, out);
+                refusal = result.as_ref().err().filter(|error| is_refusal(error)).cloned();
+                result
+            };
+
+            if !put_reply(state, out, run) {
                 return Err(WireError::NotServing);
+            }
+            if let Some(refusal) = refusal.filter(|_| timing == Timing::Tentative) {
+                return Err(refusal);
             }
         }
         Ok(())
@@ -325,7 +346,7 @@ impl Participant {
             if has_deciders && !self.stamped.is_empty() {
                 node.rounds.stamps.set(&self.stamped, node.now());
             }
-            self.publish_events(node);
+            node.notifier().publish_held_events(std::mem::take(&mut self.events));
         }
 
         if !self.ready.is_empty() {
@@ -375,16 +396,6 @@ impl Participant {
             }
         }
         calls.recycle();
-    }
-
-    fn publish_events(&mut self, node: &Node) {
-        let count = self.events.len();
-        for (event, number) in self.events.drain(..).zip(1..) {
-            node.keyspace.events.note(event);
-            if number == count || node.keyspace.events.are_many() {
-                node.notifier().publish_key_events();
-            }
-        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of rounds on three nodes without replicas. The simulator covers failovers.
 
+mod refusals;
 mod undo;
 
 use crate::clients::listener_kind::ListenerKind::Gateway;

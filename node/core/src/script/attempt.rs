@@ -75,7 +75,8 @@ impl Attempt {
         // also be able to stop a loop.
         let is_pinned = job.request().context.database & PINNED != 0 && on_conflict == OnConflict::Queue;
         let is_contained = job.script.as_ref().is_some_and(|script| script.is_straight || is_pinned);
-        let needs_undo = !is_contained || held.len() < job.slots.len() || job.spread.strong.is_some();
+        let needs_undo =
+            !is_contained || held.len() < job.slots.len() || job.spread.strong.is_some() || cx.view.may_refuse_writes();
 
         let history = History { strong: job.spread.strong, ..History::default() };
         let timing = if needs_undo { Timing::Tentative } else { Timing::Irreversible };

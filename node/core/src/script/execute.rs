@@ -15,7 +15,7 @@ use crate::commit::message::{Locking, Timing};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::intent::{Denial, Grant, Intent, OnConflict};
-use crate::isolation::Spread;
+use crate::isolation::{Spread, is_refusal};
 use crate::job::{AbortReason, Job};
 use crate::round::compose::Composed;
 use crate::round::plan::{Plan, owner_of};
@@ -149,7 +149,12 @@ impl<'a> Execution<'a> {
     /// Routes and runs a command outside a script.
     pub fn run(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let target = self.target(command, args).map_err(|error| self.stop_if_down(error))?;
-        self.execute(target, command, args, out)
+        match self.execute(target, command, args, out) {
+            Err(error) if is_refusal(&error) && self.attempt.timing == Timing::Tentative => {
+                self.fail(AbortCause::Failed(error))
+            }
+            result => result,
+        }
     }
 
     fn fail<T>(&mut self, abort_cause: AbortCause) -> Result<T, WireError> {
@@ -288,6 +293,10 @@ impl<'a> Execution<'a> {
             Err(why @ (WireError::NotServing | WireError::NoLease)) => {
                 self.job.set_written(had_written || self.attempt.round.local.has_changes());
                 self.fail(AbortCause::Failed(why))
+            }
+            // Until its first write, a script can handle the error itself.
+            Err(error) if is_refusal(&error) && had_written && self.attempt.timing == Timing::Tentative => {
+                self.fail(AbortCause::Failed(error))
             }
             result => result,
         }

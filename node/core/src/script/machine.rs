@@ -220,15 +220,25 @@ impl ScriptHost {
         }
     }
 
-    /// Undoes the running script if possible. Other clients can cause a lack of memory, so it must not leave half a script.
-    fn undo_for_lack_of_memory(&self) {
-        if let Some(running) = self.running.borrow().as_ref()
-            && let Some(attempt) = self.attempt.borrow_mut().as_mut()
-            && attempt.can_undo(&running.job)
-        {
-            attempt.round.abort_cause.get_or_insert(AbortCause::Failed(WireError::Other(EXHAUSTED.into())));
-            self.is_abandoned.set(true);
+    /// Undoes the running script, which then fails with `error`. Returns `false` if it has written without undo data.
+    fn undo(&self, error: &str) -> bool {
+        let running = self.running.borrow();
+        let mut attempt = self.attempt.borrow_mut();
+        let (Some(running), Some(attempt)) = (running.as_ref(), attempt.as_mut()) else { return true };
+        if !attempt.can_undo(&running.job) {
+            return false;
         }
+
+        attempt.round.abort_cause.get_or_insert(AbortCause::Failed(WireError::Other(error.into())));
+        self.is_abandoned.set(true);
+        true
+    }
+
+    /// Returns the error for a script that has written and has then exceeded its time limit.
+    fn overrun(&self) -> Option<&'static str> {
+        let running = self.running.borrow();
+        let job = &running.as_ref()?.job;
+        (job.end() == AbortReason::TimeLimit && job.has_written()).then(|| stopped(job))
     }
 
     /// Abandons a script that is too slow for a worker, unless it cannot be undone.
@@ -423,10 +433,17 @@ impl LuaVm {
         host.version.set(Version::Resp2);
         host.is_ending.set(false);
         host.checks.set(0);
-        let ended = self.run_in_state(target, name, args, version);
-        if ended.starts_with(b"-") && self.state.as_ref().is_some_and(|state| state.heap.was_refused()) {
-            host.undo_for_lack_of_memory();
+        let mut ended = self.run_in_state(target, name, args, version);
+
+        // The node has caused these errors, so they must not leave half a script.
+        if ended.starts_with(b"-") {
+            if self.state.as_ref().is_some_and(|state| state.heap.was_refused()) {
+                host.undo(EXHAUSTED);
+            } else if let Some(error) = host.overrun().filter(|error| !host.undo(error)) {
+                ended = format!("-{error}: part of the script ran\r\n").into_bytes();
+            }
         }
+
         *host.running.borrow_mut() = None;
         self.tidy();
         (!host.is_abandoned.take()).then_some(ended)

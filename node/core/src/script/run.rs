@@ -192,7 +192,9 @@ impl LuaVm {
         let is_outdated = view.database(database % DATABASES) != database;
         drop(view);
 
-        self.host.now_ms.set(node.time.entry_ms(now));
+        let now_ms = node.time.entry_ms(now);
+        self.host.now_ms.set(now_ms);
+        attempt.round.local.freeze_time(now_ms);
         self.host.attempt.replace(Some(attempt));
         let outcome = match in_batch {
             _ if is_outdated => Some(ScriptOutcome::Refused(WireError::NotServing)),

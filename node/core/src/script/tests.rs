@@ -295,7 +295,7 @@ fn request_on_script_slot_waits_then_gets_busy() {
 }
 
 #[test]
-fn time_limit_aborts_script_despite_pcall() {
+fn time_limit_undoes_script_despite_pcall() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -312,7 +312,7 @@ fn time_limit_aborts_script_despite_pcall() {
     cluster.finish(&node, *fanout, &mut out);
     let reply = String::from_utf8_lossy(&out);
     assert!(reply.starts_with("-ERR Script stopped: it ran longer than script-time-max"), "{reply}");
-    assert_eq!(client.request("GET k"), "$1|1|");
+    assert_eq!(client.request("GET k"), "$-1|");
     assert_eq!(node.config().workers, fixture::config(0).workers);
 }
 

@@ -11,6 +11,7 @@
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
 use crate::command::{Command, Gateway, keys_of};
+use crate::isolation::is_refusal;
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
@@ -18,6 +19,7 @@ use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::view::View;
+use dcache_keyspace::events::hold_back;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -81,10 +83,19 @@ impl LocalTransaction<'_> {
             .then(footprint)
             .is_some_and(|all| all.writes && all.spread.strong.is_some());
 
-        match is_strong {
-            true => self.node.replicator().all_or_nothing(out, |out| self.run_requests(false, out, run_one)),
-            false => self.run_requests(false, out, run_one),
+        if !is_strong && !self.view.may_refuse_writes() {
+            return self.run_requests(false, out, run_one);
         }
+
+        let mut events = Vec::new();
+        let run = |out: &mut ReplyBuffer| self.run_requests(false, out, run_one);
+        let result = hold_back(&mut events, || self.node.replicator().all_or_nothing(is_strong, out, run));
+
+        // Only these errors can follow changes that were not undone.
+        if matches!(result, Ok(()) | Err(WireError::TryAgain { .. } | WireError::NotConfirmed { .. })) {
+            self.node.notifier().publish_held_events(events);
+        }
+        result
     }
 
     /// Runs the requests without checking their keys. If `can_undo` is set, it may fail after some of them have written.
@@ -95,8 +106,7 @@ impl LocalTransaction<'_> {
         run_one: &mut RunOne<'_>,
     ) -> Result<(), WireError> {
         if self.is_out_of_memory() {
-            let text = format!("EXECABORT Transaction discarded because of: {}", WireError::OutOfMemory);
-            return Err(WireError::Other(text));
+            return Err(discarded(&WireError::OutOfMemory));
         }
 
         let begin = out.len();
@@ -124,8 +134,8 @@ impl LocalTransaction<'_> {
         Ok(())
     }
 
-    /// Runs one request and records its stats. Returns an error only if this node does not currently serve the keys and
-    /// `may_restart` is set, in which case the whole transaction can be retried.
+    /// Runs one request and records its stats. Returns an error if the node refuses it and the transaction can be undone,
+    /// or if this node does not currently serve the keys and `may_restart` is set.
     fn run_one(
         &self,
         queued: &QueuedRequest<'_>,
@@ -142,6 +152,7 @@ impl LocalTransaction<'_> {
             match error {
                 WireError::NotServing | WireError::NoLease if may_restart => return Err(error),
                 WireError::NotServing | WireError::NoLease => reply.error(&A_PART_RAN),
+                error if is_refusal(&error) && dcache_engine::saves_undo() => return Err(discarded(&error)),
                 error => reply.error(&error),
             }
             out.hold_as_one(start);
@@ -207,6 +218,10 @@ impl LocalTransaction<'_> {
             found.unwrap_or(true)
         })
     }
+}
+
+fn discarded(cause: &WireError) -> WireError {
+    WireError::Other(format!("EXECABORT Transaction discarded because of: {cause}"))
 }
 
 const A_PART_RAN: &str = "TRYAGAIN Hash slot is changing hands: part of the transaction ran";

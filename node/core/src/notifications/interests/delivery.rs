@@ -135,6 +135,18 @@ impl Notifier<'_> {
         }
     }
 
+    /// Publishes the events that were held back until their changes became final.
+    #[inline]
+    pub(crate) fn publish_held_events(&self, events: Vec<KeyEvent>) {
+        let count = events.len();
+        for (event, number) in events.into_iter().zip(1..) {
+            self.keyspace.events.note(event);
+            if number == count || self.keyspace.events.are_many() {
+                self.publish_key_events();
+            }
+        }
+    }
+
     /// Publishes the keyspace events and tracking invalidations recorded since the last call.
     #[cold]
     pub(crate) fn publish_key_events(&self) {

@@ -1,0 +1,42 @@
+//! A write that the node refuses undoes the whole script or transaction, wherever its keys are.
+
+use crate::clients::listener_kind::ListenerKind::Gateway;
+use crate::tests::fixture::{self, Cluster, key_of};
+use dcache_protocol::Eviction;
+use dcache_protocol::namespace::DEFAULT;
+
+const NODES: usize = 2;
+
+fn cluster_without_eviction() -> Cluster {
+    let mut metadata = fixture::metadata(NODES);
+    let namespace = metadata.namespaces.get_mut(DEFAULT).expect("it always exists");
+    namespace.eviction = Eviction::None;
+    namespace.memory_max_bytes = Some(256 << 10);
+
+    Cluster::of((0..NODES).map(|number| fixture::node(number, &metadata)).collect())
+}
+
+#[test]
+fn lack_of_memory_undoes_earlier_writes() {
+    let script = "redis.call('LPOP', KEYS[1]) redis.pcall('SET', KEYS[2], ARGV[1]) return 1";
+    let large = "x".repeat(512 << 10);
+
+    for (source, target) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let cluster = cluster_without_eviction();
+        let queue = key_of(source, NODES, 0);
+        let job = key_of(target, NODES, 1);
+        let mut client = cluster.client(0, Gateway);
+        assert_eq!(client.call(&["RPUSH", &queue, "job"]), ":1|");
+
+        let reply = client.call(&["EVAL", script, "2", &queue, &job, &large]);
+        assert!(reply.starts_with("-OOM"), "from {source} to {target}: {reply}");
+        assert_eq!(client.call(&["LLEN", &queue]), ":1|", "from {source} to {target}");
+
+        client.call(&["MULTI"]);
+        client.call(&["LPOP", &queue]);
+        client.call(&["SET", &job, &large]);
+        let reply = client.call(&["EXEC"]);
+        assert!(reply.starts_with("-EXECABORT") && reply.contains("OOM"), "from {source} to {target}: {reply}");
+        assert_eq!(client.call(&["LLEN", &queue]), ":1|", "from {source} to {target}");
+    }
+}
