@@ -46,7 +46,7 @@ pub(crate) fn is_refusal(error: &WireError) -> bool {
 pub(crate) struct Spread {
     first: Option<PartitionId>,
     pub has_several: bool,
-    /// A replicated partition in which one of the keys is strong. A local one is preferred.
+    /// A partition in which one of the keys is strong. A local one is preferred.
     pub strong: Option<PartitionId>,
 }
 
@@ -60,7 +60,9 @@ impl Spread {
         let slot = view.slot_in(database, key);
         let partition = view.partition_of(slot);
         self.has_several |= *self.first.get_or_insert(partition) != partition;
-        let is_strong = view.is_replicated(partition) && node.replication().is_strong(view.namespace_of(database, key));
+        // Without replicas, the anchor's only holder decides. It is waited for, whereas a decider that is marked down is not.
+        let may_be_split = view.is_replicated(partition) || !view.owns_everything();
+        let is_strong = may_be_split && node.replication().is_strong(view.namespace_of(database, key));
         if is_strong && (self.strong.is_none() || view.is_mine(slot)) {
             self.strong = Some(partition);
         }

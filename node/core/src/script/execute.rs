@@ -204,8 +204,10 @@ impl<'a> Execution<'a> {
         self.attempt.history.strong = Some(partition);
         self.attempt.history.slots.insert(self.view.slot_in(database, key).number());
 
-        // The participants on other nodes rely on the deciders that they were given.
-        if self.attempt.round.deciders.is_some() || self.host.is_worker() {
+        // The participants on other nodes rely on the deciders that they were given, and the undo data of earlier changes
+        // is not in the log.
+        let round = &self.attempt.round;
+        if round.deciders.is_some() || round.local.has_changes() || self.host.is_worker() {
             return self.fail(AbortCause::Conflict);
         }
 
