@@ -149,6 +149,17 @@ impl Intents {
         self.counts.claims.load(SeqCst) > 0
     }
 
+    /// Returns whether any claim holds or awaits an intent in `slot`. Takes no lock.
+    #[inline]
+    pub fn are_used_in(&self, slot: u16) -> bool {
+        self.are_used() && self.counts.of(slot).load(SeqCst) > 0
+    }
+
+    /// Returns an upper bound on the age of the frozen clocks of the requests that hold intents in `slot`.
+    pub fn clock_lag(&self, slot: u16, now: Duration) -> Duration {
+        self.table.lock().clock_lag(slot, now)
+    }
+
     #[inline]
     pub fn announcement(&self, thread: usize) -> &Announcement {
         &self.announcements[thread.min(self.announcements.len() - 1)]

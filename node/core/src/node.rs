@@ -150,11 +150,13 @@ impl Node {
         configure_tags(&engine, None, &view);
 
         let events = Arc::new(Events::default());
+        let intents = Arc::new(Intents::new(threads));
         let replication = Arc::new(Replication::new(
             config.clock,
             config.memory_bytes,
             engine.shared_invalidations(),
             Arc::clone(&events),
+            Arc::clone(&intents),
         ));
         engine.set_journal(replication.clone());
 
@@ -184,7 +186,7 @@ impl Node {
             clients,
             topology_pushes: TopologyPushes::default(),
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2), &client_memory)),
-            intents: Arc::new(Intents::new(threads)),
+            intents,
             rounds: Rounds::new(config.workers),
             busy_nodes: BusyNodes::new(config.id, config.clock),
             interests: Interests::default(),
@@ -396,7 +398,7 @@ impl Node {
 
     /// Frees a little of the space that deleted entries take. Returns `true` if there may be more.
     pub fn compact_step(&self) -> bool {
-        self.engine().compact_step(self.compaction_ms())
+        self.engine().compact_step(self.unix_ms())
     }
 
     /// Allows clients to use the `DEBUG` command.

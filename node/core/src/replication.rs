@@ -61,6 +61,7 @@ pub(crate) mod written;
 pub use replicator::Replicator;
 
 use crate::clients::Wake;
+use crate::intent::Intents;
 use crate::time::Clock;
 use bytes::BytesMut;
 use commit_wait::{CommitState, CommitWait};
@@ -153,6 +154,8 @@ pub struct Replication {
     invalidations: Arc<Invalidations>,
     /// Receives keyspace events for entries that the engine removes.
     events: Arc<Events>,
+    /// The node's intents, which expiry and eviction respect.
+    intents: Arc<Intents>,
     /// Initialized once the cluster is formed. The number of partitions never changes after that.
     partitions: OnceLock<Partitions>,
     /// The partitions of a standalone node, which have no replicas. Used until the cluster is formed.
@@ -366,11 +369,13 @@ impl Replication {
         memory_bytes: u64,
         invalidations: Arc<Invalidations>,
         events: Arc<Events>,
+        intents: Arc<Intents>,
     ) -> Replication {
         Replication {
             clock,
             invalidations,
             events,
+            intents,
             partitions: OnceLock::new(),
             standalone: OnceLock::new(),
             configured: Mutex::default(),

@@ -190,19 +190,6 @@ impl Scripts {
         }
     }
 
-    /// Returns the longest running time of any current job in milliseconds, rounded up, or 0 if no job is running.
-    pub(crate) fn longest_run_ms(&self, now: Duration) -> u64 {
-        if !self.queue.is_used() {
-            return 0;
-        }
-        let run = |job: &Arc<Job>| u64::try_from(now.saturating_sub(job.began()).as_millis()).unwrap_or(u64::MAX);
-        self.running
-            .iter()
-            .filter_map(|place| place.lock().as_ref().map(|job| run(job).saturating_add(1)))
-            .max()
-            .unwrap_or(0)
-    }
-
     fn running(&self) -> Vec<Arc<Job>> {
         self.running.iter().filter_map(|place| place.lock().clone()).collect()
     }

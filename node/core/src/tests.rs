@@ -1,7 +1,9 @@
-//! The crate's shared test fixture, and its tests of client memory, leases, request paths and stale-while-revalidate.
+//! The crate's shared test fixture, and its tests of client memory, leases, open requests, request paths and
+//! stale-while-revalidate.
 
 mod client_memory;
 pub(crate) mod fixture;
 mod grace;
 mod lease;
+mod open_requests;
 mod paths;

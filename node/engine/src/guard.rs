@@ -216,6 +216,17 @@ impl<'a> Guard<'a> {
         Some(self.readable(found))
     }
 
+    /// Returns whether a lookup could expire an entry or a field in a held slot. A caller that inspects a key without
+    /// waiting for the slot's holders must then treat the key as missing.
+    pub fn is_expiry_deferred(&self, database: u16, key: &[u8], now_ms: u64) -> bool {
+        if !self.stripe.is_held(self.slot) {
+            return false;
+        }
+
+        let Some(found) = self.stripe.find(self.slot, self.hash(database, key), database, key) else { return false };
+        self.entry(found).expires_at_ms().is_some_and(|at| at <= now_ms) || self.has_due_fields(&found, now_ms)
+    }
+
     /// Counts an access to the entry, but no hit or miss. Returns `false` if the key does not exist.
     pub fn touch(&mut self, database: u16, key: &[u8], now_ms: u64) -> bool {
         let (hash, Some(mut found)) = self.living(database, key, now_ms) else { return false };

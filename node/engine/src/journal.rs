@@ -147,6 +147,20 @@ pub trait Journal: Send + Sync + Debug {
         true
     }
 
+    /// Returns whether an open request uses `slot`, in which case eviction avoids its entries. Called under the stripe
+    /// lock, whatever the slot's role.
+    fn is_held(&self, slot: u16) -> bool {
+        let _ = slot;
+        false
+    }
+
+    /// Returns how far the frozen clocks of the requests that hold `slot` may be behind, in milliseconds. Background
+    /// expiry in the slot is delayed by that much. Called under the stripe lock, like [`Journal::is_held`].
+    fn clock_lag_ms(&self, slot: u16) -> u64 {
+        let _ = slot;
+        0
+    }
+
     /// Reports that an entry expired, or was evicted or invalidated. Not called for replica slots, or unless
     /// [`crate::Engine::watch_removals`] is on.
     ///

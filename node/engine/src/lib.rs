@@ -564,11 +564,14 @@ impl Engine {
         let mut locked = of_number.lock();
         let (expired, is_expiry_done) = locked.sweep(now_ms, max);
         let (invalid, is_invalid_done) = locked.sweep_invalid(now_ms, max);
-        let due = locked.take_due_fields();
+        let due_fields = locked.take_due_fields();
+        let due_stale = std::mem::take(&mut locked.due_stale);
         drop(locked);
 
-        // Looking up a hash removes its expired fields.
-        for (slot, database, key) in &due {
+        for (slot, database, key) in &due_fields {
+            self.lock(*slot).expire_fields(*database, key, now_ms);
+        }
+        for (slot, database, key) in &due_stale {
             _ = self.lock(*slot).peek(*database, key, now_ms);
         }
 

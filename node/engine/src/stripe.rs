@@ -21,6 +21,7 @@ mod entries;
 mod fills;
 mod frames;
 mod heap;
+mod held;
 mod invalid;
 mod leases;
 mod miss_causes;
@@ -153,8 +154,10 @@ struct Space {
     /// Number of entries that the policy has kept since the last eviction. `kept_max` is its limit.
     kept: u64,
     kept_max: u64,
-    /// Number of replica entries skipped since the last eviction.
+    /// Number of replica entries and held entries skipped since the last eviction.
     passed: u64,
+    /// Number of skipped held entries that other candidates have not made up for (`held.rs`).
+    spared: u64,
     /// The source of the positions that are sampled for the policy.
     sampled: EvenSequence,
     stats: NamespaceCounters,
@@ -192,9 +195,10 @@ pub struct Stripe {
     larges: Vec<Option<Box<Large>>>,
     /// The last version stamp assigned to a large collection.
     stamps: u64,
-    /// Slot, database and key of entries that the sweeper found to need a lookup: hashes with expired fields, and
-    /// soft-invalidated entries.
+    /// Slot, database and key of the hashes in which the sweeper found expired fields.
     due_fields: Vec<(u16, u16, Vec<u8>)>,
+    /// The same for soft-invalidated entries, which need a lookup.
+    pub due_stale: Vec<(u16, u16, Vec<u8>)>,
     free_larges: Vec<u32>,
     garbage: VecDeque<Garbage>,
     free_segments: Vec<u32>,
@@ -268,6 +272,7 @@ impl Stripe {
             larges: Vec::new(),
             stamps: 0,
             due_fields: Vec::new(),
+            due_stale: Vec::new(),
             free_larges: Vec::new(),
             garbage: VecDeque::new(),
             free_segments: Vec::new(),
@@ -411,6 +416,7 @@ impl Stripe {
                 live_bytes: 0,
                 kept: 0,
                 passed: 0,
+                spared: 0,
                 sampled: EvenSequence::default(),
                 kept_max: KEPT_MAX,
                 stats: NamespaceCounters::default(),

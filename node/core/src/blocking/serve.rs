@@ -187,8 +187,13 @@ impl Node {
     /// Returns the type of a key's value and the number of waiters that it can serve, or `None` if the key does not
     /// exist.
     pub(crate) fn inspect_key(&self, (database, key): &WaitedKey) -> Option<(Kind, usize)> {
+        let now_ms = self.unix_ms();
         let mut guard = self.engine().lock(self.view().slot_in(*database, key).number());
-        let value = guard.peek(*database, key, self.unix_ms())?.value();
+        if guard.is_expiry_deferred(*database, key, now_ms) {
+            return None;
+        }
+
+        let value = guard.peek(*database, key, now_ms)?.value();
         let items = value.as_list().map(|list| list.len());
         let count = items.or_else(|| value.as_sorted_set().map(|set| set.len()));
         Some((value.kind(), count.unwrap_or(usize::MAX)))

@@ -23,6 +23,9 @@ const DRAIN_MS_PER_SECOND: u32 = 250;
 /// Time after the last call to [`Table::drain`] at which its switchover counts as cancelled.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
+/// Time by which a local request may have read the clock before it asked for its intents.
+const CLOCK_MARGIN: Duration = Duration::from_secs(1);
+
 /// Capacity that an unused queue or claim keeps allocated.
 const ENTRIES_KEPT: usize = 16;
 
@@ -61,6 +64,8 @@ struct Entry {
 #[derive(Default)]
 struct ClaimState {
     holder: Holder,
+    /// Time of the last sweep before the claim first asked for intents.
+    since: Duration,
     grant: Grant,
     /// The slot of each held entry.
     held: Vec<u16>,
@@ -96,6 +101,7 @@ pub(super) struct Table {
     claims: Vec<ClaimState>,
     spare_claims: Vec<u32>,
     drains: Vec<Drain>,
+    swept_at: Duration,
     /// The callbacks to run once the table is unlocked.
     pub woken: Vec<Wake>,
 }
@@ -116,6 +122,7 @@ impl Table {
             claims: vec![ClaimState::default()],
             spare_claims: Vec::new(),
             drains: Vec::new(),
+            swept_at: Duration::ZERO,
             woken: Vec::new(),
         }
     }
@@ -127,7 +134,10 @@ impl Table {
                 self.claims.push(ClaimState::default());
                 self.claims.len() as u32 - 1
             });
-            self.claims[*id as usize].holder = holder;
+
+            let claim = &mut self.claims[*id as usize];
+            claim.holder = holder;
+            claim.since = self.swept_at;
             self.counts.claims.store(self.counts.claims.load(Relaxed) + 1, Relaxed);
         }
     }
@@ -139,6 +149,20 @@ impl Table {
     /// Returns whether a command with `intent` may run now, on a thread that acts for claim `id`.
     pub fn admits(&self, id: u32, intent: Intent) -> bool {
         self.blocker(id, intent).is_none()
+    }
+
+    pub fn clock_lag(&self, slot: u16, now: Duration) -> Duration {
+        let lag_of = |entry: &Entry| {
+            let claim = &self.claims[entry.claim as usize];
+            match claim.holder {
+                // A script on another node may have run for any time before it came here.
+                Holder::Round => Duration::MAX,
+                _ => now.saturating_sub(claim.since) + CLOCK_MARGIN,
+            }
+        };
+
+        let held = self.queue(slot).iter().take_while(|entry| entry.stage == Stage::Held);
+        held.map(lag_of).max().unwrap_or_default()
     }
 
     /// Takes an intent if no other claim holds or awaits a conflicting one.
@@ -242,6 +266,7 @@ impl Table {
     }
 
     pub fn sweep(&mut self, now: Duration, overdue: &[(Holder, &'static str)]) {
+        self.swept_at = now;
         self.drains.retain(|drain| drain.is_empty || now.saturating_sub(drain.renewed) < DRAIN_TIMEOUT);
         for (holder, text) in overdue {
             for claim in &mut self.claims {

@@ -23,17 +23,12 @@ pub(crate) type Forecasts = Mutex<BTreeMap<String, (Duration, CompressionForecas
 impl Node {
     /// Runs one step of training or recompression. Returns `false` if nothing was due.
     pub fn compress_step(&self) -> bool {
-        self.engine().compress_step(self.compaction_ms())
+        self.engine().compress_step(self.unix_ms())
     }
 
     /// See [`dcache_engine::Engine::is_full`].
     pub(crate) fn is_full(&self, namespace: dcache_engine::NamespaceId) -> bool {
-        self.engine().is_full(namespace, || self.compaction_ms())
-    }
-
-    /// Returns the time for compaction, which must not expire what a running script can still see.
-    pub(crate) fn compaction_ms(&self) -> u64 {
-        self.unix_ms().saturating_sub(self.scripts.longest_run_ms(self.now()))
+        self.engine().is_full(namespace, || self.unix_ms())
     }
 
     /// Compresses a sample of each uncompressed namespace, largest first. Those that do not fit in the time limit are left

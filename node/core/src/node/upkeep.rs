@@ -137,8 +137,7 @@ impl Upkeep {
     /// Expires entries round-robin across the worker's stripes, so that a stripe with many expired entries does not
     /// delay the others. Returns `true` when done.
     fn expire(&self, node: &Node, worker: usize, workers: usize, is_over: &dyn Fn() -> bool) -> bool {
-        // Time is frozen for a running script, so nothing that it can see may expire while it runs.
-        let now_ms = node.unix_ms().saturating_sub(node.scripts.longest_run_ms(node.now()));
+        let now_ms = node.unix_ms();
         let stripes = (worker..node.engine().stripes()).step_by(workers);
         // A step may end after one stripe, so each starts at a different one.
         let first = node.now().subsec_micros() as usize % stripes.len().max(1);

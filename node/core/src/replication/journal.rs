@@ -51,6 +51,19 @@ impl Journal for Replication {
     fn save_undo(&self, slot: u16, undo: EntryChange<'_>) -> bool {
         self.save_undo_of_thread(slot, undo)
     }
+
+    fn is_held(&self, slot: u16) -> bool {
+        self.intents.are_used_in(slot)
+    }
+
+    fn clock_lag_ms(&self, slot: u16) -> u64 {
+        if !self.intents.are_used_in(slot) {
+            return 0;
+        }
+
+        let lag = self.intents.clock_lag(slot, (self.clock.monotonic)());
+        u64::try_from(lag.as_millis()).unwrap_or(u64::MAX)
+    }
 }
 
 impl Replication {

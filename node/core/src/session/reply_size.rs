@@ -79,8 +79,13 @@ impl Session {
                 continue;
             }
 
+            let now_ms = self.node.unix_ms();
             let mut guard = self.node.engine().lock(slot.number());
-            let Some(entry) = guard.peek_held(database, key, self.node.unix_ms()) else { continue };
+            if guard.is_expiry_deferred(database, key, now_ms) {
+                continue;
+            }
+
+            let Some(entry) = guard.peek_held(database, key, now_ms) else { continue };
             let (kind, bytes) = entry.kind_and_bytes();
 
             // Writes and fast commands usually return few elements of a collection.

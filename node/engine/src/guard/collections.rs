@@ -418,6 +418,17 @@ impl Guard<'_> {
         self.stripe.record(self.slot, change);
     }
 
+    /// Removes a hash's expired fields, except for those that an open request can still see.
+    pub(crate) fn expire_fields(&mut self, database: u16, key: &[u8], now_ms: u64) {
+        let now_ms = self.stripe.expiry_time(self.slot, now_ms);
+        let found = self.stripe.find(self.slot, self.hash(database, key), database, key);
+
+        if found.is_some_and(|found| self.has_due_fields(&found, now_ms)) {
+            // The lookup removes them.
+            _ = self.peek(database, key, now_ms);
+        }
+    }
+
     /// Returns whether the entry is a hash with expired fields that this node may remove, which a replica may not.
     pub(super) fn has_due_fields(&self, found: &Found, now_ms: u64) -> bool {
         let soonest = self.entry(*found).value.as_hash(now_ms).and_then(|hash| hash.soonest_ms());

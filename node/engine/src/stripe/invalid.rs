@@ -194,7 +194,7 @@ impl Stripe {
             if verdict == Validity::Stale && expires_at_ms > now_ms && self.role(slot) != SlotRole::Kept {
                 // The next lookup sets its expiry to now.
                 let key = key.to_vec();
-                self.due_fields.push((slot, database, key));
+                self.due_stale.push((slot, database, key));
                 continue;
             }
 

@@ -299,7 +299,8 @@ impl Stripe {
         // Stale entries survive compaction, but not an eviction pass.
         let ends_ms = if keeps { self.leases.stays_until(namespace, expires_at_ms) } else { expires_at_ms };
         let is_expired = ends_ms <= now_ms;
-        if is_expired && self.may_go(slot, hash, word, Cause::Expired) {
+        let is_deferred = is_expired && ends_ms > self.expiry_time(slot, now_ms);
+        if is_expired && !is_deferred && self.may_go(slot, hash, word, Cause::Expired) {
             done.bytes += length as u64;
             self.count_gone(slot, hash, word, Cause::Expired);
             self.remove(slot, &found);
@@ -307,7 +308,8 @@ impl Stripe {
         }
 
         let queue = self.queue_for(namespace, self.segment(number).queue, layout.has_expiry());
-        let (queue, uses) = if keeps || queue == PROTECTED || self.passes(namespace, slot) {
+        let is_skipped = keeps || queue == PROTECTED || self.passes(namespace, slot) || self.spares(namespace, slot);
+        let (queue, uses) = if is_skipped {
             (queue, word.uses())
         } else {
             let bytes = u32::try_from(length + heap).unwrap_or(u32::MAX);
@@ -342,7 +344,7 @@ impl Stripe {
             return true;
         }
 
-        if expires_at_ms <= now_ms && self.role(slot) != SlotRole::Kept {
+        if expires_at_ms <= now_ms && !is_deferred && self.role(slot) != SlotRole::Kept {
             // The sweeper may already have passed the entry's new location.
             self.notify_stale(word);
         }
@@ -515,8 +517,9 @@ impl Stripe {
                     let slot = layout.slot(bytes, self.slot_of);
                     self.sweep.at = next;
                     if let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) {
-                        if !self.may_go(slot, hash, word, Cause::Expired) {
-                            // The primary or the journal blocks the removal. Check again in the segment's next sweep.
+                        let is_deferred = stays_until_ms > self.expiry_time(slot, now_ms);
+                        if is_deferred || !self.may_go(slot, hash, word, Cause::Expired) {
+                            // A request, the primary or the journal blocks the removal. Check again in the next sweep.
                             self.sweep.soonest = soonest.min(now_ms + SWEEP_INTERVAL_MS);
                             continue;
                         }

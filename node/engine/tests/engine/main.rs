@@ -7,6 +7,7 @@ mod collections;
 mod compression;
 mod curve;
 mod grace;
+mod held;
 mod history;
 mod inspect;
 mod journal;
