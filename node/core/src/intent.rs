@@ -59,6 +59,8 @@ pub(crate) enum Holder {
     /// Never waits for another intent or for a thread once it holds one, so any request may wait for it.
     #[default]
     Brief,
+    /// A save that is about to end. It is as brief, and does not delay announced commands while it waits.
+    Save,
     /// May wait for intents on other nodes.
     Round,
     /// A job for a script thread on this node, with a number that identifies it.
@@ -196,7 +198,7 @@ impl Intents {
             return Some(key_guard);
         }
         let mut contended = intents.filter(|intent| has_intents(intent.slot));
-        contended.all(|intent| self.table.lock().admits(own.claim.load(Relaxed), intent)).then_some(key_guard)
+        contended.all(|intent| self.table.lock().admits_command(own.claim.load(Relaxed), intent)).then_some(key_guard)
     }
 
     /// Creates an empty claim.
@@ -223,10 +225,15 @@ impl Intents {
     /// Waits for the commands that other threads may have started before a claim was granted. The calling thread must
     /// have no announcement, or two threads could wait for each other.
     pub fn await_announced(&self, thread: usize) {
+        debug_assert_eq!(self.announcement(thread).slot.load(Relaxed), 0);
+        self.await_all_announced();
+    }
+
+    /// Like [`Intents::await_announced`], for a thread that runs no commands.
+    pub fn await_all_announced(&self) {
         const SPINS_MAX: u32 = 64;
         const YIELDS_MAX: u32 = 1024;
 
-        debug_assert_eq!(self.announcement(thread).slot.load(Relaxed), 0);
         fence(SeqCst);
         for other in &self.announcements {
             let first = other.slot.load(Acquire);

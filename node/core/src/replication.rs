@@ -24,6 +24,7 @@
 mod apply;
 mod avoided;
 mod backpressure;
+mod barrier;
 mod capacity;
 pub mod commit_wait;
 mod comparing;
@@ -154,7 +155,7 @@ pub struct Replication {
     invalidations: Arc<Invalidations>,
     /// Receives keyspace events for entries that the engine removes.
     events: Arc<Events>,
-    /// The node's intents, which expiry and eviction respect.
+    /// The node's intents, which expiry, eviction and saves respect.
     intents: Arc<Intents>,
     /// Initialized once the cluster is formed. The number of partitions never changes after that.
     partitions: OnceLock<Partitions>,

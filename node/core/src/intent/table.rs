@@ -147,8 +147,8 @@ impl Table {
     }
 
     /// Returns whether a command with `intent` may run now, on a thread that acts for claim `id`.
-    pub fn admits(&self, id: u32, intent: Intent) -> bool {
-        self.blocker(id, intent).is_none()
+    pub fn admits_command(&self, id: u32, intent: Intent) -> bool {
+        self.blockers(id, intent).all(|claim| claim.holder == Holder::Save && claim.grant == Grant::Waiting)
     }
 
     pub fn clock_lag(&self, slot: u16, now: Duration) -> Duration {
@@ -222,7 +222,7 @@ impl Table {
                 return Ok(());
             }
             if entry.claim != id && entry.intent.conflicts_with(intent) {
-                if self.claims[entry.claim as usize].holder != Holder::Brief {
+                if !matches!(self.claims[entry.claim as usize].holder, Holder::Brief | Holder::Save) {
                     return Err(Denial::Conflict);
                 }
                 stage = Stage::Overtaking;
@@ -322,12 +322,16 @@ impl Table {
         &self.queues[usize::from(self.queue_of[usize::from(slot)])]
     }
 
-    /// Returns the first other claim that conflicts with `intent` and is ahead of the entry of claim `id` for it.
+    /// Returns the other claims that conflict with `intent` and are ahead of the entry of claim `id` for it.
+    fn blockers(&self, id: u32, intent: Intent) -> impl Iterator<Item = &ClaimState> {
+        let queue = self.queue(intent.slot).iter();
+        let ahead = queue.take_while(move |entry| entry.claim != id || !entry.intent.covers(intent));
+        let conflicting = ahead.filter(move |entry| entry.claim != id && entry.intent.conflicts_with(intent));
+        conflicting.map(move |entry| &self.claims[entry.claim as usize])
+    }
+
     fn blocker(&self, id: u32, intent: Intent) -> Option<&ClaimState> {
-        let mut ahead =
-            self.queue(intent.slot).iter().take_while(|entry| entry.claim != id || !entry.intent.covers(intent));
-        let entry = ahead.find(|entry| entry.claim != id && entry.intent.conflicts_with(intent))?;
-        Some(&self.claims[entry.claim as usize])
+        self.blockers(id, intent).next()
     }
 
     /// Returns whether a claim other than `id` holds an intent that conflicts with `intent`.
@@ -431,7 +435,7 @@ impl Table {
         let ClaimState { wanted, blocked_at, .. } = &self.claims[id as usize];
         // Resuming at the last conflict keeps the total work linear for a claim with many intents.
         let mut indexes = (*blocked_at..wanted.len()).chain(0..*blocked_at);
-        if let Some(index) = indexes.find(|index| !self.admits(id, wanted[*index])) {
+        if let Some(index) = indexes.find(|index| self.blocker(id, wanted[*index]).is_some()) {
             self.claims[id as usize].blocked_at = index;
             return;
         }

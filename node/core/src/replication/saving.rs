@@ -10,10 +10,13 @@
 //! save must start again from scratch. Each save has its own buffer, so a stalled snapshot does not hold up
 //! persistence.
 //!
+//! The last step runs at a barrier (`barrier.rs`), so it splits no request that holds intents on this node.
+//!
 //! Only namespaces with persistence enabled are included, except that a snapshot includes all namespaces. The caller
 //! writes the files and decides how often to save.
 
 use super::apply::CHUNK_BYTES;
+use super::barrier::{Barrier, BarrierState};
 use super::{NOTHING, Partition, Replication, Replicator, SAVED, SAVED_WHILE_RUNNING, effect, walk};
 use bytes::Bytes;
 use dcache_cluster::metadata::Metadata;
@@ -69,6 +72,7 @@ pub struct Saving {
     /// The flag that a namespace must have to be saved, or `None` to save all namespaces.
     wanted: Option<u8>,
     cursor: Option<u64>,
+    barrier: Barrier,
 }
 
 /// The result of one save step.
@@ -76,9 +80,13 @@ pub struct Saving {
 pub enum SavingStep {
     /// More steps are needed.
     More,
+    /// The save is waiting for open requests. Take the next step in about a millisecond, and do nothing slow until then:
+    /// other requests may be queued behind the save, but only if this step has appended nothing.
+    Waiting,
     /// The save is complete up to this log position. The sequence number is 0 if the partition has no log.
     All(Position),
-    /// The save was abandoned, because the partition was dropped or cleared, or the file was written too slowly.
+    /// The save was abandoned, because the partition was dropped, cleared or locked for too long, or the file was
+    /// written too slowly.
     Discarded,
 }
 
@@ -255,16 +263,33 @@ impl Replicator<'_> {
         }
         let cursor = Some(Engine::cursor_of(partition.slots.first.number()));
         let generation = view.metadata.table[number.index()].generation;
-        Some(Saving { id, number, generation, is_final, wanted, cursor })
+        Some(Saving { id, number, generation, is_final, wanted, cursor, barrier: Barrier::default() })
     }
 
     /// Appends the next part of the save to `out`, in the format of a full-sync chunk.
     pub fn save_on(&self, saving: &mut Saving, out: &mut Vec<u8>) -> SavingStep {
-        let view = self.view();
         let Some(partition) = self.replication.of(saving.number) else {
             return SavingStep::Discarded;
         };
+        if saving.is_final || saving.cursor.is_some() {
+            return self.save_step(partition, saving, out);
+        }
 
+        match saving.barrier.poll(&self.replication.intents, partition.slots(), self.now()) {
+            BarrierState::Reached(_claim) => self.save_step(partition, saving, out),
+            BarrierState::Queued => SavingStep::Waiting,
+            // Keep emitting the changes, so that the tap does not overflow.
+            BarrierState::Paused => match self.save_step(partition, saving, out) {
+                SavingStep::All(_) => SavingStep::Waiting,
+                step => step,
+            },
+            BarrierState::TimedOut => SavingStep::Discarded,
+        }
+    }
+
+    /// Appends the buffered changes, and the next chunk if there is one.
+    fn save_step(&self, partition: &Partition, saving: &mut Saving, out: &mut Vec<u8>) -> SavingStep {
+        let view = self.view();
         let generation = view.metadata.table.get(saving.number.index()).map(|config| config.generation);
         if generation != Some(saving.generation) {
             return SavingStep::Discarded;
@@ -316,7 +341,7 @@ impl Replicator<'_> {
     }
 
     /// Ends a save and stops buffering changes for it.
-    pub fn end_saving(&self, saving: &Saving) {
+    pub fn end_saving(&self, saving: Saving) {
         if let Some(partition) = self.replication.of(saving.number).filter(|_| !saving.is_final) {
             partition.close_tap(self.engine, Some(saving.id));
         }

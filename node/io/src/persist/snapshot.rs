@@ -214,7 +214,7 @@ impl Store {
                 )?;
                 position.map(|position| Ok((position, process::unix_ms(), writer.finish(position)?))).transpose()
             });
-        self.core.replicator().end_saving(&saving);
+        self.core.replicator().end_saving(saving);
 
         if !matches!(written, Ok(Some(_))) {
             // The temporary file may already have been removed with the directory.

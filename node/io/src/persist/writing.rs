@@ -31,6 +31,9 @@ const RATE: u64 = 64 << 20;
 /// Retry delay after a disk error or a lack of space.
 const AGAIN_AFTER: Duration = Duration::from_secs(10);
 
+/// Poll interval while a save waits for open requests.
+const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(1);
+
 /// Number of consecutive abandoned writes of a partition that count as a failure.
 const ABANDONED_MAX: u32 = 3;
 
@@ -241,12 +244,13 @@ impl Store {
         let partition = held.partition;
         let dated = self.core.replicator().file_invalidation_time(partition);
 
-        // A write is abandoned if the partition is flushed or moved, or changes faster than the disk can write.
+        // A write is abandoned if the partition is flushed, moved or locked, or changes faster than the disk can write.
         if !self.write(metadata, held, rules, None)? {
             let count = written.abandoned.entry(partition).or_default();
             *count += 1;
             if *count >= ABANDONED_MAX {
-                return Err(io::Error::other(format!("partition {} changes faster than it can be saved", partition.0)));
+                let why = "changes faster than it can be saved, or long scripts keep it locked";
+                return Err(io::Error::other(format!("partition {} {why}", partition.0)));
             }
             return Ok(());
         }
@@ -284,7 +288,7 @@ impl Store {
         let written = self.dir.create(head).and_then(|draft| {
             let Some(mut saving) = self.core.replicator().begin_saving(partition, is_final) else { return Ok(false) };
             let written = self.fill(draft, &mut saving, last_until);
-            self.core.replicator().end_saving(&saving);
+            self.core.replicator().end_saving(saving);
             written
         });
 
@@ -319,7 +323,10 @@ impl Store {
             writer.add(&frame)?;
             self.counts.bytes_written.fetch_add(frame.len() as u64, Relaxed);
             match saved {
-                SavingStep::More if !should_continue() => return Ok(None),
+                SavingStep::More | SavingStep::Waiting if !should_continue() => return Ok(None),
+                // A simulated node runs nothing else during a save.
+                SavingStep::Waiting if self.disk.is_simulated() => return Ok(None),
+                SavingStep::Waiting => std::thread::sleep(BARRIER_POLL_INTERVAL),
                 SavingStep::More if self.disk.is_simulated() => {}
                 SavingStep::More => {
                     let due = (writer.bytes() * 1_000_000).checked_div(rate).unwrap_or(0);

@@ -37,7 +37,7 @@ fn save(replica: &Node) -> SavingStep {
     let end = (0..1000)
         .map(|_| replica.replicator().save_on(&mut saving, &mut Vec::new()))
         .find(|step| *step != SavingStep::More);
-    replica.replicator().end_saving(&saving);
+    replica.replicator().end_saving(saving);
     end.expect("the partition is small")
 }
 
