@@ -117,7 +117,7 @@ impl Replicator<'_> {
         let loads_all = !view.metadata.is_formed() && !view.metadata.persists();
         let mut omissions = Omissions::None;
 
-        for (tags, effect) in effect::decode_chunk(chunk) {
+        for (tags, effect) in effect::decode_with_undo(chunk) {
             let Some((database, _, key)) = effect.place() else {
                 applier.apply((tags, effect));
                 continue;

@@ -13,6 +13,7 @@
 //!  splice  10 │ database u16 │ slot u16 │ at u64 │ key length u32 │ key │ bytes
 //!  tagged  11 │ length u16 │ tags │ an effect that writes a value
 //!  tags    12 │ database u16 │ slot u16 │ key length u32 │ key │ tags
+//!  undo    14 │ any other effect
 //! ```
 //!
 //! Integers are little-endian. The key's slot is included so that the receiver need not recompute it. The namespace is
@@ -28,7 +29,10 @@
 //!   without `tagged` has no tags. A value sent in parts gets the tags of its last part.
 //! - `for` addresses an effect, which may be tagged, to one node; all other nodes ignore it. It carries the entries of
 //!   unreplicated namespaces to the destination of a moving partition without storing them on the replicas.
+//! - `undo` occurs only at the end of a file, and reverses a change of a round that was still open. [`decode_chunk`]
+//!   stops there, because a replica that resumes from the log needs the change. Release 0.2.0 stops there too.
 
+use crate::commit::message::take_bytes;
 use bytes::BufMut;
 use dcache_engine::{Kind, Tags, ValueRef};
 use dcache_protocol::NodeId;
@@ -481,6 +485,23 @@ pub fn decode_chunk(mut chunk: &[u8]) -> impl Iterator<Item = (Tags<'_>, Effect<
         let (bytes, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
         chunk = rest;
         decode_tagged(bytes)
+    })
+}
+
+const UNDO: u8 = 14;
+
+/// Appends an encoded effect to the last chunk of a file as an `undo`.
+pub(super) fn push_undo(effect: &[u8], chunk: &mut Vec<u8>) {
+    chunk.put_u32_le(1 + effect.len() as u32);
+    chunk.put_u8(UNDO);
+    chunk.put_slice(effect);
+}
+
+/// Like [`decode_chunk`], for a chunk of a file that no log will complete. Includes the effects that undo open rounds.
+pub fn decode_with_undo(mut chunk: &[u8]) -> impl Iterator<Item = (Tags<'_>, Effect<'_>)> {
+    std::iter::from_fn(move || match take_bytes(&mut chunk)? {
+        [UNDO, effect @ ..] => decode_tagged(effect),
+        effect => decode_tagged(effect),
     })
 }
 

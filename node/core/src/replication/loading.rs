@@ -26,7 +26,7 @@ impl Replicator<'_> {
         };
 
         let mut has_capacity = true;
-        for (tags, effect) in effect::decode_chunk(chunk) {
+        for (tags, effect) in effect::decode_with_undo(chunk) {
             if effect.place().is_none_or(is_wanted) {
                 has_capacity &= applier.apply((tags, effect));
             }

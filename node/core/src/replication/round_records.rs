@@ -6,8 +6,8 @@
 //! commit   13 │ 2 │ round │ 0                                in the anchor's log: the round is committed
 //! ```
 //!
-//! Like effects, records are idempotent and are part of a full sync. They are not written to disk. A primary serves no
-//! keys of a partition while it has *inherited* rounds: open ones for which it holds no intents.
+//! Like effects, records are idempotent and are part of a full sync. A file has only the undo effects of open rounds.
+//! A primary serves no keys of a partition while it has *inherited* rounds: open ones for which it holds no intents.
 
 use super::commit_wait::CommitWait;
 use super::{NOTHING, Partition, PartitionState, Replication};
@@ -57,7 +57,7 @@ pub(super) struct RoundRecords {
     pub last_commit: (u64, u64),
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct OpenRound {
     anchor: Option<Anchor>,
     undo: BTreeMap<u32, Bytes>,
@@ -77,6 +77,22 @@ impl RoundRecords {
             _ => drop(self.committed.insert(id.chain, (id.seq, None))),
         }
         Some(())
+    }
+
+    /// Returns whether any round has records but no end.
+    pub fn has_open(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Returns the effects that undo the rounds which are open after the log entries `unapplied`, in the order in which
+    /// to apply them.
+    pub fn undo_of_open(&self, unapplied: &[Bytes]) -> Vec<Bytes> {
+        let mut after = RoundRecords { open: self.open.clone(), ..RoundRecords::default() };
+        for record in unapplied.iter().filter(|entry| is_record(entry)) {
+            after.apply(record, true);
+        }
+
+        after.open.values().flat_map(|round| round.undo.values().rev().cloned()).collect()
     }
 
     /// Appends all records to a full-sync chunk, after its effects.

@@ -10,7 +10,8 @@
 //! save must start again from scratch. Each save has its own buffer, so a stalled snapshot does not hold up
 //! persistence.
 //!
-//! The last step runs at a barrier (`barrier.rs`), so it splits no request that holds intents on this node.
+//! The last step runs at a barrier (`barrier.rs`), so it splits no request that holds intents on this node. Rounds
+//! can still be open in the log of a replica, of a new primary, or at shutdown. The file then ends with their undo.
 //!
 //! Only namespaces with persistence enabled are included, except that a snapshot includes all namespaces. The caller
 //! writes the files and decides how often to save.
@@ -73,6 +74,15 @@ pub struct Saving {
     wanted: Option<u8>,
     cursor: Option<u64>,
     barrier: Barrier,
+}
+
+/// The effects that one step emits besides its chunk.
+struct Pending {
+    /// The log position after `changes`.
+    position: Position,
+    changes: Vec<Bytes>,
+    /// The effects that undo the open rounds. Only the last step has any.
+    undo: Vec<Bytes>,
 }
 
 /// The result of one save step.
@@ -271,64 +281,42 @@ impl Replicator<'_> {
         let Some(partition) = self.replication.of(saving.number) else {
             return SavingStep::Discarded;
         };
-        if saving.is_final || saving.cursor.is_some() {
-            return self.save_step(partition, saving, out);
+
+        // The claim is held until the last changes have been taken.
+        let mut claim = None;
+        if saving.cursor.is_none() && !saving.is_final {
+            match saving.barrier.poll(&self.replication.intents, partition.slots(), self.now()) {
+                BarrierState::Reached(granted) => claim = Some(granted),
+                BarrierState::Queued => return SavingStep::Waiting,
+                // Keep emitting the changes, so that the tap does not overflow.
+                BarrierState::Paused => {}
+                BarrierState::TimedOut => return SavingStep::Discarded,
+            }
         }
 
-        match saving.barrier.poll(&self.replication.intents, partition.slots(), self.now()) {
-            BarrierState::Reached(_claim) => self.save_step(partition, saving, out),
-            BarrierState::Queued => SavingStep::Waiting,
-            // Keep emitting the changes, so that the tap does not overflow.
-            BarrierState::Paused => match self.save_step(partition, saving, out) {
-                SavingStep::All(_) => SavingStep::Waiting,
-                step => step,
-            },
-            BarrierState::TimedOut => SavingStep::Discarded,
-        }
-    }
-
-    /// Appends the buffered changes, and the next chunk if there is one.
-    fn save_step(&self, partition: &Partition, saving: &mut Saving, out: &mut Vec<u8>) -> SavingStep {
         let view = self.view();
-        let generation = view.metadata.table.get(saving.number.index()).map(|config| config.generation);
-        if generation != Some(saving.generation) {
+        let is_last = saving.cursor.is_none() && (saving.is_final || claim.is_some());
+        let Some(pending) = self.take_pending(&view.metadata, partition, saving, is_last) else {
             return SavingStep::Discarded;
-        }
-        let (position, changes) = {
-            // Holding the `order` lock ensures that the buffered changes have been applied to the store, so no chunk
-            // that is read later is older than them.
-            let _order = partition.order.lock();
-            let position = self.position_of(&view.metadata, saving.number, saving.is_final);
-            let Some(position) = position else { return SavingStep::Discarded };
-            let mut state = partition.state.lock();
-            // The client may already have the reply to a flush that is acknowledged but not yet applied, so its keys
-            // must not be written to a file.
-            let awaits_flush = |replica: &Replica| replica.due(u64::MAX).any(|change| effect::is_clear(change));
-            if !saving.is_final && saving.cursor.is_none() && state.replica.as_ref().is_some_and(awaits_flush) {
-                return SavingStep::Discarded;
-            }
-            match (state.tap.as_mut().and_then(|tap| tap.0.get_mut(&saving.id)), saving.is_final) {
-                (Some(buffer), false) => (position, std::mem::take(buffer).changes),
-                (None, false) => return SavingStep::Discarded,
-                // Include the unapplied log entries. They may have been acknowledged, and are only waiting for notice
-                // of their commit.
-                (_, true) if saving.cursor.is_none() => {
-                    let replica = state.replica.as_ref();
-                    (position, replica.iter().flat_map(|replica| replica.due(u64::MAX)).cloned().collect())
-                }
-                (_, true) => (position, Vec::new()),
-            }
         };
+        drop(claim);
 
         let wanted = |database, key: &[u8]| self.replication.is_saved(view.namespace_of(database, key), saving.wanted);
-        for change in &changes {
+        let is_wanted = |effect: Effect<'_>| effect.place().is_none_or(|(database, _, key)| wanted(database, key));
+        for change in &pending.changes {
             let Some(tagged) = effect::decode_tagged(effect::addressed(change).1) else { continue };
-            if tagged.1.place().is_none_or(|(database, _, key)| wanted(database, key)) {
+            if is_wanted(tagged.1) {
                 effect::push_to_chunk(tagged, out);
             }
         }
+        for undo in &pending.undo {
+            if effect::decode_tagged(undo).is_some_and(|tagged| is_wanted(tagged.1)) {
+                effect::push_undo(undo, out);
+            }
+        }
+
         let Some(cursor) = saving.cursor else {
-            return SavingStep::All(position);
+            return if is_last { SavingStep::All(pending.position) } else { SavingStep::Waiting };
         };
         let end_slot = partition.slots.last.number() + 1;
         saving.cursor = walk::walk(self.engine, cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
@@ -338,6 +326,50 @@ impl Replicator<'_> {
             }
         });
         SavingStep::More
+    }
+
+    /// Takes the changes since the previous step. Returns `None` if the save must be abandoned.
+    fn take_pending(
+        &self,
+        metadata: &Metadata,
+        partition: &Partition,
+        saving: &Saving,
+        is_last: bool,
+    ) -> Option<Pending> {
+        if metadata.table.get(saving.number.index())?.generation != saving.generation {
+            return None;
+        }
+
+        // Holding the `order` lock ensures that the buffered changes have been applied to the store, so no chunk that is
+        // read later is older than them.
+        let _order = partition.order.lock();
+        let position = self.position_of(metadata, saving.number, saving.is_final)?;
+        let mut state = partition.state.lock();
+
+        // The client may already have the reply to a flush that is acknowledged but not yet applied, so its keys must
+        // not be written to a file.
+        let awaits_flush = |replica: &Replica| replica.due(u64::MAX).any(|change| effect::is_clear(change));
+        if is_last && !saving.is_final && state.replica.as_ref().is_some_and(awaits_flush) {
+            return None;
+        }
+
+        let changes: Vec<Bytes> = if !saving.is_final {
+            std::mem::take(state.tap.as_mut()?.0.get_mut(&saving.id)?).changes
+        } else if is_last {
+            // Include the unapplied log entries. They may have been acknowledged, and are only waiting for notice of
+            // their commit.
+            state.replica.iter().flat_map(|replica| replica.due(u64::MAX)).cloned().collect()
+        } else {
+            Vec::new()
+        };
+
+        let undo = if is_last { state.rounds.undo_of_open(&changes) } else { Vec::new() };
+        Some(Pending { position, changes, undo })
+    }
+
+    /// Returns whether the partition's log has open rounds. Their undo needs a file even if no key is left.
+    pub fn has_undo(&self, number: PartitionId) -> bool {
+        self.replication.of(number).is_some_and(|partition| partition.state.lock().rounds.has_open())
     }
 
     /// Ends a save and stops buffering changes for it.

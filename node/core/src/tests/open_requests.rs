@@ -1,10 +1,18 @@
 //! Tests that background work respects the requests that hold intents.
 
 use crate::clients::listener_kind::ListenerKind::Gateway;
+use crate::commit::message::{Call, Locking, Status, Timing, Work};
+use crate::commit::{ChainId, RoundId};
 use crate::intent::{Grant, Holder, Intent, OnConflict};
 use crate::node::Node;
+use crate::replication::effect::{self, Effect};
 use crate::replication::saving::{Saving, SavingStep};
+use crate::round::participant::Participant;
+use crate::round::tasks::RoundContext;
 use crate::tests::fixture::{self, Cluster, hold, pass};
+use dcache_cluster::failover::Configuration;
+use dcache_protocol::peer::DataHeader;
+use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{PartitionId, slot_of};
 use std::time::Duration;
 
@@ -105,4 +113,60 @@ fn long_script_postpones_only_the_save() {
         Some(advance(node, &mut saving, &mut Vec::new())).filter(|step| *step != SavingStep::Waiting)
     });
     assert_eq!(last, Some(SavingStep::Discarded));
+}
+
+/// Returns a cluster in which node 0 is the primary of all partitions, and node 1 their replica.
+fn replicated_cluster() -> Cluster {
+    let mut metadata = fixture::metadata(2);
+    for partition in metadata.table.iter_mut() {
+        *partition = Configuration { generation: 1, term: 1, version: 1, ..fixture::copied(0, 1) };
+    }
+
+    let cluster = Cluster::of((0..2).map(|number| fixture::node(number, &metadata)).collect());
+    cluster.publish(&metadata);
+    cluster.lease();
+    cluster.exchange_interests();
+    cluster.replicate();
+    cluster.replicate();
+    cluster
+}
+
+/// Runs `SET k new` tentatively, with its undo in the partition's log.
+fn open_round(node: &Node) -> Participant {
+    let mut request = Vec::new();
+    encode_request(&["SET", "k", "new"], &mut request);
+    let mut work = Work::<Vec<u8>>::default();
+    Call { index: 0, database: 0, request: &request }.encode(&mut work.calls);
+
+    let chain = ChainId { number: 0, node: node.config().id, incarnation: node.config().incarnation };
+    let mut participant = Participant::new(node, Holder::Round);
+    participant.log_as(RoundId { chain, seq: 1 }, None);
+
+    let view = node.view();
+    let cx = RoundContext::new(node, &view, 0);
+    let mode = (Locking::Try, Timing::Tentative);
+    let status = participant.step(&cx, DataHeader::default(), mode, work.borrow(), &mut Vec::new());
+    assert!(matches!(status, Some(Status::Ready(_))), "{status:?}");
+    participant
+}
+
+#[test]
+fn replica_file_undoes_an_open_round() {
+    let cluster = replicated_cluster();
+    assert_eq!(cluster.client(0, Gateway).request("SET k old"), "+OK|");
+    let _round = open_round(&cluster.nodes[0]);
+    // A replica learns of the last commit after a delay.
+    for _ in 0..10 {
+        cluster.replicate();
+    }
+
+    let replica = &cluster.nodes[1];
+    let mut saving = replica.replicator().begin_saving_all(partition_of("k")).expect("the replica has all data");
+    let mut file = Vec::new();
+    assert!(matches!(advance(replica, &mut saving, &mut file), SavingStep::All(_)));
+
+    let recovered = effect::decode_with_undo(&file).last();
+    assert!(matches!(recovered, Some((_, Effect::Set { value: b"old", .. }))), "{recovered:?}");
+    let resumed = effect::decode_chunk(&file).last();
+    assert!(matches!(resumed, Some((_, Effect::Set { value: b"new", .. }))), "{resumed:?}");
 }

@@ -8,7 +8,7 @@
 //! cannot be lost separately from its file. Releases that do not know these names ignore the files, so a downgrade
 //! brings no flushed key back either.
 
-use dcache_core::replication::effect::{decode_chunk, push_to_chunk};
+use dcache_core::replication::effect::{decode_with_undo, push_to_chunk};
 use dcache_protocol::PartitionId;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,14 +42,14 @@ impl FlushedDatabases {
         self.0.is_empty()
     }
 
-    /// Returns a frame without the keys of these databases.
+    /// Returns a frame without the keys of these databases. No replica resumes from such a file, so open rounds are undone.
     pub fn filter<'f>(&self, frame: &'f [u8]) -> Cow<'f, [u8]> {
         if self.is_empty() {
             return frame.into();
         }
 
         let mut kept = Vec::with_capacity(frame.len());
-        for (tags, effect) in decode_chunk(frame) {
+        for (tags, effect) in decode_with_undo(frame) {
             if effect.place().is_none_or(|(database, ..)| !self.0.contains(&database)) {
                 push_to_chunk((tags, effect), &mut kept);
             }

@@ -421,6 +421,7 @@ impl Store {
                 // An existing file is replaced and not deleted: if the process is killed before it writes `last.json`,
                 // only that file rules out the older files of other nodes.
                 let is_empty = *items == 0
+                    && !self.core.replicator().has_undo(*partition)
                     && position.is_some_and(|position| position.seq == done.seq)
                     && (known.is_none() || !config.is_replicated() || is_broken(Rule::EmptiedFilesAreReplaced));
 
