@@ -81,7 +81,7 @@ pub(crate) enum OnConflict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Denial {
     Conflict,
-    /// The partition is about to be switched over.
+    /// The partition is about to be switched over, or the node is shutting down.
     Draining,
     TimedOut,
     /// A script that holds one of the slots has exceeded the busy limit. Holds the error message.
@@ -276,6 +276,11 @@ impl Intents {
         self.table.lock().reopen(slots);
     }
 
+    /// Permanently denies the claims that hold nothing and are not queued yet. Returns the time of the first call.
+    pub fn close(&self, now: Duration) -> Duration {
+        *self.table.lock().closed_at.get_or_insert(now)
+    }
+
     fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = self.table.lock();
         let result = change(&mut table);
@@ -317,6 +322,10 @@ impl Claim {
     pub fn acquire_prefix(&mut self, wanted: &[Intent]) -> usize {
         let mut table = self.intents.table.lock();
         table.register(&mut self.id, self.holder);
+        if table.is_closed_to(self.id) {
+            return 0;
+        }
+
         wanted.iter().take_while(|intent| table.try_hold(self.id, **intent).is_ok()).count()
     }
 

@@ -9,6 +9,7 @@ mod observe;
 pub(crate) mod pause;
 mod policies;
 pub mod settings;
+mod shutdown;
 pub(crate) mod slow;
 mod stats;
 mod subsystems;

@@ -22,6 +22,7 @@ mod recovery;
 pub(crate) mod retry;
 mod scratch;
 pub(crate) mod serve;
+mod shutdown;
 pub(crate) mod tasks;
 #[cfg(test)]
 mod tests;

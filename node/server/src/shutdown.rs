@@ -1,4 +1,4 @@
-//! Stops a node: handles signals, switches its partitions over to replicas, and writes persisted keys.
+//! Stops a node: handles signals, switches its partitions over, ends open rounds, and writes persisted keys.
 
 use crate::cluster::systemd;
 use crate::cluster::{Cluster, ShutdownReason};
@@ -21,7 +21,11 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum part of [`LEAVE_TIMEOUT`] for which a stopping metadata leader waits for the primaries to resume commits.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time allowed for the rest of a graceful shutdown: sending final replies, flushing logs and joining threads.
+/// Poll interval while the last scripts finish.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Time allowed for the rest of a graceful shutdown: ending rounds, sending final replies, flushing logs and joining
+/// threads.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The node's signal handlers.
@@ -125,10 +129,14 @@ pub async fn wait_and_stop(
             // A thread that panicked has already printed its message to stderr.
             let _ = thread.join();
         }
-        // The workers have stopped, so the data can no longer change.
         if is_removed {
             last.shared.store.drop_all();
             return Ok(());
+        }
+
+        // The workers have stopped, so only script threads can still change the data.
+        while !last.shared.core.end_rounds() {
+            std::thread::sleep(POLL_INTERVAL);
         }
         last.shared.store.write_last(&last.metadata(), persist_within)
     });
@@ -144,10 +152,16 @@ pub async fn wait_and_stop(
     (shutdown_reason, saved)
 }
 
-/// Switches this node's partitions over and marks it down, within [`LEAVE_TIMEOUT`].
+/// Switches this node's partitions over and marks it down, within [`LEAVE_TIMEOUT`], and ends its rounds.
 async fn leave(cluster: &Arc<Cluster>) {
     let begun = Instant::now();
     cluster.leave_orderly(LEAVE_TIMEOUT).await;
+
+    // Leaving may have failed before it got that far. A standalone node needs no peer to end its requests, so it first
+    // finishes those that it has received.
+    if cluster.metadata().is_formed() {
+        cluster.end_rounds().await;
+    }
 
     let lead = cluster.lead();
     if lead.leader != Some(cluster.shared.id) || !lead.quorum {

@@ -102,6 +102,8 @@ pub(super) struct Table {
     spare_claims: Vec<u32>,
     drains: Vec<Drain>,
     swept_at: Duration,
+    /// Time at which the node began to shut down.
+    pub closed_at: Option<Duration>,
     /// The callbacks to run once the table is unlocked.
     pub woken: Vec<Wake>,
 }
@@ -123,6 +125,7 @@ impl Table {
             spare_claims: Vec::new(),
             drains: Vec::new(),
             swept_at: Duration::ZERO,
+            closed_at: None,
             woken: Vec::new(),
         }
     }
@@ -187,7 +190,18 @@ impl Table {
         Ok(())
     }
 
+    /// Returns whether a shutdown denies the claim. A request that has begun on this node may finish.
+    pub fn is_closed_to(&self, id: u32) -> bool {
+        let is_new = |claim: &ClaimState| claim.held.is_empty() && claim.holder != Holder::Save;
+        self.closed_at.is_some() && is_new(&self.claims[id as usize])
+    }
+
     pub fn acquire(&mut self, id: u32, wanted: &[Intent], on_conflict: OnConflict) -> Grant {
+        if self.is_closed_to(id) {
+            self.deny(id, Denial::Draining);
+            return self.grant(id);
+        }
+
         let result = match (wanted.iter().try_for_each(|intent| self.try_hold(id, *intent)), on_conflict) {
             (Err(_), OnConflict::Overtake) => wanted.iter().try_for_each(|intent| self.overtake(id, *intent)),
             (Err(_), OnConflict::Queue) => self.enqueue(id, wanted),

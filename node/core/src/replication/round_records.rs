@@ -55,6 +55,8 @@ pub(super) struct RoundRecords {
     committed: BTreeMap<ChainId, (u64, Option<Duration>)>,
     /// The term and position of the last record that alone made changes final. Strong reads wait for it.
     pub last_commit: (u64, u64),
+    /// The term and position of the last record that this node has logged. A shutdown waits for it.
+    last_record: (u64, u64),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -207,6 +209,20 @@ impl Replication {
         found
     }
 
+    /// Returns whether a replica that is promoted now would inherit no round from this node.
+    pub(crate) fn are_rounds_settled(&self) -> bool {
+        let is_settled = |partition: &Partition| {
+            let state = partition.state.lock();
+            let serving = partition.serving.load(Acquire);
+            let (term, seq) = state.rounds.last_record;
+            let is_replicated = term != serving || state.replica.as_ref().is_none_or(|replica| replica.commit() >= seq);
+
+            serving == 0 || (is_replicated && !state.rounds.has_open())
+        };
+
+        self.partitions.get().is_none_or(|all| all.list.iter().all(is_settled))
+    }
+
     /// Makes an open round inherited, because its intents are about to be released.
     pub(super) fn abandon(&self, number: PartitionId, id: RoundId) {
         let Some(partition) = self.of(number) else { return };
@@ -274,6 +290,9 @@ impl Replication {
         let Some(seq) = seq else { return Ok(None) };
         if commits {
             state.rounds.last_commit = (term, seq);
+        }
+        if is_record(&record) {
+            state.rounds.last_record = (term, seq);
         }
         partition.is_unsettled.store(true, Relaxed);
         drop(state);

@@ -1,15 +1,15 @@
-//! Tests that background work respects the requests that hold intents.
+//! Tests that expiry, saves and shutdown respect the requests that hold intents.
 
 use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::commit::message::{Call, Locking, Status, Timing, Work};
-use crate::commit::{ChainId, RoundId};
-use crate::intent::{Grant, Holder, Intent, OnConflict};
+use crate::commit::{ChainId, Cut, RoundId};
+use crate::intent::{Denial, Grant, Holder, Intent, OnConflict};
 use crate::node::Node;
 use crate::replication::effect::{self, Effect};
 use crate::replication::saving::{Saving, SavingStep};
 use crate::round::participant::Participant;
 use crate::round::tasks::RoundContext;
-use crate::tests::fixture::{self, Cluster, hold, pass};
+use crate::tests::fixture::{self, Cluster, hold, key_of, pass};
 use dcache_cluster::failover::Configuration;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::value::encode_request;
@@ -169,4 +169,53 @@ fn replica_file_undoes_an_open_round() {
     assert!(matches!(recovered, Some((_, Effect::Set { value: b"old", .. }))), "{recovered:?}");
     let resumed = effect::decode_chunk(&file).last();
     assert!(matches!(resumed, Some((_, Effect::Set { value: b"new", .. }))), "{resumed:?}");
+}
+
+#[test]
+fn shutdown_admits_only_requests_in_progress() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    let mut running = hold(node, "k");
+    assert!(!node.end_rounds());
+
+    let further = Intent::on_slot(slot_of(b"further").number());
+    assert_eq!(running.acquire(&[further], OnConflict::Overtake), Grant::Granted);
+    assert_eq!(hold(node, "new").grant(), Grant::Denied(Denial::Draining));
+    assert_eq!(cluster.client(0, Gateway).request("SET new v"), "+OK|");
+
+    drop(running);
+    assert!(node.end_rounds());
+}
+
+#[test]
+fn shutdown_waits_until_replicas_have_the_outcome() {
+    let cluster = replicated_cluster();
+    let primary = &cluster.nodes[0];
+    let mut participant = open_round(primary);
+    assert!(!primary.end_rounds());
+
+    let view = primary.view();
+    assert!(participant.end(&RoundContext::new(primary, &view, 0), Cut::COMMIT, true, &mut Vec::new()));
+    assert!(!primary.end_rounds());
+
+    cluster.replicate();
+    assert!(primary.end_rounds());
+}
+
+#[test]
+fn shutdown_aborts_a_round_that_cannot_finish() {
+    let cluster = Cluster::new(3);
+    let [own, first, second] = [0, 1, 2].map(|node| key_of(node, 3, 0));
+
+    // The retry holds its key on node 1 while it waits for node 2.
+    let _blocker = hold(&cluster.nodes[2], &second);
+    let mut client = cluster.client(0, Gateway);
+    let _mset = client.start(&["MSET", &own, "1", &first, "1", &second, "1"]);
+    cluster.run_until(|| cluster.nodes[1].has_intents());
+
+    let begun = client.node.now();
+    cluster.run_until(|| cluster.nodes[1].end_rounds());
+    assert!(client.node.now() - begun >= Duration::from_secs(2));
+    assert!(!cluster.nodes[1].has_intents());
+    assert_eq!(cluster.nodes[1].items(), 0);
 }

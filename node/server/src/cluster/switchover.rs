@@ -93,6 +93,7 @@ impl Cluster {
 
             self.shed_clients(stopping).await;
             self.until_voters_are_whole().await;
+            self.end_rounds().await;
 
             // Partitions that only this node holds would be dropped once it is marked down. Keep them so that they can
             // be saved to disk.
@@ -110,6 +111,13 @@ impl Cluster {
             Ok(Ok(())) => {}
             Ok(Err(why)) => tracing::warn!("stopping without a switchover: {why}"),
             Err(_) => tracing::warn!("stopping after a partial switchover: timed out after {timeout:?}"),
+        }
+    }
+
+    /// Ends the rounds on this node's keys. Call it before the node is marked down and can apply no more outcomes.
+    pub(crate) async fn end_rounds(&self) {
+        while !self.shared.core.end_rounds() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

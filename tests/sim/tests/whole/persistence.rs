@@ -74,12 +74,13 @@ pub async fn decide_recoveries(process: Rc<Process>, world: Rc<World>) {
     }
 }
 
-/// Stops a node gracefully: switches its partitions over if there is a quorum, and writes its files.
+/// Stops a node gracefully: switches its partitions over if there is a quorum, ends its rounds, and writes its files.
 pub async fn stop(world: &Rc<World>, index: usize) {
     let Some(process) = world.process(index) else { return };
     world.note(&format!("node {index} stops"));
     // Without a quorum, the node stops without a switchover.
     let _ = timeout(MS * 700, leave(&process, world)).await;
+    end_rounds(&process).await;
     world.crash(index);
     if let Some(store) = &process.store {
         let saved = process.with(|core| store.write_last(&core.view().metadata, Duration::from_secs(3600)));
@@ -103,8 +104,15 @@ async fn leave(process: &Rc<Process>, world: &Rc<World>) {
         process.flush();
         sleep(MS * 10).await;
     }
+    end_rounds(process).await;
     process.core.keep_lost();
     process.is_leaving.set(true);
     process.propose(world, Command::Expire { node, incarnation }).await;
     sleep(MS * 20).await;
+}
+
+async fn end_rounds(process: &Process) {
+    while !process.with(|core| core.end_rounds()) {
+        sleep(MS * 5).await;
+    }
 }
