@@ -66,6 +66,7 @@ mod journal;
 mod overdraft;
 mod pages;
 mod policy;
+mod position;
 mod prefetch;
 mod refresh;
 mod scan;
@@ -89,6 +90,7 @@ pub use journal::{Cause, EntryChange, Journal, SlotRole};
 pub use overdraft::Overdraft;
 pub use pages::prefetch as prefetch_address;
 pub use policy::{CURVE_MISSES_MIN, Choice, CurveStats, MissesAtSize, Policy, UnknownPolicy};
+pub use position::Position;
 pub use refresh::Refresh;
 pub use scan::{EntryPart, Visit};
 pub use staged::{Staged, StagedCollection};
@@ -153,6 +155,11 @@ impl Hasher {
         hasher.write(key);
         hasher.write_u16(database);
         hasher.finish()
+    }
+
+    /// Returns the ID of the order in which this hasher puts keys, for a [`Position`]. It is never 0.
+    pub fn order_id(&self) -> u16 {
+        (self.hash(u16::MAX, b"order") as u16).max(1)
     }
 }
 

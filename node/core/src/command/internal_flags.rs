@@ -52,6 +52,8 @@ impl InternalFlags {
     pub const REVEALS_ALL_KEYS: InternalFlags = InternalFlags(1 << 18);
     /// The command discards the partition files, so its reply waits for the disk.
     pub const FLUSHES: InternalFlags = InternalFlags(1 << 19);
+    /// The command scans a collection. It runs only on the primary, because each change of node restarts the scan.
+    pub const SCANS_COLLECTION: InternalFlags = InternalFlags(1 << 20);
 
     /// Returns the union of the two sets.
     pub const fn or(self, other: InternalFlags) -> InternalFlags {

@@ -148,7 +148,8 @@ impl Node {
 /// Returns whether a command only reads its keys, and means the same on every node that holds them.
 fn runs_on_replicas(command: &Command) -> bool {
     // Cursors and access statistics belong to one node.
-    let is_node_specific = matches!(command.name, "hscan" | "sscan" | "zscan" | "touch" | "memory|usage")
+    let is_node_specific = command.internal_flags.has(InternalFlags::SCANS_COLLECTION)
+        || matches!(command.name, "touch" | "memory|usage")
         || command.name.starts_with("object|");
     command.is_read()
         && matches!(command.gateway, Gateway::Single | Gateway::Split(_) | Gateway::SameSlot)

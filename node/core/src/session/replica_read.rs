@@ -4,7 +4,7 @@
 //! replica is known to have that write. This holds for all connections to this node, so it covers connection pools.
 
 use super::request::{Executed, Request};
-use crate::command::{self, Command, Gateway};
+use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::gateway::Fanout;
 use crate::gateway::zone::ZoneReader;
 use crate::handlers::ClientState;
@@ -94,7 +94,7 @@ impl Request<'_> {
     }
 
     /// Serves the read from the local replica. Returns `false`, and writes nothing, if the replica is too stale, may
-    /// lack one of the client's writes, or the read fails or would block.
+    /// lack one of the client's writes, or the read fails, would block or has a cursor.
     pub(super) fn read_from_replica(
         &self,
         command: &'static Command,
@@ -102,6 +102,10 @@ impl Request<'_> {
         partition: PartitionId,
         out: &mut ReplyBuffer,
     ) -> bool {
+        if command.internal_flags.has(InternalFlags::SCANS_COLLECTION) {
+            return false;
+        }
+
         let bound =
             |key: &[u8]| self.view.namespace(self.view.namespace_of(state.context.database, key)).max_staleness();
         let max_lag = command::keys_of(command, self.args).map(bound).min().unwrap_or_default();

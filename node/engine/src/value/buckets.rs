@@ -23,6 +23,9 @@ const ELEMENTS_MIN: usize = 2;
 const BYTES_MAX: usize = 1024;
 const BYTES_MIN: usize = 128;
 
+/// Number of leading bits of a position that select a bucket in the largest table.
+pub const POSITION_BITS: u32 = 29;
+
 /// Number of buckets in one chunk of the directory.
 const CHUNK: usize = 256;
 
@@ -99,6 +102,11 @@ impl Buckets {
     /// Returns the heap bytes used, including allocator overhead.
     pub fn heap_bytes(&self) -> usize {
         self.heap
+    }
+
+    /// Returns the ID of the order that positions refer to.
+    pub fn order_id(&self) -> u16 {
+        self.hasher.order_id()
     }
 
     fn count(&self) -> usize {
@@ -212,7 +220,7 @@ impl Buckets {
 
     fn split_one(&mut self) {
         // At the maximum number of buckets, let the buckets get fuller instead.
-        if self.level >= 47 {
+        if self.level >= POSITION_BITS {
             return;
         }
 

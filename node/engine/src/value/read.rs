@@ -2,13 +2,14 @@
 //!
 //! Elements are borrowed in place, so they are only valid while the stripe lock is held. A cursor scan of a hash, set
 //! or sorted set returns every element that is present throughout at least once, despite concurrent changes. A large
-//! collection is scanned by position (see `buckets`), and a packed one is returned in a single step. Changes are in
-//! `edit`.
+//! collection is scanned by position (see `buckets`), and a packed one is returned in a single step. The cursor is a
+//! [`Position`], so the scan can continue in another engine. Changes are in `edit`.
 
-use super::buckets::Buckets;
+use super::buckets::{Buckets, POSITION_BITS};
 use super::large::{Collection, field_parts, scored_parts};
 use super::packed::{self, Digits, item_at, score_at, word};
 use super::{Large, ValueRef};
+use crate::Position;
 use std::ops::Range;
 
 /// An element returned by a cursor scan.
@@ -22,13 +23,15 @@ pub enum ScannedElement<'a> {
     Member(&'a [u8]),
 }
 
-/// Number of bits in a cursor. Small enough for clients that store it as a double.
-const CURSOR_BITS: u32 = 48;
-
 /// Scans about `count` elements from `cursor`. Returns the next cursor, or 0 at the end.
+///
+/// A cursor has 48 bits, which is small enough for clients that store it as a double.
 fn walk_table(table: &Buckets, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
-    const SHIFT: u32 = 64 - CURSOR_BITS;
-    let mut position = cursor << SHIFT;
+    const SHIFT: u32 = 64 - POSITION_BITS;
+    let start = Position::from_bits(cursor).resume_in(table.order_id());
+    let count = start.page_size(count);
+
+    let mut position = start.offset() << SHIFT;
     let mut seen = 0;
     // Bound the buckets visited: a table that has shrunk may have many empty ones.
     for _ in 0..count.saturating_mul(10) {
@@ -40,7 +43,8 @@ fn walk_table(table: &Buckets, cursor: u64, count: usize, mut visit: impl FnMut(
             break;
         }
     }
-    position >> SHIFT
+
+    start.advance_to(position >> SHIFT).to_bits()
 }
 
 /// Returns the fields of a packed hash, with their values and expiries.

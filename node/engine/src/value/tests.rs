@@ -320,6 +320,51 @@ fn scan_returns_all_surviving_members() {
     }
 }
 
+/// Scans a set of 4,000 members, and moves on to an engine with another seed after every `stay` calls, up to `moves`
+/// times. Checks that no member is missed, and returns the number of duplicates.
+fn duplicates_across_engines(stay: u64, moves: u64) -> usize {
+    let set_with = |seed: u64| {
+        let hasher = Hasher(SeedableRandomState::with_seed(seed, SharedSeed::global_fixed()));
+        let limits = PackingLimits::default().of(Kind::Set);
+        let mut edit = Edit::new(EditedCollection::empty(Kind::Set), &hasher, limits, 0, false);
+        for number in 0..4000 {
+            edit.add(format!("m{number}").as_bytes());
+        }
+        edit
+    };
+    let sets = [set_with(1), set_with(2)];
+
+    let mut seen = Vec::new();
+    let mut cursor = 0;
+    for call in 0..2000u64 {
+        let engine = (call / stay).min(moves) as usize % sets.len();
+        let set = sets[engine].value().as_set().expect("a set");
+        cursor = set.walk(cursor, 10, |met| {
+            if let ScannedElement::Member(member) = met {
+                seen.push(member.to_vec());
+            }
+        });
+        if cursor == 0 {
+            assert_eq!(seen.iter().collect::<BTreeSet<_>>().len(), 4000);
+            return seen.len() - 4000;
+        }
+    }
+    panic!("the scan did not end");
+}
+
+#[test]
+fn scan_continues_in_another_engine() {
+    assert_eq!(duplicates_across_engines(100, 0), 0);
+    assert!(duplicates_across_engines(100, 1) < 4000);
+}
+
+#[test]
+fn scan_ends_although_engines_keep_changing() {
+    for stay in [1, 20] {
+        duplicates_across_engines(stay, u64::MAX);
+    }
+}
+
 /// Freeing takes many steps and releases nearly all of the reported heap size.
 #[test]
 fn large_collection_is_freed_incrementally() {

@@ -1,7 +1,7 @@
 //! Command table rows for hashes.
 
 use super::row::{KEY, block, docs, double, integer, keys, oneof, pattern, pure_token, row, string_arg, unix_time};
-use crate::command::{Arg, Categories, Command, Docs, Flags, KeySpec, Run, hash};
+use crate::command::{Arg, Categories, Command, Docs, Flags, InternalFlags, KeySpec, Run, hash};
 
 const WRITE_FAST: Flags = Flags::WRITE.or(Flags::FAST);
 const ADD_FAST: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST);
@@ -191,6 +191,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
+        internal_flags: InternalFlags::SCANS_COLLECTION,
         tips: &["nondeterministic_output"],
         ..of(
             "hscan",

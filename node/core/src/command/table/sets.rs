@@ -2,7 +2,7 @@
 
 use super::row::{KEY, counted_keys, docs, integer, key_arg, keys, pattern, row, string_arg};
 use crate::command::collection::SetOperation;
-use crate::command::{Arg, Categories, Command, Docs, Flags, Gateway, KeySpec, Run, set};
+use crate::command::{Arg, Categories, Command, Docs, Flags, Gateway, InternalFlags, KeySpec, Run, set};
 
 const ADD_FAST: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST);
 const WRITE_FAST: Flags = Flags::WRITE.or(Flags::FAST);
@@ -92,6 +92,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
+        internal_flags: InternalFlags::SCANS_COLLECTION,
         tips: &["nondeterministic_output"],
         ..of(
             "sscan",

@@ -4,7 +4,9 @@ use super::row::{
     KEY, block, counted_keys, docs, double, integer, key_arg, keys, oneof, pattern, pure_token, row, string_arg,
 };
 use crate::command::collection::SetOperation;
-use crate::command::{Arg, Categories, Command, Docs, Flags, Gateway, KeySpec, Run, sorted_set, sorted_set::combine};
+use crate::command::{
+    Arg, Categories, Command, Docs, Flags, Gateway, InternalFlags, KeySpec, Run, sorted_set, sorted_set::combine,
+};
 
 const ADD_FAST: Flags = Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST);
 const WRITE_FAST: Flags = Flags::WRITE.or(Flags::FAST);
@@ -492,6 +494,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
+        internal_flags: InternalFlags::SCANS_COLLECTION,
         tips: &["nondeterministic_output"],
         ..of(
             "zscan",

@@ -185,6 +185,21 @@ fn stateful_reads_stay_on_the_primary() {
 }
 
 #[test]
+fn collection_scans_ignore_a_local_replica() {
+    let cluster = cluster_with(Reads::Any, "z2");
+    let mut client = cluster.client(REPLICA, Gateway);
+    let before = near_and_far(&cluster).0;
+
+    for request in ["HSCAN h 0", "SSCAN s 0", "ZSCAN z 0"] {
+        assert_eq!(client.request(request), "*2|$1|0|*0|");
+    }
+    assert_eq!(near_and_far(&cluster).0, before);
+
+    client.request("GET a");
+    assert_eq!(near_and_far(&cluster).0, before + 1);
+}
+
+#[test]
 fn memcached_get_needs_matching_flags() {
     let cluster = cluster();
     let mut client = cluster.client(GATEWAY, Memcached);
