@@ -132,7 +132,7 @@ pub enum Gather {
     Ok,
     /// Concatenates the arrays: `KEYS`.
     Concat,
-    /// Visits one node at a time, with the current node encoded in the cursor: `SCAN`.
+    /// Visits the slots in order, with the current slot encoded in the cursor: `SCAN`.
     Cursor,
     /// Picks any non-null reply: `RANDOMKEY`, `SCRIPT LOAD`.
     Any,

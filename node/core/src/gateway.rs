@@ -15,9 +15,7 @@
 //! namespace whose outcome is unknown. Any other write with an unknown outcome is never resent, and the client gets an
 //! error saying that it is unconfirmed.
 //!
-//! `SCAN` visits the nodes in tag order and stores the tag in bits 40
-//! to 51 of the cursor. Cursors therefore stay below 2^52 and fit every client's number type. A scan of a pinned
-//! database goes only to its owner and uses the owner's own cursors.
+//! `SCAN` visits the slots in order (`scan.rs`). A scan of a pinned database goes only to its owner.
 
 pub(crate) mod admit;
 mod apply_barrier;
@@ -165,7 +163,7 @@ enum FanoutPlan {
     /// A request that every node runs on its own keys.
     Everywhere(Box<everywhere::Everywhere>),
     /// `SCAN` on one node.
-    Cursor(scan::Page),
+    Cursor(Box<scan::PendingPage>),
     /// `WAIT`: polls until enough replicas have the client's writes.
     WaitForReplicas(replica_wait::AwaitedReplicas),
     /// A request that has run locally and is being broadcast to other nodes.
@@ -497,9 +495,9 @@ impl Fanout {
             FanoutPlan::Whole => completed.settle_whole(replies, out),
             FanoutPlan::Split { merge, fragments } => completed.settle_split(merge, fragments, replies, out),
             FanoutPlan::Everywhere(all) => completed.settle_everywhere(*all, replies, out),
-            FanoutPlan::Cursor(page) => {
+            FanoutPlan::Cursor(pending) => {
                 let reply = replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable));
-                completed.settle_page(page, reply, out)
+                completed.settle_page(*pending, reply, out)
             }
             FanoutPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
             FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out)),

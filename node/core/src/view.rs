@@ -37,7 +37,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Acquire, Ordering::Release};
 use std::time::Duration;
 use topology::Topology;
 
-/// The highest node tag in a gateway's `SCAN` cursor. Tags have 12 bits.
+/// The highest node tag. Tags have 12 bits.
 pub const TAG_MAX: u16 = 4095;
 
 const NO_OWNER: u16 = u16::MAX;
@@ -102,8 +102,8 @@ pub struct ViewNode {
     pub port: u16,
     /// The node's peer port.
     pub peers_port: u16,
-    /// Identifies the node in a gateway's `SCAN` cursor. Unique in the cluster, from 1 to [`TAG_MAX`]; 0 only if the
-    /// cluster has more nodes than that.
+    /// Identifies the node in client IDs, and in `SCAN` cursors at protocol level 9. Unique in the cluster, from 1 to
+    /// [`TAG_MAX`]; 0 only if the cluster has more nodes than that.
     pub tag: u16,
     /// The slots that the node owns, as ascending, merged ranges.
     pub slots: Vec<SlotRange>,
@@ -382,11 +382,25 @@ impl View {
         self.my_node().filter(|_| self.nodes().len() > 1).map_or(0, |node| node.tag)
     }
 
-    /// Returns the nodes that own slots, sorted by tag. A gateway's `SCAN` visits them in this order.
+    /// Returns the nodes that own slots, sorted by tag.
     pub fn owners_by_tag(&self) -> Vec<&ViewNode> {
         let mut owners: Vec<&ViewNode> = self.nodes.iter().filter(|node| !node.slots.is_empty()).collect();
         owners.sort_by_key(|node| node.tag);
         owners
+    }
+
+    /// Returns the owner of `slot`, and the first later slot that it does not own, which may be [`SLOTS`]. Returns
+    /// `None` if the slot is unassigned.
+    pub(crate) fn run_at(&self, slot: Slot) -> Option<(&ViewNode, u16)> {
+        let owner = match self.owner(slot) {
+            Owner::Me => self.my_node()?,
+            Owner::Other(node) | Owner::Down(node) => node,
+            Owner::Unassigned => return None,
+        };
+
+        let run = owner.slots[owner.slots.partition_point(|run| run.last < slot)];
+        debug_assert!(run.contains(slot), "a node's ranges cover the slots that it owns");
+        Some((owner, run.last.number() + 1))
     }
 
     /// Returns the minimum epoch to attach to a request that covers all of a node's slots. A node at an earlier epoch
@@ -587,7 +601,7 @@ fn split_address(address: &str) -> (&str, u16) {
     (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or(0))
 }
 
-/// Assigns each node a tag, the small number that identifies it in `SCAN` cursors, derived from its id. On a collision,
+/// Assigns each node a tag, the small number that identifies it in client IDs, derived from its id. On a collision,
 /// the lower id keeps the tag and the higher id takes the next free one.
 fn tags(ids: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, u16> {
     let mut taken = BTreeSet::new();

@@ -9,6 +9,9 @@
 //!   copy cursor:  │ part, 26 bits │ scan cursor │
 //! ```
 //!
+//! A scan stops only between *groups*, the entries of one order whose tags have the same 10 leading bits. This leaves
+//! room in a client's cursor for the rest of a [`Position`](crate::Position).
+//!
 //! A lock is held for only part of one slot at a time. A scan skips empty slots without locking.
 
 use crate::item::Layout;
@@ -24,6 +27,8 @@ const VISITS_PER_ENTRY: usize = 16;
 
 const TAG_BITS: u32 = 16;
 const ORDER_BITS: u32 = 8;
+/// Number of trailing bits of a table tag in which the entries of one group differ.
+const GROUP_SHIFT: u32 = 6;
 const SLOT_MASK: u16 = (1 << 14) - 1;
 const PART_SHIFT: u32 = 38;
 
@@ -182,6 +187,9 @@ impl Larges<'_> {
 }
 
 impl Engine {
+    /// Number of bits in a scan's offset within a slot.
+    pub const SLOT_OFFSET_BITS: u32 = ORDER_BITS + TAG_BITS - GROUP_SHIFT;
+
     /// Returns whether an entry belongs to hash order `order`, in a slot that is split into `orders`.
     fn is_of_order(&self, seen: &Visit<'_>, order: u8, orders: u32) -> bool {
         orders == 1 || (order_of(self.hash(seen.database, seen.key)) >> (16 - ORDER_BITS)) as u8 == order
@@ -190,17 +198,21 @@ impl Engine {
     /// Performs one step of a scan over all databases. Returns the next cursor, or 0 when done. An invalid cursor is
     /// harmless.
     ///
-    /// Visits up to `count` live or stale entries, plus any whose hash bits collide with the last one's. A step visits
+    /// Visits up to `count` live or stale entries, plus the rest of the last one's group. A step visits
     /// none only if it has examined 16 × `count` expired entries or reached the end. `visit` runs under a lock and must
     /// not call the engine.
     pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, visit: &mut dyn FnMut(Visit<'_>)) -> u64 {
-        self.scan_slots(&|_| true, cursor, count, now_ms, visit)
+        self.scan_slots(&|_| true, None, cursor, count, now_ms, visit)
     }
 
     /// Like [`Engine::scan`], but skips the slots that are not `wanted`. Their entries do not count.
+    ///
+    /// If `database` is given, it also skips the slots without entries of that database. In the remaining slots, the
+    /// entries of other databases are treated as expired.
     pub fn scan_slots(
         &self,
         wanted: &dyn Fn(u16) -> bool,
+        database: Option<u16>,
         cursor: u64,
         count: usize,
         now_ms: u64,
@@ -218,16 +230,26 @@ impl Engine {
             if self.hints[usize::from(slot)].load(Relaxed) != 0 && wanted(slot) {
                 loop {
                     let stripe = self.stripes[self.stripe_of(slot)].lock();
-                    // Entries that share a table tag are visited in the same step, because the cursor cannot
-                    // distinguish them.
+                    if database.is_some_and(|database| stripe.slot_items(slot, database) == 0) {
+                        break;
+                    }
+
                     let (words, orders) = words_from(&stripe, slot, order, tag);
+                    if orders == 1 && order != 0 {
+                        // The slot was split when the cursor was made, and has been refilled since.
+                        order = 0;
+                        tag = 0;
+                        continue;
+                    }
+
                     let mut last = None;
                     for word in words {
-                        if last.is_some_and(|last| last != word.tag()) && (visits == 0 || budget == 0) {
+                        let group = word.tag() >> GROUP_SHIFT;
+                        if last.is_some_and(|last| last != group) && (visits == 0 || budget == 0) {
                             let place = u64::from(slot) << ORDER_BITS | u64::from(order);
-                            return place << TAG_BITS | u64::from(word.tag());
+                            return place << TAG_BITS | u64::from(group) << GROUP_SHIFT;
                         }
-                        last = Some(word.tag());
+                        last = Some(group);
 
                         let seen = Visit::of(&stripe, slot, word);
                         if !self.is_of_order(&seen, order, orders) {
@@ -235,7 +257,8 @@ impl Engine {
                         }
 
                         budget = budget.saturating_sub(1);
-                        if seen.is_listed(&stripe, now_ms) {
+                        let is_of_database = database.is_none_or(|database| seen.database == database);
+                        if is_of_database && seen.is_listed(&stripe, now_ms) {
                             visits = visits.saturating_sub(1);
                             visit(seen);
                         }
@@ -266,6 +289,33 @@ impl Engine {
     /// Returns the cursor at which [`Engine::copy_slots`] starts a slot.
     pub fn cursor_of(slot: u16) -> u64 {
         u64::from(slot) << (TAG_BITS + ORDER_BITS)
+    }
+
+    /// Returns the scan cursor at `offset` within a slot.
+    pub fn cursor_at(slot: u16, offset: u64) -> u64 {
+        debug_assert_eq!(offset >> Engine::SLOT_OFFSET_BITS, 0, "the offset lies within the slot");
+        Engine::cursor_of(slot) | offset << GROUP_SHIFT
+    }
+
+    /// Splits a cursor that a scan has returned into its slot and the offset within that slot.
+    pub fn split_cursor(cursor: u64) -> (u16, u64) {
+        let slot = (cursor >> (TAG_BITS + ORDER_BITS)) as u16;
+        let offset = (cursor >> GROUP_SHIFT) & ((1 << Engine::SLOT_OFFSET_BITS) - 1);
+        debug_assert_eq!(Engine::cursor_at(slot, offset), cursor, "a scan stops between groups");
+        (slot, offset)
+    }
+
+    /// Returns the ID of the hash order that offsets within a slot refer to.
+    pub fn order_id(&self) -> u16 {
+        self.hasher.order_id()
+    }
+
+    /// Returns the first `wanted` slot, starting at `first`, that has entries of `database`. They may have expired.
+    pub fn first_filled_slot(&self, wanted: &dyn Fn(u16) -> bool, database: u16, first: u16) -> Option<u16> {
+        (first..self.slots).find(|&slot| {
+            let may_be_filled = self.hints[usize::from(slot)].load(Relaxed) != 0 && wanted(slot);
+            may_be_filled && self.stripes[self.stripe_of(slot)].lock().slot_items(slot, database) > 0
+        })
     }
 
     /// Performs one step of copying the slots below `end_slot`, in all databases. Returns the next cursor, or `None`

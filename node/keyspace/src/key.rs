@@ -1,6 +1,6 @@
-//! Generic commands on keys of any type: existence, expiry, renaming, scanning and `OBJECT`.
+//! Generic commands on keys of any type: existence, expiry, renaming, listing and `OBJECT`.
 //!
-//! `SCAN`, `KEYS` and `RANDOMKEY` cover only this node, and the gateway merges the results of all nodes. They skip
+//! `KEYS` and `RANDOMKEY` cover only this node, and the gateway merges the results of all nodes. They skip
 //! entries of slots that this node has lost but not yet dropped. If the source and destination of `RENAME` or `COPY`
 //! are in different slots, the slots are locked one after the other, so another client's command may run in between.
 
@@ -13,11 +13,6 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::{Eviction, SLOTS};
-
-/// Upper limit on the `COUNT` of one `SCAN` step. Redis also treats `COUNT` as a hint.
-const SCAN_COUNT_MAX: usize = 10_000;
-
-const SCAN_COUNT_DEFAULT: usize = 10;
 
 /// Number of entries that a scan visits per lock acquisition. Kept small because patterns are matched under the lock.
 const VISITS_PER_LOCK: usize = 128;
@@ -215,48 +210,6 @@ pub fn persist(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Implements `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]` for this node's keys.
-pub fn scan(context: &mut Context<'_>) -> Result<(), WireError> {
-    let cursor = parse_cursor(context.arg(1)).ok_or(WireError::InvalidCursor)?;
-
-    let mut count = SCAN_COUNT_DEFAULT;
-    let mut pattern = None;
-    let mut kind = None;
-    let mut args = context.args.iter().skip(2);
-    while let Some(arg) = args.next() {
-        let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
-        let value = args.next().ok_or(WireError::Syntax)?;
-        if is("count") {
-            let requested = parse_integer(value).ok_or(WireError::NotInteger)?;
-            let requested =
-                usize::try_from(requested).ok().filter(|requested| *requested > 0).ok_or(WireError::Syntax)?;
-            count = requested.min(SCAN_COUNT_MAX);
-        } else if is("match") {
-            pattern = Some(value);
-        } else if is("type") {
-            kind = Some(value);
-        } else {
-            return Err(WireError::Syntax);
-        }
-    }
-
-    let mut found = Vec::new();
-    let next = walk(context, cursor, count, &mut |key, value| {
-        let is_kind = kind.is_none_or(|kind| value.kind().name().as_bytes().eq_ignore_ascii_case(kind));
-        if is_kind && pattern.is_none_or(|pattern| glob::matches(pattern, key, Case::Sensitive)) {
-            found.push(key.to_vec());
-        }
-    });
-
-    context.reply.array(2);
-    context.reply.bulk_display(&next);
-    context.reply.array(found.len());
-    for key in &found {
-        context.reply.bulk(key);
-    }
-    Ok(())
-}
-
 /// Parses a scan cursor, which must be decimal digits that fit in a `u64`.
 pub fn parse_cursor(text: &[u8]) -> Option<u64> {
     if text.is_empty() || !text.iter().all(u8::is_ascii_digit) {
@@ -265,17 +218,24 @@ pub fn parse_cursor(text: &[u8]) -> Option<u64> {
     text.iter().try_fold(0u64, |cursor, digit| cursor.checked_mul(10)?.checked_add(u64::from(digit - b'0')))
 }
 
-/// Scans `count` entries, and calls `visit` for those in the selected database that this node serves and the client may
-/// see. Returns the next cursor, or 0 at the end.
-fn walk(context: &Context<'_>, mut cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8], ValueRef<'_>)) -> u64 {
+/// Scans `count` entries of the selected database in this node's slots below `end_slot`, and calls `visit` for those
+/// that the client may see. Returns the engine's next cursor, or 0 at the end.
+pub(crate) fn walk(
+    context: &Context<'_>,
+    mut cursor: u64,
+    end_slot: u16,
+    count: usize,
+    visit: &mut dyn FnMut(&[u8], ValueRef<'_>),
+) -> u64 {
     let mut left = count;
+    let engine = &context.keyspace.engine;
     let shown = context.shown();
-    let is_served = |slot| context.is_mine(slot);
+    let is_served = |slot: u16| slot < end_slot && context.is_mine(slot);
 
     while left > 0 {
         let step = left.min(VISITS_PER_LOCK);
-        cursor = context.keyspace.engine.scan_slots(&is_served, cursor, step, context.now_ms, &mut |entry| {
-            if entry.database == context.database && shown.has(entry.key) {
+        cursor = engine.scan_slots(&is_served, Some(context.database), cursor, step, context.now_ms, &mut |entry| {
+            if shown.has(entry.key) {
                 visit(entry.key, entry.value);
             }
         });
@@ -292,7 +252,7 @@ fn walk(context: &Context<'_>, mut cursor: u64, count: usize, visit: &mut dyn Fn
 pub fn keys(context: &mut Context<'_>) -> Result<(), WireError> {
     let pattern = context.arg(1);
     let mut found = Vec::new();
-    let end = walk(context, 0, usize::MAX, &mut |key, _| {
+    let end = walk(context, 0, SLOTS, usize::MAX, &mut |key, _| {
         if glob::matches(pattern, key, Case::Sensitive) {
             found.push(Box::<[u8]>::from(key));
         }
@@ -334,7 +294,7 @@ fn shown_from(context: &Context<'_>, seed: u64) -> Option<Vec<u8>> {
     // Scan to the end, then wrap around to the start.
     for _ in 0..2 {
         loop {
-            cursor = walk(context, cursor, VISITS_PER_LOCK, &mut |key, _| found.push(key.to_vec()));
+            cursor = walk(context, cursor, SLOTS, VISITS_PER_LOCK, &mut |key, _| found.push(key.to_vec()));
             if !found.is_empty() {
                 return Some(found.swap_remove((seed >> 16) as usize % found.len()));
             }
@@ -351,7 +311,7 @@ pub fn clear_shown(context: &Context<'_>) -> Result<(), WireError> {
     let mut cursor = 0;
     let mut found: Vec<Vec<u8>> = Vec::new();
     loop {
-        cursor = walk(context, cursor, VISITS_PER_LOCK, &mut |key, _| found.push(key.to_vec()));
+        cursor = walk(context, cursor, SLOTS, VISITS_PER_LOCK, &mut |key, _| found.push(key.to_vec()));
         for key in found.drain(..) {
             if context.remove(&mut context.lock(&key), &key)? {
                 context.notify(EventClass::GENERIC, "del", &key);
@@ -366,7 +326,7 @@ pub fn clear_shown(context: &Context<'_>) -> Result<(), WireError> {
 /// Counts the keys of the selected database that the client may see.
 pub fn count_shown(context: &Context<'_>) -> u64 {
     let mut count = 0;
-    walk(context, 0, usize::MAX, &mut |_, _| count += 1);
+    walk(context, 0, SLOTS, usize::MAX, &mut |_, _| count += 1);
     count
 }
 

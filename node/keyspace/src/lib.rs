@@ -8,6 +8,7 @@
 //! hash · list · set · sorted_set · geo     collections, with shared helpers in collection
 //! stream                                   streams and consumer groups
 //! key · sort · dump · blocking             generic commands; SORT; DUMP and RESTORE; BLPOP and similar
+//! scan                                     SCAN and its cursor
 //! tag                                      tags, which invalidate many keys at once
 //! lease                                    leases, which elect one client to recompute a value
 //! ```
@@ -37,6 +38,7 @@ pub mod lease;
 pub mod list;
 pub mod namespaces;
 pub mod number;
+pub mod scan;
 pub mod set;
 pub mod sort;
 pub mod sorted_set;

@@ -311,8 +311,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("save", NOT_ON_DISK),
     (
         "scan",
-        "The gateway scans one node at a time, and the cursor encodes the current node. One call visits at \
-         most 10,000 keys.",
+        "The gateway scans the slots in order, and the cursor is valid on every gateway. COUNT is limited to \
+         10,000 keys per range of slots.",
     ),
     ("script|debug", "Refused: script debugging is not supported."),
     ("script|flush", FLUSH),

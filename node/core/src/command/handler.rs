@@ -135,6 +135,8 @@ pub enum Handler {
     PubsubShardnumsub,
     PubsubHelp,
 
+    Scan,
+
     Eval,
     ScriptHelp,
     ScriptDebug,

@@ -163,7 +163,7 @@ impl CompletedFanout<'_> {
 
     /// Returns whether a retry could succeed, on the same node or on a promoted replica. Repeating a flush is harmless
     /// as long as the client has not had its reply.
-    fn may_retry_all(&self, error: ForwardError, is_of_slots: bool) -> bool {
+    pub(super) fn may_retry_all(&self, error: ForwardError, is_of_slots: bool) -> bool {
         let may_fail_over = is_of_slots && self.view.has_replicas();
         self.has_time() && (error == ForwardError::NotOwner || (error != ForwardError::Overloaded && may_fail_over))
     }

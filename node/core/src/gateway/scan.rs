@@ -1,37 +1,83 @@
-//! Cluster-wide `SCAN`: visits the nodes in tag order. The cursor encodes the current node and the position within it.
+//! Cluster-wide `SCAN`: visits the slots in ascending order, each on its current primary.
 //!
-//! If a node runs out of keys before the page is full, the scan continues on the next node. A small keyspace is
-//! therefore returned in one reply, however it is distributed.
+//! The [`Cursor`] names a slot and no node, so it is valid on every gateway and after any change of primary. One *step*
+//! asks one node for a *run*, a range of consecutive slots that it owns. If the run ends before the page is full, the
+//! scan continues with the next run. A small keyspace is therefore returned in one reply, however it is distributed.
+//!
+//! A node that finishes a run also reports its next slot with keys, and the page skips its runs up to there. A page
+//! thus takes at most one step per node, plus one per run with keys, even if ownership is fragmented.
+//!
+//! Below protocol level 10, the scan visits whole nodes in tag order instead. That cursor holds the node's tag and its
+//! engine's cursor, and can skip keys that move.
 
 use super::merge::{malformed, read_length};
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
+use crate::handlers::scan::is_by_slot;
 use crate::node::Node;
 use crate::view::{View, ViewNode};
 use dcache_keyspace::number::parse_integer;
+use dcache_keyspace::scan::{COUNT_DEFAULT, COUNT_MAX, Cursor};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{encode_request, skip_value};
+use dcache_protocol::{Epoch, NodeId, SLOTS, Slot};
+use std::collections::BTreeMap;
 
-/// Number of low bits in a gateway cursor that hold the node's own cursor.
-pub(super) const CURSOR_BITS: u32 = 40;
+/// Number of bits below the node's tag in a cursor of protocol level 9.
+const ENGINE_CURSOR_BITS: u32 = 40;
 
-/// Redis's default for `COUNT`.
-const COUNT: i64 = 10;
+/// A page that waits for the reply to one step.
+#[derive(Debug)]
+pub(super) struct PendingPage {
+    page: Page,
+    step: Step,
+}
 
 /// A page of results that is being collected.
 #[derive(Debug)]
-pub(super) struct Page {
+struct Page {
     /// The client's request, with its original cursor.
     request: Vec<u8>,
-    wanted: usize,
-    /// The gateway cursor at which the current node was queried.
+    /// The cursor that follows the keys found so far.
     cursor: u64,
-    /// The tag (the number that identifies a node in a cursor) of the node being queried.
-    tag: u16,
+    wanted: usize,
     found: usize,
     /// Encoded keys.
     keys: Vec<u8>,
+    /// Number of further steps allowed. Bounds the work if few keys match.
+    steps_left: usize,
+    /// For each node that has finished a run, its next slot with keys. Valid for the slots that it owns in `epoch`.
+    empty_until: BTreeMap<NodeId, u16>,
+    epoch: Epoch,
+}
+
+/// A request for the keys of one node.
+#[derive(Clone, Copy, Debug)]
+struct Step {
+    owner: NodeId,
+    /// The cursor to send to the node.
+    start: u64,
+    extent: Extent,
+}
+
+/// The keys that a step covers.
+#[derive(Clone, Copy, Debug)]
+enum Extent {
+    /// The slots below `end_slot`.
+    Run { end_slot: u16 },
+    /// All keys of the node with this tag. `next_tag` is 0 for the last node.
+    Node { tag: u16, next_tag: u16 },
+}
+
+impl Extent {
+    /// Returns the cursor that follows these keys, which is 0 at the end of the scan.
+    fn cursor_after(self) -> u64 {
+        match self {
+            Extent::Run { end_slot } => Cursor::at(end_slot).encode(),
+            Extent::Node { next_tag, .. } => u64::from(next_tag) << ENGINE_CURSOR_BITS,
+        }
+    }
 }
 
 /// Plans a `SCAN`. Returns `None` if the reply is already in `out`.
@@ -44,96 +90,144 @@ pub(super) fn scan(
 ) -> Result<Option<Fanout>, WireError> {
     let cursor = std::str::from_utf8(args.get(1).unwrap_or_default()).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.ok_or(WireError::InvalidCursor)?;
+
     let argv: Vec<&[u8]> = args.iter().collect();
     let mut request = Vec::new();
     encode_request(&argv, &mut request);
+
+    let nodes = view.nodes().len().max(1);
     let count = argv.iter().rposition(|arg| arg.eq_ignore_ascii_case(b"count"));
-    let count = count.and_then(|at| parse_integer(argv.get(at + 1)?)).unwrap_or(COUNT);
-    let wanted = usize::try_from(count).unwrap_or(1);
-    Page { request, wanted, cursor, tag: 0, found: 0, keys: Vec::new() }.resume(node, view, origin, cursor, out)
+    let count = count.and_then(|at| parse_integer(argv.get(at + 1)?));
+    let wanted = count.map_or(COUNT_DEFAULT, |count| usize::try_from(count).unwrap_or(1)).min(COUNT_MAX * nodes);
+
+    let page = Page {
+        request,
+        cursor,
+        wanted,
+        found: 0,
+        keys: Vec::new(),
+        steps_left: nodes + wanted,
+        empty_until: BTreeMap::new(),
+        epoch: view.epoch(),
+    };
+    page.resume(node, view, origin, out)
 }
 
 impl Page {
-    /// Scans from `cursor` until the page is complete or a remote node must be queried.
+    /// Scans until the page is complete or must wait for a node.
     fn resume(
         mut self,
         node: &Node,
         view: &View,
         origin: Origin,
-        mut cursor: u64,
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
+        let version = origin.context.version;
         let mut parser = Parser::new(Limits::default());
         let request = self.request.clone();
         let args = super::own_request(&mut parser, &request);
-        let owners = view.owners_by_tag();
-        loop {
-            let tag = cursor >> CURSOR_BITS;
-            let own_cursor = cursor & ((1 << CURSOR_BITS) - 1);
 
-            // If the tag's node has left the cluster, its keys have moved to other nodes. Continue with the next tag.
-            let Some(owner) = owners.iter().find(|owner| u64::from(owner.tag) >= tag) else {
-                self.write(0, origin.context.version, out);
+        loop {
+            let next = if is_by_slot(view, self.cursor) { self.next_run(view) } else { next_node(view, self.cursor) };
+            let Some(step) = next else {
+                self.write(0, version, out);
                 return Ok(None);
             };
+
+            let owner = view.node(step.owner).expect("the step was planned with this view");
             if !view.is_reachable(owner) || owner.is_waited_for {
-                if self.found > 0 {
-                    self.write(cursor, origin.context.version, out);
-                    return Ok(None);
+                if self.found == 0 {
+                    return Err(unreached(owner, step.extent));
                 }
-                return Err(unreached(&owners, owner));
+                self.write(self.cursor, version, out);
+                return Ok(None);
             }
 
-            self.cursor = cursor;
-            self.tag = owner.tag;
-            let own_cursor = if u64::from(owner.tag) == tag { own_cursor } else { 0 }.to_string();
+            let start = step.start.to_string();
             let mut argv: Vec<&[u8]> = args.iter().collect();
-            argv[1] = own_cursor.as_bytes();
-            if owner.id != view.me {
-                let sub_requests = vec![origin.slot_sub_request(view, owner.id, &argv)];
-                return Ok(Some(Fanout {
-                    sub_requests,
-                    barrier: true,
-                    ..Fanout::new(origin, FanoutPlan::Cursor(self))
-                }));
+            argv[1] = start.as_bytes();
+            if step.owner != view.me {
+                return Ok(Some(self.forward(view, origin, step, &argv)));
             }
-            let reply = origin.run_here(node, view, &argv, &mut Vec::new())?;
-            match self.add(&reply, &owners)? {
-                Some(next) if self.continues_at(next) => cursor = next,
-                next => {
-                    self.end(next, &reply, origin.context.version, out);
-                    return Ok(None);
+
+            let reply = match origin.run_here(node, view, &argv, &mut Vec::new()) {
+                Err(WireError::NotServing) => {
+                    return Ok(Some(self.forward(view, origin, step, &argv).with_barrier(RETRY_INTERVAL)));
                 }
+                reply => reply?,
+            };
+            if self.settle(step, &reply, version, out)? {
+                return Ok(None);
             }
         }
     }
 
-    /// Returns whether the page continues on the next node, because the current one is exhausted and the page is not
-    /// full.
-    fn continues_at(&self, next: u64) -> bool {
-        next != 0 && next.trailing_zeros() >= CURSOR_BITS && self.found < self.wanted
+    /// Returns the step for the next run that may have keys, or `None` at the end of the scan.
+    fn next_run(&mut self, view: &View) -> Option<Step> {
+        if self.epoch != view.epoch() {
+            self.empty_until.clear();
+            self.epoch = view.epoch();
+        }
+
+        let mut cursor = Cursor::decode(self.cursor);
+        loop {
+            let Some((owner, end_slot)) = view.run_at(Slot::new(cursor.slot)?) else {
+                // An unassigned slot has no keys.
+                cursor = Cursor::at(cursor.slot + 1);
+                continue;
+            };
+
+            match self.empty_until.get(&owner.id) {
+                Some(&filled) if filled > cursor.slot => cursor = Cursor::at(filled.min(end_slot)),
+                _ => return Some(Step { owner: owner.id, start: cursor.encode(), extent: Extent::Run { end_slot } }),
+            }
+        }
     }
 
-    /// Adds a node's page and returns the next cursor, which is 0 at the end. Returns `None` if the reply is an error.
-    fn add(&mut self, reply: &[u8], owners: &[&ViewNode]) -> Result<Option<u64>, WireError> {
+    fn forward(self, view: &View, origin: Origin, step: Step, argv: &[&[u8]]) -> Fanout {
+        let sub_requests = vec![origin.slot_sub_request(view, step.owner, argv)];
+        let plan = FanoutPlan::Cursor(Box::new(PendingPage { page: self, step }));
+        Fanout { sub_requests, barrier: true, ..Fanout::new(origin, plan) }
+    }
+
+    /// Adds the reply to a step. Returns `true` if that completes the client's reply, which is then in `out`.
+    fn settle(&mut self, step: Step, reply: &[u8], version: Version, out: &mut Vec<u8>) -> Result<bool, WireError> {
         if reply.first() == Some(&b'-') {
-            return Ok(None);
+            out.extend_from_slice(reply);
+            return Ok(true);
         }
-        let (cursor, keys) =
-            split_page(reply).filter(|(cursor, _)| *cursor < 1 << CURSOR_BITS).ok_or_else(malformed)?;
+
+        let (cursor, keys) = split_page(reply).ok_or_else(malformed)?;
         let (count, header) = read_length(keys, b'*').ok_or_else(malformed)?;
         self.found += count;
         self.keys.extend_from_slice(&keys[header..]);
-        Ok(Some(match cursor {
-            0 => next_cursor(owners, self.tag),
-            own => u64::from(self.tag) << CURSOR_BITS | own,
-        }))
+        self.steps_left = self.steps_left.saturating_sub(1);
+
+        let after = step.extent.cursor_after();
+        self.cursor = self.unfinished_at(step, cursor)?.unwrap_or(after);
+
+        let continues = self.cursor == after && after != 0 && self.found < self.wanted && self.steps_left > 0;
+        if !continues {
+            self.write(self.cursor, version, out);
+        }
+        Ok(!continues)
     }
 
-    fn end(&self, next: Option<u64>, reply: &[u8], version: Version, out: &mut Vec<u8>) {
-        match next {
-            Some(next) => self.write(next, version, out),
-            None => out.extend_from_slice(reply),
+    /// Converts the cursor of a node's reply to the client's. Returns `None` if the step has covered its whole extent.
+    fn unfinished_at(&mut self, step: Step, cursor: u64) -> Result<Option<u64>, WireError> {
+        match step.extent {
+            Extent::Run { end_slot } if cursor == 0 || Cursor::is_encoded(cursor) => {
+                let slot = if cursor == 0 { SLOTS } else { Cursor::decode(cursor).slot };
+                if slot < end_slot {
+                    return Ok(Some(cursor));
+                }
+                self.empty_until.insert(step.owner, slot);
+                Ok(None)
+            }
+            Extent::Node { tag, .. } if cursor >> ENGINE_CURSOR_BITS == 0 => {
+                Ok((cursor != 0).then_some(u64::from(tag) << ENGINE_CURSOR_BITS | cursor))
+            }
+            Extent::Run { .. } | Extent::Node { .. } => Err(malformed()),
         }
     }
 
@@ -147,43 +241,58 @@ impl Page {
 }
 
 impl CompletedFanout<'_> {
-    /// Continues the scan with a remote node's reply or failure.
+    /// Continues the scan with a node's reply or failure.
     pub(super) fn settle_page(
         &self,
-        mut page: Page,
+        pending: PendingPage,
         reply: Result<Vec<u8>, ForwardError>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
-        let reply = match reply {
-            Ok(reply) => reply,
-            Err(ForwardError::NotOwner) if self.has_time() => {
-                let cursor = page.cursor;
-                let again = page.resume(self.node, self.view, self.retried(), cursor, out)?;
-                return Ok(again.map(|again| again.with_barrier(RETRY_INTERVAL)));
+        let PendingPage { mut page, step } = pending;
+
+        let error = match reply {
+            // The node has reached level 10 before this one, and did not continue at the cursor that it was sent.
+            Ok(reply) if matches!(step.extent, Extent::Node { .. }) && has_slot_cursor(&reply) => {
+                ForwardError::NotOwner
             }
-            Err(error) => return Err(self.explain(0, error)),
+            Ok(reply) => {
+                let is_complete = page.settle(step, &reply, self.origin.context.version, out)?;
+                return if is_complete { Ok(None) } else { page.resume(self.node, self.view, self.origin, out) };
+            }
+            Err(error) => error,
         };
-        match page.add(&reply, &self.view.owners_by_tag())? {
-            Some(next) if page.continues_at(next) => page.resume(self.node, self.view, self.origin, next, out),
-            next => {
-                page.end(next, &reply, self.origin.context.version, out);
-                Ok(None)
-            }
+        if !self.may_retry_all(error, true) {
+            return Err(self.explain(0, error));
         }
+
+        let again = page.resume(self.node, self.view, self.retried(), out)?;
+        Ok(again.map(|again| again.with_barrier(RETRY_INTERVAL)))
     }
 }
 
-fn unreached(owners: &[&ViewNode], owner: &ViewNode) -> WireError {
-    let advice = match next_cursor(owners, owner.tag) {
+/// Returns the step for a cursor of protocol level 9, or `None` at the end of the scan.
+fn next_node(view: &View, cursor: u64) -> Option<Step> {
+    let tag = cursor >> ENGINE_CURSOR_BITS;
+
+    // If the tag's node has left the cluster, its keys have moved to other nodes. Continue with the next tag.
+    let mut owners = view.owners_by_tag().into_iter().filter(|owner| u64::from(owner.tag) >= tag);
+    let owner = owners.next()?;
+    let next_tag = owners.find(|next| next.tag > owner.tag).map_or(0, |next| next.tag);
+
+    let start = if u64::from(owner.tag) == tag { cursor & ((1 << ENGINE_CURSOR_BITS) - 1) } else { 0 };
+    Some(Step { owner: owner.id, start, extent: Extent::Node { tag: owner.tag, next_tag } })
+}
+
+fn unreached(owner: &ViewNode, extent: Extent) -> WireError {
+    let advice = match extent.cursor_after() {
         0 => "all other nodes have been scanned".to_string(),
         next => format!("resume scanning at cursor {next} to skip them"),
     };
     WireError::ClusterDown { reason: format!("node {} is down: its keys cannot be scanned; {advice}", owner.name) }
 }
 
-/// Returns the cursor at the start of the node after `tag`, or 0 if there is none.
-fn next_cursor(owners: &[&ViewNode], tag: u16) -> u64 {
-    owners.iter().find(|owner| owner.tag > tag).map_or(0, |owner| u64::from(owner.tag) << CURSOR_BITS)
+fn has_slot_cursor(reply: &[u8]) -> bool {
+    split_page(reply).is_some_and(|(cursor, _)| Cursor::is_encoded(cursor))
 }
 
 /// Splits a `SCAN` reply into its cursor and its encoded keys.

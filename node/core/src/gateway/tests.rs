@@ -1,18 +1,18 @@
 //! Gateway tests on an in-process cluster: requests arrive at one node and run on others.
 //!
-//! The submodules cover pinned databases, failures, and all-node requests during slot moves.
+//! The submodules cover pinned databases, failures, scans, and all-node requests during slot moves.
 
 mod everywhere;
 mod lost;
 pub(crate) mod pinned;
+mod scan;
 
-use super::scan::CURSOR_BITS;
 use super::*;
 use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::Served;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, id, key_of};
-use crate::view::TAG_MAX;
+use dcache_keyspace::scan::Cursor;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::Limits;
@@ -254,13 +254,9 @@ fn scan_fills_one_page_from_several_nodes() {
         assert_eq!((next, found.into_iter().collect()), (0, keys.clone()));
     }
     take_down(&cluster, 2);
-    let owners = client.node.view().owners_by_tag().iter().map(|node| node.id).collect::<Vec<_>>();
-    if owners[0] != id(2) {
-        let (next, found) = page_of(&client.call(&["SCAN", "0"]));
-        let before = owners.iter().position(|owner| *owner == id(2)).expect("the node owns slots");
-        assert_eq!(found.len(), before, "the page has the keys of the preceding nodes");
-        assert!(client.call(&["SCAN", &next.to_string()]).starts_with("-CLUSTERDOWN "));
-    }
+    let (next, found) = page_of(&client.call(&["SCAN", "0"]));
+    assert_eq!(found.len(), 2, "the page has the keys of the preceding slots");
+    assert!(client.call(&["SCAN", &next.to_string()]).starts_with("-CLUSTERDOWN "));
 }
 
 #[test]
@@ -271,14 +267,8 @@ fn unusual_cursors_end_scan_or_are_rejected() {
     for cursor in ["abc", "-1", "", "99999999999999999999999"] {
         assert_eq!(client.call(&["SCAN", cursor]), "-ERR invalid cursor\r\n", "{cursor:?}");
     }
-    let beyond = (u64::from(TAG_MAX) + 1) << CURSOR_BITS;
-    assert_eq!(page_of(&client.call(&["SCAN", &beyond.to_string()])), (0, vec![]));
-    // A cursor with the tag of a removed node continues on the next node.
-    let tags: Vec<u16> = client.node.view().owners_by_tag().iter().map(|node| node.tag).collect();
-    let gone = (1..TAG_MAX).find(|tag| !tags.contains(tag) && *tag < tags[2]).expect("tags are sparse");
-    let cursor = (u64::from(gone) << CURSOR_BITS) + 12345;
-    let (next, _) = page_of(&client.call(&["SCAN", &cursor.to_string(), "COUNT", "1000"]));
-    assert_eq!(next, 0);
+    assert_eq!(page_of(&client.call(&["SCAN", &u64::MAX.to_string()])), (0, vec![]));
+    assert_eq!(page_of(&client.call(&["SCAN", "12345"])), (0, vec!["k".to_string()]));
 }
 
 #[test]

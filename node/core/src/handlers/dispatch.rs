@@ -2,7 +2,7 @@
 
 use super::{
     CommandContext, acl, client, cluster, config, connection, debug, docs, function, info, invalidate, latency, memory,
-    pubsub, scripting, server, sync, transaction,
+    pubsub, scan, scripting, server, sync, transaction,
 };
 use crate::command::Handler;
 use crate::memcached;
@@ -139,6 +139,8 @@ pub(super) fn resolve(handler: Handler) -> fn(&mut CommandContext<'_>) -> Result
         Handler::PubsubShardchannels => pubsub::pubsub_shardchannels,
         Handler::PubsubShardnumsub => pubsub::pubsub_shardnumsub,
         Handler::PubsubHelp => pubsub::pubsub_help,
+
+        Handler::Scan => scan::scan,
 
         Handler::Eval => scripting::eval,
         Handler::ScriptHelp => scripting::script_help,

@@ -58,7 +58,7 @@ impl Dump {
         let now_ms = node.unix_ms();
         let mut found = Vec::new();
         let is_served = |slot| Slot::new(slot).is_some_and(|slot| view.is_mine(slot));
-        self.cursor = node.engine().scan_slots(&is_served, self.cursor, STEP, now_ms, &mut |entry| {
+        self.cursor = node.engine().scan_slots(&is_served, None, self.cursor, STEP, now_ms, &mut |entry| {
             if entry.database == 0 && entry.value.kind() == dcache_engine::Kind::String {
                 let key = entry.key.to_vec();
                 let value_bytes = entry.value.bytes() as usize;

@@ -53,6 +53,7 @@ pub async fn send(stream: &mut Stream, worker: &Rc<Worker>, is_over: impl Fn() -
     write(stream, format!("$EOF:{eof_marker}\r\n").as_bytes()).await?;
 
     let before = owners(&worker.shared.core.view());
+    let level = worker.shared.core.view().level();
     let mut export = Export::streamed((0..DATABASES).collect());
     while let Some(batch) = export.next_batch() {
         if is_over() {
@@ -65,6 +66,9 @@ pub async fn send(stream: &mut Stream, worker: &Rc<Worker>, is_over: impl Fn() -
         }
         if owners(&worker.shared.core.view()) != before {
             return give_up("partitions moved during the transfer, so keys may be missing");
+        }
+        if worker.shared.core.view().level() != level {
+            return give_up("the cluster was upgraded during the transfer, so keys may repeat");
         }
         write(stream, &export.take_bytes()).await?;
     }

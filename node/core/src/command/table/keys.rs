@@ -194,7 +194,7 @@ pub(super) const ROWS: &[Command] = &[
                 string_arg("type").token("TYPE").since("6.0.0").optional(),
             ],
         ),
-        ..command("scan", -2, Flags::READONLY, Categories::KEYSPACE, Run::Keys(key::scan))
+        ..command("scan", -2, Flags::READONLY, Categories::KEYSPACE, Run::Node(Handler::Scan))
     },
     Command {
         internal_flags: InternalFlags::OF_DATABASE,

@@ -560,8 +560,7 @@ fn malformed_peer_reply_returns_error() {
             assert!(out.starts_with(b"-ERR malformed reply from another node"), "{args:?} {expected:?}");
         }
     }
-    let elsewhere = client.node.view().owners_by_tag().into_iter().find(|node| node.id != id(0)).map(|node| node.tag);
-    let cursor = (u64::from(elsewhere.expect("two other nodes")) << CURSOR_BITS).to_string();
+    let cursor = Cursor::at(dcache_protocol::slot_of(there.as_bytes()).number()).encode().to_string();
     for expected in [
         &b""[..],
         b"*2\r\n$1\r\n0\r\n",
