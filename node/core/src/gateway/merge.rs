@@ -122,6 +122,11 @@ pub(crate) fn gathered(
             }
             Ok(())
         }
+        // A round runs `SCAN` only if one node owns every slot.
+        Gather::Cursor if replies.len() == 1 => {
+            out.extend_from_slice(&replies[0]);
+            Ok(())
+        }
         Gather::Cursor | Gather::AnyOk => Err(malformed()),
     }
 }

@@ -296,7 +296,7 @@ impl LuaVm {
         }
     }
 
-    /// Runs a transaction that contains scripts or commands that carry data between nodes.
+    /// Runs a transaction that contains scripts, scans or commands that carry data between nodes.
     fn run_transaction(
         &mut self,
         node: &Node,

@@ -1,6 +1,6 @@
 //! Requests of a script that take no intents on other nodes, and are forwarded like those of a client.
 //!
-//! These are `KEYS`, `SCAN` and `DBSIZE`, and the search for a script's source.
+//! These are `KEYS`, `SCAN`, `RANDOMKEY` and `DBSIZE`, and the search for a script's source.
 
 use super::cache::{self, Script};
 use super::execute::Execution;

@@ -1,5 +1,6 @@
 //! The keys that a transaction uses, and the kind of execution that they call for.
 
+use super::place::samples_cluster;
 use super::try_each;
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Gateway, Gather, InternalFlags, keys_of};
@@ -16,7 +17,7 @@ pub(crate) struct Footprint {
     pub intents: Vec<Intent>,
     pub spread: Spread,
     pub writes: bool,
-    /// Whether a request is a script, or needs values from several nodes.
+    /// Whether a request is a script, needs values from several nodes, or is a cluster-wide `SCAN` or `RANDOMKEY`.
     pub needs_thread: bool,
     /// Whether a request runs on every node, as `DBSIZE` does.
     pub covers_nodes: bool,
@@ -65,7 +66,7 @@ impl Footprint {
                 Gateway::Everywhere(Gather::Sum | Gather::Ok | Gather::Concat) => {
                     all.covers_nodes |= route::is_everywhere(view, command, database);
                 }
-                _ => {}
+                _ => all.needs_thread |= samples_cluster(view, command, database),
             }
             Ok(())
         });

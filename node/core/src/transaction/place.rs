@@ -61,6 +61,7 @@ pub(crate) fn place_of(
     let mut keys: Vec<(u16, Box<[u8]>)> = watched.keys().cloned().collect();
     // The databases used by requests that may touch any key.
     let mut databases = Vec::new();
+    let mut has_sample = false;
 
     let mut selected_database = database;
     for request in &transaction.requests {
@@ -68,6 +69,7 @@ pub(crate) fn place_of(
             if matches!(command.gateway, Gateway::Everywhere(_) | Gateway::Script) {
                 databases.push(selected_database);
             }
+            has_sample |= listener_kind != ListenerKind::Cluster && samples_cluster(view, command, selected_database);
             if route::implied_slot(command, selected_database).is_some() {
                 keys.push((selected_database, Box::default()));
             } else if command.gateway != Gateway::Broadcast {
@@ -94,7 +96,9 @@ pub(crate) fn place_of(
     if slots().all(|slot| view.is_mine(slot)) {
         return Ok(TransactionPlace::Local);
     }
-    if let Some((database, key)) = keys.first()
+    // A node of protocol level 9 would run `SCAN` and `RANDOMKEY` on its own keys alone.
+    if !has_sample
+        && let Some((database, key)) = keys.first()
         && let Owner::Other(owner) = view.owner(view.slot_in(*database, key))
         && slots().all(|slot| view.owner(slot) == Owner::Other(owner))
         && keys.iter().map(|(of, _)| of).chain(&databases).all(|of| of == database)
@@ -102,6 +106,14 @@ pub(crate) fn place_of(
         return Ok(TransactionPlace::Remote(RemoteTarget { node: owner.id, key: key.clone(), database: *database }));
     }
     Ok(TransactionPlace::Round)
+}
+
+/// Returns whether a request is a `SCAN` or `RANDOMKEY` that covers other nodes. Its transaction runs on a script thread,
+/// one request after the other, so that it sees exactly the writes that precede it.
+pub(super) fn samples_cluster(view: &View, command: &Command, database: u16) -> bool {
+    matches!(command.gateway, Gateway::Everywhere(Gather::Cursor | Gather::Any))
+        && command.internal_flags.has(InternalFlags::OF_DATABASE)
+        && route::is_everywhere(view, command, database)
 }
 
 /// Decides where each request of a transaction runs. `is_with_client` is `true` if the atomic part runs in the client's
@@ -120,6 +132,7 @@ pub(crate) fn place_requests(
         selected_database = selected_by(view, command, args).unwrap_or(selected_database);
 
         match command.gateway {
+            _ if samples_cluster(view, command, of) => RequestPlace::Together,
             Gateway::Everywhere(gather)
                 if listener_kind != ListenerKind::Cluster && route::is_everywhere(view, command, of) =>
             {

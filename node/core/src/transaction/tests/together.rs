@@ -67,6 +67,26 @@ fn cluster_wide_commands_keep_their_order() {
 }
 
 #[test]
+fn scan_and_randomkey_keep_their_order() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    for (first, second) in [(0, 0), (1, 1), (1, 2), (2, 0)] {
+        let earlier = key_of(first, 3, 0);
+        let later = key_of(second, 3, 1);
+        let listed = format!("${}|{earlier}", earlier.len());
+
+        let set_earlier = format!("SET {earlier} 1");
+        let delete_earlier = format!("DEL {earlier}");
+        let set_later = format!("SET {later} 1");
+        let reply = exec(&mut client, &[&set_earlier, "SCAN 0", "RANDOMKEY", &delete_earlier, &set_later]);
+        assert_eq!(reply, format!("*5|+OK|*2|$1|0|*1|{listed}|{listed}|:1|+OK|"), "nodes {first} and {second}");
+
+        client.run("FLUSHALL");
+    }
+    assert_eq!(exec(&mut client, &["SCAN 0"]), "*1|*2|$1|0|*0|");
+}
+
+#[test]
 fn aborted_transaction_publishes_nothing() {
     let cluster = Cluster::new(2);
     let mut subscriber = cluster.client(1, ListenerKind::Gateway);
