@@ -11,7 +11,8 @@
 //!
 //! `WATCH` records a fingerprint of each key, computed from its value, its expiry and its write count
 //! ([`dcache_keyspace::changes`]). For a large collection, the fingerprint uses a stamp that every change updates, so
-//! that the contents need not be read.
+//! that the contents need not be read. Counts and stamps are local to one primary, so the fingerprint also covers the
+//! partition's term and the process. Any change of primary therefore aborts the transaction.
 //!
 //! Replicas apply a transaction's changes one at a time, so a client that reads from a replica may see a partly applied
 //! transaction.
@@ -226,12 +227,15 @@ pub(crate) fn parts_of<'a>(
     (watched, args.iter().skip(3 + 2 * count))
 }
 
-/// Returns the fingerprint of a key, which covers its value and its write count.
+/// Returns the fingerprint of a key, which covers its value, its write count and its primary.
 /// [`dcache_keyspace::changes::Changes::watch`] must be called before the first fingerprint is taken.
 pub(crate) fn number_of(node: &Node, view: &View, database: u16, key: &[u8]) -> u64 {
-    let changes =
-        u64::from(node.keyspace.changes.of(&node.keyspace, database, key)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    value_number(node, view, database, key) ^ changes
+    let changes = u64::from(node.keyspace.changes.of(&node.keyspace, database, key));
+    let value = value_number(node, view, database, key);
+    let term = view.metadata.of_slot(view.slot_in(database, key)).term;
+
+    let mix = |hash: u64, part: u64| (hash.rotate_left(29) ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    [node.config.incarnation.0, term, changes, value].into_iter().fold(0, mix)
 }
 
 /// Returns a hash of a key's value and expiry, or 0 if the key does not exist.
@@ -240,13 +244,7 @@ fn value_number(node: &Node, view: &View, database: u16, key: &[u8]) -> u64 {
     let Some(entry) = guard.peek(database, key, node.unix_ms()) else { return 0 };
     let expiry = entry.expires_at_ms().unwrap_or(u64::MAX).to_le_bytes();
     let value = entry.value();
-
-    // A collection's change stamp is only comparable within one process, so mix in the incarnation, which identifies
-    // this process.
-    let stamp = value
-        .stamp()
-        .map_or(0, |stamp| stamp ^ node.config.incarnation.0.wrapping_mul(0x9E37_79B9_7F4A_7C15))
-        .to_le_bytes();
+    let stamp = value.stamp().unwrap_or(0).to_le_bytes();
 
     let tail = [value.kind() as u8].into_iter().chain(stamp).chain(expiry);
     let hash = |seed: u64| {

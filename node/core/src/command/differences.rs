@@ -360,7 +360,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     (
         "watch",
         "At most 65,536 keys can be watched. Changes to a stream's groups and consumers count as changes \
-             to the key. In rare cases, such as after a node is replaced, a transaction is aborted although \
+             to the key. If a watched key gets a new primary, the transaction is aborted even if \
              none of its keys changed. Retry it as after any other conflict.",
     ),
     ("xackdel", "Added in Redis 8.2."),

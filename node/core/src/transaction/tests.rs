@@ -216,6 +216,31 @@ fn transaction_stays_atomic_while_its_slot_moves() {
     assert_eq!(client.request(&format!("GET {key}")), "$1|2|");
 }
 
+#[test]
+fn change_of_primary_aborts_watching_transaction() {
+    // The partition moves to the gateway, moves to a third node, or returns to its first primary.
+    for (primary, term) in [(0, 2), (2, 2), (1, 3)] {
+        let cluster = Cluster::new(3);
+        let key = key_of(1, 3, 0);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        assert_eq!(client.request(&format!("WATCH {key}")), "+OK|");
+
+        let mut moved = fixture::metadata(3);
+        moved.epoch.0 += 1;
+        for partition in moved.table.filter_mut(|partition| partition.holder() == Some(fixture::id(1))) {
+            *partition = fixture::held_by(primary);
+            partition.term = term;
+        }
+        cluster.publish(&moved);
+
+        let set = format!("SET {key} v");
+        play(&mut client, &[("MULTI", "+OK|"), (&set, "+QUEUED|"), ("EXEC", "*-1|")]);
+
+        assert_eq!(client.request(&format!("WATCH {key}")), "+OK|");
+        play(&mut client, &[("MULTI", "+OK|"), (&set, "+QUEUED|"), ("EXEC", "*1|+OK|")]);
+    }
+}
+
 /// Returns a request that creates a 2000-element collection at the key `big`.
 fn filled(command: &str) -> String {
     let elements = (0..2000).map(|number| match command {
