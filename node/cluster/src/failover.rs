@@ -89,6 +89,10 @@ pub struct Configuration {
     pub generation: u64,
     /// A counter that increases with each change of primary. It fences off messages from earlier primaries.
     pub term: u64,
+    /// The number of terms that began with a [`Change::Transfer`], which loses no write. Counted only from
+    /// [`dcache_protocol::level::COUNTED_SWITCHOVERS`] on, so that nodes of all releases hold the same metadata.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub switchovers: u64,
     /// A counter that increases with every change to this configuration.
     pub version: u64,
     /// The process that serves the partition, or `None` if the partition is unavailable.
@@ -115,6 +119,10 @@ pub struct Configuration {
     /// had already crashed, the list stays, and the files that these members wrote at shutdown count as complete.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub departed: Vec<Member>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// The process chosen to load a partition from its disk and then serve it.
@@ -175,6 +183,7 @@ impl Configuration {
         Configuration {
             generation: 0,
             term: 0,
+            switchovers: 0,
             version: 0,
             primary: None,
             in_sync: Vec::new(),
@@ -478,6 +487,11 @@ impl Configuration {
         self.term += 1;
         self.version += 1;
         true
+    }
+
+    /// Returns the number of terms that may have begun with a loss of writes.
+    pub fn failovers(&self) -> u64 {
+        self.term.saturating_sub(self.switchovers)
     }
 
     /// Returns the primary's node. Without a primary, returns the first in-sync node, whose return is awaited.

@@ -13,6 +13,7 @@
 //! Namespace ids are local to each node (`NamespaceIds`). They index the engine's counters, and a namespace keeps its
 //! id for as long as it exists.
 
+mod failovers;
 pub(crate) mod topology;
 mod zones;
 
@@ -30,6 +31,7 @@ use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{
     Epoch, Incarnation, NamespaceSpec, NodeId, NodeState, PartitionId, SLOTS, Slot, SlotRange, slot_in,
 };
+use failovers::Failovers;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,6 +80,7 @@ pub struct View {
     handed_over: BTreeMap<PartitionId, Duration>,
     /// The latest epoch at which this node may have lost a partition.
     last_loss: Epoch,
+    pub(crate) failovers: Failovers,
     slot_shift: u32,
     owns_everything: bool,
     namespaces: Namespaces,
@@ -137,6 +140,10 @@ impl View {
             Some(before) if !may_have_lost(me, &before.metadata, &metadata) => before.last_loss,
             _ => metadata.epoch,
         };
+        let failovers = match before {
+            Some(before) => before.failovers.follow(&before.metadata, &metadata),
+            None => Failovers::new(&metadata),
+        };
 
         let users = match before.filter(|before| before.users.are_of(&metadata, &before.metadata)) {
             Some(before) => Arc::clone(&before.users),
@@ -186,6 +193,7 @@ impl View {
                 .any(|spec| spec.can_fill_up() || spec.min_in_sync.is_some()),
             handed_over: BTreeMap::new(),
             last_loss,
+            failovers,
             replicated,
             leader,
             me,

@@ -100,6 +100,9 @@ pub const FORWARDED_NO_TOUCH: u16 = 10;
 /// The first level at which a `SCAN` cursor names a slot instead of a node.
 pub const SLOT_CURSORS: u16 = 10;
 
+/// The first level at which a partition counts its switchovers, which tells them apart from failovers.
+pub const COUNTED_SWITCHOVERS: u16 = 10;
+
 /// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {
     1

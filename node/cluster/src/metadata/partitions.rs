@@ -2,6 +2,7 @@
 
 use super::{ChangeRefused, Metadata};
 use crate::failover::{Change, Member, Registry};
+use dcache_protocol::level::COUNTED_SWITCHOVERS;
 use dcache_protocol::{NodeId, PartitionId};
 
 impl Metadata {
@@ -14,7 +15,14 @@ impl Metadata {
         for (partition, version, change) in changes {
             let Some(partition) = self.table.get_mut(partition.index()) else { continue };
             // Stale changes are skipped. The proposer retries against the new configuration if it still needs them.
-            changed += usize::from(partition.change(*version, from, *change, &registry).is_ok());
+            if partition.change(*version, from, *change, &registry).is_err() {
+                continue;
+            }
+
+            changed += 1;
+            if matches!(change, Change::Transfer(_)) && self.level >= COUNTED_SWITCHOVERS {
+                partition.switchovers += 1;
+            }
         }
 
         let is_settled = |(number, ..): &&(PartitionId, u64, Change)| {
@@ -36,5 +44,47 @@ impl Metadata {
             changed += usize::from(partition.place(*version, nodes).is_ok());
         }
         if changed == 0 { Err(ChangeRefused::NoChange) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::Command;
+    use crate::metadata::tests::cluster;
+
+    /// Applies a change that the primary of partition 0 proposes.
+    fn propose(metadata: &mut Metadata, change: Change) {
+        let partition = &metadata.table[0];
+        let from = partition.primary.expect("the partition has a primary");
+        let changes = vec![(PartitionId(0), partition.version, change)];
+        metadata.change(from, &changes).expect("the change is current");
+    }
+
+    /// Switches partition 0 over to its replica, and returns the new primary.
+    fn switch_over(metadata: &mut Metadata) -> Member {
+        let replica = metadata.table[0].learners(&metadata.registry())[0];
+        propose(metadata, Change::Expand(replica));
+        propose(metadata, Change::Transfer(replica));
+        replica
+    }
+
+    #[test]
+    fn switchover_is_not_counted_as_failover() {
+        let mut metadata = cluster(3);
+        let before = metadata.table[0].failovers();
+
+        let primary = switch_over(&mut metadata);
+        assert_eq!(metadata.table[0].failovers(), before);
+
+        metadata.apply(&Command::ExpireAll { members: vec![primary] }, 0).expect("the primary is up");
+        assert_eq!(metadata.table[0].failovers(), before + 1);
+    }
+
+    #[test]
+    fn older_level_does_not_count_switchovers() {
+        let mut metadata = Metadata { level: COUNTED_SWITCHOVERS - 1, ..cluster(3) };
+        switch_over(&mut metadata);
+        assert_eq!(metadata.table[0].switchovers, 0);
     }
 }

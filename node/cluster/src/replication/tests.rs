@@ -21,6 +21,7 @@ fn configuration(generation: u64, term: u64, version: u64, primary: Option<u64>,
     Configuration {
         generation,
         term,
+        switchovers: 0,
         version,
         primary: primary.map(member),
         in_sync: in_sync.iter().copied().map(member).collect(),

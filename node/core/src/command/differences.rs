@@ -351,7 +351,12 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
              without the end-of-file marker.",
     ),
     ("time", "Returns the median of the nodes' clocks. A node never returns the same microsecond twice."),
-    ("wait", "Counts the other nodes that have received all of the connection's writes. Waits for at most one hour."),
+    (
+        "wait",
+        "Counts the other nodes that have received all of the connection's writes. Waits for at most one hour. A \
+         script counts as a write to every partition. If a failover may have lost one of the writes, the reply is 0 \
+         and the connection is closed.",
+    ),
     (
         "waitaof",
         "Returns immediately, because writes are acknowledged before they reach disk, even in persistent \

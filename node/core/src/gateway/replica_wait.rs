@@ -6,6 +6,10 @@
 //! so every write is on at least that many replicas. As in Redis (<https://redis.io/docs/latest/commands/wait/>),
 //! `WAIT` does not change which writes survive a failover.
 //!
+//! After a switchover, the new primary's log contains all writes, and is awaited instead. After a failover it may not,
+//! so `WAIT` replies 0 and the connection closes, as it would have with a Redis primary. The reply comes first, because
+//! a client that resent `WAIT` on a new connection would have no writes there, and would get a confirmation.
+//!
 //! ```text
 //! request  dcache.copies, then for each partition: number, term, seq (term 0 means the current end of the log)
 //! reply    for each partition: term, seq, replicas
@@ -14,7 +18,7 @@
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::node::Node;
 use crate::replication::Reached;
-use crate::replication::written::WrittenPartitions;
+use crate::replication::written::{UnconfirmedWrites, WrittenPartitions};
 use crate::view::{Owner, View};
 use dcache_keyspace::number;
 use dcache_protocol::error::WireError;
@@ -23,7 +27,9 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NodeId, PartitionId};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum wait, which also applies if the timeout is 0.
@@ -40,6 +46,8 @@ pub(super) struct AwaitedReplicas {
     until: Duration,
     again_after: Duration,
     partitions: BTreeMap<PartitionId, Reached>,
+    /// The session's record of its writes.
+    writes: Arc<Mutex<UnconfirmedWrites>>,
     /// The partitions covered by each sub-request.
     queried: Vec<Vec<PartitionId>>,
 }
@@ -49,7 +57,7 @@ pub(crate) fn wait(
     node: &Node,
     view: &View,
     origin: Origin,
-    written: &WrittenPartitions,
+    written: &mut WrittenPartitions,
     args: Args<'_>,
 ) -> Result<Fanout, WireError> {
     let arg = |index: usize| number::parse_integer(args.get(index).unwrap_or_default());
@@ -60,12 +68,20 @@ pub(crate) fn wait(
         Some(0) => WAIT_MAX,
         Some(timeout) => Duration::from_millis(timeout.unsigned_abs()).min(WAIT_MAX),
     };
-    let partitions: BTreeMap<_, _> = written.iter().map(|number| (number, Reached::default())).cold_collect();
+
+    let writes = written.for_wait(view);
+    let is_lost = writes.lock().may_be_lost(view);
+    let partitions: BTreeMap<_, _> = match is_lost {
+        true => BTreeMap::new(),
+        false => writes.lock().iter().map(|number| (number, Reached::default())).cold_collect(),
+    };
+
     let awaited = AwaitedReplicas {
         least: u64::try_from(least).unwrap_or(0),
         until: node.now() + timeout,
         again_after: AGAIN_AFTER,
         partitions,
+        writes,
         queried: Vec::new(),
     };
     Ok(awaited.into_fanout(view, origin, Duration::ZERO))
@@ -103,20 +119,19 @@ impl AwaitedReplicas {
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
     ) -> Option<Fanout> {
-        for (number, reached) in &mut self.partitions {
-            reached.replicas = 0;
-            if view.is_mine(number.slots(view.metadata.partitions).first) {
-                *reached = node.replication().reached(*number, reached.term, reached.seq);
+        if self.writes.lock().may_be_lost(view) {
+            Reply::new(out, origin.context.version).integer(0);
+            if let Some(client) = origin.client(node) {
+                client.end();
             }
+            return None;
         }
-        for (numbers, reply) in self.queried.iter().zip(replies) {
-            let Some(counts) = reply.ok().as_deref().and_then(numbers_of) else { continue };
-            for (number, counts) in numbers.iter().zip(counts.chunks_exact(3)) {
-                self.partitions.insert(*number, Reached { term: counts[0], seq: counts[1], replicas: counts[2] });
-            }
-        }
+
+        self.collect_counts(node, view, replies);
+        self.validate_counts(view);
+
         let least = match self.partitions.is_empty() {
-            // The client has written nothing, so every in-sync replica counts.
+            // The client has no unconfirmed writes, so every in-sync replica counts.
             true => view.metadata.table.iter().map(|config| config.in_sync.len().saturating_sub(1) as u64).min(),
             false => self.partitions.values().map(|reached| reached.replicas).min(),
         };
@@ -130,6 +145,49 @@ impl AwaitedReplicas {
         self.again_after = (self.again_after * 2).min(AGAIN_AFTER_MAX);
         Some(self.into_fanout(view, origin, delay))
     }
+
+    /// Stores the results of a poll. A partition whose primary has not replied counts no replica.
+    fn collect_counts(&mut self, node: &Node, view: &View, replies: Vec<Result<Vec<u8>, ForwardError>>) {
+        for (number, reached) in &mut self.partitions {
+            reached.replicas = 0;
+            if view.is_mine(number.slots(view.metadata.partitions).first) {
+                *reached = reached_here(node, *number, reached.term, reached.seq);
+            }
+        }
+
+        for (numbers, reply) in self.queried.iter().zip(replies) {
+            let Some(counts) = reply.ok().as_deref().and_then(numbers_of) else { continue };
+            for (number, counts) in numbers.iter().zip(counts.chunks_exact(3)) {
+                self.partitions.insert(*number, Reached { term: counts[0], seq: counts[1], replicas: counts[2] });
+            }
+        }
+    }
+
+    /// Discards the counts of other terms than the view's, and confirms the partitions whose replicas all have the writes.
+    fn validate_counts(&mut self, view: &View) {
+        let mut writes = self.writes.lock();
+        for (number, reached) in &mut self.partitions {
+            // A later term may have begun with a failover that this node has not learned of yet.
+            let Some(config) = view.metadata.table.get(number.index()).filter(|config| config.term == reached.term)
+            else {
+                reached.replicas = 0;
+                continue;
+            };
+
+            if reached.replicas > 0 && reached.replicas >= config.backups().count() as u64 {
+                writes.confirm(*number);
+            }
+        }
+    }
+}
+
+/// Counts the replicas that have reached a position in a local partition's log. Counts none without a lease, because the
+/// writes may then have run on a successor.
+fn reached_here(node: &Node, number: PartitionId, term: u64, seq: u64) -> Reached {
+    match node.serves(number) {
+        true => node.replication().reached(number, term, seq),
+        false => Reached { term, seq, replicas: 0 },
+    }
 }
 
 /// Handles [`PeerCommand::ReplicaAcks`], which asks how many replicas have a client's writes, for `WAIT`.
@@ -140,7 +198,7 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
     reply.array(argv.len());
     for arg in argv.chunks_exact(3) {
         let number = u16::try_from(arg[0]).map(PartitionId).map_err(|_| WireError::Syntax)?;
-        let Reached { term, seq, replicas } = node.replication().reached(number, arg[1], arg[2]);
+        let Reached { term, seq, replicas } = reached_here(node, number, arg[1], arg[2]);
         for number in [term, seq, replicas] {
             reply.integer(i64::try_from(number).unwrap_or(i64::MAX));
         }

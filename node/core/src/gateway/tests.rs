@@ -6,6 +6,7 @@ mod everywhere;
 mod lost;
 pub(crate) mod pinned;
 mod scan;
+mod replica_wait;
 
 use super::*;
 use crate::clients::listener_kind::ListenerKind;

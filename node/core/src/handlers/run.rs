@@ -10,16 +10,13 @@
 
 use super::{CommandContext, dispatch};
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::keys_of;
 use crate::command::{Command, InternalFlags, Run};
 use crate::handlers::ClientState;
 use crate::node::Node;
 use crate::replication::disk_writes::Until;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::replication::written::WrittenPartitions;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
-use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
@@ -116,9 +113,6 @@ impl<'a> Invocation<'a> {
             && let Some(place) = &self.place
         {
             node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
-            if client.client.is_some() {
-                note_written(view, self.command, self.args, (self.database, Some(place.slot)), &mut client.written);
-            }
         }
 
         let result = if self.needs_guard() { self.run_guarded(client, out) } else { self.call_handler(client, out) };
@@ -192,29 +186,6 @@ impl<'a> Invocation<'a> {
             args: self.args,
             first_key: self.place.as_ref().and_then(|place| Some((self.command.first_key(self.args)?, place))),
             reply,
-        }
-    }
-}
-
-/// Records the partitions that a command may write to, for `WAIT`. `first` is the slot of its first key.
-#[inline]
-pub(crate) fn note_written(
-    view: &View,
-    command: &'static Command,
-    args: Args<'_>,
-    (database, first): (u16, Option<Slot>),
-    written: &mut WrittenPartitions,
-) {
-    if !view.has_replicas() || !command.may_write() {
-        return;
-    }
-
-    if let Some(slot) = first {
-        written.note(view.partition_of(slot));
-    }
-    if !matches!(command.keys, [spec] if spec.is_first_argument()) {
-        for key in keys_of(command, args).skip(1) {
-            written.note(view.partition_of(view.slot_in(database, key)));
         }
     }
 }

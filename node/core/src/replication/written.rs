@@ -1,25 +1,161 @@
-//! Tracks the partitions that a client has written to, so that `WAIT` knows which replicas to wait for.
+//! Tracks the partitions that a client may have written to, so that `WAIT` knows which replicas to wait for, and whether
+//! a failover may have lost a write.
+//!
+//! A write must be recorded before it is sent or run, so that any failover that could lose it comes later. It is
+//! forgotten once a `WAIT` has found it on all replicas.
 
-use dcache_protocol::PartitionId;
+use crate::command::{Command, Gateway, InternalFlags, keys_of};
+use crate::view::View;
+use dcache_keyspace::key::copy_options;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::{PartitionId, Slot};
+use parking_lot::Mutex;
+use std::sync::Arc;
 
-/// A bitmap of the partitions that a client has written to.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct WrittenPartitions(Vec<u64>);
+/// The writes of one client.
+#[derive(Debug, Default)]
+pub(crate) struct WrittenPartitions {
+    /// The writes since the last `WAIT`, which the session records without a lock.
+    recent: UnconfirmedWrites,
+    /// The earlier writes. A `WAIT` in progress removes those that it confirms.
+    awaited: Option<Arc<Mutex<UnconfirmedWrites>>>,
+}
+
+/// A set of partitions with writes that some replica may lack.
+#[derive(Debug, Default)]
+pub(crate) struct UnconfirmedWrites {
+    /// One bit for each partition.
+    words: Vec<u64>,
+    /// The reading of the view's failover clock up to which `is_lost` is known.
+    checked_until: u64,
+    /// Whether a partition has failed over while it was in the set.
+    is_lost: bool,
+}
 
 impl WrittenPartitions {
+    /// Records a command whose only key is in `slot`, if it may write.
     #[inline]
-    pub fn note(&mut self, partition: PartitionId) {
-        let word = partition.index() / 64;
-        let bit = partition.index() % 64;
-        if word >= self.0.len() {
-            self.0.resize(word + 1, 0);
+    pub fn note_single(&mut self, view: &View, command: &Command, slot: Slot) {
+        if view.has_replicas() && command.may_write() {
+            self.recent.insert(view, slot);
         }
-
-        self.0[word] |= 1 << bit;
     }
 
+    /// Records the partitions that a command may write to. `first` is the slot of its first key.
+    #[inline]
+    pub fn note(
+        &mut self,
+        view: &View,
+        command: &'static Command,
+        args: Args<'_>,
+        (database, first): (u16, Option<Slot>),
+    ) {
+        if !view.has_replicas() || !command.may_write() {
+            return;
+        }
+
+        if let Some(slot) = first {
+            self.recent.insert(view, slot);
+        }
+        if !matches!(command.keys, [spec] if spec.is_first_argument()) {
+            self.note_other_keys(view, command, args, database);
+        }
+    }
+
+    /// Returns all unconfirmed writes, for a `WAIT`.
+    pub fn for_wait(&mut self, view: &View) -> Arc<Mutex<UnconfirmedWrites>> {
+        let awaited = self.awaited.get_or_insert_default();
+        awaited.lock().merge(view, std::mem::take(&mut self.recent));
+        Arc::clone(awaited)
+    }
+
+    fn note_other_keys(&mut self, view: &View, command: &'static Command, args: Args<'_>, database: u16) {
+        // A script can compute keys, and the node that runs it does not report them.
+        if command.gateway == Gateway::Script || command.internal_flags.has(InternalFlags::FLUSHES) {
+            return self.recent.insert_all(view);
+        }
+
+        // The destination of a `COPY` has another slot if either database is pinned.
+        let database = match command.name {
+            "copy" => copy_options(args, view.by_key(), database).map_or(database, |(destination, _)| destination),
+            _ => database,
+        };
+        for key in keys_of(command, args).skip(1) {
+            self.recent.insert(view, view.slot_in(database, key));
+        }
+    }
+}
+
+impl UnconfirmedWrites {
+    /// Returns whether a failover that `view` knows of may have lost one of the writes.
+    pub fn may_be_lost(&mut self, view: &View) -> bool {
+        self.follow(view);
+        self.is_lost
+    }
+
+    /// Removes a partition whose replicas all have the writes.
+    pub fn confirm(&mut self, partition: PartitionId) {
+        debug_assert!(!self.is_lost, "a new primary cannot confirm the writes of a failed one");
+
+        if let Some(word) = self.words.get_mut(partition.index() / 64) {
+            *word &= !(1 << (partition.index() % 64));
+        }
+    }
+
+    /// Iterates over the partitions in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = PartitionId> + '_ {
-        let is_in = |number: &usize| self.0[number / 64] >> (number % 64) & 1 == 1;
-        (0..self.0.len() * 64).filter(is_in).map(|number| PartitionId(number as u16))
+        let is_in = |number: &usize| self.words[number / 64] >> (number % 64) & 1 == 1;
+        (0..self.words.len() * 64).filter(is_in).map(|number| PartitionId(number as u16))
+    }
+
+    #[inline]
+    fn insert(&mut self, view: &View, slot: Slot) {
+        self.follow(view);
+
+        let index = view.partition_of(slot).index();
+        self.grow_to(index / 64 + 1);
+        self.words[index / 64] |= 1 << (index % 64);
+    }
+
+    fn insert_all(&mut self, view: &View) {
+        self.follow(view);
+
+        let partitions = usize::from(view.metadata.partitions);
+        debug_assert!(partitions.is_power_of_two(), "only a single word can be partly used");
+
+        self.words.clear();
+        self.words.resize(partitions.div_ceil(64), u64::MAX >> (64 - partitions.min(64)));
+    }
+
+    fn merge(&mut self, view: &View, mut other: UnconfirmedWrites) {
+        self.follow(view);
+        self.is_lost |= other.may_be_lost(view);
+
+        self.grow_to(other.words.len());
+        for (word, more) in self.words.iter_mut().zip(other.words) {
+            *word |= more;
+        }
+    }
+
+    #[inline]
+    fn grow_to(&mut self, words: usize) {
+        if words > self.words.len() {
+            self.words.resize(words, 0);
+        }
+    }
+
+    /// Accounts for new failovers. Called before the set grows, so that they count only against earlier writes.
+    #[inline]
+    fn follow(&mut self, view: &View) {
+        if self.checked_until != view.failovers.clock {
+            self.check_failovers(view);
+        }
+    }
+
+    #[cold]
+    fn check_failovers(&mut self, view: &View) {
+        let has_failed = self.iter().any(|partition| view.failovers.has_failed_since(partition, self.checked_until));
+        self.is_lost |= has_failed;
+        self.checked_until = view.failovers.clock;
     }
 }

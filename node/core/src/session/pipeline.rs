@@ -215,7 +215,10 @@ impl Session {
 
         let mut parts = Vec::with_capacity(4);
         let database = state.context.database;
-        for ((owner, (_, _, request)), index) in owners.iter().zip(self.batch.remaining(input)).zip(0..) {
+        for ((owner, (parsed, _, request)), index) in owners.iter().zip(self.batch.remaining(input)).zip(0..) {
+            if writes && let (Some(command), Some(place)) = (parsed.command, parsed.place) {
+                self.state.written.note_single(view, command, place.slot);
+            }
             if needs_round || *owner != view.me {
                 Call { index, database, request }.encode(&mut Part::work_of(&mut parts, *owner).calls);
             }
@@ -223,7 +226,7 @@ impl Session {
 
         let (parsed, args) = self.batch.request(input);
         let Some(command) = parsed.command else { return Pipelined::No };
-        let origin = self.request_of(common, parsed, args).origin(command, state);
+        let origin = self.request_of(common, parsed, args).origin(command, &self.state);
         let header = origin.header();
 
         let job = Job::signal(origin.started);
@@ -313,7 +316,6 @@ impl Session {
             }
 
             if command.is_write() {
-                self.state.written.note(view.partition_of(place.slot));
                 node.note_remote_write(view, command, args, self.state.context.database, self.state.context.client);
             }
 

@@ -135,6 +135,7 @@ impl Session {
             };
 
             let result = if is_guarded {
+                state.written.note_single(view, command, place.slot);
                 request().invocation(command, state, RunMode::Standalone).run(state, out)
             } else {
                 let mut context = CommandContext {

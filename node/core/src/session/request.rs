@@ -12,12 +12,11 @@ use crate::gateway::replica_wait;
 use crate::gateway::{self, Fanout, Origin};
 use crate::handlers::ClientState;
 use crate::handlers::config::needs_consensus;
-use crate::handlers::run::{CallSite, Invocation, RunMode, note_written};
+use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
 use crate::replication::disk_writes::Until;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::replication::written::WrittenPartitions;
 use crate::route::{self, Route};
 use crate::session::batch::ParsedRequest;
 use crate::sub_request::{Broadcast, ReplyPolicy};
@@ -133,19 +132,18 @@ impl Request<'_> {
             ControlFlow::Break(executed) => return executed,
         };
 
+        state.written.note(self.view, command, self.args, target);
         if blocking::may_wait(command) {
-            self.note_written(command, target, &mut state.written);
             return self.run_or_wait(command, route, state, out);
         }
 
         let start = out.checkpoint();
-        let result = self.dispatch(command, route, target, state, out);
+        let result = self.dispatch(command, route, state, out);
         self.node.wake_blocked(self.view, self.worker, &mut state.ready);
 
         let executed = match result {
             Ok(None) => Executed::Replied { command, outcome: CommandOutcome::Replied },
             Ok(Some(fanout)) => {
-                self.note_written(command, target, &mut state.written);
                 self.stats.forwarded.add(fanout.sub_requests.len() as u64);
                 Executed::Forwarded(Box::new(fanout))
             }
@@ -203,7 +201,6 @@ impl Request<'_> {
         &self,
         command: &'static Command,
         route: Route<'_>,
-        target: (u16, Option<Slot>),
         state: &mut ClientState,
         out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
@@ -214,8 +211,8 @@ impl Request<'_> {
                 self.run_and_broadcast(command, state, out)
             }
             _ if command.gateway == Gateway::WaitForReplicas && self.view.has_replicas() => {
-                replica_wait::wait(self.node, self.view, self.origin(command, state), &state.written, self.args)
-                    .map(Some)
+                let origin = self.origin(command, state);
+                replica_wait::wait(self.node, self.view, origin, &mut state.written, self.args).map(Some)
             }
             Route::Local if matches!(command.gateway, Gateway::Script | Gateway::Proposed | Gateway::Broadcast) => {
                 Ok(Some(self.job(command, state)))
@@ -240,10 +237,7 @@ impl Request<'_> {
                     _ => Some(self.job(command, state)),
                 })
             }
-            Route::Sequential => {
-                self.note_written(command, target, &mut state.written);
-                self.pop_from_each_owner(command, state, out)
-            }
+            Route::Sequential => self.pop_from_each_owner(command, state, out),
         }
     }
 
@@ -261,18 +255,6 @@ impl Request<'_> {
         }
         self.fail(&error, state, out);
         Executed::Replied { command, outcome: CommandOutcome::Failed }
-    }
-
-    /// Records the partitions of a write that will run outside the session, for `WAIT`. `target` is the database and
-    /// the first key's slot.
-    #[inline]
-    pub(super) fn note_written(
-        &self,
-        command: &'static Command,
-        target: (u16, Option<Slot>),
-        written: &mut WrittenPartitions,
-    ) {
-        note_written(self.view, command, self.args, target, written);
     }
 
     /// Runs a command locally, and returns a fan-out if other nodes must be contacted before the reply.

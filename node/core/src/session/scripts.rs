@@ -47,7 +47,7 @@ impl Session {
         }
 
         self.client.command.store(u32::from(command.id) + 1, Relaxed);
-        request.note_written(command, target, &mut state.written);
+        state.written.note(view, command, args, target);
         let job = Job::at(started, node, view, request.encoded_request(bytes.to_vec(), state), command, args);
         Some(LocalScript { command, job })
     }

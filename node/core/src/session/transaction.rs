@@ -41,22 +41,20 @@ impl Request<'_> {
                 return Err(error);
             }
         };
+        self.note_queued_writes(&transaction, state);
+
         let footprint = self.footprint(state, &transaction);
         if footprint.is_inline(self.view) {
             return self.run_inline(transaction, state, out);
         }
         let request_places = self.request_places(&place, false, state, &transaction);
 
-        let mut selected_database = state.context.database;
         for queued in &transaction.requests {
             transaction::with_request(queued, |command, args| {
                 let request = Request { args, ..*self };
                 if let Some(client) = &state.client {
                     request.remember(command, state, client);
                 }
-                let first = command.first_key(args).map(|key| self.view.slot_in(selected_database, key));
-                request.note_written(command, (selected_database, first), &mut state.written);
-                selected_database = transaction::selected_by(self.view, command, args).unwrap_or(selected_database);
             });
         }
         state.end_transaction();
@@ -90,6 +88,23 @@ impl Request<'_> {
         let kept = PartialReply::default();
         state.unfinished_exec = Some(UnfinishedExec::behind(&kept, transaction.requests, request_places, state));
         Ok(Some(fanout.keeping(&kept)))
+    }
+
+    /// Records the partitions that the transaction may write to, for `WAIT`.
+    fn note_queued_writes(&self, transaction: &Transaction, state: &mut ClientState) {
+        let view = self.view;
+        if !view.has_replicas() {
+            return;
+        }
+
+        let mut database = state.context.database;
+        for queued in &transaction.requests {
+            transaction::with_request(queued, |command, args| {
+                let first = command.first_key(args).map(|key| view.slot_in(database, key));
+                state.written.note(view, command, args, (database, first));
+                database = transaction::selected_by(view, command, args).unwrap_or(database);
+            });
+        }
     }
 
     /// Returns where each of the transaction's requests runs.
