@@ -13,7 +13,7 @@
 //! newer view by then, and after a short delay otherwise. If the partition has replicas, three more cases are retried:
 //! a sub-request whose node was unreachable, a read whose outcome is unknown, and a plain `SET` in an eventual
 //! namespace whose outcome is unknown. Any other write with an unknown outcome is never resent, and the client gets an
-//! error saying that it is unconfirmed.
+//! error saying that it is unconfirmed. It gets the same error if a resent write fails, because the first may have run.
 //!
 //! `SCAN` visits the slots in order (`scan.rs`). A scan of a pinned database goes only to its owner.
 
@@ -44,7 +44,7 @@ use crate::replication::reply_buffer::ReplyBuffer;
 use crate::transaction::steps::PartialReply;
 pub use channels::{CHANNEL_SHIFT, RefusedChannels, SCRIPTS, request_id};
 pub(crate) use everywhere::{everywhere, flush};
-pub(crate) use retry::explain;
+pub(crate) use retry::{explain, failed_repeat};
 pub use serve::Served;
 pub(crate) use serve::serve;
 pub(crate) use split::split;
@@ -150,6 +150,8 @@ pub(crate) struct Origin {
     pub epoch: Epoch,
     /// Whether any earlier attempt was sent to more than one node.
     pub is_shared: bool,
+    /// Whether an attempt of this write got no reply, so that no later error may claim that it was not applied.
+    pub may_have_run: bool,
     /// Whether the client uses the memcached protocol.
     pub is_memcached: bool,
 }
@@ -384,10 +386,14 @@ impl Fanout {
         out: &mut ReplyBuffer,
         traced: &mut Option<Box<TracedRequest>>,
     ) -> FanoutOutcome {
+        let errors = replies.iter().filter(|reply| reply.is_err()).count() as u64;
+        if errors > 0 {
+            self.note_unanswered(&replies);
+        }
+
         let origin = self.origin;
         let binary = self.binary.take();
         let stats = node.stats().worker(origin.worker);
-        let errors = replies.iter().filter(|reply| reply.is_err()).count() as u64;
         let start = out.len();
 
         // Settling consumes the fan-out, so first collect the data for the slow log, the tracer and the sampler.
@@ -423,6 +429,10 @@ impl Fanout {
                 }
                 origin.write_error(&error, out);
             }
+        }
+
+        if origin.may_have_run {
+            origin.keep_outcome_unknown(out, start);
         }
 
         if let Some(request) = slow {

@@ -2,6 +2,8 @@
 //!
 //! A sub-request that did not run is planned again. One that may have run is resent only if it is safe to repeat. Any
 //! other failure becomes an error for the client. `merge.rs` combines the successful replies.
+//!
+//! Once an attempt of a write may have run, the request ends with success or with `-TIMEOUT`.
 
 use super::admit::admit_and_serve;
 use super::serve::Served;
@@ -212,6 +214,41 @@ impl CompletedFanout<'_> {
         let id = self.sub_requests.get(sub_request).map(|sub_request| sub_request.to);
         explain(self.view, id, error, self.origin.command.may_write(), self.is_shared())
     }
+}
+
+impl Fanout {
+    /// Records whether one of the failed sub-requests was a write that may have run.
+    #[cold]
+    pub(super) fn note_unanswered(&mut self, replies: &[Result<Vec<u8>, ForwardError>]) {
+        // The sub-requests of other plans are not the client's command, or are never resent.
+        let sends_command = matches!(
+            self.plan,
+            FanoutPlan::Whole | FanoutPlan::Split { .. } | FanoutPlan::Everywhere(_) | FanoutPlan::InOrder(_)
+        );
+        let is_unanswered =
+            replies.iter().any(|reply| matches!(reply, Err(ForwardError::LinkLost | ForwardError::TimedOut)));
+
+        self.origin.may_have_run |= sends_command && is_unanswered && self.origin.command.may_write();
+    }
+}
+
+impl Origin {
+    /// Replaces the reply at `out[start..]` with `-TIMEOUT` if it is any other error.
+    #[cold]
+    pub(super) fn keep_outcome_unknown(&self, out: &mut ReplyBuffer, start: usize) {
+        debug_assert!(self.may_have_run, "any other request keeps its error");
+
+        let prefix: &[u8] = if self.is_memcached { b"SERVER_ERROR " } else { b"-" };
+        if out[start..].strip_prefix(prefix).is_some_and(|error| !error.starts_with(b"TIMEOUT ")) {
+            out.truncate(start);
+            self.write_error(&failed_repeat(), out);
+        }
+    }
+}
+
+/// Returns the error for a write that has failed after one of its attempts got no reply.
+pub(crate) fn failed_repeat() -> WireError {
+    WireError::NotConfirmed { reason: "one attempt got no reply and may have run, and another failed".into() }
 }
 
 /// Returns the client's error for a request that got no reply from node `id`. `is_shared` is set if other nodes were

@@ -85,6 +85,7 @@ impl Execution<'_> {
             queue: Duration::ZERO,
             epoch: view.epoch(),
             is_shared: false,
+            may_have_run: false,
         };
 
         let target = self.target(command, args)?;

@@ -62,12 +62,21 @@ pub(crate) struct ParsedRequest {
     /// `None` if the request matches no entry in the command table. The error is reported when it runs.
     pub command: Option<&'static Command>,
     pub place: Option<KeyPlace>,
+    /// Whether this is a write that was forwarded in a pipeline, got no reply, and is about to be repeated.
+    pub may_have_run: bool,
 }
 
 impl ParsedRequest {
     /// Creates an entry for a request that does not come from the client's current input.
     pub fn apart(command: &'static Command, place: Option<KeyPlace>) -> ParsedRequest {
-        ParsedRequest { skipped: 0, length: 0, kept: ArgsLocation::default(), command: Some(command), place }
+        ParsedRequest {
+            skipped: 0,
+            length: 0,
+            kept: ArgsLocation::default(),
+            command: Some(command),
+            place,
+            may_have_run: false,
+        }
     }
 
     /// Returns the number of input bytes that running this request consumes.
@@ -201,6 +210,12 @@ impl Batch {
         }
     }
 
+    /// Sets [`ParsedRequest::may_have_run`] for the request that is `offset` places behind the current one.
+    pub fn mark_unanswered(&mut self, offset: usize) {
+        let index = self.position() + offset;
+        self.requests[index].may_have_run = true;
+    }
+
     /// Replaces the batch with the requests at the start of `input`, and prefetches their keys. Returns the number of
     /// additional bytes needed if no request is complete.
     fn read(&mut self, node: &Node, database: u16, input: &[u8]) -> Option<usize> {
@@ -261,7 +276,15 @@ impl Batch {
                         self.keys.push((place.slot.number(), place.hash));
                     }
 
-                    self.requests.push(ParsedRequest { skipped: at - start, length: consumed, kept, command, place });
+                    let skipped = at - start;
+                    self.requests.push(ParsedRequest {
+                        skipped,
+                        length: consumed,
+                        kept,
+                        command,
+                        place,
+                        may_have_run: false,
+                    });
                     at += consumed;
                     start = at;
                 }

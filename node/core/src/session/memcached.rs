@@ -404,6 +404,7 @@ impl Session {
             queue: self.paused_since.map_or(Duration::ZERO, |since| started.saturating_sub(since)),
             epoch: view.epoch(),
             is_shared: false,
+            may_have_run: false,
             is_memcached: true,
         }
     }

@@ -272,6 +272,8 @@ impl Session {
             // A short request can create a huge string, and the owner could not foresee the size of its reads.
             let is_unbounded = grows && !may_grow_string(command) && !command.is_absolute(args);
             if !has_one_key
+                // Only the ordinary path turns the errors of a repeated write into `-TIMEOUT`.
+                || parsed.may_have_run
                 || place.database != database
                 || bytes > BYTES_MAX
                 || is_denied
@@ -307,11 +309,17 @@ impl Session {
         };
 
         let mut alike: Option<(&Command, u64)> = None;
-        for (result, (parsed, args, _)) in sent.results.iter_mut().zip(self.batch.remaining(input)) {
+        let mut repeated_writes = Vec::new();
+        for (offset, (result, (parsed, args, _))) in
+            sent.results.iter_mut().zip(self.batch.remaining(input)).enumerate()
+        {
             let (Some(command), Some(place)) = (parsed.command, parsed.place) else { continue };
             let is_repeatable = || route::may_repeat(node.replication(), view, command, args, place.database);
-            if *result == Forwarded::NotRun || (matches!(result, Forwarded::Unknown(_)) && is_repeatable()) {
+            if matches!(result, Forwarded::Unknown(_)) && is_repeatable() {
                 *result = Forwarded::NotRun;
+                repeated_writes.extend(command.may_write().then_some(offset));
+            }
+            if *result == Forwarded::NotRun {
                 continue;
             }
 
@@ -335,6 +343,9 @@ impl Session {
             record(last);
         }
 
+        for offset in repeated_writes {
+            self.batch.mark_unanswered(offset);
+        }
         while sent.results.pop_if(|result| *result == Forwarded::NotRun).is_some() {}
         self.batch.mark_replied(sent.results.iter().map(|result| *result != Forwarded::NotRun));
 

@@ -399,8 +399,9 @@ impl Request<'_> {
     }
 
     pub(super) fn fail(&self, error: &WireError, state: &ClientState, out: &mut Vec<u8>) {
+        let unknown = self.parsed.may_have_run.then(gateway::failed_repeat);
         let start = out.len();
-        Reply::new(out, state.context.version).error(error);
+        Reply::new(out, state.context.version).error(unknown.as_ref().unwrap_or(error));
         self.node.record_error(self.worker, &out[start..], self.parsed.command, state.client.as_deref());
     }
 
@@ -414,6 +415,7 @@ impl Request<'_> {
             queue: self.queue,
             epoch: self.view.epoch(),
             is_shared: false,
+            may_have_run: self.parsed.may_have_run,
             is_memcached: false,
         }
     }

@@ -439,6 +439,84 @@ fn failover_retries_only_idempotent_requests() {
 }
 
 #[test]
+fn failed_repeat_of_a_write_stays_unconfirmed() {
+    let key = key_of(1, 3, 0);
+    let refusals = [
+        Err(ForwardError::Unreachable),
+        Err(ForwardError::NotOwner),
+        Err(ForwardError::Overloaded),
+        Ok(format!("-{}\r\n", WireError::OutOfMemory).into_bytes()),
+        Ok(format!("-{}\r\n", WireError::TooFewReplicas).into_bytes()),
+    ];
+
+    for last in refusals {
+        for (args, is_write) in [(vec!["SET", &key, "v"], true), (vec!["GET", &key], false)] {
+            let cluster = Cluster::new(3);
+            cluster.publish(&replicated());
+            let mut client = gateway(&cluster);
+            let mut out = Vec::new();
+
+            let first = open(&mut client, &args);
+            let outcome = first.finish(&client.node, vec![Err(ForwardError::LinkLost)], &mut out);
+            let FanoutOutcome::Again(repeat) = outcome else { panic!("{outcome:?}") };
+            fixture::pass(client.node.failure_timeout().gateway_retry());
+            repeat.finish(&client.node, vec![last.clone()], &mut out);
+
+            assert!(out.starts_with(b"-"), "{args:?} {last:?}");
+            assert_eq!(out.starts_with(b"-TIMEOUT "), is_write, "{args:?} {last:?}");
+        }
+    }
+}
+
+#[test]
+fn failed_repeat_of_a_pipeline_stays_unconfirmed() {
+    // The repeated writes are forwarded and fail, or are rejected at once.
+    for is_marked_down in [false, true] {
+        let cluster = Cluster::new(3);
+        cluster.publish(&replicated());
+        let mut client = gateway(&cluster);
+        let key = key_of(1, 3, 0);
+        let input = format!("SET {key} 1\r\nSET {key} 2\r\nSET {key} 3\r\n");
+
+        let step = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new()).step;
+        let Step::Forward(fanout) = step else { panic!("{step:?}") };
+        cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
+        assert_eq!(client.finish(*fanout), "");
+
+        cluster.broken.borrow_mut().insert(id(1), ForwardError::Unreachable);
+        if is_marked_down {
+            let mut metadata = replicated();
+            metadata.nodes.get_mut(&id(1)).expect("a member").state = NodeState::Down;
+            metadata.epoch.0 += 1;
+            cluster.publish(&metadata);
+        }
+
+        let replies = String::from_utf8(client.send(input.as_bytes())).expect("text");
+        assert_eq!(replies.lines().filter(|reply| reply.starts_with("-TIMEOUT ")).count(), 3, "{replies}");
+    }
+}
+
+#[test]
+fn failed_repeat_of_memcached_flush_stays_unconfirmed() {
+    let cluster = Cluster::new(3);
+    let mut metadata = fixture::metadata(3);
+    for partition in metadata.table.iter_mut() {
+        *partition = fixture::copied(1, 2);
+    }
+    cluster.publish(&metadata);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    let mut out = Vec::new();
+
+    let step = client.session.advance(&client.node, b"flush_all\r\n", &mut out).step;
+    let Step::Forward(first) = step else { panic!("{step:?}") };
+    let outcome = first.finish(&client.node, vec![Err(ForwardError::LinkLost)], &mut out);
+    let FanoutOutcome::Again(repeat) = outcome else { panic!("{outcome:?}") };
+    repeat.finish(&client.node, vec![Err(ForwardError::Overloaded)], &mut out);
+
+    assert!(out.starts_with(b"SERVER_ERROR TIMEOUT "), "{}", String::from_utf8_lossy(&out));
+}
+
+#[test]
 fn split_request_retries_only_moved_keys() {
     for to in [0, 2] {
         let cluster = Cluster::new(3);
