@@ -235,7 +235,7 @@ impl Connection {
 
                 let is_ending = next_wait == NextWait::Close || self.session.is_ending();
                 let is_over = is_ending && (self.outbox.is_empty() || self.outbox.is_waiting());
-                if self.session.is_killed() || self.outbox.is_cut || is_over {
+                if self.session.is_killed() || (self.outbox.is_cut && self.outbox.is_empty()) || is_over {
                     return if self.sends_file && is_over { self.send_file().await } else { Ok(()) };
                 }
                 if self.worker.is_stopping() {
@@ -444,6 +444,9 @@ impl Connection {
     fn write_pushes(&mut self, before_last: bool) -> io::Result<()> {
         let mut iterations = 0;
         while self.session.has_pushes(&self.shared.core) && self.outbox.unwritten_bytes() < PUSH_BYTES_MAX {
+            if self.outbox.is_cut {
+                break;
+            }
             // Queued messages are shared between their recipients, whereas the outbox holds a copy.
             if !before_last && (self.outbox.delays_pushes() || (self.is_waiting && self.shared.buffers.is_full())) {
                 break;

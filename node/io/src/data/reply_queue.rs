@@ -220,9 +220,10 @@ impl Outbox {
         self.queue.push_back(entry);
     }
 
-    /// Returns `true` if the session must pause, because a barrier is pending or too many replies are outstanding.
+    /// Returns `true` if the session must pause, because a barrier is pending or too many replies are outstanding. After
+    /// a cut it never resumes, because the client would take the next reply for the missing one.
     pub fn must_wait(&self) -> bool {
-        if self.open >= OPEN_FANOUTS_MAX || self.forwarded >= self.forwarded_max {
+        if self.is_cut || self.open >= OPEN_FANOUTS_MAX || self.forwarded >= self.forwarded_max {
             return true;
         }
         self.is_barred()
@@ -327,12 +328,7 @@ impl Outbox {
                             self.forwarded -= 1;
                             self.queue[index] = OutboxEntry::Waiting(blocked);
                         }
-                        FanoutOutcome::HangUp => {
-                            self.is_cut = true;
-                            self.queue.truncate(index);
-                            self.queue.push_back(OutboxEntry::Bytes(Vec::new()));
-                            return;
-                        }
+                        FanoutOutcome::HangUp => return self.cut_at(index),
                     }
                 }
                 // A blocking command is a barrier, so it is always the last entry.
@@ -355,6 +351,17 @@ impl Outbox {
                 }
             }
         }
+    }
+
+    /// Discards the entries from `index` on. The connection closes once those before it, which are ready, are written.
+    fn cut_at(&mut self, index: usize) {
+        self.queue.truncate(index);
+        debug_assert!(self.queue.iter().all(|entry| matches!(entry, OutboxEntry::Bytes(_))), "replies settle in order");
+
+        self.sealed_bytes = self.queue.iter().rev().skip(1).map(OutboxEntry::len).sum();
+        self.open = 0;
+        self.forwarded = 0;
+        self.is_cut = true;
     }
 
     /// Returns `true` if `reply` is short and the entry before `index` is a buffer of ready bytes.
@@ -502,6 +509,22 @@ mod tests {
             ready(&mut outbox);
             assert!(outbox.is_empty());
         }
+    }
+
+    #[test]
+    fn cut_keeps_only_earlier_replies() {
+        let mut outbox = Outbox::default();
+        for bytes in [&b"one"[..], b"two", b"three", b"four"] {
+            outbox.push_entry(OutboxEntry::Bytes(bytes.to_vec()));
+        }
+
+        outbox.cut_at(2);
+        assert!(outbox.must_wait());
+        assert_eq!(outbox.unwritten_bytes(), 6);
+        assert_eq!(ready(&mut outbox), b"onetwo");
+
+        outbox.written(6, &Spares::default());
+        assert!(outbox.is_empty());
     }
 
     #[test]

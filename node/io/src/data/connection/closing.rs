@@ -108,7 +108,7 @@ impl Connection {
             }
 
             self.write()?;
-            while is_discarding && self.outbox.is_empty() {
+            while is_discarding && self.outbox.is_empty() && !self.outbox.is_cut {
                 if overflow.is_answered() {
                     // Closing a socket with unread input resets it, and the client would lose its last replies.
                     if self.expects_input() {
