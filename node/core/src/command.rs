@@ -502,6 +502,12 @@ impl Command {
         self.is_write() || self.gateway == Gateway::Script && !self.is_read()
     }
 
+    /// Returns `true` for `EXEC`, and for scripts and functions that may write. An unknown outcome of these closes the
+    /// connection, because queue libraries take an error reply for the failure of their job.
+    pub(crate) fn hangs_up_if_unknown(&self) -> bool {
+        (self.gateway == Gateway::Script && !self.is_read()) || self.internal_flags.has(InternalFlags::EXEC)
+    }
+
     /// Returns `true` if the command has side effects although it is not a write command, like `PUBLISH`
     /// ([`InternalFlags::PASSED_ON`]).
     pub fn is_passed_on(&self) -> bool {

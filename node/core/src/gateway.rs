@@ -40,7 +40,7 @@ pub(crate) mod watched;
 mod written;
 pub(crate) mod zone;
 
-use crate::replication::reply_buffer::ReplyBuffer;
+use crate::replication::reply_buffer::{Checkpoint, ReplyBuffer};
 use crate::transaction::steps::PartialReply;
 pub use channels::{CHANNEL_SHIFT, RefusedChannels, SCRIPTS, request_id};
 pub(crate) use everywhere::{everywhere, flush};
@@ -69,7 +69,6 @@ use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::WatchedKeys;
 use crate::view::{View, ViewNode};
 use dcache_protocol::error::WireError;
-use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::{DataHeader, DataStatus, RequestContext, ServedTimes};
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
@@ -129,7 +128,7 @@ pub enum FanoutOutcome {
     Again(Fanout),
     /// No node has data for the blocking command yet, so the client blocks.
     Wait(Blocked),
-    /// The outcome is unknown, and the client's connection must be closed.
+    /// The outcome is unknown. The connection must send the earlier replies, run no further request, and close.
     HangUp,
 }
 
@@ -152,6 +151,8 @@ pub(crate) struct Origin {
     pub is_shared: bool,
     /// Whether an attempt of this write got no reply, so that no later error may claim that it was not applied.
     pub may_have_run: bool,
+    /// Whether the node itself made the request, for example for the control API. It then always gets a reply.
+    pub is_own: bool,
     /// Whether the client uses the memcached protocol.
     pub is_memcached: bool,
 }
@@ -422,11 +423,6 @@ impl Fanout {
             Err(error) => {
                 stats.forward_errors.add(errors);
                 out.truncate(start);
-                if origin.context.database & PINNED != 0 && matches!(error, WireError::NotConfirmed { .. }) {
-                    // Clients of a pinned database treat it as a single server. They can recover from a lost
-                    // connection, but an error reply would abort their work.
-                    return FanoutOutcome::HangUp;
-                }
                 origin.write_error(&error, out);
             }
         }
@@ -446,6 +442,12 @@ impl Fanout {
         }
         if origin.is_memcached && out[start..].starts_with(b"SERVER_ERROR ") {
             node.record_error(origin.worker, &out[start..], None, origin.client(node).as_deref());
+        }
+
+        if out.get(start) == Some(&b'-') && origin.hangs_up_on(&out[start..]) {
+            // The error is counted, but not sent.
+            done(node, Origin { is_silent: true, ..origin }, WireFormat::Resp, stages, start, out, traced.take());
+            return FanoutOutcome::HangUp;
         }
 
         let format = origin.convert_to_wire_format(binary.as_deref(), out, start);
@@ -563,6 +565,9 @@ fn done(
         return FanoutOutcome::Done(Vec::new(), Vec::new());
     }
 
+    if origin.command.hangs_up_if_unknown() && !origin.is_own {
+        out.hang_up_if_unconfirmed(Checkpoint::default());
+    }
     FanoutOutcome::Done(
         std::mem::take(&mut out.commit_waits),
         vec![HeldRequest { traced, format, ..origin.held(node, stages, start..out.len()) }],

@@ -561,6 +561,7 @@ impl Replication {
                     start: range.start,
                     end: range.end,
                     is_read: false,
+                    hangs_up: false,
                 });
             }
             any

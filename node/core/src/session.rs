@@ -88,8 +88,6 @@ pub struct Session {
     reading: memcached::InputState,
     /// End of the current `DEBUG SLEEP`.
     sleeps_until: Option<Duration>,
-    /// Whether the session belongs to the node itself, which has all permissions.
-    is_own: bool,
 }
 
 /// Input that has arrived but cannot run yet.
@@ -185,7 +183,6 @@ impl Session {
             stalled: None,
             reading: Default::default(),
             sleeps_until: None,
-            is_own: false,
         }
     }
 
@@ -194,7 +191,7 @@ impl Session {
         let mut session =
             Session::new(node, ListenerKind::Gateway, worker, "control:0".into(), "control:0".into(), wake);
         session.state.access = Access::default();
-        session.is_own = true;
+        session.state.is_own = true;
         session
     }
 

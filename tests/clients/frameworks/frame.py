@@ -46,7 +46,8 @@ def check(right, what):
 
 def unconfirmed(error):
     """The one error that a request may meet on a gateway while a node dies: the write was under way, and nobody can tell."""
-    return "not confirmed" in str(error)
+    # A script or transaction with an unknown outcome closes its connection.
+    return "not confirmed" in str(error) or "Connection closed by server" in str(error)
 
 
 class Truth:

@@ -28,7 +28,8 @@ pub const GENERAL: &[(&str, &str)] = &[
     (
         "Errors",
         "A request for a key whose owner is down fails with -CLUSTERDOWN, on the gateway port too. A write \
-             whose reply was lost between nodes fails with -TIMEOUT and may have been applied. A write with \
+             whose reply was lost between nodes fails with -TIMEOUT and may have been applied. For a script or \
+             transaction, the connection is closed instead. A write with \
              too few in-sync replicas fails with -NOREPLICAS.",
     ),
     (

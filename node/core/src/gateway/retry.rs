@@ -16,6 +16,7 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::command::Merge;
 use crate::job::EncodedRequest;
 use crate::node::Node;
+use crate::replication::commit_wait::NOT_CONFIRMED_READ;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
@@ -23,7 +24,7 @@ use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
-use dcache_protocol::namespace::DATABASES;
+use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::parse::{Limits, Parser};
 use std::time::Duration;
@@ -243,6 +244,25 @@ impl Origin {
             out.truncate(start);
             self.write_error(&failed_repeat(), out);
         }
+    }
+
+    /// Returns whether to close the connection instead of sending `error`, which may come from another node.
+    #[cold]
+    pub(super) fn hangs_up_on(&self, error: &[u8]) -> bool {
+        if self.is_own || self.is_silent {
+            return false;
+        }
+
+        // The code alone is not enough, because a script can return an error of its own with it.
+        let is_of_write = error.starts_with(b"-TIMEOUT the write is not confirmed");
+        if self.command.hangs_up_if_unknown() {
+            // A script that has read an unconfirmed value may also have written to an eventual namespace.
+            return is_of_write || error == NOT_CONFIRMED_READ;
+        }
+
+        // Clients of a pinned database treat it as a single server. They can recover from a lost connection, but an
+        // error reply would abort their work.
+        is_of_write && self.context.database & PINNED != 0
     }
 }
 

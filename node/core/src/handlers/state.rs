@@ -46,6 +46,8 @@ pub struct ClientState {
     pub(crate) topology_pushes: Option<u64>,
     /// Whether to close the connection after the reply is written.
     pub closing: bool,
+    /// Whether the session belongs to the node itself. It has all permissions, and gets an error for an unknown outcome.
+    pub(crate) is_own: bool,
     /// The `REPLCONF` options and the state of the client's `SYNC` request.
     pub(crate) file: FileRequest,
     /// Whether requests need extra checks before they run, because the client may be subscribed, tracking, in a
@@ -120,6 +122,7 @@ impl ClientState {
             replies: Replies::All,
             topology_pushes: None,
             closing: false,
+            is_own: false,
             file: FileRequest::default(),
             is_special: false,
             tracking: None,

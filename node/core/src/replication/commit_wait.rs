@@ -23,6 +23,8 @@ pub struct CommitWait {
     pub end: usize,
     /// `true` if the request only read data and changed nothing.
     pub is_read: bool,
+    /// `true` if the connection must close, instead of sending an error, if the entry is not confirmed.
+    pub hangs_up: bool,
 }
 
 /// The state of a [`CommitWait`].
@@ -56,6 +58,7 @@ pub struct HeldReplies {
     wake: Wake,
     awaited: Option<CommitWait>,
     requests: Vec<HeldRequest>,
+    is_cut: bool,
 }
 
 impl std::fmt::Debug for HeldReplies {
@@ -75,7 +78,15 @@ impl HeldReplies {
             replication.wait_for(wait, wake.clone());
         }
 
-        HeldReplies { bytes, commit_waits, settled: 0, wake: wake.clone(), awaited, requests: Vec::new() }
+        HeldReplies {
+            bytes,
+            commit_waits,
+            settled: 0,
+            wake: wake.clone(),
+            awaited,
+            requests: Vec::new(),
+            is_cut: false,
+        }
     }
 
     /// Attaches the requests that these replies belong to.
@@ -86,6 +97,12 @@ impl HeldReplies {
     /// Takes the attached requests, to pass to [`crate::Node::on_requests_completed`] once the replies are released.
     pub fn take_requests(&mut self) -> Vec<HeldRequest> {
         std::mem::take(&mut self.requests)
+    }
+
+    /// Returns `true` if `bytes` ends before a reply that was not confirmed ([`CommitWait::hangs_up`]). The connection
+    /// must close after sending them.
+    pub fn is_cut(&self) -> bool {
+        self.is_cut
     }
 
     /// Returns `true` if all replies can be sent. A reply whose entry was lost is replaced by a `TIMEOUT` error.
@@ -139,6 +156,15 @@ impl HeldReplies {
             }
             request.replies.end = shift(request.replies.end);
         }
+
+        // A disk that is late leaves no doubt that the command has taken effect.
+        if wait.hangs_up && wait.partition != DISK {
+            self.bytes.truncate(wait.start);
+            self.commit_waits.truncate(self.settled);
+            self.is_cut = true;
+            return;
+        }
+
         // A reply may wait for several entries, but must be replaced only once.
         let rest = self.commit_waits[self.settled..].iter().filter(|other| other.start != wait.start);
         let rest: Vec<CommitWait> =

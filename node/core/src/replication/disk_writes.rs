@@ -76,7 +76,7 @@ impl DiskWrites {
     pub(crate) fn wait(&self, until: Until, Range { start, end }: Range<usize>) -> Option<CommitWait> {
         let term = until as u64;
         let seq = self.queued.load(Acquire);
-        let wait = CommitWait { partition: DISK, term, seq, start, end, is_read: false };
+        let wait = CommitWait { partition: DISK, term, seq, start, end, is_read: false, hangs_up: false };
         (self.state(&wait) != CommitState::Ready && !is_broken(Rule::RepliesAwaitTheDisk)).then_some(wait)
     }
 

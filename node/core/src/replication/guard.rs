@@ -241,6 +241,7 @@ impl GuardedRequest<'_> {
                         start: range.start,
                         end: range.end,
                         is_read: !has_recorded,
+                        hangs_up: false,
                     };
                     // This reply's waits are at the end of the list.
                     if !commit_waits

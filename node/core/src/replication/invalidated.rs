@@ -93,7 +93,7 @@ impl Replication {
         let wait = |partition: PartitionId| {
             let term = Some(self.serving(partition)).filter(|term| *term != 0)?;
             let seq = self.confirm(partition, term)?;
-            Some(CommitWait { partition, term, seq, start: 0, end: 0, is_read: false })
+            Some(CommitWait { partition, term, seq, start: 0, end: 0, is_read: false, hangs_up: false })
         };
         if is_broken(Rule::DeletionsAreReplicated) {
             return Ok(Vec::new());

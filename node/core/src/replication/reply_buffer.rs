@@ -77,6 +77,13 @@ impl ReplyBuffer {
         }
     }
 
+    /// Sets [`CommitWait::hangs_up`] for the waits after `start`.
+    pub(crate) fn hang_up_if_unconfirmed(&mut self, start: Checkpoint) {
+        for wait in self.waits_since(start) {
+            wait.hangs_up = true;
+        }
+    }
+
     /// Makes the whole reply that begins at offset `start` wait for `waits`.
     #[inline]
     pub(crate) fn hold_until(&mut self, start: usize, waits: impl IntoIterator<Item = CommitWait>) {

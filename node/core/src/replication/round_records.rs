@@ -299,7 +299,7 @@ impl Replication {
 
         partition.raise(&partition.is_busy);
         self.note_changed(number, partition);
-        Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false }))
+        Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false, hangs_up: false }))
     }
 }
 

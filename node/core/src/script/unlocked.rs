@@ -86,6 +86,7 @@ impl Execution<'_> {
             epoch: view.epoch(),
             is_shared: false,
             may_have_run: false,
+            is_own: true,
         };
 
         let target = self.target(command, args)?;

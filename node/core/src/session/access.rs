@@ -30,7 +30,7 @@ impl Session {
     /// Refreshes the client's permissions if the users have changed. Called before each batch.
     #[inline]
     pub(super) fn look_up(&mut self, view: &View) {
-        if !self.state.access.is_of(&view.users) && !self.is_own {
+        if !self.state.access.is_of(&view.users) && !self.state.is_own {
             self.refresh_access(view);
         }
     }

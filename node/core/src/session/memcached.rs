@@ -405,6 +405,7 @@ impl Session {
             epoch: view.epoch(),
             is_shared: false,
             may_have_run: false,
+            is_own: self.state.is_own,
             is_memcached: true,
         }
     }

@@ -163,8 +163,10 @@ impl Session {
             let start = out.len();
             match &sent.results[next] {
                 Forwarded::Replied(part, at) => out.extend_from_slice(&sent.parts[*part].replies()[at.clone()]),
-                // Clients of a pinned database expect a lost connection, as `Fanout::finish` explains.
-                _ if self.state.context.database & PINNED != 0 => return Pipelined::Stop(Step::Close),
+                // Clients of a pinned database expect a lost connection, as `Origin::hangs_up_on` explains.
+                _ if self.state.context.database & PINNED != 0 && !self.state.is_own => {
+                    return Pipelined::Stop(Step::Close);
+                }
                 Forwarded::Unknown(node) => {
                     let error = gateway::explain(common.view, Some(*node), ForwardError::LinkLost, true, false);
                     Reply::new(out, self.state.context.version).error(&error);

@@ -416,6 +416,7 @@ impl Request<'_> {
             epoch: self.view.epoch(),
             is_shared: false,
             may_have_run: self.parsed.may_have_run,
+            is_own: state.is_own,
             is_memcached: false,
         }
     }

@@ -82,9 +82,12 @@ impl Session {
             return Some(fanout);
         };
 
-        let start = out.len();
+        let start = out.checkpoint();
         out.extend_from_slice(&reply.bytes);
-        out.hold_until(start, reply.commit_waits);
+        out.hold_until(start.offset, reply.commit_waits);
+        if command.hangs_up_if_unknown() && !state.is_own {
+            out.hang_up_if_unconfirmed(start);
+        }
 
         span.after(command, CommandOutcome::Replied, at, out.commit_waits.len());
         job.note_run(span.since.saturating_sub(started));

@@ -188,6 +188,15 @@ impl Request<'_> {
         }
 
         state.end_transaction();
+        if !state.is_own {
+            if matches!(ran, Err(WireError::NotConfirmed { .. })) {
+                out.rollback(start);
+                state.closing = true;
+                return Ok(None);
+            }
+            out.hang_up_if_unconfirmed(start);
+        }
+
         ran?;
         if self.node.keyspace.events.has_subscribers() {
             self.node.notifier().publish_key_events();

@@ -286,8 +286,12 @@ impl Outbox {
                     }
 
                     worker.shared.core.on_requests_completed(held.take_requests());
+                    let is_cut = held.is_cut();
                     self.open -= 1;
                     self.queue[index] = OutboxEntry::Bytes(bytes);
+                    if is_cut {
+                        return self.cut_at(index + 1);
+                    }
                 }
                 OutboxEntry::Open(open) => {
                     if !open.borrow().is_complete() {

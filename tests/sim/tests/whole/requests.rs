@@ -118,7 +118,7 @@ impl Process {
                 FanoutOutcome::Done(commit_waits, _) => return commit_waits,
                 FanoutOutcome::Again(again) => fanout = again,
                 FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
-                    panic!("simulated clients never block on keys or have a pinned database")
+                    panic!("simulated clients never block on keys, and are never hung up on")
                 }
             }
         }

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::commit::message::{Status, put_bytes};
+use crate::replication::commit_wait::NOT_CONFIRMED;
 
 /// Like [`open`], but splits a multi-key command into fragments, as zone reads and `INVALIDATE KEY` do.
 fn open_split(client: &mut Caller<'_>, args: &[&str]) -> Fanout {
@@ -514,6 +515,48 @@ fn failed_repeat_of_memcached_flush_stays_unconfirmed() {
     repeat.finish(&client.node, vec![Err(ForwardError::Overloaded)], &mut out);
 
     assert!(out.starts_with(b"SERVER_ERROR TIMEOUT "), "{}", String::from_utf8_lossy(&out));
+}
+
+#[test]
+fn unknown_outcome_of_script_or_transaction_hangs_up() {
+    let cluster = Cluster::new(3);
+    let key = key_of(1, 3, 0);
+    let hangs_up = |queued: &[&str], args: &[&str], reply: Result<Vec<u8>, ForwardError>| {
+        let mut client = gateway(&cluster);
+        for line in queued {
+            client.run(line);
+        }
+
+        let mut out = Vec::new();
+        let outcome = open(&mut client, args).finish(&client.node, vec![reply], &mut out);
+        let hangs_up = matches!(outcome, FanoutOutcome::HangUp);
+        assert_eq!(out.is_empty(), hangs_up, "{args:?}");
+        hangs_up
+    };
+
+    let incr = format!("INCR {key}");
+    let eval = ["EVAL", "return 1", "1", &key];
+    for reply in [Err(ForwardError::LinkLost), Err(ForwardError::TimedOut), Ok(NOT_CONFIRMED.to_vec())] {
+        assert!(hangs_up(&[], &eval, reply.clone()));
+        assert!(hangs_up(&[], &["FCALL", "name", "1", &key], reply.clone()));
+        assert!(hangs_up(&["MULTI", &incr], &["EXEC"], reply.clone()));
+        assert!(hangs_up(&["MULTI", &incr, "PING"], &["EXEC"], reply.clone()));
+        assert!(!hangs_up(&[], &["INCR", &key], reply));
+    }
+
+    assert!(!hangs_up(&[], &eval, Err(ForwardError::Unreachable)));
+    assert!(!hangs_up(&[], &eval, Ok(b"-TIMEOUT of the script's own\r\n".to_vec())));
+}
+
+#[test]
+fn own_session_gets_error_for_unknown_outcome() {
+    let cluster = Cluster::new(3);
+    let mut client = gateway(&cluster);
+    client.session = crate::session::Session::of_node(&client.node, 0, Arc::new(|| {}));
+    cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
+
+    let reply = client.call(&["EVAL", "return 1", "1", &key_of(1, 3, 0)]);
+    assert!(reply.starts_with("-TIMEOUT the write is not confirmed"), "{reply}");
 }
 
 #[test]

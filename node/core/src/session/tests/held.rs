@@ -69,6 +69,14 @@ fn error_revealing_unconfirmed_write_is_held() {
 }
 
 #[test]
+fn unconfirmed_transaction_cuts_off_later_replies() {
+    let (node, _) = primary();
+    let set = format!("SET {} v", key_of(0, 2, 0));
+    let lines = ["PING", &set, "MULTI", &set, "EXEC", "PING"];
+    assert_eq!(words(&unconfirmed(&node, &lines)), ["+PONG", "-TIMEOUT", "+OK", "+QUEUED"]);
+}
+
+#[test]
 fn cross_node_reply_waits_only_for_own_commits() {
     // Only the first node's partitions have replicas.
     let mut metadata = fixture::metadata(2);
