@@ -163,7 +163,7 @@ impl AwaitedReplicas {
         }
     }
 
-    /// Discards the counts of other terms than the view's, and confirms the partitions whose replicas all have the writes.
+    /// Discards the counts that are not of the view's term, and confirms the writes that all replicas have.
     fn validate_counts(&mut self, view: &View) {
         let mut writes = self.writes.lock();
         for (number, reached) in &mut self.partitions {
@@ -181,8 +181,8 @@ impl AwaitedReplicas {
     }
 }
 
-/// Counts the replicas that have reached a position in a local partition's log. Counts none without a lease, because the
-/// writes may then have run on a successor.
+/// Counts the replicas that have reached a position in a local partition's log. Counts none without a lease, because
+/// the writes may then have run on a successor.
 fn reached_here(node: &Node, number: PartitionId, term: u64, seq: u64) -> Reached {
     match node.serves(number) {
         true => node.replication().reached(number, term, seq),

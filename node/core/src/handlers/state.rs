@@ -46,7 +46,7 @@ pub struct ClientState {
     pub(crate) topology_pushes: Option<u64>,
     /// Whether to close the connection after the reply is written.
     pub closing: bool,
-    /// Whether the session belongs to the node itself. It has all permissions, and gets an error for an unknown outcome.
+    /// Whether the session belongs to the node itself. It has all permissions, and always gets a reply.
     pub(crate) is_own: bool,
     /// The `REPLCONF` options and the state of the client's `SYNC` request.
     pub(crate) file: FileRequest,

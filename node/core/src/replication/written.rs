@@ -1,5 +1,5 @@
-//! Tracks the partitions that a client may have written to, so that `WAIT` knows which replicas to wait for, and whether
-//! a failover may have lost a write.
+//! Tracks the partitions that a client may have written to, so that `WAIT` knows which replicas to wait for, and
+//! whether a failover may have lost a write.
 //!
 //! A write must be recorded before it is sent or run, so that any failover that could lose it comes later. It is
 //! forgotten once a `WAIT` has found it on all replicas.

@@ -220,8 +220,8 @@ impl Outbox {
         self.queue.push_back(entry);
     }
 
-    /// Returns `true` if the session must pause, because a barrier is pending or too many replies are outstanding. After
-    /// a cut it never resumes, because the client would take the next reply for the missing one.
+    /// Returns `true` if the session must pause, because a barrier is pending or too many replies are outstanding.
+    /// After a cut it never resumes, because the client would take the next reply for the missing one.
     pub fn must_wait(&self) -> bool {
         if self.is_cut || self.open >= OPEN_FANOUTS_MAX || self.forwarded >= self.forwarded_max {
             return true;
