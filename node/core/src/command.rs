@@ -559,6 +559,12 @@ pub fn find(args: Args<'_>) -> Option<&'static Command> {
     command.takes(args.len()).then(|| table::form_of(command, args))
 }
 
+/// Like [`find`], but also finds the internal commands. The request must not come from a client.
+#[inline]
+pub(crate) fn find_call(args: Args<'_>) -> Option<&'static Command> {
+    find(args).or_else(|| table::find_internal(args.get(0)?).filter(|command| command.takes(args.len())))
+}
+
 /// Builds the error for a request that matches no entry in the command table.
 #[cold]
 fn misfit(args: Args<'_>) -> WireError {
@@ -701,6 +707,12 @@ pub fn key_indexes<'a>(command: &'static Command, args: Args<'a>) -> impl Iterat
 /// Returns the keys of a request. The arity must already have been checked.
 pub fn keys_of<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + Clone {
     key_indexes(command, args).filter_map(move |index| args.get(index))
+}
+
+/// Returns the keys whose values a request reads.
+pub(crate) fn read_keys<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+    let specs = command.keys.iter().filter(|spec| spec.flags.contains(&"access"));
+    specs.flat_map(move |spec| spec.indexes(args)).filter_map(move |index| args.get(index))
 }
 
 /// Returns the keys that a request may write.

@@ -82,6 +82,7 @@ impl<'a> CommandContext<'a> {
             host: self.client.context.host,
             no_touch: self.client.context.no_touch,
             only_reads: self.only_reads,
+            is_quiet: false,
             is_cluster_port: self.listener_kind == ListenerKind::Cluster,
             args: self.args,
             first_key: self.first_key,

@@ -167,6 +167,11 @@ pub(crate) fn with_request<T>(request: &[u8], run: impl FnOnce(&'static Command,
     with_args(request, |args| command::find(args).map(|command| run(command, args)))?
 }
 
+/// Like [`with_request`], for a request that this node has built, which may be an internal command.
+pub(crate) fn with_call<T>(request: &[u8], run: impl FnOnce(&'static Command, Args<'_>) -> T) -> Option<T> {
+    with_args(request, |args| command::find_call(args).map(|command| run(command, args)))?
+}
+
 /// Parses an encoded request and calls `run` with its arguments. Returns `None` unless it is exactly one request.
 #[inline]
 pub(crate) fn with_args<T>(request: &[u8], run: impl FnOnce(Args<'_>) -> T) -> Option<T> {

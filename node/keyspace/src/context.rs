@@ -69,6 +69,9 @@ pub struct Context<'a> {
     /// Whether the command is read-only, and may therefore return an expired value within a stale-while-revalidate
     /// window.
     pub only_reads: bool,
+    /// Whether the command emits no events, and its reads count as neither hits, misses nor accesses. Set only by
+    /// [`crate::internal`], which also clears `only_reads`.
+    pub is_quiet: bool,
     /// Whether the request arrived on the cluster port, where a node serves only its own slots.
     pub is_cluster_port: bool,
     /// All arguments of the request, starting with the command name.
@@ -171,6 +174,10 @@ impl<'a> Context<'a> {
     /// Like [`Context::notify`], but for a key in any `database`.
     #[cold]
     pub fn note(&self, class: EventClass, name: &'static str, database: u16, key: &[u8]) {
+        if self.is_quiet {
+            return;
+        }
+
         if class.is_change() {
             self.keyspace.changes.count(self.keyspace, database, key);
         }
@@ -269,6 +276,8 @@ impl<'a> Context<'a> {
     /// stale entry.
     #[inline]
     pub fn read<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8], namespace: NamespaceId) -> Option<EntryRef<'g>> {
+        debug_assert!(!(self.is_quiet && self.only_reads), "a quiet read never takes the fast path");
+
         let entry = match self.only_reads && !self.no_touch && !self.namespaces.has_fills() {
             true => guard.get(self.database, key, namespace, self.now_ms),
             false => self.read_otherwise(guard, key, namespace),
@@ -281,6 +290,10 @@ impl<'a> Context<'a> {
 
     #[inline(never)]
     fn read_otherwise<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8], namespace: NamespaceId) -> Option<EntryRef<'g>> {
+        if self.is_quiet {
+            return guard.peek(self.database, key, self.now_ms);
+        }
+
         let Some(fill) = self.fill(key) else { return self.look_up(guard, key, namespace) };
         let is_hit = self.look_up(guard, key, namespace).is_some();
         guard.hit_or_note_miss(&fill, is_hit)

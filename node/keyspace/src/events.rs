@@ -243,7 +243,7 @@ impl Events {
 }
 
 /// Maximum number of events that [`hold_back`] collects.
-const HELD_MAX: usize = 1 << 22;
+pub const HELD_MAX: usize = 1 << 22;
 
 thread_local! {
     static HELD: RefCell<Option<Vec<KeyEvent>>> = const { RefCell::new(None) };

@@ -82,6 +82,7 @@ impl Keys {
             client: 1,
             no_touch: false,
             only_reads: false,
+            is_quiet: false,
             is_cluster_port: false,
             args,
             first_key: None,

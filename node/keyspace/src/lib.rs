@@ -11,6 +11,7 @@
 //! scan                                     SCAN and its cursor
 //! tag                                      tags, which invalidate many keys at once
 //! lease                                    leases, which elect one client to recompute a value
+//! internal                                 one node's part of a command whose keys are on several nodes
 //! ```
 //!
 //! The command table, access control, routing, clients, scripts and clustering are in the `core` crate, which builds
@@ -32,6 +33,7 @@ pub mod geo;
 pub mod hash;
 pub mod help;
 pub mod hyperloglog;
+pub mod internal;
 pub mod key;
 pub mod lcs;
 pub mod lease;

@@ -17,8 +17,8 @@ pub const GENERAL: &[(&str, &str)] = &[
     (
         "Multi-key commands",
         "These commands are atomic, as in Redis, wherever their keys are. In an eventual namespace, a failover \
-         can keep a part of one: see dcache help transactions. If a value is carried between nodes, the keyspace \
-         events are restore for the written key and del for a renamed one.",
+         can keep a part of one: see dcache help transactions. Keyspace events are in order for each key, but not \
+         between keys of different nodes.",
     ),
     (
         "Namespaces",

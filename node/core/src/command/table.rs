@@ -15,6 +15,7 @@ mod connection;
 mod function;
 mod geo;
 mod hashes;
+mod internal;
 mod keys;
 mod leases;
 mod lists;
@@ -123,6 +124,12 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
         }
         bucket = (bucket + 1) % BUCKETS;
     }
+}
+
+/// Looks up an internal command by its exact name.
+#[cold]
+pub(super) fn find_internal(name: &[u8]) -> Option<&'static Command> {
+    internal::ROWS.iter().find(|command| command.name.as_bytes() == name)
 }
 
 /// Packs the first [`SHORT`] bytes of `name`, lowercased, into a `u64`. Among names of the same length, up to [`SHORT`]

@@ -5,7 +5,7 @@
 //! first sent. `session/replica_read.rs` and `zone.rs` check the records.
 
 use super::{Fanout, ForwardError};
-use crate::command::{self, Command, Gateway, keys_of};
+use crate::command::{self, Command, Gateway, written_keys};
 use crate::node::Node;
 use crate::route;
 use crate::transaction::{self, with_args};
@@ -32,7 +32,7 @@ impl Node {
             self.replication().note_forwarded_write(&route::slots_of(view, command, args, database));
         }
         if self.notifier().has_trackers() && command.is_write() {
-            let remote = keys_of(command, args).filter(|key| !view.is_mine(view.slot_in(database, key)));
+            let remote = written_keys(command, args).filter(|key| !view.is_mine(view.slot_in(database, key)));
             for key in remote {
                 self.notifier().written_elsewhere(key, by);
             }

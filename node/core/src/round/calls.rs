@@ -73,7 +73,7 @@ impl Calls {
             let command = match recent {
                 Some(command) if kept.is_alike => command,
                 _ => {
-                    let command = command::find(args).filter(|command| is_forwardable(command))?;
+                    let command = command::find_call(args).filter(|command| is_forwardable(command))?;
                     recent = command.is_named_alone(args.len()).then_some(command);
                     command
                 }

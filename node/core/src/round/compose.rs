@@ -8,14 +8,19 @@
 //!
 //! They run on a script thread, in a round that isolates them like a script. The destination is written first, so that
 //! an error there leaves the source unchanged.
+//!
+//! Calls whose events or stats would differ from those of the original command are wrapped in the commands of
+//! [`dcache_keyspace::internal`]. While the cluster has nodes that do not know these, the calls are sent unwrapped.
 
 use super::plan::by_owner;
-use super::scratch::{Dumped, ScratchOutcome};
-use crate::command::{Command, Gateway, InternalFlags, key, keys_of, string};
+use super::scratch::{Change, Computed, Dumped, ScratchOutcome};
+use crate::command::{Command, Gateway, InternalFlags, key, keys_of, read_keys, string};
 use crate::gateway::blocking::{join_streams, reads_streams, requests_per_owner};
 use crate::node::{Node, ScratchNode};
 use crate::view::View;
+use dcache_keyspace::internal::{MISS, PEEK, PUT, REMOVE};
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::INTERNAL_COMMANDS;
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
@@ -50,7 +55,7 @@ impl Composed<'_, '_> {
             "renamenx" => reply.integer(self.rename(false)?.into()),
             "copy" => {
                 let (database, replaces) = key::copy_options(args, self.view.by_key(), self.database)?;
-                reply.integer((self.copy(database, replaces)? == Some(true)).into());
+                reply.integer((self.copy(database, replaces, "new copy_to")? == Some(true)).into());
             }
             _ if self.command.gateway == Gateway::Sequential => self.try_each_owner(out)?,
             _ if self.command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) => reply.raw(&self.set_with_tags()?),
@@ -68,9 +73,31 @@ impl Composed<'_, '_> {
         Ok(self.ask(self.database, &[encoded(args)])?.pop().unwrap_or(Value::Null))
     }
 
+    /// Like [`Composed::call`], for a read that the original command does not count.
+    fn peek(&mut self, args: &[&[u8]]) -> Result<Value, WireError> {
+        let request = wrapped(&self.read_wrapper(false), args);
+        Ok(self.ask(self.database, &[request])?.pop().unwrap_or(Value::Null))
+    }
+
+    fn has_internal_commands(&self) -> bool {
+        self.view.level() >= INTERNAL_COMMANDS
+    }
+
+    /// Returns the arguments that keep a read from counting as a miss, and as a hit unless `counts_hit` is set.
+    fn read_wrapper(&self, counts_hit: bool) -> Vec<&'static [u8]> {
+        let counts_hit = if counts_hit { "1" } else { "0" };
+        if self.has_internal_commands() { vec![PEEK.as_bytes(), counts_hit.as_bytes()] } else { Vec::new() }
+    }
+
+    /// Returns the arguments that make a write emit the space-separated `events`, if any, in place of its own.
+    fn write_wrapper<'e>(&self, name: &'static str, events: &'e str) -> Vec<&'e [u8]> {
+        let is_wrapped = self.has_internal_commands() && !events.is_empty();
+        if is_wrapped { vec![name.as_bytes(), events.as_bytes()] } else { Vec::new() }
+    }
+
     fn move_item(&mut self, from_left: bool, to_left: bool, reply: &mut Reply<'_>) -> Result<(), WireError> {
         let args = self.args;
-        match self.call(&[b"LINDEX", &args[1], if from_left { b"0" } else { b"-1" }])? {
+        match self.peek(&[b"LINDEX", &args[1], if from_left { b"0" } else { b"-1" }])? {
             Value::Bulk(item) => {
                 self.call(&[if to_left { b"LPUSH" } else { b"RPUSH" }, &args[2], &item])?;
                 self.call(&[if from_left { b"LPOP" } else { b"RPOP" }, &args[1]])?;
@@ -83,15 +110,17 @@ impl Composed<'_, '_> {
 
     fn move_member(&mut self) -> Result<bool, WireError> {
         let args = self.args;
-        let found =
-            self.ask(self.database, &[encoded(&[b"SCARD", &args[1]]), encoded(&[b"SISMEMBER", &args[1], &args[3]])])?;
+        let wrapper = self.read_wrapper(false);
+        let reads = [wrapped(&wrapper, &[b"SCARD", &args[1]]), wrapped(&wrapper, &[b"SISMEMBER", &args[1], &args[3]])];
+        let found = self.ask(self.database, &reads)?;
+
         let is_member = found.last() == Some(&Value::Integer(1));
         if is_member {
             self.call(&[b"SADD", &args[2], &args[3]])?;
             self.call(&[b"SREM", &args[1], &args[3]])?;
         } else if found.first() != Some(&Value::Integer(0)) {
             // If the source exists, a destination of the wrong type is an error.
-            self.call(&[b"SCARD", &args[2]])?;
+            self.peek(&[b"SCARD", &args[2]])?;
         }
         Ok(is_member)
     }
@@ -136,24 +165,27 @@ impl Composed<'_, '_> {
 
     fn rename(&mut self, replaces: bool) -> Result<bool, WireError> {
         let args = self.args;
-        let is_copied = self.copy(self.database, replaces)?;
+        let is_copied = self.copy(self.database, replaces, "new rename_to")?;
         if is_copied == Some(true) {
-            self.call(&[b"DEL", &args[1]])?;
+            let delete = wrapped(&self.write_wrapper(REMOVE, "rename_from"), &[b"DEL", &args[1]]);
+            self.ask(self.database, &[delete])?;
         }
         is_copied.ok_or(WireError::NoSuchKey)
     }
 
-    /// Copies the first key to the second, with its expiry and tags. Returns `None` if there is no such key.
-    fn copy(&mut self, database: u16, replaces: bool) -> Result<Option<bool>, WireError> {
+    /// Copies the first key to the second, with its expiry and tags, and emits `events` for the second. Returns `None`
+    /// if there is no such key.
+    fn copy(&mut self, database: u16, replaces: bool, events: &str) -> Result<Option<bool>, WireError> {
         let args = self.args;
         // Read the tags first, so that an invalidation between the reads is newer than their invalidation time.
         let mut requests = vec![encoded(&[b"TAG", b"DUMP", &args[1]])];
-        requests.extend(Dumped::requests(&args[1]));
+        requests.extend(Dumped::requests(&self.read_wrapper(false), &args[1]));
         let mut replies = self.ask(self.database, &requests)?;
         let Some(value) = Dumped::pop(&mut replies) else { return Ok(None) };
 
         let options = restore_options(replies.first(), replaces);
-        match self.ask(database, &[value.restore(&args[2], &options)]) {
+        let restore = value.restore(&self.write_wrapper(PUT, events), &args[2], &options);
+        match self.ask(database, &[restore]) {
             Err(WireError::Other(text)) if text.starts_with("BUSYKEY") => Ok(Some(false)),
             restored => restored.map(|_| Some(true)),
         }
@@ -192,24 +224,57 @@ impl Composed<'_, '_> {
         Ok((self.run_batch)(self.database, &[encoded(&set)])?.concat())
     }
 
-    /// Fetches all keys, runs the command on the scratch node, and writes back what it changed.
+    /// Fetches all keys, runs the command on the scratch node, and repeats its effects on the owners.
     fn compute(&mut self) -> Result<Vec<u8>, WireError> {
         let scratch = self.node.scratch.get_or_init(|| ScratchNode::of(self.node));
-        let mut wanted: BTreeSet<Vec<u8>> = keys_of(self.command, self.args).map(<[u8]>::to_vec).collect();
         let args = self.args;
-        let mut values = BTreeMap::new();
         let keeps_tags = self.command.internal_flags.has(InternalFlags::KEEPS_TAGS);
         let tags = keeps_tags.then(|| self.call(&[b"TAG", b"DUMP", &args[1]])).transpose()?;
 
+        let mut wanted: BTreeSet<Vec<u8>> = keys_of(self.command, args).map(<[u8]>::to_vec).collect();
+        let sources: BTreeSet<&[u8]> = read_keys(self.command, args).collect();
+        let mut values: BTreeMap<Vec<u8>, Option<Dumped>> = BTreeMap::new();
+
         loop {
-            let mut replies =
-                self.ask(self.database, &wanted.iter().flat_map(|key| Dumped::requests(key)).collect::<Vec<_>>())?;
+            // Hits are counted here, which saves most read-only commands a round trip. Later passes fetch the keys that
+            // patterns read.
+            let mut requests = Vec::new();
+            for key in &wanted {
+                let counts_hit = !values.is_empty() || sources.contains(key.as_slice());
+                requests.extend(Dumped::requests(&self.read_wrapper(counts_hit), key));
+            }
+            let mut replies = self.ask(self.database, &requests)?;
             values.extend(wanted.into_iter().rev().map(|key| (key, Dumped::pop(&mut replies))));
-            match scratch.run(self.command, self.args, self.version, &values, &restore_options(tags.as_ref(), true))? {
+
+            match scratch.run(self.command, args, self.version, &values)? {
                 ScratchOutcome::Wants(keys) => wanted = keys,
-                ScratchOutcome::Computed { reply, writes } => return self.ask(self.database, &writes).map(|_| reply),
+                ScratchOutcome::Computed(computed) => {
+                    let effects = self.effects_of(&computed, &restore_options(tags.as_ref(), true));
+                    return self.ask(self.database, &effects).map(|_| computed.reply);
+                }
             }
         }
+    }
+
+    /// Returns the requests that repeat the misses and changes of a command that has run on the scratch node.
+    fn effects_of(&self, computed: &Computed, restore_options: &[&[u8]]) -> Vec<Vec<u8>> {
+        let mut requests = Vec::new();
+
+        // Otherwise the fetch has counted the misses.
+        if self.has_internal_commands() {
+            for (key, count) in &computed.misses {
+                requests.push(encoded(&[MISS.as_bytes(), &key[..], count.to_string().as_bytes()]));
+            }
+        }
+
+        for Change { key, value, events } in &computed.changes {
+            let events = events.join(" ");
+            requests.push(match value {
+                Some(value) => value.restore(&self.write_wrapper(PUT, &events), key, restore_options),
+                None => wrapped(&self.write_wrapper(REMOVE, &events), &[b"DEL", &key[..]]),
+            });
+        }
+        requests
     }
 }
 
@@ -229,6 +294,11 @@ pub(super) fn encoded(args: &[&[u8]]) -> Vec<u8> {
     let mut request = Vec::new();
     encode_request(args, &mut request);
     request
+}
+
+/// Encodes a request behind the arguments of the internal command that wraps it, if any.
+pub(super) fn wrapped(wrapper: &[&[u8]], args: &[&[u8]]) -> Vec<u8> {
+    encoded(&[wrapper, args].concat())
 }
 
 pub(super) fn decoded(reply: &[u8]) -> Result<Value, WireError> {

@@ -298,6 +298,10 @@ impl Participant {
                 hold_back(&mut self.events, || UndoLog::record(node.clients().memory(), &mut self.undo, run))
             }
             true => UndoLog::record(node.clients().memory(), &mut self.undo, run),
+            // A `keymiss` must not overtake the events of earlier writes, or be repeated by the next attempt.
+            false if timing == Timing::Tentative && node.keyspace.events.has_subscribers() => {
+                hold_back(&mut self.events, run)
+            }
             false => run(),
         };
         self.ready.append(&mut state.ready);

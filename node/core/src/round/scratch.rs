@@ -1,14 +1,16 @@
 //! The scratch node: a standalone node embedded in this one, which is empty between requests.
 //!
-//! A cross-node request runs on it with the fetched values, and so produces the same reply as on any single node.
+//! A cross-node request runs on it with the fetched values, and so produces the same reply and keyspace events as on
+//! any single node.
 
-use super::compose::{decoded, encoded};
+use super::compose::{decoded, encoded, wrapped};
 use crate::command::{Command, InternalFlags, sort, written_keys};
 use crate::config::Config;
 use crate::gateway::serve;
 use crate::node::{Node, ScratchNode};
 use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_cluster::metadata::Metadata;
+use dcache_keyspace::events::{EventClass, EventFilter, HELD_MAX, KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::peer::RequestContext;
@@ -30,8 +32,25 @@ const KEYS_MAX: usize = 100_000;
 pub(super) enum ScratchOutcome {
     /// The request also reads these keys, which must be fetched first.
     Wants(BTreeSet<Vec<u8>>),
-    /// The reply, and the requests that apply the command's changes.
-    Computed { reply: Vec<u8>, writes: Vec<Vec<u8>> },
+    /// The request has run, or has failed with an error reply.
+    Computed(Computed),
+}
+
+/// The reply to a request, and the effects that the owners of its keys must repeat.
+pub(super) struct Computed {
+    pub reply: Vec<u8>,
+    /// The number of times that each missing key was read. These reads precede the changes.
+    pub misses: BTreeMap<Box<[u8]>, usize>,
+    pub changes: Vec<Change>,
+}
+
+/// A write to one key.
+pub(super) struct Change {
+    pub key: Vec<u8>,
+    /// The new value, or `None` if the key was deleted.
+    pub value: Option<Dumped>,
+    /// The names of the write's keyspace events, in order.
+    pub events: Vec<&'static str>,
 }
 
 /// A key's `DUMP` payload, and its expiry in Unix milliseconds or 0.
@@ -39,8 +58,9 @@ pub(super) enum ScratchOutcome {
 pub(super) struct Dumped(Vec<u8>, i64);
 
 impl Dumped {
-    pub fn requests(key: &[u8]) -> [Vec<u8>; 2] {
-        [encoded(&[b"DUMP", key]), encoded(&[b"PEXPIRETIME", key])]
+    /// Returns the requests that fetch `key`. `wrapper` precedes the arguments of `DUMP`.
+    pub fn requests(wrapper: &[&[u8]], key: &[u8]) -> [Vec<u8>; 2] {
+        [wrapped(wrapper, &[b"DUMP", key]), encoded(&[b"PEXPIRETIME", key])]
     }
 
     /// Removes the last two replies, which answer [`Dumped::requests`]. Returns `None` if the key does not exist.
@@ -51,9 +71,11 @@ impl Dumped {
         }
     }
 
-    /// Returns the request that stores the value at `key`.
-    pub fn restore(&self, key: &[u8], options: &[&[u8]]) -> Vec<u8> {
-        encoded(&[&[b"RESTORE", key, self.1.to_string().as_bytes(), &self.0, b"ABSTTL"], options].concat())
+    /// Returns the request that stores the value at `key`. `wrapper` precedes its arguments.
+    pub fn restore(&self, wrapper: &[&[u8]], key: &[u8], options: &[&[u8]]) -> Vec<u8> {
+        let expiry = self.1.to_string();
+        let restore: &[&[u8]] = &[b"RESTORE", key, expiry.as_bytes(), &self.0, b"ABSTTL"];
+        encoded(&[wrapper, restore, options].concat())
     }
 }
 
@@ -80,11 +102,10 @@ impl ScratchNode {
         args: Args<'_>,
         version: Version,
         values: &BTreeMap<Vec<u8>, Option<Dumped>>,
-        restore_options: &[&[u8]],
     ) -> Result<ScratchOutcome, WireError> {
         let scratch = self.0.lock();
         let scratch = Cleared(&scratch);
-        for request in values.iter().filter_map(|(key, value)| Some(value.as_ref()?.restore(key, &[]))) {
+        for request in values.iter().filter_map(|(key, value)| Some(value.as_ref()?.restore(&[], key, &[]))) {
             scratch.request(&request).map_err(|why| {
                 WireError::Other(format!(
                     "{why} (this command gathers values from several nodes on one node): nothing ran; use one hash tag \
@@ -111,17 +132,28 @@ impl ScratchNode {
             }
         }
 
-        let reply = scratch.request_as(&args.encoded(), version);
-        let mut writes = Vec::new();
-        for key in written_keys(command, args).filter(|_| command.is_write() && !reply.starts_with(b"-")) {
-            let replies = Dumped::requests(key).into_iter().map(|request| scratch.request(&request));
-            match Dumped::pop(&mut replies.collect::<Result<_, _>>()?) {
-                after if values.get(key) == Some(&after) => {}
-                Some(after) => writes.push(after.restore(key, restore_options)),
-                None => writes.push(encoded(&[b"DEL", key])),
+        let (reply, events) = scratch.record(&args.encoded(), version)?;
+        let has_written = command.is_write() && !reply.starts_with(b"-");
+        let written: BTreeSet<&[u8]> = written_keys(command, args).filter(|_| has_written).collect();
+
+        let mut changes = Vec::new();
+        for key in written {
+            let value = scratch.dump(key)?;
+            let of_key = events.iter().filter(|event| *event.key == *key && event.class != EventClass::MISS);
+            let names: Vec<&'static str> = of_key.map(|event| event.name).collect();
+
+            // Storing an equal value is a change too. A value that has expired only here changes without an event.
+            if !names.is_empty() || values.get(key) != Some(&value) {
+                changes.push(Change { key: key.to_vec(), value, events: names });
             }
         }
-        Ok(ScratchOutcome::Computed { reply, writes })
+
+        let mut misses: BTreeMap<Box<[u8]>, usize> = BTreeMap::new();
+        for event in events.into_iter().filter(|event| event.class == EventClass::MISS) {
+            *misses.entry(event.key).or_default() += 1;
+        }
+
+        Ok(ScratchOutcome::Computed(Computed { reply, misses, changes }))
     }
 }
 
@@ -131,6 +163,25 @@ struct Cleared<'a>(&'a Node);
 impl Cleared<'_> {
     fn request(&self, request: &[u8]) -> Result<Value, WireError> {
         decoded(&self.request_as(request, Version::Resp2))
+    }
+
+    fn dump(&self, key: &[u8]) -> Result<Option<Dumped>, WireError> {
+        let replies = Dumped::requests(&[], key).into_iter().map(|request| self.request(&request));
+        Ok(Dumped::pop(&mut replies.collect::<Result<_, _>>()?))
+    }
+
+    /// Runs a request, and returns its reply and its keyspace events of all classes.
+    fn record(&self, request: &[u8], version: Version) -> Result<(Vec<u8>, Vec<KeyEvent>), WireError> {
+        let mut events = Vec::new();
+        self.0.keyspace.events.want(EventFilter::parse(b"KAmn").expect("the letters are valid"));
+        let reply = hold_back(&mut events, || self.request_as(request, version));
+        self.0.keyspace.events.want(EventFilter::default());
+
+        if events.len() >= HELD_MAX {
+            let text = format!("ERR the command reads missing keys across nodes {HELD_MAX} times or more: nothing ran");
+            return Err(WireError::Other(text));
+        }
+        Ok((reply, events))
     }
 
     fn request_as(&self, request: &[u8], version: Version) -> Vec<u8> {

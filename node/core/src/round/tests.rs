@@ -1,6 +1,7 @@
 //! Tests of rounds on three nodes without replicas. The simulator covers failovers.
 
 mod refusals;
+mod composed;
 mod undo;
 
 use crate::clients::listener_kind::ListenerKind::Gateway;

@@ -22,7 +22,7 @@ use crate::round::plan::{Plan, owner_of};
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
-use crate::transaction::with_request;
+use crate::transaction::with_call;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::Slot;
@@ -309,7 +309,7 @@ impl<'a> Execution<'a> {
         let mut plan = Plan::default();
         let mut replies = Vec::new();
         for request in requests {
-            let planned = with_request(request, |command, args| {
+            let planned = with_call(request, |command, args| {
                 for key in keys_of(command, args) {
                     let slot = self.view.slot_in(database, key);
                     plan.work_for(self.view, slot)?.add_slot(slot.number());
