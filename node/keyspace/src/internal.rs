@@ -7,7 +7,7 @@
 //! RENAME a b    dcache.peek 0 DUMP a ─► dcache.put "new rename_to" RESTORE b … ─► dcache.remove rename_from DEL a
 //! ```
 //!
-//! Only rounds send these commands. Their names and arguments are part of the peer protocol.
+//! Only nodes send these commands. Their names and arguments are part of the peer protocol.
 
 use crate::events::{EventClass, HELD_MAX};
 use crate::number::parse_integer;
@@ -25,6 +25,9 @@ pub const PUT: &str = "dcache.put";
 
 /// The name of [`write()`] for a deletion.
 pub const REMOVE: &str = "dcache.remove";
+
+/// The name of [`crate::stream::read::probe`].
+pub const XPROBE: &str = "dcache.xprobe";
 
 /// The events that [`write()`] can emit.
 const EVENTS: [(&str, EventClass); 17] = [

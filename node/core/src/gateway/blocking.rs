@@ -12,10 +12,12 @@
 //!
 //! Owners always reply immediately, so a request never blocks on a peer connection. An element is therefore only popped
 //! for a client that was still connected one round trip earlier. Keys on different nodes are not checked atomically:
-//! the first key that has data when its owner is asked wins.
+//! the first key that has data when its owner is asked wins. The exception is `XREADGROUP` (`group_read.rs`).
 
+mod group_read;
 mod owner;
 
+pub(crate) use group_read::{is_probed, probe_of};
 pub(crate) use owner::{handle_block, move_job, moves_in_round, parts_of};
 
 use super::merge::{malformed, read_length};
@@ -30,7 +32,7 @@ use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::sub_request::SubRequest;
-use crate::transaction::with_request;
+use crate::transaction::{with_args, with_call, with_request};
 use crate::view::{Owner, View};
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::NodeId;
@@ -65,8 +67,20 @@ pub(super) struct BlockingAttempt {
     fragments: VecDeque<WaitingFragment>,
     /// Non-empty `XREAD` or `XREADGROUP` replies, which are merged into one.
     found: Vec<Vec<u8>>,
-    /// The round in progress, for a move from a local key.
+    /// The round in progress, for a move from a local key or in [`Mode::Round`].
     pub job: Option<Arc<Job>>,
+    mode: Mode,
+}
+
+/// The way in which an attempt visits the owners.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Mode {
+    /// Each owner runs its fragment.
+    Fragments,
+    /// The whole request runs as a round.
+    Round,
+    /// Each owner reports whether a round would find data.
+    Probes,
 }
 
 #[derive(Debug)]
@@ -93,11 +107,8 @@ pub(crate) fn begin(
     args: Args<'_>,
     out: &mut ReplyBuffer,
 ) -> Result<NextAttempt, WireError> {
-    let argv: Vec<&[u8]> = args.iter().collect();
-    let mut request = Vec::new();
-    encode_request(&argv, &mut request);
-    let fragments = fragments_of(view, origin.context.database, origin.command, args)?;
-    let trying = BlockingAttempt { blocked, request, fragments, found: Vec::new(), job: None };
+    let mut trying = BlockingAttempt::new(blocked, args.encoded());
+    trying.plan(view, origin, false)?;
 
     // An attempt takes the buffer's commit waits along if it is forwarded, so hide those of earlier replies.
     let start = out.len();
@@ -121,19 +132,18 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
             let first = command.first_key(args).map(|key| view.slot_in(database, key));
             route::route(&view, ListenerKind::Cluster, command, args, (database, first), origin.started)?;
         }
-        fragments_of(&view, origin.context.database, command, args)
+        plan_of(&view, origin, args, true)
     });
     let mut out = ReplyBuffer::default();
-    let fragments = match planned.unwrap_or(Err(WireError::Syntax)) {
-        Ok(fragments) => fragments,
+    let (mode, fragments) = match planned.unwrap_or(Err(WireError::Syntax)) {
+        Ok(planned) => planned,
         Err(WireError::ClusterDown { .. }) if blocked.listener_kind() != ListenerKind::Cluster => {
-            return Waited::Pending(later(node, blocked));
+            return Waited::Pending(later(node, blocked, RETRY_AFTER));
         }
         Err(error) => return blocked.over(node, WaitEnd::Failed(error)),
     };
 
-    let trying =
-        BlockingAttempt { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new(), job: None };
+    let trying = BlockingAttempt { mode, fragments, ..BlockingAttempt::new(Some(blocked), request.to_vec()) };
     match trying.resume(node, &view, origin, &mut out) {
         Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
         Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
@@ -156,9 +166,9 @@ fn finished(node: &Node, origin: Origin, mut out: ReplyBuffer) -> Waited {
     }
 }
 
-/// Parks the client and schedules a retry after `RETRY_AFTER`.
-fn later(node: &Node, mut blocked: Blocked) -> Blocked {
-    blocked.retry_at = Some(node.now() + RETRY_AFTER);
+/// Parks the client and schedules a retry after `delay`.
+fn later(node: &Node, mut blocked: Blocked, delay: Duration) -> Blocked {
+    blocked.retry_at = Some(node.now() + delay);
     blocked.park();
     blocked
 }
@@ -171,6 +181,27 @@ pub(crate) fn requests_per_owner(
     args: Args<'_>,
 ) -> Result<Vec<Vec<u8>>, WireError> {
     Ok(fragments_of(view, database, command, args)?.into_iter().map(|fragment| fragment.request).collect())
+}
+
+/// Returns the mode and the fragments of an attempt. `was_empty` is set if an earlier attempt has found no data.
+fn plan_of(
+    view: &View,
+    origin: Origin,
+    args: Args<'_>,
+    was_empty: bool,
+) -> Result<(Mode, VecDeque<WaitingFragment>), WireError> {
+    let mut fragments = fragments_of(view, origin.context.database, origin.command, args)?;
+    if fragments.len() < 2 || !is_probed(view, origin.command) {
+        return Ok((Mode::Fragments, fragments));
+    }
+    if !was_empty {
+        return Ok((Mode::Round, VecDeque::new()));
+    }
+
+    for fragment in &mut fragments {
+        fragment.request = probe_of(&fragment.request);
+    }
+    Ok((Mode::Probes, fragments))
 }
 
 /// Splits a request into fragments by key owner, preserving key order.
@@ -277,6 +308,25 @@ fn fragment_args(command: &'static Command, args: Args<'_>, indexes: &[usize]) -
 }
 
 impl BlockingAttempt {
+    /// Creates an attempt that has not been planned yet.
+    fn new(blocked: Option<Blocked>, request: Vec<u8>) -> BlockingAttempt {
+        let fragments = VecDeque::new();
+        BlockingAttempt { blocked, request, fragments, found: Vec::new(), job: None, mode: Mode::Fragments }
+    }
+
+    /// Plans a pass over all owners. See [`plan_of`].
+    fn plan(&mut self, view: &View, origin: Origin, was_empty: bool) -> Result<(), WireError> {
+        let planned = with_args(&self.request, |args| plan_of(view, origin, args, was_empty));
+        (self.mode, self.fragments) = planned.unwrap_or(Err(WireError::Syntax))?;
+        Ok(())
+    }
+
+    /// Returns whether earlier fragments have consumed entries. These cannot be put back, so later errors are ignored.
+    /// This happens only while some nodes cannot answer probes.
+    fn has_consumed(&self, origin: Origin) -> bool {
+        origin.command.is_write() && !self.found.is_empty()
+    }
+
     /// Runs fragments until one finds data, one must be forwarded, or none remain. `commit_waits` must belong to this
     /// request alone, because it moves into the fan-out.
     fn resume(
@@ -287,6 +337,10 @@ impl BlockingAttempt {
         out: &mut ReplyBuffer,
     ) -> Result<NextAttempt, WireError> {
         loop {
+            if self.mode == Mode::Round {
+                return self.start_round(node, view, origin);
+            }
+
             let Some(fragment) = self.fragments.front() else {
                 if self.found.is_empty() {
                     return Ok(self.nothing(origin, out));
@@ -312,17 +366,12 @@ impl BlockingAttempt {
             }
 
             let start = out.len();
-            let ran = with_request(&fragment.request, |command, args| {
+            let ran = with_call(&fragment.request, |command, args| {
                 try_or_wait(node, view, origin.worker, origin.context, requester, (command, args), out)
             });
             match ran.unwrap_or(Err(WireError::Syntax)) {
                 Ok(()) => {}
-                Err(WireError::WrongType) if !origin.command.is_write() => {
-                    out.truncate(start);
-                    return Err(WireError::WrongType);
-                }
-                // Entries already read from earlier streams cannot be put back, so ignore the error.
-                Err(_) if !self.found.is_empty() => {
+                Err(_) if self.has_consumed(origin) => {
                     out.truncate(start);
                     self.fragments.pop_front();
                     continue;
@@ -336,6 +385,7 @@ impl BlockingAttempt {
 
             let reply = out.split_off(start);
             match self.has_found(origin, &reply) {
+                true if self.mode == Mode::Probes => self.mode = Mode::Round,
                 true if reads_streams(origin.command) => {
                     self.fragments.pop_front();
                     self.found.push(reply);
@@ -411,20 +461,18 @@ impl BlockingAttempt {
     /// Schedules a retry after an owner was unavailable and nothing was consumed. Fails with `why` if the client has
     /// not blocked yet and the retry window has ended.
     fn not_now(self, node: &Node, origin: Origin, why: WireError) -> Result<NextAttempt, WireError> {
+        // The rounds of other consumers often hold a local stream, but only briefly.
+        let is_brief = reads_streams(origin.command) && why == WireError::NotServing;
+        let delay = if is_brief { RETRY_INTERVAL } else { RETRY_AFTER };
+
         match self.blocked {
-            Some(blocked) if blocked.has_waited => Ok(NextAttempt::Wait(later(node, blocked))),
+            Some(blocked) if blocked.has_waited => Ok(NextAttempt::Wait(later(node, blocked, delay))),
             blocked => {
                 if node.now().saturating_sub(origin.started) >= node.failure_timeout().gateway_retry() {
                     return Err(why);
                 }
                 // An empty fan-out acts as a timer: the request is planned again when it completes.
-                let trying = BlockingAttempt {
-                    blocked,
-                    request: self.request,
-                    fragments: VecDeque::new(),
-                    found: Vec::new(),
-                    job: None,
-                };
+                let trying = BlockingAttempt { mode: self.mode, ..BlockingAttempt::new(blocked, self.request) };
                 let plan = FanoutPlan::Blocking(Box::new(trying));
                 Ok(NextAttempt::Forward(Fanout { barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(origin, plan) }))
             }
@@ -445,6 +493,7 @@ impl BlockingAttempt {
         let owner = self.fragments.front().and_then(|fragment| fragment.owner);
         let reply = match self.job.take().map(|job| job.reply.take()) {
             None => reply,
+            Some(result) if self.mode == Mode::Round => return self.settle_round(node, &view, origin, result, out),
             Some(JobState::Finished(made)) => {
                 out.commit_waits.extend(made.commit_waits);
                 Some(Ok(made.bytes))
@@ -463,23 +512,16 @@ impl BlockingAttempt {
                     && super::merge::is_null(&reply) => {}
             // The retry delay has elapsed, so plan the request again.
             None => {
-                let request = std::mem::take(&mut self.request);
-                let fragments =
-                    with_request(&request, |command, args| fragments_of(&view, origin.context.database, command, args));
-                self.fragments = fragments.unwrap_or(Err(WireError::Syntax))?;
-                self.request = request;
+                let was_empty = self.mode == Mode::Probes;
+                self.plan(&view, origin, was_empty)?;
             }
             Some(Ok(reply)) if !self.has_found(origin, &reply) => self.note_nothing(node, owner, &reply),
+            Some(Ok(reply)) if self.mode == Mode::Probes && !reply.starts_with(b"-") => self.mode = Mode::Round,
             Some(Ok(reply)) if reads_streams(origin.command) && !reply.starts_with(b"-") => {
                 self.fragments.pop_front();
                 self.found.push(reply);
             }
-            Some(Ok(reply))
-                if !self.found.is_empty() && !origin.command.is_write() && reply.starts_with(b"-WRONGTYPE") =>
-            {
-                return Err(WireError::WrongType);
-            }
-            Some(_) if !self.found.is_empty() => drop(self.fragments.pop_front()),
+            Some(_) if self.has_consumed(origin) => drop(self.fragments.pop_front()),
             Some(Ok(reply)) => {
                 if let (Some(blocked), Some(owner)) = (&self.blocked, owner) {
                     blocked.is_unknown_at(owner);
@@ -487,7 +529,9 @@ impl BlockingAttempt {
                 out.extend_from_slice(&reply);
                 return Ok(NextAttempt::Done);
             }
-            Some(Err(error @ (ForwardError::LinkLost | ForwardError::TimedOut))) if origin.command.is_write() => {
+            Some(Err(error @ (ForwardError::LinkLost | ForwardError::TimedOut)))
+                if origin.command.is_write() && self.mode != Mode::Probes =>
+            {
                 let Some(blocked) = &self.blocked else { return Err(explain(error)) };
                 // Close the connection, as if the server had gone down while the client was blocked. Consumers that
                 // block in a loop treat an error reply as their own bug, but they reconnect after a lost connection.
@@ -505,7 +549,7 @@ impl BlockingAttempt {
 fn peer_request(requester: Requester, request: &[u8]) -> Vec<u8> {
     let numbers = [requester.node.to_string(), requester.incarnation.to_string(), requester.token.to_string()];
     let mut bytes = Vec::with_capacity(request.len() + 128);
-    with_request(request, |_, args| {
+    with_args(request, |args| {
         let argv: Vec<&[u8]> = std::iter::once(PeerCommand::Block.word())
             .chain(numbers.iter().map(String::as_bytes))
             .chain(args.iter())

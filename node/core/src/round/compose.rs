@@ -15,7 +15,7 @@
 use super::plan::by_owner;
 use super::scratch::{Change, Computed, Dumped, ScratchOutcome};
 use crate::command::{Command, Gateway, InternalFlags, key, keys_of, read_keys, string};
-use crate::gateway::blocking::{join_streams, reads_streams, requests_per_owner};
+use crate::gateway::blocking::{is_probed, join_streams, probe_of, reads_streams, requests_per_owner};
 use crate::node::{Node, ScratchNode};
 use crate::view::View;
 use dcache_keyspace::internal::{MISS, PEEK, PUT, REMOVE};
@@ -57,6 +57,7 @@ impl Composed<'_, '_> {
                 let (database, replaces) = key::copy_options(args, self.view.by_key(), self.database)?;
                 reply.integer((self.copy(database, replaces, "new copy_to")? == Some(true)).into());
             }
+            _ if is_probed(self.view, self.command) => self.read_group(out)?,
             _ if self.command.gateway == Gateway::Sequential => self.try_each_owner(out)?,
             _ if self.command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) => reply.raw(&self.set_with_tags()?),
             _ => reply.raw(&self.compute()?),
@@ -191,20 +192,39 @@ impl Composed<'_, '_> {
         }
     }
 
+    /// Runs `XREADGROUP` without blocking. All owners validate their streams before any of them consumes an entry.
+    fn read_group(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let requests = requests_per_owner(self.view, self.database, self.command, self.args)?;
+        let probes: Vec<Vec<u8>> = requests.iter().map(|request| probe_of(request)).collect();
+        self.ask(self.database, &probes)?;
+
+        let mut found = Vec::new();
+        for reply in (self.run_batch)(self.database, &requests)? {
+            if has_result(&reply)? {
+                found.push(reply);
+            }
+        }
+        self.write_found(&found, out)
+    }
+
     /// Runs a command such as `LMPOP` or `XREAD` on one owner after the other, without blocking.
     fn try_each_owner(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
         let mut found = Vec::new();
         for request in requests_per_owner(self.view, self.database, self.command, self.args)? {
             let reply = (self.run_batch)(self.database, &[request])?.concat();
-            if decoded(&reply)?.as_slice().is_some() || reply.starts_with(b"%") {
+            if has_result(&reply)? {
                 found.push(reply);
             }
             if !found.is_empty() && !reads_streams(self.command) {
                 break;
             }
         }
+        self.write_found(&found, out)
+    }
 
-        match &found[..] {
+    /// Appends the reply that combines the owners' results.
+    fn write_found(&self, found: &[Vec<u8>], out: &mut Vec<u8>) -> Result<(), WireError> {
+        match found {
             [] => Reply::new(out, self.version).null_array(),
             [reply] => out.extend_from_slice(reply),
             all => join_streams(all, self.version, out)?,
@@ -283,6 +303,11 @@ fn restore_options(tags: Option<&Value>, replaces: bool) -> Vec<&[u8]> {
     // A tag dump without a colon holds only an invalidation time and no tags.
     let tags = tags.and_then(Value::as_bytes).filter(|dump| dump.contains(&b':'));
     tags.into_iter().flat_map(|dump| [b"TAGDUMP", dump]).chain(replaces.then_some(&b"REPLACE"[..])).collect()
+}
+
+/// Returns whether the reply to a pop or a stream read holds data. An error reply becomes the command's error.
+fn has_result(reply: &[u8]) -> Result<bool, WireError> {
+    Ok(decoded(reply)?.as_slice().is_some() || reply.starts_with(b"%"))
 }
 
 fn is_left(end: &[u8]) -> Result<bool, WireError> {

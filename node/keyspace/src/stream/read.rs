@@ -161,6 +161,24 @@ impl<'a> ReadOptions<'a> {
         Ok(froms)
     }
 
+    /// Returns whether reading `key` with the ID `>` would deliver or claim an entry.
+    fn would_deliver(&self, context: &Context<'_>, key: &[u8]) -> Result<bool, WireError> {
+        let mut guard = context.lock(key);
+        let Some(stream) = context.stream_unread(&mut guard, key)? else { return Ok(false) };
+        let Some(group) = self.group.and_then(|(group, _)| stream.group(group)) else { return Ok(false) };
+
+        if let Some(next) = group.last_delivered().next()
+            && stream.range(next..=StreamId::MAX).next().is_some()
+        {
+            return Ok(true);
+        }
+
+        let Some(min_idle_ms) = self.min_idle_ms else { return Ok(false) };
+        let mut idle =
+            group.pending(..).filter(|(_, of)| context.now_ms.saturating_sub(of.delivered_ms) >= min_idle_ms);
+        Ok(idle.any(|(id, _)| stream.get(id).is_some()))
+    }
+
     /// Returns the request to retry after blocking, with `$` and `+` replaced by concrete IDs. Returns `None` if it
     /// contains neither.
     fn rewritten(&self, args: Args<'_>, froms: &[From]) -> Option<Vec<u8>> {
@@ -201,6 +219,13 @@ fn each_option(args: Args<'_>, mut visit: impl FnMut(usize)) -> Option<usize> {
 /// Returns the index of the first key of an `XREAD` or `XREADGROUP` request, or `None` if the request is invalid.
 pub fn streams_at(args: Args<'_>) -> Option<usize> {
     each_option(args, |_| {})
+}
+
+/// Returns whether an `XREAD` or `XREADGROUP` request has the `BLOCK` option.
+pub fn has_block_option(args: Args<'_>) -> bool {
+    let mut is_found = false;
+    each_option(args, |at| is_found |= is(&args[at], "block"));
+    is_found
 }
 
 /// Returns the idle time in the `CLAIM` option of an `XREADGROUP` request, if it has a valid one.
@@ -320,6 +345,25 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
     }
 
     write_reply(context, &options, &froms, &found);
+    Ok(())
+}
+
+/// Implements the internal command `dcache.xprobe`, which takes the arguments of `XREADGROUP` and changes nothing.
+///
+/// Replies with 1 if `XREADGROUP` would have a result. Otherwise it fails, blocks or replies with a null as that would.
+pub fn probe(context: &mut Context<'_>) -> Result<(), WireError> {
+    let options = ReadOptions::parse(context, true)?;
+    let froms = options.froms(context)?;
+
+    for (key, from) in options.keys.iter().zip(&froms) {
+        // A read of pending entries always has a result, even if it is empty.
+        if *from != From::New || options.would_deliver(context, key)? {
+            context.reply.integer(1);
+            return Ok(());
+        }
+    }
+
+    write_reply(context, &options, &froms, &[]);
     Ok(())
 }
 

@@ -3,8 +3,10 @@
 //! They are not in [`super::COMMANDS`], so clients can neither call nor list them, and they have no stats.
 
 use super::row::{docs, keys, row};
-use crate::command::{Categories, Command, Docs, Flags, KeySpec, Run};
-use dcache_keyspace::internal::{self, MISS, PEEK, PUT, REMOVE};
+use super::streams::STREAMS;
+use crate::command::{Categories, Command, Docs, Flags, Gateway, KeySpec, Run};
+use dcache_keyspace::internal::{self, MISS, PEEK, PUT, REMOVE, XPROBE};
+use dcache_keyspace::stream::read;
 
 /// The group makes [`Command::reports_own_changes`] true.
 const DOCS: Docs = docs("generic", "", "", "", &[]);
@@ -18,4 +20,8 @@ pub(super) const ROWS: &[Command] = &[
     row(MISS, 3, Flags::READONLY, Categories::NONE, READ, DOCS, Run::Keys(internal::miss)),
     row(PUT, -4, Flags::WRITE.or(Flags::DENYOOM), Categories::NONE, WRAPPED_WRITE, DOCS, Run::Keys(internal::write)),
     row(REMOVE, 4, Flags::WRITE, Categories::NONE, WRAPPED_WRITE, DOCS, Run::Keys(internal::write)),
+    Command {
+        gateway: Gateway::Sequential,
+        ..row(XPROBE, -4, Flags::READONLY.or(Flags::BLOCKING), Categories::NONE, STREAMS, DOCS, Run::Keys(read::probe))
+    },
 ];

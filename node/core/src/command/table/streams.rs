@@ -18,7 +18,7 @@ const ACCESS: &[KeySpec] = &[keys(1, 0, 1, &["RO", "access"])];
 const UPDATE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "update"])];
 const DELETE: &[KeySpec] = &[keys(1, 0, 1, &["RW", "delete"])];
 const CLAIM: &[KeySpec] = &[keys(1, 0, 1, &["RW", "access", "delete"])];
-const STREAMS: &[KeySpec] =
+pub(super) const STREAMS: &[KeySpec] =
     &[KeySpec { find: Find::Streams, first: 1, last: -1, step: 1, flags: &["RO", "access"], notes: None }];
 
 const ID: Arg = string_arg("id");

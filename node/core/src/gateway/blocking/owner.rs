@@ -62,7 +62,7 @@ pub(crate) fn parts_of(args: Args<'_>) -> Result<(Requester, &'static Command, A
         token: text(3).parse().map_err(|_| malformed())?,
     };
     let args = args.from(4);
-    let command = command::resolve(args)?;
+    let command = command::find_call(args).ok_or_else(malformed)?;
     if !command.flags.has(Flags::BLOCKING) || command.keys.is_empty() {
         return Err(malformed());
     }

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::tests::fixture::{self, Caller, Cluster, held_by, id, key_of};
+use dcache_cluster::metadata::Metadata;
+use dcache_protocol::level::LEVEL_OLDEST;
 use dcache_protocol::{Epoch, NodeState};
 use std::sync::Arc;
 
@@ -494,8 +496,9 @@ fn fragments_keep_command_and_options() {
 }
 
 #[test]
-fn xreadgroup_returns_partial_result_when_slot_is_busy() {
-    let cluster = Cluster::new(2);
+fn xreadgroup_beside_older_nodes_returns_partial_result() {
+    let metadata = Metadata { level: LEVEL_OLDEST, ..fixture::metadata(2) };
+    let cluster = Cluster::of((0..2).map(|number| fixture::node(number, &metadata)).collect());
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     for key in [&here, &there] {
@@ -512,4 +515,98 @@ fn xreadgroup_returns_partial_result_when_slot_is_busy() {
     cluster.finish(&node, *fanout, &mut out);
     let reply = String::from_utf8(out).expect("text");
     assert!(reply.starts_with("*1\r\n") && reply.contains(&there), "{reply}");
+}
+
+/// Returns two streams of nodes 1 and 2 that have the group `g` and no entries.
+fn two_streams(cluster: &Cluster) -> [String; 2] {
+    cluster.exchange_interests();
+    let keys = [1, 2].map(|node| key_of(node, 3, 0));
+    for key in &keys {
+        let reply = cluster.client(0, ListenerKind::Gateway).request(&format!("XGROUP CREATE {key} g 0 MKSTREAM"));
+        assert_eq!(reply, "+OK|");
+    }
+    keys
+}
+
+/// Returns the part of a stream read's reply for a stream with the entry `1-1 f v`.
+fn first_entry(key: &str) -> String {
+    format!("*2|${}|{key}|*1|*2|$3|1-1|*2|$1|f|$1|v|", key.len())
+}
+
+#[test]
+fn stream_read_reports_later_error_and_consumes_nothing() {
+    for (spoil, read, error) in [
+        ("SET BAD 1", "XREADGROUP GROUP g c STREAMS GOOD BAD > >", "-WRONGTYPE "),
+        ("XGROUP DESTROY BAD g", "XREADGROUP GROUP g c BLOCK 0 STREAMS GOOD BAD > >", "-NOGROUP "),
+        ("PING", "XREADGROUP GROUP g c STREAMS GOOD BAD > x", "-ERR Invalid stream ID"),
+        ("SET BAD 1", "XREAD STREAMS GOOD BAD 0 0", "-WRONGTYPE "),
+        ("PING", "XREAD STREAMS GOOD BAD 0 x", "-ERR Invalid stream ID"),
+    ] {
+        for form in ["READ_LINE", "MULTI\r\nREAD_LINE\r\nEXEC", "EVAL return(redis.pcall(unpack(ARGV))) 0 READ_LINE"] {
+            for at in 0..3 {
+                let cluster = Cluster::new(3);
+                let [good, bad] = two_streams(&cluster);
+                let with_keys = |line: &str| line.replace("GOOD", &good).replace("BAD", &bad);
+                let mut client = cluster.client(at, ListenerKind::Gateway);
+                client.run(&with_keys("XADD GOOD 1-1 f v"));
+                client.run(&with_keys(spoil));
+
+                let line = with_keys(&form.replace("READ_LINE", read));
+                let reply = client.request(&line);
+
+                assert!(reply.contains(error), "{line} at {at}: {reply}");
+                assert_eq!(client.request(&with_keys("XINFO CONSUMERS GOOD g")), "*0|", "{line} at {at}");
+            }
+        }
+    }
+}
+
+#[test]
+fn woken_xreadgroup_reads_all_streams_at_once() {
+    for at in 0..3 {
+        let cluster = Cluster::new(3);
+        let [one, other] = two_streams(&cluster);
+        let mut writer = cluster.client(0, ListenerKind::Gateway);
+        assert_eq!(writer.request(&format!("XREADGROUP GROUP g c STREAMS {one} {other} > >")), "*-1|");
+        let mut consumer = waiting(&cluster, at, &format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {one} {other} > >"));
+
+        writer.run(&format!("MULTI\r\nXADD {one} 1-1 f v\r\nXADD {other} 1-1 f v\r\nEXEC"));
+        cluster.exchange_interests();
+
+        assert_eq!(consumer.received(), format!("*2|{}{}", first_entry(&one), first_entry(&other)), "at {at}");
+        assert!(has_no_waiters(&cluster));
+    }
+}
+
+#[test]
+fn woken_xreadgroup_consumes_nothing_if_it_fails() {
+    for at in 0..3 {
+        let cluster = Cluster::new(3);
+        let [good, bad] = two_streams(&cluster);
+        let mut writer = cluster.client(0, ListenerKind::Gateway);
+        let mut consumer = waiting(&cluster, at, &format!("XREADGROUP GROUP g c BLOCK 0 STREAMS {good} {bad} > >"));
+
+        writer.run(&format!("MULTI\r\nXADD {good} 1-1 f v\r\nDEL {bad}\r\nEXEC"));
+        cluster.exchange_interests();
+
+        assert!(consumer.received().starts_with("-NOGROUP "), "at {at}");
+        assert!(writer.request(&format!("XPENDING {good} g")).starts_with("*4|:0|"), "at {at}");
+    }
+}
+
+#[test]
+fn blocked_xreadgroup_claims_idle_entries_across_nodes() {
+    let cluster = Cluster::new(3);
+    let [one, other] = two_streams(&cluster);
+    let mut first = cluster.client(0, ListenerKind::Gateway);
+    first.run(&format!("XADD {other} 1-1 f v"));
+    first.run(&format!("XREADGROUP GROUP g first STREAMS {other} >"));
+    let line = format!("XREADGROUP GROUP g second BLOCK 0 CLAIM 5000 STREAMS {one} {other} > >");
+    let mut second = waiting(&cluster, 0, &line);
+
+    fixture::pass(Duration::from_secs(1));
+    assert_eq!(second.received(), "");
+
+    fixture::pass(Duration::from_secs(5));
+    assert!(second.received().contains("|1-1|"));
 }
