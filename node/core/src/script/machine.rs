@@ -22,7 +22,7 @@ use super::execute::Execution;
 use super::functions::{self, LoadedLibrary, Loading};
 use super::heap::{self, Heap};
 use super::library::{self, reply_error};
-use super::lualib::{bits, json, msgpack, strings, structs};
+use super::lualib::{bits, json, msgpack, random, strings, structs};
 use super::stack::{Launcher, ScriptArgs};
 use crate::clients::Wake;
 use crate::clients::memory::{ClientMemory, EXHAUSTED};
@@ -511,6 +511,7 @@ impl LuaVm {
 
         let Some(state) = &mut self.state else { return };
         json::reset(&state.lua);
+        random::reset(&state.lua);
         let is_tuned = state.heap.end_script();
         if is_tuned {
             install(&state.lua, self.host.hook_triggers());
@@ -538,6 +539,7 @@ impl Interpreter {
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         lua.set_app_data(Rc::clone(host));
         strings::install(&lua, host)?;
+        random::install(&lua, host)?;
         super::stack::speed_up_tonumber(&lua)?;
         let ours = lua.create_table()?;
         let redis = library::redis(&lua, host)?;

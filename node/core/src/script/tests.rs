@@ -2,6 +2,7 @@
 
 mod functions;
 mod here;
+mod random;
 mod turns;
 
 use super::{LuaVm, Outside, STACK_BYTES};

@@ -3,7 +3,8 @@
 use crate::script::library::argument_error;
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
-fn number(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> Result<f64> {
+/// Returns a numeric argument, like `luaL_checknumber`.
+pub(super) fn number(lua: &Lua, args: &MultiValue, index: usize, function: &str) -> Result<f64> {
     let got = match args.get(index) {
         Some(Value::Integer(number)) => return Ok(*number as f64),
         Some(Value::Number(number)) => return Ok(*number),
