@@ -180,7 +180,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "1.0.0",
             "O(N) where N is the number of keys",
-            "Returns the values of several keys. Not atomic across nodes.",
+            "Returns the values of several keys.",
             &[KEY.multiple()],
         ),
         ..command("mget", -2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Run::Keys(string::mget))
@@ -193,7 +193,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "1.0.1",
             "O(N) where N is the number of keys",
-            "Sets the values of several keys. Not atomic across nodes.",
+            "Sets the values of several keys.",
             &[block("data", &[KEY, string_arg("value")]).multiple()],
         ),
         ..command("mset", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::mset))
