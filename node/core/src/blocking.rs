@@ -81,6 +81,8 @@ pub(crate) struct Waiter {
     context: RequestContext,
     /// All the keys of the request.
     keys: Vec<Box<[u8]>>,
+    /// Whether the client tracks these keys for client-side caching.
+    is_tracked: bool,
     /// The keys whose local queues contain this waiter.
     placed: Mutex<Vec<Box<[u8]>>>,
     /// The nodes that have this waiter registered as a [`Requester`], which they notify when it is its turn on one of
@@ -147,6 +149,13 @@ impl Waiter {
     fn serve(&self, reply: ReplyBuffer) {
         *self.state.lock() = WaiterState { end: Some(WaitEnd::Served(reply)), ..WaiterState::default() };
         self.client.wake();
+    }
+
+    /// Tracks the keys again before the request is repeated, because the write that woke it has invalidated them.
+    fn track_keys(&self, node: &Node) {
+        if self.is_tracked {
+            node.notifier().remember_keys(self.client.id, self.keys.iter().map(|key| &key[..]));
+        }
     }
 
     fn is_waiting(&self) -> bool {
@@ -306,6 +315,7 @@ impl Waiters {
             listener_kind: request.listener_kind,
             context: origin.context,
             keys,
+            is_tracked: request.is_tracked,
             placed: Mutex::default(),
             known_at: Mutex::default(),
             request: Mutex::new(request.request.into()),
@@ -434,6 +444,7 @@ pub(crate) struct WaitRequest<'a> {
     pub listener_kind: ListenerKind,
     pub keys: Vec<Box<[u8]>>,
     pub request: Vec<u8>,
+    pub is_tracked: bool,
 }
 
 /// A handle to a blocked request, owned by the client's connection. Dropping it cancels the wait.
@@ -567,6 +578,7 @@ impl Blocked {
         self.retry_at = self.poll_interval.map(|interval| now + interval);
         // The retry determines again which queues the waiter belongs in.
         self.registry.unplace(&self.waiter);
+        self.waiter.track_keys(node);
         gateway::blocking::resume(node, self)
     }
 

@@ -218,6 +218,7 @@ impl Node {
                 return Err(WireError::NotServing);
             }
 
+            waiter.track_keys(self);
             state.promised = self.promised(waiter.context.database, command, args, waiter.token);
             CallSite::for_peer(self, view, worker)
                 .invocation(command, args, waiter.context.database, RunMode::Standalone)

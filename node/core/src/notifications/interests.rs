@@ -437,7 +437,11 @@ impl Notifier<'_> {
                         b"e" => self.deliver_event(arg(at + 1), arg(at + 2)),
                         b"i" => stale.push((arg(at + 1), token(at + 2).unwrap_or(0))),
                         b"f" => self.all_stale_here(),
-                        b"w" => self.blocking.has_turn(token(at + 1)?, from),
+                        b"w" => {
+                            // The woken client tracks its keys again, which an older change must not undo.
+                            self.stale_here(&std::mem::take(&mut stale));
+                            self.blocking.has_turn(token(at + 1)?, from);
+                        }
                         b"x" => self.blocking.withdraw(from, token(at + 1)?),
                         _ => return Err(malformed()),
                     }

@@ -48,6 +48,8 @@ pub(crate) struct Mode {
     pub writer: u64,
     /// The `CLIENT CACHING` setting for the next request.
     pub caching: Option<bool>,
+    /// Whether the keys of the running request are tracked. Its `caching` has expired by the time it blocks.
+    pub tracks_request: bool,
 }
 
 impl Mode {

@@ -145,11 +145,11 @@ impl Request<'_> {
         let is_transaction = command.name == "multi"
             || state.transaction.as_ref().is_some_and(|transaction| transaction.is_open)
             || state.unfinished_exec.is_some();
-        if let Some(mode) = &mut state.tracking
-            && !is_transaction
-            && command.container() != Some("client")
-        {
-            mode.caching = None;
+        if let Some(mode) = &mut state.tracking {
+            mode.tracks_request = command.is_read() && mode.remembers();
+            if !is_transaction && command.container() != Some("client") {
+                mode.caching = None;
+            }
         }
     }
 

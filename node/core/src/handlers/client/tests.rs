@@ -480,6 +480,30 @@ fn lost_invalidation_invalidates_all_tracked_keys() {
 }
 
 #[test]
+fn woken_read_tracks_its_key_again() {
+    for (owner, mode) in [(0, "ON"), (1, "ON"), (0, "ON OPTIN"), (1, "ON OPTIN")] {
+        let cluster = Cluster::new(2);
+        cluster.exchange_interests();
+        let key = key_of(owner, 2, 0);
+        let mut reader = cluster.client(0, ListenerKind::Gateway);
+        let mut writer = cluster.client(1, ListenerKind::Gateway);
+        reader.run("HELLO 3");
+        reader.run(&format!("CLIENT TRACKING {mode}"));
+        reader.run("CLIENT CACHING YES");
+        assert_eq!(reader.request(&format!("XREAD BLOCK 0 STREAMS {key} 0")), "");
+
+        writer.run(&format!("XADD {key} 1-1 n 1"));
+        cluster.exchange_interests();
+        assert_eq!(reader.pushes(), invalidated(&key));
+        assert!(reader.received().contains("1-1"));
+
+        writer.run(&format!("XADD {key} 1-2 n 2"));
+        cluster.exchange_interests();
+        assert_eq!(reader.pushes(), invalidated(&key), "{mode} at node {owner}");
+    }
+}
+
+#[test]
 fn only_modified_collections_are_invalidated() {
     let cluster = Cluster::new(1);
     let mut reader = cluster.client(0, ListenerKind::Gateway);

@@ -117,9 +117,14 @@ impl Notifier<'_> {
 
     /// Tracks the keys of a request that a tracking client is about to run.
     pub(crate) fn remember(&self, client: u64, command: &'static Command, args: Args<'_>) {
+        self.remember_keys(client, keys_of(command, args));
+    }
+
+    /// Tracks keys that a tracking client is about to read.
+    pub(crate) fn remember_keys<'k>(&self, client: u64, keys: impl Iterator<Item = &'k [u8]>) {
         let memory = self.clients.memory();
         let find = |id| self.clients.find(id);
-        let notices = self.interests.tracking.lock().remember(memory, client, keys_of(command, args), &find);
+        let notices = self.interests.tracking.lock().remember(memory, client, keys, &find);
         self.post_all(notices);
     }
 
