@@ -27,6 +27,7 @@ mod flush;
 pub(crate) mod in_order;
 mod invalidate;
 pub(crate) mod merge;
+mod receipt;
 pub(crate) mod replica_wait;
 mod retry;
 mod scan;
@@ -171,6 +172,8 @@ enum FanoutPlan {
     WaitForReplicas(replica_wait::AwaitedReplicas),
     /// A request that has run locally and is being broadcast to other nodes.
     Broadcast(broadcast::BroadcastReply),
+    /// A request that has run locally and waits for other nodes to acknowledge it.
+    Receipt(receipt::AwaitedReply),
     /// Invalidation records that are being sent to all nodes.
     Invalidate(Box<invalidate::InvalidationRounds>),
     /// Fetches the fingerprints of watched keys.
@@ -518,7 +521,8 @@ impl Fanout {
             FanoutPlan::Search(search) => completed.settle_search(*search, replies, out),
             FanoutPlan::Watched(watched) => completed.settle_watched(watched, replies, out),
             FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out),
-            FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
+            FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin.context.version, replies, out).map(|()| None),
+            FanoutPlan::Receipt(awaited) => awaited.settle(node, origin, out).map(|()| None),
             FanoutPlan::Blocking(_) | FanoutPlan::Pipeline(_) | FanoutPlan::Detour(_) => Ok(None),
         }
     }

@@ -174,6 +174,7 @@ impl Node {
 
         let clients = Clients::new(config.clients_max, config.memory_bytes);
         let client_memory = Arc::clone(clients.memory());
+        let interests = Interests::new(&view, started);
 
         let node = Node {
             started,
@@ -190,7 +191,7 @@ impl Node {
             intents,
             rounds: Rounds::new(config.workers),
             busy_nodes: BusyNodes::new(config.id, config.clock),
-            interests: Interests::default(),
+            interests,
             memcached: MemcachedStats::default(),
             delayed_flush: DelayedFlush::default(),
             blocking: Arc::new(blocking::Waiters::new(client_memory.buffer_limit())),

@@ -7,12 +7,14 @@
 pub mod interests;
 pub mod monitor;
 pub mod pubsub;
+pub mod receipt;
 pub mod topology;
 pub mod tracking;
 
 use crate::blocking::Waiters;
 use crate::clients::Clients;
 use crate::config::Config;
+use crate::lease::Lease;
 use crate::time::Time;
 use crate::view::{Published, View};
 use dcache_keyspace::Keyspace;
@@ -27,6 +29,7 @@ pub(crate) struct Notifier<'a> {
     pub keyspace: &'a Keyspace,
     pub clients: &'a Clients,
     pub blocking: &'a Waiters,
+    pub lease: &'a Lease,
     pub config: &'a Config,
     pub time: &'a Time,
     pub views: &'a Published,

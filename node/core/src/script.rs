@@ -29,6 +29,7 @@ pub(crate) mod library;
 pub(crate) mod loop_free;
 pub(crate) mod lualib;
 pub(crate) mod machine;
+mod publish;
 pub(crate) mod queue;
 pub(crate) mod remote;
 mod repeats;

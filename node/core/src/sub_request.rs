@@ -71,8 +71,6 @@ pub(crate) enum ReplyPolicy {
     Ignored,
     /// Waits for the peers, then returns the local reply unchanged even if some of them failed.
     Awaited,
-    /// Returns the local reply if every peer succeeds, and an error otherwise.
-    Needed,
     /// Merges arrays of names, removing duplicates.
     Names,
     /// Merges arrays of names and returns the number of distinct names.

@@ -106,6 +106,9 @@ pub const COUNTED_SWITCHOVERS: u16 = 10;
 /// The first level at which a command on keys of several nodes may use internal commands, such as `dcache.peek`.
 pub const INTERNAL_COMMANDS: u16 = 10;
 
+/// The first level at which messages and events travel between nodes in numbered batches, which are retried.
+pub const NUMBERED_NOTIFICATIONS: u16 = 10;
+
 /// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {
     1

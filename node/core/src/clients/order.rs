@@ -17,6 +17,8 @@ pub(crate) enum OrderedTarget {
     KeyOwners(Epoch),
     /// All nodes. Used for invalidations, which take effect in the order in which they were issued.
     AllNodes,
+    /// This node's notification queues, which deliver its messages in order.
+    Subscribers,
     /// No single ordered destination: the requests run on several nodes, or on this node outside a slot queue.
     Several,
 }

@@ -56,7 +56,7 @@ const PLACED: &str = "Refused: dcache cluster init assigns slots, and dcache reb
 const FLUSH: &str = "ASYNC behaves like SYNC: everything is deleted before the reply is sent.";
 const CHANGES: &str = "Replies once all nodes have applied the committed change.";
 const MESSAGES: &str = "Receives messages from the whole cluster, whichever node the client is connected to. Each message is \
-     delivered at most once.";
+     delivered once. A subscriber that may have missed one is disconnected.";
 const SHARD: &str = "On the cluster port, a shard channel is served by the owner of its slot. On the gateway port, any node \
      serves it.";
 const PATTERNS: &str =

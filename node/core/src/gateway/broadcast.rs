@@ -1,5 +1,5 @@
-//! Requests that run locally and are broadcast to other nodes before the reply is sent: `SUBSCRIBE`, `PUBLISH` and
-//! `CLIENT TRACKING`.
+//! Requests that run locally and are broadcast to other nodes before the reply is sent, such as `PUBSUB`, `INFO` and
+//! `CLIENT LIST`.
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::info::joined;
@@ -8,14 +8,14 @@ use crate::sub_request::{Broadcast, ReplyPolicy};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Limits;
-use dcache_protocol::resp::reply::Reply;
+use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, parse_value};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A reply that is held until the other nodes have responded.
 #[derive(Debug)]
-pub(super) struct BroadcastReply {
+pub(crate) struct BroadcastReply {
     reply: Vec<u8>,
     policy: ReplyPolicy,
 }
@@ -40,6 +40,12 @@ impl Fanout {
     }
 }
 
+/// Decodes an integer reply.
+pub(crate) fn integer_of(reply: &[u8]) -> Option<i64> {
+    let text = std::str::from_utf8(reply.strip_prefix(b":")?).ok()?;
+    text.trim_end().parse().ok()
+}
+
 fn elements_of(reply: &[u8]) -> Option<Vec<Value>> {
     match parse_value(reply, &Limits::default()) {
         Ok(Some((Value::Array(elements), _))) => Some(elements),
@@ -59,16 +65,16 @@ fn name_of(value: Value) -> Option<Vec<u8>> {
 }
 
 impl BroadcastReply {
+    pub fn new(reply: Vec<u8>, policy: ReplyPolicy) -> BroadcastReply {
+        BroadcastReply { reply, policy }
+    }
+
     pub fn settle(
         self,
-        origin: Origin,
+        version: Version,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
-        let integer = |reply: &[u8]| {
-            let text = std::str::from_utf8(reply.strip_prefix(b":")?).ok()?;
-            text.trim_end().parse::<i64>().ok()
-        };
         let arrays = || {
             let others = replies.iter().flatten().map(Vec::as_slice);
             std::iter::once(&self.reply[..]).chain(others).filter_map(elements_of)
@@ -79,7 +85,7 @@ impl BroadcastReply {
         match self.policy {
             ReplyPolicy::Names | ReplyPolicy::NamesCounted => {
                 let names: BTreeSet<Vec<u8>> = arrays().flatten().filter_map(name_of).collect();
-                let mut reply = Reply::new(out, origin.context.version);
+                let mut reply = Reply::new(out, version);
                 if self.policy == ReplyPolicy::NamesCounted {
                     reply.integer(names.len() as i64);
                     return Ok(());
@@ -92,7 +98,7 @@ impl BroadcastReply {
             ReplyPolicy::Counts => {
                 let arrays: Vec<Vec<Value>> = arrays().collect();
                 let names: Vec<&Value> = arrays.first().into_iter().flatten().step_by(2).collect();
-                let mut reply = Reply::new(out, origin.context.version);
+                let mut reply = Reply::new(out, version);
                 reply.array(names.len() * 2);
                 for (index, name) in names.into_iter().enumerate() {
                     reply.bulk(name_of(name.clone()).unwrap_or_default());
@@ -105,7 +111,7 @@ impl BroadcastReply {
                 match text_of(&self.reply) {
                     Some(own) => {
                         let texts: Vec<String> = std::iter::once(own).chain(others).collect();
-                        Reply::new(out, origin.context.version).verbatim("txt", &joined::join(&texts));
+                        Reply::new(out, version).verbatim("txt", &joined::join(&texts));
                     }
                     // The local reply is an acknowledgement with no statistics to merge.
                     None => out.extend_from_slice(&self.reply),
@@ -113,24 +119,24 @@ impl BroadcastReply {
             }
             ReplyPolicy::Lines => {
                 let texts = std::iter::once(&self.reply).chain(replies.iter().flatten()).filter_map(|it| text_of(it));
-                Reply::new(out, origin.context.version).verbatim("txt", &texts.collect::<String>());
+                Reply::new(out, version).verbatim("txt", &texts.collect::<String>());
             }
             ReplyPolicy::AnyOk => {
                 let is_ok = |reply: &&Vec<u8>| reply.starts_with(b"+");
                 let refusal = || replies.iter().flatten().next().filter(|_| replies.iter().all(Result::is_ok));
                 out.extend_from_slice(replies.iter().flatten().find(is_ok).or_else(refusal).ok_or_else(incomplete)?);
             }
-            ReplyPolicy::Needed | ReplyPolicy::AddedOfAll
+            ReplyPolicy::AddedOfAll
                 if replies.iter().any(|reply| reply.as_ref().map_or(true, |reply| reply.starts_with(b"-"))) =>
             {
                 return Err(incomplete());
             }
             ReplyPolicy::Added | ReplyPolicy::AddedOfAll => {
-                let others: i64 = replies.iter().flatten().filter_map(|reply| integer(reply)).sum();
-                let here = integer(&self.reply).unwrap_or(0);
-                Reply::new(out, origin.context.version).integer(here + others);
+                let others: i64 = replies.iter().flatten().filter_map(|reply| integer_of(reply)).sum();
+                let here = integer_of(&self.reply).unwrap_or(0);
+                Reply::new(out, version).integer(here + others);
             }
-            ReplyPolicy::Ignored | ReplyPolicy::Awaited | ReplyPolicy::Needed => out.extend_from_slice(&self.reply),
+            ReplyPolicy::Ignored | ReplyPolicy::Awaited => out.extend_from_slice(&self.reply),
         }
         Ok(())
     }

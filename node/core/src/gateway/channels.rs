@@ -87,8 +87,9 @@ impl Fanout {
             _ => OrderedTarget::Several,
         };
         let place = match &self.plan {
-            // Pub/sub delivery is asynchronous, so later requests need not be ordered after it.
             FanoutPlan::Broadcast(_) => return self,
+            // A later script could publish from another node.
+            FanoutPlan::Receipt(_) => OrderedTarget::Subscribers,
             FanoutPlan::Invalidate(_) => OrderedTarget::AllNodes,
             FanoutPlan::Script(running) => match running.job.slots[..] {
                 [slot] => OrderedTarget::Slot(slot),

@@ -65,6 +65,7 @@ impl Fanout {
         match &self.plan {
             FanoutPlan::Script(running) => Some(&running.job),
             FanoutPlan::Pipeline(job) => Some(job),
+            FanoutPlan::Receipt(awaited) => Some(&awaited.job),
             FanoutPlan::Detour(detour) => Some(&detour.job),
             FanoutPlan::Blocking(attempt) => attempt.job.as_ref(),
             _ => None,

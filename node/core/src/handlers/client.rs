@@ -5,15 +5,15 @@
 //! whichever node the client is connected to.
 
 use super::CommandContext;
-use super::pubsub::broadcast;
+use super::pubsub::await_peers;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::memory::Charge;
 use crate::clients::traced::TraceParent;
 use crate::clients::{Client, ID_TAG_SHIFT};
 use crate::command::name_of;
 use crate::node::pause::Pause;
+use crate::notifications::receipt::Purpose;
 use crate::notifications::tracking::{Mode, PREFIXES_MAX, WRITER_MIN};
-use crate::sub_request::Broadcast;
 use crate::sub_request::ReplyPolicy;
 use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
@@ -333,10 +333,9 @@ pub fn client_tracking(context: &mut CommandContext<'_>) -> Result<(), WireError
     context.client.is_special = true;
     context.reply.ok();
     // The other nodes must know about the tracking before the client gets its reply, or a change could be missed.
-    if let Some(addition) = context.node.notifier().review_tracking() {
-        let requests = context.node.notifier().announce(context.view, &[addition]);
-        broadcast(context, Broadcast { requests, policy: ReplyPolicy::Needed });
-    }
+    let notifier = context.node.notifier();
+    notifier.review_tracking();
+    await_peers(context, Purpose::Tracking, notifier.await_interest(Purpose::Tracking));
     Ok(())
 }
 

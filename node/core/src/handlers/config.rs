@@ -204,8 +204,7 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     for change in changes {
         match change {
             New::Events(wanted) => {
-                let addition = node.notifier().want_events(wanted);
-                let requests = node.notifier().announce(context.view, &[addition]);
+                let requests = node.notifier().announce_events(context.view, wanted);
                 broadcast(context, Broadcast { requests, policy: ReplyPolicy::Awaited });
             }
             change => node.set(change),

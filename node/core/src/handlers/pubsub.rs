@@ -10,11 +10,13 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::Command;
 use crate::notifications::pubsub::{SubscriptionChange, confirmation};
+use crate::notifications::receipt::{Awaited, Purpose, Receipt};
 use crate::sub_request::Broadcast;
 use crate::sub_request::PeerRequests;
 use crate::sub_request::ReplyPolicy;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
 use std::sync::Arc;
 
 pub fn subscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
@@ -31,25 +33,22 @@ pub fn ssubscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 fn begin(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let Some(client) = context.client.client.clone() else { return Err(needs_connection()) };
-    let node = context.node;
-    let mut additions = Vec::new();
+    let notifier = context.node.notifier();
+    if !notifier.has_lease(context.view) {
+        return Err(WireError::NoLease);
+    }
+
     for name in context.args.iter().skip(1) {
-        match node.interests.subscriptions.subscribe(node.clients().memory(), &client, kind, name) {
-            SubscriptionChange::Refused => {
-                let error = WireError::Other("ERR this node has reached its subscription limit".into());
-                context.reply.error(&error);
-                continue;
-            }
-            SubscriptionChange::Name => additions.extend(node.interests.note(kind, name, true)),
-            SubscriptionChange::Yes | SubscriptionChange::No => {}
+        if notifier.subscribe(&client, kind, name) == SubscriptionChange::Refused {
+            let error = WireError::Other("ERR this node has reached its subscription limit".into());
+            context.reply.error(&error);
+        } else {
+            confirmation(kind.words().0, Some(name), count_of(&client, kind), &mut context.reply);
         }
-        confirmation(kind.words().0, Some(name), count_of(&client, kind), &mut context.reply);
     }
+
     context.client.is_special = true;
-    if !additions.is_empty() {
-        let requests = node.notifier().announce(context.view, &additions);
-        broadcast(context, Broadcast { requests, policy: ReplyPolicy::Awaited });
-    }
+    await_peers(context, Purpose::Subscription, notifier.await_interest(Purpose::Subscription));
     Ok(())
 }
 
@@ -109,12 +108,32 @@ pub fn spublish(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 fn spread(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let channel = context.arg(1);
     let message = context.arg(2);
-    let (count, requests) = context.node.notifier().publish_message(context.view, kind, channel, message);
-    context.reply.integer(count as i64);
+    let is_counted = context.listener_kind == ListenerKind::Gateway;
+    let notifier = context.node.notifier();
+    notifier.admit_message(context.view)?;
 
-    let policy = if context.listener_kind == ListenerKind::Gateway { ReplyPolicy::Added } else { ReplyPolicy::Ignored };
-    broadcast(context, Broadcast { requests, policy });
+    if context.view.level() < NUMBERED_NOTIFICATIONS {
+        context.reply.integer(notifier.deliver(kind, channel, message) as i64);
+        let requests = notifier.publish_requests(context.view, kind, channel, message);
+        let policy = if is_counted { ReplyPolicy::Added } else { ReplyPolicy::Ignored };
+        broadcast(context, Broadcast { requests, policy });
+        return Ok(());
+    }
+
+    let mut receipt = None;
+    context.reply.integer(notifier.publish(context.view, kind, channel, message, &mut receipt) as i64);
+    await_peers(context, if is_counted { Purpose::CountedMessage } else { Purpose::Message }, receipt);
     Ok(())
+}
+
+/// Makes the session hold the reply until `receipt` is complete.
+pub(super) fn await_peers(context: &mut CommandContext<'_>, purpose: Purpose, receipt: Option<Arc<Receipt>>) {
+    // On a single node the command can run inside `EXEC`, which cannot wait for a peer that is just joining.
+    if let Some(receipt) = receipt
+        && context.view.nodes().len() > 1
+    {
+        context.client.awaited = Some(Box::new(Awaited { purpose, receipt }));
+    }
 }
 
 /// Schedules requests to other nodes, which the session sends before it replies to the client.
@@ -184,8 +203,7 @@ fn requests_for_all<'a>(
     question: &[&'a [u8]],
     more: impl IntoIterator<Item = &'a [u8]>,
 ) -> PeerRequests {
-    // Other nodes are not queried from a transaction or script that runs without the client's connection.
-    match context.listener_kind == ListenerKind::Gateway && context.client.client.is_some() {
+    match context.listener_kind == ListenerKind::Gateway {
         true => context.node.notifier().subscriber_queries(context.view, question, more),
         false => PeerRequests::new(),
     }

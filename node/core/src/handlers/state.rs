@@ -14,6 +14,7 @@ use crate::handlers::invalidate::Invalidates;
 use crate::handlers::sync::FileRequest;
 use crate::intent::Claim;
 use crate::node::Node;
+use crate::notifications::receipt::Awaited;
 use crate::notifications::tracking::Mode;
 use crate::replication::written::WrittenPartitions;
 use crate::sub_request::Broadcast;
@@ -58,6 +59,8 @@ pub struct ClientState {
     pub(crate) parent: Option<Box<TraceParent>>,
     /// The requests to send to other nodes on behalf of the last request.
     pub(crate) broadcast: Option<Box<Broadcast>>,
+    /// The acknowledgements that the reply to the last request waits for.
+    pub(crate) awaited: Option<Box<Awaited>>,
     /// The invalidation that the last request asked for.
     pub(crate) invalidates: Option<Invalidates>,
     pub(crate) transaction: Option<Box<Transaction>>,
@@ -128,6 +131,7 @@ impl ClientState {
             tracking: None,
             parent: None,
             broadcast: None,
+            awaited: None,
             invalidates: None,
             transaction: None,
             watch_request: None,

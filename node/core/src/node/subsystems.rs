@@ -53,6 +53,7 @@ impl Node {
             keyspace: &self.keyspace,
             clients: &self.clients,
             blocking: &self.blocking,
+            lease: &self.lease,
             config: &self.config,
             time: &self.time,
             views: &self.view,
@@ -68,7 +69,7 @@ impl Node {
     /// Returns the requests that notifications, invalidations and blocked clients have for other nodes. Pass each result to
     /// [`Node::on_interests_reply`].
     pub fn interest_requests(&self) -> Vec<SubRequest> {
-        self.notifier().interest_requests(self.invalidator())
+        self.notifier().interest_requests(self.invalidator(), &|peer| self.busy_nodes.allowance(Some(peer)))
     }
 
     /// Handles the result of a request from [`Node::interest_requests`].

@@ -152,6 +152,20 @@ impl Subscriptions {
         self.tables.read().by_name[kind as usize].len()
     }
 
+    /// Returns the clients that have a subscription matching `is_selected`.
+    pub fn subscribers_where(&self, is_selected: &dyn Fn(SubscriptionKind, &[u8]) -> bool) -> Vec<Arc<Client>> {
+        let tables = self.tables.read();
+        let mut selected = Receivers::new();
+        for kind in SubscriptionKind::ALL {
+            for (name, receivers) in &tables.by_name[kind as usize] {
+                if is_selected(kind, name) {
+                    selected.extend(receivers.iter().map(|(id, client)| (*id, Arc::clone(client))));
+                }
+            }
+        }
+        selected.into_values().collect()
+    }
+
     /// Returns the cluster port clients that are subscribed to a shard channel matching `goes`, each paired with the
     /// channel.
     pub fn shards_where(&self, goes: &dyn Fn(&[u8]) -> bool) -> Vec<(Arc<Client>, Box<[u8]>)> {

@@ -33,7 +33,7 @@ pub(crate) const PREFIXES_MAX: usize = 1024;
 pub(crate) const WRITER_MIN: u64 = 1 << 63;
 
 /// The channel on which RESP2 clients receive invalidations.
-const CHANNEL: &[u8] = b"__redis__:invalidate";
+pub(super) const CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// A client's tracking options, from `CLIENT TRACKING ON`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -33,7 +33,7 @@ pub(crate) struct Participant {
     deferred: Option<(Calls, DataHeader)>,
     undo: Option<Box<UndoLog>>,
     /// The events of the tentative changes, and the changed keys on which clients are blocked.
-    events: Vec<KeyEvent>,
+    pub events: Vec<KeyEvent>,
     ready: Vec<WaitedKey>,
     /// The time that all tentative calls see.
     now_ms: Option<u64>,
@@ -350,7 +350,9 @@ impl Participant {
             if has_deciders && !self.stamped.is_empty() {
                 node.rounds.stamps.set(&self.stamped, node.now());
             }
-            node.notifier().publish_held_events(std::mem::take(&mut self.events));
+            if !self.events.is_empty() {
+                node.notifier().publish_held_events(self.events.drain(..));
+            }
         }
 
         if !self.ready.is_empty() {

@@ -10,9 +10,8 @@
 //! A job occupies a thread only while it runs, and then never waits for another job. Jobs therefore cannot deadlock,
 //! either on intents or on threads. The exception is a job without undo data, which waits until a timeout.
 
+use super::publish::Messages;
 use super::{PEER_WAITS, Scripts};
-use crate::clients::memory::Charge;
-use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Gateway, keys_of};
 use crate::commit::Cut;
 use crate::commit::message::{Locking, Timing};
@@ -54,9 +53,7 @@ pub(crate) struct Attempt {
     pub(super) held: Vec<u16>,
     pub(super) timing: Timing,
     pub(super) history: History,
-    /// The messages to publish after the commit, and their memory.
-    pub(super) messages: Vec<(SubscriptionKind, Vec<u8>, Vec<u8>)>,
-    pub(super) message_charge: Option<Charge>,
+    pub(super) messages: Messages,
     pub(super) remote_calls: u64,
 }
 
@@ -64,7 +61,7 @@ impl Attempt {
     fn new(cx: &RoundContext<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
         let round = Round::new(cx.node, job.holder(), cx.now, history.retries.probe_timeout(cx));
         let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
-        Box::new(Attempt { round, held, timing, history, messages: Vec::new(), message_charge: None, remote_calls: 0 })
+        Box::new(Attempt { round, held, timing, history, messages: Messages::default(), remote_calls: 0 })
     }
 
     /// Starts the first attempt by asking for the job's declared local slots.
@@ -230,11 +227,7 @@ impl Ending {
         let ended = round.poll_outcome(cx).and_then(|cut| {
             match cut {
                 Cut::ABORT => job.leave_queue(),
-                _ => {
-                    for (kind, channel, message) in messages.drain(..) {
-                        cx.node.notifier().publish_as(kind, &channel, &message);
-                    }
-                }
+                _ => messages.publish(cx, &mut round.local.events),
             }
             round.poll_end(cx)
         });
@@ -244,7 +237,7 @@ impl Ending {
                 if let JobState::Finished(reply) = &mut self.result {
                     reply.commit_waits.append(&mut round.local.commit_waits);
                 }
-                job.reply.settle(std::mem::take(&mut self.result));
+                messages.settle(job, std::mem::take(&mut self.result));
             }
             None if !round.is_overdue(cx) => return false,
             Some(Cut::ABORT) if !job.has_written() || (can_undo && round.doubt.is_none()) => {

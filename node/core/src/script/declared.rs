@@ -23,7 +23,9 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
             LuaToken::Word(b"call" | b"pcall") => {
                 let Some(args) = arguments(behind) else { return false };
                 let Some(command) = args.first().and_then(|word| command_of(word)) else { return false };
-                if has_written && !has_declared_keys(command, &args, &names) {
+                if has_written
+                    && (!has_declared_keys(command, &args, &names) || command.is_some_and(counts_subscribers))
+                {
                     return false;
                 }
                 has_written |= command.is_none_or(Command::may_write);
@@ -85,6 +87,11 @@ fn command_of(word: &[LuaToken<'_>]) -> Option<Option<&'static Command>> {
         [LuaToken::Quote(name)] => Some(command::lookup(name)),
         _ => None,
     }
+}
+
+/// Returns `true` if the command may have to wait for other nodes to count their subscribers.
+fn counts_subscribers(command: &Command) -> bool {
+    matches!(command.name, "publish" | "spublish" | "pubsub")
 }
 
 fn has_declared_keys(command: Option<&'static Command>, args: &[&[LuaToken<'_>]], names: &[&[u8]]) -> bool {
@@ -163,6 +170,7 @@ mod tests {
             "local call = redis.call call('INCR', KEYS[1]) return call('INCR', ARGV[1])",
             "redis.call('INCR', KEYS[1]) return redis.call('DEL', unpack(KEYS))",
             "redis.call(ARGV[1], KEYS[1])",
+            "redis.call('DEL', KEYS[1]) return redis.call('PUBLISH', 'released', 1)",
             "local a, b = KEYS[1], KEYS[2] redis.call('INCR', a) a, b = 1, 2 return redis.call('INCR', a)",
             "local a = KEYS[1] redis.call('INCR', a) local a = ARGV[1] return redis.call('INCR', a)",
         ] {

@@ -7,8 +7,6 @@
 use super::attempt::Attempt;
 use super::machine::{ScriptHost, stopped};
 use crate::clients::listener_kind::ListenerKind;
-use crate::clients::memory::Charge;
-use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, InternalFlags, keys_of};
 use crate::commit::Deciders;
 use crate::commit::message::{Locking, Timing};
@@ -33,9 +31,6 @@ use std::time::Duration;
 
 /// Interval at which a blocked thread checks its timeouts.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-/// Maximum size of the messages that wait for a commit.
-const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// A job on its thread.
 pub(super) struct Execution<'a> {
@@ -111,22 +106,6 @@ impl<'a> Execution<'a> {
         }
     }
 
-    /// Publishes a message once the job has committed, and returns the number of local subscribers.
-    pub fn publish(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> Result<usize, WireError> {
-        if self.attempt.history.is_exclusive || (!self.attempt.can_undo(self.job) && self.attempt.messages.is_empty()) {
-            return Ok(self.host.node.notifier().publish_as(kind, channel, message));
-        }
-
-        let memory = self.host.node.clients().memory();
-        let charge = self.attempt.message_charge.get_or_insert_with(|| Charge::new(memory, None));
-        if charge.try_grow(channel.len() + message.len() + 64).is_err() || charge.bytes() > MESSAGE_BYTES_MAX {
-            return self.fail(AbortCause::CannotUndo);
-        }
-
-        self.attempt.messages.push((kind, channel.to_vec(), message.to_vec()));
-        Ok(self.host.node.notifier().count_receivers(kind, channel))
-    }
-
     /// Takes the watched keys of a transaction, and checks that they have not changed.
     pub fn check_watched(&mut self, watched: &[(u16, &[u8], u64)]) -> Result<(), WireError> {
         let mut plan = Plan::default();
@@ -157,7 +136,7 @@ impl<'a> Execution<'a> {
         }
     }
 
-    fn fail<T>(&mut self, abort_cause: AbortCause) -> Result<T, WireError> {
+    pub fn fail<T>(&mut self, abort_cause: AbortCause) -> Result<T, WireError> {
         self.attempt.round.abort_cause.get_or_insert(abort_cause);
         Err(WireError::NotServing)
     }

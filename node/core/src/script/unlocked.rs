@@ -126,7 +126,10 @@ impl Execution<'_> {
     }
 
     /// Sends requests and waits for all replies. One for this node is refused, which has a fan-out route it again.
-    fn carry(&mut self, sub_requests: &[SubRequest]) -> Result<Vec<Result<Vec<u8>, ForwardError>>, WireError> {
+    pub(super) fn carry(
+        &mut self,
+        sub_requests: &[SubRequest],
+    ) -> Result<Vec<Result<Vec<u8>, ForwardError>>, WireError> {
         let calls: Vec<_> = self.block_on(|_, cx| {
             Some(
                 sub_requests

@@ -49,6 +49,9 @@ impl Request<'_> {
         if command.internal_flags.has(InternalFlags::INVALIDATES) {
             return OrderedTarget::AllNodes;
         }
+        if matches!(command.name, "publish" | "spublish") {
+            return OrderedTarget::Subscribers;
+        }
         if let Some(place) = self.place(command, state).filter(|_| command.gateway == Gateway::Single) {
             return match self.view.owner(place.slot) {
                 Owner::Other(node) => OrderedTarget::Node(node.id),

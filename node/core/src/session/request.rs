@@ -299,6 +299,11 @@ impl Request<'_> {
             return Ok(fanout);
         }
 
+        if let Some(awaited) = state.awaited.take() {
+            let reply = out.split_off(start);
+            return Ok(Some(Fanout::awaiting(self.origin(command, state), *awaited, reply)));
+        }
+
         if command.gateway == Gateway::Stats {
             state.broadcast = self.request_cluster_stats();
         }

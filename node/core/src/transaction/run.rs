@@ -93,7 +93,7 @@ impl LocalTransaction<'_> {
 
         // Only these errors can follow changes that were not undone.
         if matches!(result, Ok(()) | Err(WireError::TryAgain { .. } | WireError::NotConfirmed { .. })) {
-            self.node.notifier().publish_held_events(events);
+            self.node.notifier().publish_held_events(events.into_iter());
         }
         result
     }

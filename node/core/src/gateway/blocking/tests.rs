@@ -353,7 +353,7 @@ fn blocking_recovers_from_lost_messages() {
     cluster.broken.borrow_mut().clear();
     fixture::pass(Duration::from_millis(300));
     cluster.exchange_interests();
-    assert_eq!(client.received(), popped(&key, "a"), "the owner reports that a message was lost");
+    assert_eq!(client.received(), popped(&key, "a"), "the owner sends the notification again");
     // The waiter's registration is lost.
     client.run(&line);
     fixture::pass(Duration::from_millis(1000));

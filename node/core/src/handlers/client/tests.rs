@@ -402,7 +402,7 @@ fn remote_keys_are_tracked_through_any_gateway() {
     assert_eq!(reader.pushes(), invalidated(&key), "moving the slot invalidates the key");
     cluster.broken.borrow_mut().insert(fixture::id(1), crate::sub_request::ForwardError::TimedOut);
     let mut late = cluster.client(2, ListenerKind::Gateway);
-    assert_eq!(late.request("CLIENT TRACKING ON"), "-TRYAGAIN not all nodes in the cluster could be notified in time|");
+    assert_eq!(late.request("CLIENT TRACKING ON"), "+OK|", "the keys of a silent node are invalidated instead");
 }
 
 #[test]
@@ -459,7 +459,7 @@ fn noloop_suppresses_only_own_writes_across_nodes() {
 }
 
 #[test]
-fn lost_invalidation_invalidates_all_tracked_keys() {
+fn lost_invalidation_is_sent_again() {
     use crate::tests::fixture::{self, key_of};
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
@@ -476,7 +476,7 @@ fn lost_invalidation_invalidates_all_tracked_keys() {
     cluster.broken.borrow_mut().clear();
     fixture::pass(std::time::Duration::from_secs(1));
     cluster.exchange_interests();
-    assert_eq!(reader.pushes(), ">2|$10|invalidate|_|");
+    assert_eq!(reader.pushes(), invalidated(&key));
 }
 
 #[test]

@@ -90,17 +90,13 @@ fn messages_go_only_to_nodes_with_subscribers() {
 }
 
 #[test]
-fn unreachable_node_learns_of_subscription_later() {
+fn subscription_fails_if_a_node_is_unreachable() {
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
     cluster.broken.borrow_mut().insert(fixture::id(1), ForwardError::TimedOut);
     let mut subscriber = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(subscriber.request("SUBSCRIBE a"), "*3|$9|subscribe|$1|a|:1|", "SUBSCRIBE does not wait indefinitely");
-    cluster.broken.borrow_mut().clear();
-    cluster.exchange_interests();
-    let mut publisher = cluster.client(1, ListenerKind::Gateway);
-    assert_eq!(publisher.request("PUBLISH a x"), ":1|");
-    assert_eq!(subscriber.pushes(), "*3|$7|message|$1|a|$1|x|");
+    assert!(subscriber.request("SUBSCRIBE a").starts_with("-TRYAGAIN "));
+    assert!(subscriber.closed, "the subscriber would miss that node's messages");
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Delivers pub/sub messages, keyspace events and tracking invalidations.
 //!
-//! Local clients receive them immediately. Notifications for clients of other nodes are queued per peer (`peer.rs`).
+//! Local clients receive them immediately. Notifications for clients of other nodes are queued per peer (`queue.rs`).
 //! This module also removes a client's subscriptions and tracking state when the client disconnects or resets.
 
 use super::interest::bucket_of;
+use super::losses::Missed;
 use super::peer::Peer;
+use super::queue::{Entry, Kind};
 use super::{PeerRequests, others};
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
@@ -12,17 +14,26 @@ use crate::clients::push::{Push, PushOutcome};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, keys_of};
 use crate::notifications::Notifier;
+use crate::notifications::receipt::Receipt;
 use crate::notifications::tracking::{Notices, WRITER_MIN};
 use crate::view::View;
 use dcache_keyspace::events::{EventFilter, KeyEvent, WatchReason};
 use dcache_protocol::NodeId;
+use dcache_protocol::error::WireError;
+use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Notifier<'_> {
     /// Queues a push for `client`, and disconnects the client if it exceeds its output buffer limit.
     pub(crate) fn post(&self, client: &Client, push: Push) {
+        // A subscriber that has missed a message must not receive a later one before its connection closes.
+        if client.is_killed() {
+            return;
+        }
+
         match client.pushes.put(
             self.clients.memory(),
             push,
@@ -44,33 +55,101 @@ impl Notifier<'_> {
         }
     }
 
-    /// Delivers a message to local subscribers. Returns their number, and the requests for the other nodes that may
-    /// have subscribers.
-    pub(crate) fn publish_message(
+    /// Fails if a client's `PUBLISH` must be retried later.
+    pub(crate) fn admit_message(&self, view: &View) -> Result<(), WireError> {
+        if !self.has_lease(view) {
+            return Err(WireError::NoLease);
+        }
+        if self.interests.peers.lock().values().any(|peer| peer.queue.has_backlog()) {
+            return Err(WireError::NotServing);
+        }
+        Ok(())
+    }
+
+    /// Queues a message for the peers that may have subscribers, and adds their acknowledgements to `receipt`. Delivers it
+    /// to the local subscribers, and returns their number.
+    pub(crate) fn publish(
         &self,
         view: &View,
         kind: SubscriptionKind,
         channel: &[u8],
         message: &[u8],
-    ) -> (usize, PeerRequests) {
-        let count = self.deliver(kind, channel, message);
+        receipt: &mut Option<Arc<Receipt>>,
+    ) -> usize {
+        let bucket = bucket_of(kind, channel);
+        let entry_kind = if kind == SubscriptionKind::Shard { Kind::ShardMessage } else { Kind::Message };
+        let mut entry: Option<Arc<Entry>> = None;
+
+        // A stopping node is marked down while it still has a lease. New subscriptions then no longer wait for it.
+        let is_stopping = view.metadata.nodes.get(&view.me).is_some_and(|record| record.is_stopping);
+        let is_recipient =
+            |peer: &&mut Peer| peer.may_want(kind, bucket, channel) || (is_stopping && peer.process.is_some());
+
+        let mut peers = self.interests.peers.lock();
+        for peer in peers.values_mut().filter(is_recipient) {
+            if peer.is_cut_off {
+                peer.queue.lose(Kind::LostMessages);
+            } else {
+                let entry = entry.get_or_insert_with(|| Entry::new(entry_kind, channel, message));
+                peer.queue.put_awaited(Arc::clone(entry), receipt.get_or_insert_default(), self.now());
+            }
+        }
+        drop(peers);
+
+        if entry.is_some() {
+            self.interests.wake();
+        }
+        // Local subscribers come last, so that their reactions cannot overtake the message.
+        self.deliver(kind, channel, message)
+    }
+
+    /// Like [`Notifier::publish`], for the message of a script that can no longer be refused.
+    pub(crate) fn publish_from_script(
+        &self,
+        view: &View,
+        kind: SubscriptionKind,
+        channel: &[u8],
+        message: &[u8],
+        receipt: &mut Option<Arc<Receipt>>,
+    ) {
+        if view.level() >= NUMBERED_NOTIFICATIONS {
+            if !self.has_lease(view) {
+                receipt.get_or_insert_default().fail();
+            }
+            self.publish(view, kind, channel, message, receipt);
+        } else if kind == SubscriptionKind::Shard {
+            self.deliver(kind, channel, message);
+        } else {
+            self.spread(channel, message);
+            self.wake_if_waiting();
+        }
+    }
+
+    /// Builds the requests that carry a client's message below level 10.
+    pub(crate) fn publish_requests(
+        &self,
+        view: &View,
+        kind: SubscriptionKind,
+        channel: &[u8],
+        message: &[u8],
+    ) -> PeerRequests {
         let bucket = bucket_of(kind, channel);
         let peers = self.interests.peers.lock();
         let may_want = |id: &NodeId| peers.get(id).is_none_or(|peer| peer.may_want(kind, bucket, channel));
-        let kind: &[u8] = if kind == SubscriptionKind::Shard { b"shard" } else { b"channel" };
-        let request = || self.request(&[b"publish", kind, channel, message]);
-        (count, others(view).filter(may_want).map(|id| (id, request())).collect())
+        let request = || self.request(&[b"publish", word_of(kind), channel, message]);
+        others(view).filter(may_want).map(|id| (id, request())).collect()
     }
 
-    /// Publishes a message from a script. Other nodes receive it asynchronously. Returns the number of local
-    /// subscribers that received it.
-    pub(crate) fn publish_as(&self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> usize {
-        if kind == SubscriptionKind::Shard {
-            return self.deliver(kind, channel, message);
+    /// Builds the requests that ask the responsive peers how many of their subscriptions a message would reach.
+    pub(crate) fn receiver_queries(&self, view: &View, kind: SubscriptionKind, channel: &[u8]) -> PeerRequests {
+        if view.level() < NUMBERED_NOTIFICATIONS {
+            return PeerRequests::new();
         }
-        let count = self.spread(channel, message);
-        self.wake_if_waiting();
-        count
+
+        let bucket = bucket_of(kind, channel);
+        let peers = self.interests.peers.lock();
+        let asked = peers.iter().filter(|(_, peer)| peer.may_want(kind, bucket, channel) && !peer.is_failing);
+        asked.map(|(id, _)| (*id, self.request(&[b"receivers", word_of(kind), channel]))).collect()
     }
 
     pub(crate) fn deliver(&self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> usize {
@@ -140,11 +219,11 @@ impl Notifier<'_> {
         }
     }
 
-    /// Publishes the events that were held back until their changes became final.
+    /// Publishes the events of tentative changes that have been committed.
     #[inline]
-    pub(crate) fn publish_held_events(&self, events: Vec<KeyEvent>) {
+    pub(crate) fn publish_held_events(&self, events: impl ExactSizeIterator<Item = KeyEvent>) {
         let count = events.len();
-        for (event, number) in events.into_iter().zip(1..) {
+        for (event, number) in events.zip(1..) {
             self.keyspace.events.note(event);
             if number == count || self.keyspace.events.are_many() {
                 self.publish_key_events();
@@ -171,9 +250,19 @@ impl Notifier<'_> {
             }
         }
         if has_lost {
-            self.all_stale();
+            self.report_lost_events();
         }
         self.wake_if_waiting();
+    }
+
+    /// Reports to the listeners of all nodes that this node has dropped key events.
+    fn report_lost_events(&self) {
+        self.all_stale_here();
+        self.disconnect_subscribers(Missed::Events);
+
+        for peer in self.interests.peers.lock().values_mut().filter(|peer| peer.process.is_some()) {
+            peer.queue.put(Entry::new(Kind::LostEvents, b"", b""));
+        }
     }
 
     fn publish_event(&self, wanted: EventFilter, event: &KeyEvent) {
@@ -187,20 +276,15 @@ impl Notifier<'_> {
         }
     }
 
-    /// Delivers a message to local subscribers and queues it for interested peers. Returns the number of local
-    /// subscribers.
-    fn spread(&self, channel: &[u8], message: &[u8]) -> usize {
-        let count = self.deliver(SubscriptionKind::Channel, channel, message);
+    /// Queues an event for the interested peers, and delivers it to the local subscribers.
+    fn spread(&self, channel: &[u8], message: &[u8]) {
         let bucket = bucket_of(SubscriptionKind::Channel, channel);
-
-        let mut peers = self.interests.peers.lock();
-        let is_interested =
-            |peer: &&mut Peer| peer.interest.is_some() && peer.may_want(SubscriptionKind::Channel, bucket, channel);
-        for peer in peers.values_mut().filter(is_interested) {
-            peer.put([b"e", channel, message]);
+        let is_interested = |peer: &&mut Peer| peer.may_want(SubscriptionKind::Channel, bucket, channel);
+        for peer in self.interests.peers.lock().values_mut().filter(is_interested) {
+            peer.queue.put(Entry::new(Kind::Event, channel, message));
         }
 
-        count
+        self.deliver(SubscriptionKind::Channel, channel, message);
     }
 
     /// Invalidates changed keys for local tracking clients, and queues the changes for peers that have tracking
@@ -210,7 +294,8 @@ impl Notifier<'_> {
         for peer in self.interests.peers.lock().values_mut().filter(|peer| peer.tracks()) {
             for (key, by) in keys {
                 let writer = by.to_le_bytes();
-                peer.put([b"i", key, if *by >= WRITER_MIN { &writer } else { b"" }]);
+                let writer: &[u8] = if *by >= WRITER_MIN { &writer } else { b"" };
+                peer.queue.put(Entry::new(Kind::Changed, key, writer));
             }
         }
     }
@@ -220,7 +305,7 @@ impl Notifier<'_> {
         self.all_stale_here();
 
         for peer in self.interests.peers.lock().values_mut().filter(|peer| peer.tracks()) {
-            peer.put([b"f", b"", b""]);
+            peer.queue.put(Entry::new(Kind::ChangedAll, b"", b""));
         }
     }
 
@@ -263,7 +348,7 @@ impl Notifier<'_> {
         if self.interests.subscriptions.unsubscribe(client, kind, name)
             == crate::notifications::pubsub::SubscriptionChange::Name
         {
-            self.interests.note(kind, name, false);
+            self.interests.own.lock().note(kind, name, false);
             self.interests.wake();
         }
     }
@@ -286,8 +371,11 @@ impl Notifier<'_> {
     pub(crate) fn end_tracking(&self, client: &Client) {
         self.interests.tracking.lock().end(client.id);
         client.tracks.store(false, Relaxed);
-        if self.review_tracking().is_some() || !self.keyspace.events.has(WatchReason::TRACKED) {
-            self.interests.wake();
-        }
+        self.review_tracking();
     }
+}
+
+/// Returns the argument that names the kind of a message in a request.
+fn word_of(kind: SubscriptionKind) -> &'static [u8] {
+    if kind == SubscriptionKind::Shard { b"shard" } else { b"channel" }
 }

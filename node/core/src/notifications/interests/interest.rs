@@ -2,7 +2,6 @@
 //! exchanges interests between nodes.
 
 use crate::clients::subscribed::SubscriptionKind;
-use dcache_keyspace::events::EventFilter;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const BUCKETS: usize = 1 << 16;
@@ -16,21 +15,25 @@ const PREFIX_BYTES_MAX: usize = 64;
 pub(super) struct Own {
     /// Incremented on every change.
     pub(super) generation: u64,
-    /// Number of subscribed names in each bucket. Empty until the first subscription.
+    /// The generation of the last change that added something.
+    pub(super) widened: u64,
+    /// Number of subscribed names in each bucket, and one bit per bucket that has any. Empty until the first subscription.
     counts: Vec<i32>,
+    bits: Vec<u8>,
+    /// Number of set bits.
+    buckets: usize,
     prefixes: BTreeMap<Box<[u8]>, i32>,
-    pub(super) tracks: bool,
+    tracks: bool,
     /// Time at which `notify-keyspace-events` was last set, in Unix milliseconds.
     pub(super) wanted_at_ms: u64,
 }
 
 /// An incremental addition to a node's interest.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Addition {
+pub(super) enum Addition {
     Bucket(u16),
     Prefix(Box<[u8]>),
     Tracks,
-    Wanted(EventFilter, u64),
 }
 
 /// A node's interest, as advertised to its peers.
@@ -53,53 +56,84 @@ pub(super) fn bucket_of(kind: SubscriptionKind, name: &[u8]) -> u16 {
 }
 
 /// Returns a literal prefix shared by all channels that match `pattern`.
-fn prefix_of(pattern: &[u8]) -> &[u8] {
+pub(super) fn prefix_of(pattern: &[u8]) -> &[u8] {
     let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
     &pattern[..end.min(PREFIX_BYTES_MAX)]
 }
 
 impl Own {
-    /// Records that `name` has gained its first local subscriber (`on`) or lost its last one. If this widens the node's
-    /// interest, returns the update to announce to peers.
-    pub(super) fn note(&mut self, kind: SubscriptionKind, name: &[u8], on: bool) -> Option<Addition> {
-        let by = if on { 1 } else { -1 };
-        if kind == SubscriptionKind::Pattern {
-            let prefix: Box<[u8]> = prefix_of(name).into();
-            let count = self.prefixes.entry(prefix.clone()).or_default();
-            *count += by;
-            let now = *count;
-            if now == 0 {
-                self.prefixes.remove(&prefix);
-            }
-            self.generation += u64::from(now == i32::from(on));
-            return (on && now == 1).then_some(Addition::Prefix(prefix));
+    /// Records that `name` has gained its first local subscriber (`on`) or lost its last one.
+    pub(super) fn note(&mut self, kind: SubscriptionKind, name: &[u8], on: bool) {
+        let has_changed = match kind {
+            SubscriptionKind::Pattern => self.note_prefix(prefix_of(name), on),
+            _ => self.note_bucket(usize::from(bucket_of(kind, name)), on),
+        };
+        if has_changed {
+            self.note_change(on);
         }
-        if self.counts.is_empty() {
-            self.counts = vec![0; BUCKETS];
+    }
+
+    pub(super) fn set_tracks(&mut self, tracks: bool) {
+        if std::mem::replace(&mut self.tracks, tracks) != tracks {
+            self.note_change(tracks);
         }
-        let bucket = bucket_of(kind, name);
-        let count = &mut self.counts[usize::from(bucket)];
-        *count += by;
-        self.generation += u64::from(*count == i32::from(on));
-        (on && *count == 1).then_some(Addition::Bucket(bucket))
+    }
+
+    /// Returns `true` if any client subscribes or uses tracking.
+    pub(super) fn has_listeners(&self) -> bool {
+        self.tracks || self.buckets > 0 || !self.prefixes.is_empty()
     }
 
     pub(super) fn interest(&self) -> Interest {
-        let mut bits = Vec::new();
-        if self.counts.iter().any(|count| *count > 0) {
-            bits = vec![0_u8; BUCKETS / 8];
-            for (bucket, _) in self.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-                bits[bucket / 8] |= 1 << (bucket % 8);
-            }
-        }
+        let bits = if self.buckets > 0 { self.bits.clone() } else { Vec::new() };
         let is_short = self.prefixes.len() <= PREFIXES_MAX;
         let prefixes =
             if is_short { self.prefixes.keys().cloned().collect() } else { BTreeSet::from([Box::default()]) };
         Interest { bits, prefixes, tracks: self.tracks }
     }
+
+    /// Counts a pattern. Returns `true` if its prefix has been added or removed.
+    fn note_prefix(&mut self, prefix: &[u8], on: bool) -> bool {
+        let count = self.prefixes.entry(prefix.into()).or_default();
+        *count += if on { 1 } else { -1 };
+        let has_changed = *count == i32::from(on);
+
+        if *count == 0 {
+            self.prefixes.remove(prefix);
+        }
+        has_changed
+    }
+
+    /// Counts a name. Returns `true` if its bucket has been added or removed.
+    fn note_bucket(&mut self, bucket: usize, on: bool) -> bool {
+        self.counts.resize(BUCKETS, 0);
+        self.bits.resize(BUCKETS / 8, 0);
+
+        self.counts[bucket] += if on { 1 } else { -1 };
+        debug_assert!(self.counts[bucket] >= 0, "a name is counted before it is removed");
+        if self.counts[bucket] != i32::from(on) {
+            return false;
+        }
+
+        self.bits[bucket / 8] ^= 1 << (bucket % 8);
+        self.buckets = if on { self.buckets + 1 } else { self.buckets - 1 };
+        true
+    }
+
+    fn note_change(&mut self, is_addition: bool) {
+        self.generation += 1;
+        if is_addition {
+            self.widened = self.generation;
+        }
+    }
 }
 
 impl Interest {
+    /// Returns an interest in all messages and key changes.
+    pub(super) fn everything() -> Interest {
+        Interest { bits: vec![u8::MAX; BUCKETS / 8], prefixes: BTreeSet::new(), tracks: true }
+    }
+
     pub(super) fn has(&self, kind: SubscriptionKind, bucket: u16, channel: &[u8]) -> bool {
         let bucket = usize::from(bucket);
         let has_bucket = self.bits.get(bucket / 8).is_some_and(|byte| byte >> (bucket % 8) & 1 == 1);
@@ -115,7 +149,6 @@ impl Interest {
             }
             Addition::Prefix(prefix) => drop(self.prefixes.insert(prefix.clone())),
             Addition::Tracks => self.tracks = true,
-            Addition::Wanted(..) => {}
         }
     }
 }

@@ -1,51 +1,79 @@
-//! The notification state for one peer: its interest, its queue of pending notifications, and what it has acknowledged.
+//! The notification state for one peer: its interest, its queue, and what it has acknowledged.
 //!
-//! `interest.rs` defines interests, and [`crate::notifications::interests`] sends the queued notifications.
+//! The state follows the peer's process in this node's view, and never the requests that arrive.
 
+use super::contact::{Contact, lapse_timeout};
 use super::interest::{Addition, Interest};
+use super::queue::{Kind, Queue};
 use crate::clients::subscribed::SubscriptionKind;
-use dcache_protocol::Incarnation;
-use std::collections::BTreeSet;
+use crate::notifications::receipt::Receipt;
+use dcache_protocol::{FailureTimeout, Incarnation};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of a peer's incremental interest updates that are kept while waiting for a full copy of its interest
 /// that includes them.
 const LATE_MAX: usize = 4096;
 
-/// Maximum size of the notifications queued for one peer.
-const WAITING_BYTES_MAX: usize = 16 << 20;
-
-/// Approximate size of one batch of notifications.
-const BATCH_BYTES: usize = 1 << 20;
-
 /// The notification state for another node.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// The incarnation of the process that advertised `interest`.
-    incarnation: u64,
-    generation: u64,
-    /// The peer's interest, or `None` if it has not been advertised yet.
-    pub(super) interest: Option<Interest>,
-    /// The peer's incremental interest updates that are newer than the last full copy of its interest, with their
-    /// generations, oldest first.
-    late: Vec<(u64, Addition)>,
-    /// The peer's incarnation and the generation of this node's interest that it has acknowledged.
-    pub(super) confirmed: Option<(Incarnation, u64)>,
-    pub(super) sending: Option<Sending>,
-    /// Queued notifications, each consisting of a kind, a subject and a message.
-    pub(super) waiting: Vec<[Box<[u8]>; 3]>,
-    waiting_bytes: usize,
-    /// Set if a notification was lost because the queue overflowed or a send failed.
-    pub(super) has_lost: bool,
+    /// The peer's process, or `None` while it is marked down.
+    pub process: Option<Incarnation>,
+    /// The last process that was up.
+    last_process: Option<Incarnation>,
+    /// The epoch since which both processes have been up. The peer must have applied it to accept this node's interest.
+    pub epoch: u64,
+    pub advertised: Advertised,
+    /// The generation of this node's interest that the peer has acknowledged.
+    pub confirmed: Option<u64>,
+    /// The clients that wait for the peer to acknowledge this node's interest, each with the generation that it needs.
+    pub unconfirmed: Vec<(u64, Arc<Receipt>)>,
+    pub queue: Queue,
+    pub contact: Contact,
+    /// The time of the peer's last request that can have made it current (`contact.rs`).
+    vouched_at: Duration,
+    /// Set if messages are dropped, because the peer will disconnect its subscribers anyway.
+    pub is_cut_off: bool,
+    /// Set if the last interest or batch got no reply.
+    pub is_failing: bool,
+    /// Set if the peer has refused this node's interest, because its view is too old.
+    pub is_behind: bool,
+    /// Set if a batch has precedence over the interest, so that frequent subscriptions cannot starve the queue.
+    pub is_batch_next: bool,
     /// Set until the peer has run a delayed memcached `flush_all`.
-    pub(super) must_flush: bool,
-    pub(super) not_before: Duration,
+    pub must_flush: bool,
+    pub sending: Option<Sending>,
+    /// The earliest times for the next request of any kind, for the next batch, and for the next interest.
+    pub not_before: Duration,
+    pub batch_not_before: Duration,
+    pub interest_not_before: Duration,
 }
 
+/// The interest that a peer has advertised.
+#[derive(Debug, Default)]
+pub(super) struct Advertised {
+    generation: u64,
+    /// `None` if it is unknown.
+    interest: Option<Interest>,
+    /// The incremental updates that are newer than the last full copy, with their generations, oldest first.
+    late: Vec<(u64, Addition)>,
+}
+
+/// The request that is in flight to a peer.
 #[derive(Clone, Debug)]
 pub(super) enum Sending {
-    Interest(Incarnation, u64),
-    Batch,
+    /// A generation of this node's interest.
+    Interest(u64),
+    /// The entries below the number `end`.
+    Batch {
+        end: u64,
+        sent_at: Duration,
+    },
+    /// The entries below this number, in the format of level 9.
+    UnnumberedBatch(u64),
+    /// A request whose reply no longer matters.
+    Outdated,
     /// A request for the peer's invalidation records.
     Invalidations,
     /// An invalidation relayed on behalf of a third node.
@@ -56,87 +84,130 @@ pub(super) enum Sending {
 }
 
 impl Peer {
-    /// Returns `true` if the peer may have a subscriber for `channel`.
-    pub(super) fn may_want(&self, kind: SubscriptionKind, bucket: u16, channel: &[u8]) -> bool {
-        self.interest.as_ref().is_none_or(|interest| interest.has(kind, bucket, channel))
+    /// Returns `true` if the peer is up and may have a subscriber for `channel`.
+    pub fn may_want(&self, kind: SubscriptionKind, bucket: u16, channel: &[u8]) -> bool {
+        let interest = self.advertised.interest.as_ref();
+        self.process.is_some() && interest.is_none_or(|interest| interest.has(kind, bucket, channel))
     }
 
-    pub(super) fn tracks(&self) -> bool {
-        self.interest.as_ref().is_some_and(|interest| interest.tracks)
+    /// Returns `true` if the peer is up and has tracking clients.
+    pub fn tracks(&self) -> bool {
+        self.process.is_some() && self.advertised.interest.as_ref().is_some_and(|interest| interest.tracks)
     }
 
-    pub(super) fn learn(&mut self, incarnation: u64, generation: u64, interest: Interest) {
-        if self.incarnation != incarnation {
-            self.incarnation = incarnation;
-            self.generation = 0;
-            self.late.clear();
-            self.forget_waiting();
+    /// Records that the peer has been marked down, or that `process` has been up since `epoch`. All waits for the peer end.
+    pub fn follow(&mut self, process: Option<Incarnation>, epoch: u64, now: Duration) {
+        let mut old = std::mem::take(self);
+        let last_process = process.or(old.last_process);
+        let is_same = last_process == old.last_process;
+
+        if old.process.is_some() {
+            old.queue.acknowledge(old.queue.end(), &[]);
+        } else if is_same {
+            // The process has returned, and may receive a batch before it learns that it was down.
+            old.queue.lose(Kind::LostMessages);
         }
+
+        let sending = match old.sending {
+            Some(Sending::Interest(_) | Sending::Batch { .. } | Sending::UnnumberedBatch(_)) => Some(Sending::Outdated),
+            sending => sending,
+        };
+        *self = Peer {
+            process,
+            last_process,
+            epoch,
+            advertised: if is_same { old.advertised } else { Advertised::default() },
+            queue: old.queue,
+            vouched_at: now,
+            must_flush: old.must_flush,
+            sending,
+            ..Peer::default()
+        };
+    }
+
+    /// Records that the peer has acknowledged `generation` of this node's interest.
+    pub fn confirm(&mut self, generation: u64) {
+        self.confirmed = Some(generation);
+        self.unconfirmed.retain(|(needed, _)| *needed > generation);
+    }
+
+    /// Schedules this node's interest to be sent again, because the peer may not have it.
+    pub fn unconfirm(&mut self) {
+        self.confirmed = None;
+        if matches!(self.sending, Some(Sending::Interest(_))) {
+            self.sending = Some(Sending::Outdated);
+        }
+    }
+
+    /// Like [`Peer::unconfirm`], but also fails the clients that wait for the peer's acknowledgement.
+    pub fn fail_unconfirmed(&mut self) {
+        self.unconfirm();
+        for (_, receipt) in self.unconfirmed.drain(..) {
+            receipt.fail();
+        }
+    }
+
+    /// Forgets the peer's interest. The marker makes the peer send it again.
+    pub fn forget_interest(&mut self) {
+        if std::mem::take(&mut self.advertised).interest.is_some() {
+            self.queue.lose(Kind::LostEvents);
+        }
+    }
+
+    /// Promises to wait for the peer's acknowledgements for a while. Returns `false` if its interest is unknown.
+    pub fn vouch(&mut self, now: Duration) -> bool {
+        let is_known = self.advertised.interest.is_some();
+        if is_known {
+            self.vouched_at = now;
+            self.is_cut_off = false;
+            self.is_failing = false;
+        }
+        is_known
+    }
+
+    /// Ends the waits for the queued entries if the oldest is overdue. `allowance` is the extra time for a busy node.
+    ///
+    /// They succeed only if the peer has lapsed while this node was still up, because only then is the peer sure to
+    /// disconnect its subscribers, whatever becomes of this node.
+    pub fn expire_waits(&mut self, now: Duration, timeout: FailureTimeout, allowance: Duration, has_lease: bool) {
+        let lapse = lapse_timeout(timeout);
+        if self.queue.awaited_since().is_some_and(|since| now >= since + lapse + allowance) {
+            self.is_cut_off = now >= self.vouched_at + lapse;
+            self.queue.give_up(!self.is_cut_off || !has_lease);
+        }
+    }
+}
+
+impl Advertised {
+    /// Stores a full copy of the interest, unless it is older than the known one.
+    pub fn learn(&mut self, generation: u64, mut interest: Interest) {
         if self.interest.is_some() && generation < self.generation {
             return;
         }
 
         self.generation = generation;
         self.late.retain(|(of, _)| *of > generation);
-        let mut interest = interest;
         for (_, addition) in &self.late {
             interest.add(addition);
         }
         self.interest = Some(interest);
     }
 
-    pub(super) fn add(&mut self, incarnation: u64, generation: u64, addition: Addition) {
-        if self.incarnation != incarnation || self.late.len() >= LATE_MAX {
-            // Forget the interest until the peer sends all of it again. If the peer has restarted, the queued
-            // notifications were meant for its previous process.
-            if self.incarnation != incarnation {
-                self.forget_waiting();
-            }
-            *self = Peer { incarnation, interest: None, late: Vec::new(), generation: 0, ..std::mem::take(self) };
-        }
-        if let Some(interest) = &mut self.interest {
-            interest.add(&addition);
+    /// Applies an incremental update, which only nodes of level 9 send.
+    pub fn add(&mut self, generation: u64, addition: Addition) {
+        if self.late.len() >= LATE_MAX {
+            // Forget the interest until the peer sends all of it again.
+            *self = Advertised::default();
         }
         if generation > self.generation {
-            self.late.push((generation, addition));
+            self.late.push((generation, addition.clone()));
         }
-        if self.interest.is_none() && self.late.iter().any(|(_, late)| *late == Addition::Tracks) {
-            // A tracking peer must not miss any key change, so assume an interest in everything. Unwanted messages are
-            // harmless.
-            let mut interest = Interest { prefixes: BTreeSet::from([Box::default()]), ..Interest::default() };
-            for (_, late) in &self.late {
-                interest.add(late);
-            }
-            self.interest = Some(interest);
+
+        match &mut self.interest {
+            Some(interest) => interest.add(&addition),
+            // A tracking peer must not miss any key change. Unwanted messages are harmless.
+            None if addition == Addition::Tracks => self.interest = Some(Interest::everything()),
+            None => {}
         }
-    }
-
-    fn forget_waiting(&mut self) {
-        self.waiting.clear();
-        self.waiting_bytes = 0;
-    }
-
-    pub(super) fn put(&mut self, entry: [&[u8]; 3]) {
-        let bytes: usize = entry.iter().map(|part| part.len() + 24).sum();
-        if self.waiting_bytes + bytes > WAITING_BYTES_MAX {
-            self.forget_waiting();
-            self.has_lost = true;
-            return;
-        }
-        self.waiting_bytes += bytes;
-        self.waiting.push(entry.map(Box::from));
-    }
-
-    pub(super) fn take_batch(&mut self) -> Vec<[Box<[u8]>; 3]> {
-        let mut bytes = 0;
-        let is_in = |entry: &&[Box<[u8]>; 3]| {
-            let fits = bytes < BATCH_BYTES;
-            bytes += entry.iter().map(|part| part.len() + 24).sum::<usize>();
-            fits
-        };
-        let count = self.waiting.iter().take_while(is_in).count();
-        let batch: Vec<_> = self.waiting.drain(..count).collect();
-        self.waiting_bytes -= batch.iter().flatten().map(|part| part.len() + 24).sum::<usize>();
-        batch
     }
 }

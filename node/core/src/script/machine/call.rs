@@ -108,6 +108,9 @@ impl ScriptHost {
         let result = match command.name {
             "publish" => publish(SubscriptionKind::Channel),
             "spublish" => publish(SubscriptionKind::Shard),
+            _ if command.internal_flags.has(InternalFlags::MESSAGES) => {
+                execution.query_subscribers(target, command, args, reply)
+            }
             _ => execution.execute(target, command, args, reply),
         };
 
