@@ -115,7 +115,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     (
         "client|tracking",
         "Tracks keys on all nodes, whichever node the client is connected to. A client can register up to \
-             1,024 prefixes. The REDIRECT target must be a client of the same node. With NOLOOP, a key remains \
+             1,024 prefixes. On the gateway port, the REDIRECT target may be a client of any node; if another node \
+             does not have it, tracking is off after the error. With NOLOOP, a key remains \
              tracked after the client's own write. An invalidation caused by a client's own request may arrive \
              before that request's reply. With OPTIN, OPTOUT, MULTI or pinned keys, a script that runs on another node \
              tracks its declared keys instead of the keys that it reads.",

@@ -7,6 +7,7 @@ use super::{Fanout, FanoutPlan, Origin};
 use crate::job::{Job, JobState};
 use crate::node::Node;
 use crate::notifications::receipt::{Awaited, Outcome, Purpose};
+use crate::notifications::tracking::NO_TARGET;
 use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -46,6 +47,12 @@ impl AwaitedReply {
             Purpose::CountedMessage | Purpose::Message => {
                 Err(WireError::NotConfirmed { reason: "the message may not have reached all subscribers".into() })
             }
+            Purpose::Redirect => {
+                if let Some(client) = origin.client(node) {
+                    node.notifier().end_tracking(&client);
+                }
+                Err(WireError::Other(NO_TARGET.into()))
+            }
             Purpose::Subscription | Purpose::Tracking => {
                 // The client is subscribed on this node, but would miss messages.
                 if let Some(client) = origin.client(node) {
@@ -63,6 +70,7 @@ fn result_of(purpose: Purpose, outcome: Outcome, mut reply: Vec<u8>) -> JobState
         Purpose::CountedMessage | Purpose::Message | Purpose::Subscription => outcome.has_failed,
         // The keys of a silent node are invalidated until it replies.
         Purpose::Tracking => false,
+        Purpose::Redirect => outcome.count == 0,
     };
     if has_failed {
         return JobState::Refused(WireError::NotServing);

@@ -13,7 +13,7 @@ use crate::clients::{Client, ID_TAG_SHIFT};
 use crate::command::name_of;
 use crate::node::pause::Pause;
 use crate::notifications::receipt::Purpose;
-use crate::notifications::tracking::{Mode, PREFIXES_MAX, WRITER_MIN};
+use crate::notifications::tracking::{Mode, NO_TARGET, PREFIXES_MAX, WRITER_MIN};
 use crate::sub_request::ReplyPolicy;
 use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
@@ -282,8 +282,6 @@ pub fn client_tracking(context: &mut CommandContext<'_>) -> Result<(), WireError
     let on = context.arg(2);
     if is(on, "off") {
         context.client.set_tracking(None);
-        client.redirect_broken.store(false, Relaxed);
-        client.broadcasts.store(false, Relaxed);
         context.node.notifier().end_tracking(&client);
         context.reply.ok();
         return Ok(());
@@ -329,13 +327,18 @@ pub fn client_tracking(context: &mut CommandContext<'_>) -> Result<(), WireError
     client.redirect.store(requested.redirect.unwrap_or(0), Relaxed);
     client.redirect_broken.store(false, Relaxed);
     context.node.interests.tracking.lock().begin(&client, &requested, charge);
+    let remote = requested.remote;
     context.client.set_tracking(Some(requested));
     context.client.is_special = true;
     context.reply.ok();
     // The other nodes must know about the tracking before the client gets its reply, or a change could be missed.
     let notifier = context.node.notifier();
     notifier.review_tracking();
-    await_peers(context, Purpose::Tracking, notifier.await_interest(Purpose::Tracking));
+    let mut receipt = notifier.await_interest(Purpose::Tracking);
+    if let Some(target) = remote {
+        notifier.register_target(target, receipt.get_or_insert_default());
+    }
+    await_peers(context, if remote.is_some() { Purpose::Redirect } else { Purpose::Tracking }, receipt);
     Ok(())
 }
 
@@ -348,8 +351,13 @@ fn parse_tracking(context: &CommandContext<'_>) -> Result<Mode, WireError> {
                 return Err(other("ERR A client can only redirect to a single other client"));
             }
             let id = parse_integer(args.next().unwrap_or_default()).ok_or(WireError::NotInteger)?;
-            let id = u64::try_from(id).ok().filter(|id| context.node.clients().find(*id).is_some());
-            mode.redirect = Some(id.ok_or_else(|| other("ERR The client ID you want redirect to does not exist"))?);
+            let id = u64::try_from(id).map_err(|_| other(NO_TARGET))?;
+            mode.redirect = Some(id);
+            if context.node.clients().find(id).is_none() {
+                let is_gateway = context.listener_kind == ListenerKind::Gateway;
+                let target = context.node.notifier().remote_target(context.view, id).filter(|_| is_gateway);
+                mode.remote = Some(target.ok_or_else(|| other(NO_TARGET))?);
+            }
         } else if is(arg, "prefix") && args.len() > 0 {
             mode.prefixes.push(args.next().unwrap_or_default().into());
         } else if is(arg, "bcast") {

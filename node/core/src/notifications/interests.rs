@@ -27,6 +27,7 @@
 //! | `delivery.rs` | routes notifications to local clients and to the queues |
 //! | `sending.rs`, `receiving.rs` | build and serve the requests |
 //! | `losses.rs` | decides when listeners may have missed something |
+//! | `redirect.rs` | passes invalidations on to clients of other nodes |
 
 mod contact;
 mod delivery;
@@ -35,6 +36,7 @@ mod losses;
 mod peer;
 mod queue;
 mod receiving;
+mod redirect;
 mod sending;
 #[cfg(test)]
 mod tests;
@@ -58,6 +60,7 @@ use interest::Own;
 use parking_lot::Mutex;
 use peer::Peer;
 use queue::{Entry, Kind};
+use redirect::Targets;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -80,6 +83,8 @@ pub(crate) struct Interests {
     own: Mutex<Own>,
     /// The other nodes of the current view.
     peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// LOCK: a leaf lock.
+    targets: Mutex<Targets>,
     /// The number of the next entry from each process that has sent a batch.
     ///
     /// LOCK: held while events or batches are delivered, to keep them in order. Taken before all other locks in this struct.

@@ -38,6 +38,8 @@ pub(crate) enum Purpose {
     Message,
     Subscription,
     Tracking,
+    /// Tracking with a redirect to a client of another node, which counts 1 if that client exists.
+    Redirect,
 }
 
 #[derive(Default)]

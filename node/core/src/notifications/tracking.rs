@@ -15,6 +15,7 @@ use crate::clients::push::{Payload, Push};
 use dcache_keyspace::namespaces::Namespaces;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::{Incarnation, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -32,6 +33,9 @@ pub(crate) const PREFIXES_MAX: usize = 1024;
 /// The lowest cluster-wide writer id. Writer ids are above all client ids.
 pub(crate) const WRITER_MIN: u64 = 1 << 63;
 
+/// The error for a redirect to an unknown client.
+pub(crate) const NO_TARGET: &str = "ERR The client ID you want redirect to does not exist";
+
 /// The channel on which RESP2 clients receive invalidations.
 pub(super) const CHANNEL: &[u8] = b"__redis__:invalidate";
 
@@ -39,6 +43,8 @@ pub(super) const CHANNEL: &[u8] = b"__redis__:invalidate";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mode {
     pub redirect: Option<u64>,
+    /// Set if `redirect` is a client of another node.
+    pub remote: Option<RemoteTarget>,
     pub broadcasts: bool,
     pub prefixes: Vec<Box<[u8]>>,
     pub opts_in: bool,
@@ -50,6 +56,15 @@ pub(crate) struct Mode {
     pub caching: Option<bool>,
     /// Whether the keys of the running request are tracked. Its `caching` has expired by the time it blocks.
     pub tracks_request: bool,
+}
+
+/// A client of another node that receives a tracking client's invalidations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct RemoteTarget {
+    pub node: NodeId,
+    /// The node's process. A later one uses the same client IDs again.
+    pub process: Incarnation,
+    pub id: u64,
 }
 
 impl Mode {
@@ -77,6 +92,7 @@ pub(crate) struct Tracking {
 struct Tracker {
     client: Arc<Client>,
     redirect: Option<u64>,
+    remote: Option<RemoteTarget>,
     broadcasts: bool,
     prefixes: Vec<Box<[u8]>>,
     no_loop: bool,
@@ -85,8 +101,22 @@ struct Tracker {
     _charge: Charge,
 }
 
-/// Pushes to deliver, each paired with its recipient.
-pub(crate) type Notices = Vec<(Arc<Client>, Push)>;
+/// Pushes to deliver.
+pub(crate) type Notices = Vec<Notice>;
+
+/// A push and its recipient.
+pub(crate) enum Notice {
+    Local(Arc<Client>, Push),
+    Remote(Relay),
+}
+
+/// An invalidation for a client of another node.
+pub(crate) struct Relay {
+    pub tracker: Arc<Client>,
+    pub target: RemoteTarget,
+    /// `None` for all keys.
+    pub keys: Option<Vec<Box<[u8]>>>,
+}
 
 /// The subject of an invalidation message.
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +143,7 @@ impl Tracking {
         let tracker = Tracker {
             client: Arc::clone(client),
             redirect: mode.redirect,
+            remote: mode.remote,
             broadcasts: mode.broadcasts,
             prefixes: mode.prefixes.clone(),
             no_loop: mode.no_loop,
@@ -232,6 +263,13 @@ impl Tracking {
         self.clients.values().filter_map(|tracker| tracker.notify(Invalidated::Everything, find)).collect()
     }
 
+    /// Marks the redirects to the client `id` of `node` as broken, and returns the pushes that report it.
+    pub fn break_redirects(&self, node: NodeId, id: u64) -> Notices {
+        let is_broken =
+            |tracker: &&Tracker| tracker.remote.is_some_and(|target| target.node == node && target.id == id);
+        self.clients.values().filter(is_broken).filter_map(|tracker| report_broken(&tracker.client, id)).collect()
+    }
+
     /// Returns the invalidations for the tracked keys that match `is_stale`.
     pub fn changed_where(&mut self, is_stale: &dyn Fn(&[u8]) -> bool, find: FindClient<'_>) -> Notices {
         let stale: Vec<Box<[u8]>> = self.keys.keys().filter(|key| is_stale(key)).cloned().collect();
@@ -269,23 +307,44 @@ impl Tracker {
         self.no_loop && by != 0 && (by == self.client.id || by == self.writer)
     }
 
-    fn notify(&self, stale: Invalidated<'_>, find: FindClient<'_>) -> Option<(Arc<Client>, Push)> {
-        let is_resp3 = |client: &Client| client.resp.load(Relaxed) == 3;
+    fn notify(&self, stale: Invalidated<'_>, find: FindClient<'_>) -> Option<Notice> {
+        if let Some(target) = self.remote {
+            let keys = match stale {
+                Invalidated::Keys(keys) => Some(keys.iter().map(|key| Box::<[u8]>::from(*key)).collect()),
+                Invalidated::Everything => None,
+            };
+            return Some(Notice::Remote(Relay { tracker: Arc::clone(&self.client), target, keys }));
+        }
+
         let Some(id) = self.redirect else {
             // A RESP2 client cannot receive invalidations without a redirect.
-            return is_resp3(&self.client).then(|| (Arc::clone(&self.client), Push::Versioned(invalidate(stale))));
+            return is_resp3(&self.client)
+                .then(|| Notice::Local(Arc::clone(&self.client), Push::Versioned(invalidate(stale))));
         };
         let Some(target) = find(id).filter(|target| !target.is_killed()) else {
-            self.client.redirect_broken.store(true, Relaxed);
-            return is_resp3(&self.client).then(|| (Arc::clone(&self.client), Push::Versioned(broken(id))));
+            return report_broken(&self.client, id);
         };
-        let push = match is_resp3(&target) {
-            true => Push::Versioned(invalidate(stale)),
-            false if target.is_subscriber() => Push::Versioned(invalidate_message(stale)),
-            false => return None,
-        };
-        Some((target, push))
+        let push = push_for(&target, stale)?;
+        Some(Notice::Local(target, push))
     }
+}
+
+/// Encodes an invalidation for the target of a redirect. Returns `None` if the target cannot receive it.
+pub(super) fn push_for(target: &Client, stale: Invalidated<'_>) -> Option<Push> {
+    match is_resp3(target) {
+        true => Some(Push::Versioned(invalidate(stale))),
+        false => target.is_subscriber().then(|| Push::Versioned(invalidate_message(stale))),
+    }
+}
+
+/// Marks the redirect of `tracker` to the client `id` as broken, and returns the push that reports it in RESP3.
+pub(super) fn report_broken(tracker: &Arc<Client>, id: u64) -> Option<Notice> {
+    tracker.redirect_broken.store(true, Relaxed);
+    is_resp3(tracker).then(|| Notice::Local(Arc::clone(tracker), Push::Versioned(broken(id))))
+}
+
+fn is_resp3(client: &Client) -> bool {
+    client.resp.load(Relaxed) == 3
 }
 
 fn write_stale(reply: &mut Reply<'_>, stale: Invalidated<'_>) {

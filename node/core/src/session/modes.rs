@@ -139,6 +139,11 @@ impl Request<'_> {
     /// in Redis.
     #[inline]
     fn track(&self, command: &'static Command, state: &mut ClientState, client: &Arc<Client>) {
+        // Tracking ends outside the session if another node rejects its redirect.
+        if state.tracking.is_some() && !client.tracks.load(Relaxed) {
+            state.set_tracking(None);
+        }
+
         if !self.is_tracked_script(command, state) {
             self.remember(command, state, client);
         }

@@ -15,7 +15,7 @@ use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, keys_of};
 use crate::notifications::Notifier;
 use crate::notifications::receipt::Receipt;
-use crate::notifications::tracking::{Notices, WRITER_MIN};
+use crate::notifications::tracking::{Notice, Notices, WRITER_MIN};
 use crate::view::View;
 use dcache_keyspace::events::{EventFilter, KeyEvent, WatchReason};
 use dcache_protocol::NodeId;
@@ -50,8 +50,11 @@ impl Notifier<'_> {
     }
 
     pub(crate) fn post_all(&self, notices: Notices) {
-        for (client, push) in notices.iter() {
-            self.post(client, push.clone());
+        for notice in notices {
+            match notice {
+                Notice::Local(client, push) => self.post(&client, push),
+                Notice::Remote(relay) => self.relay(relay),
+            }
         }
     }
 
@@ -371,6 +374,8 @@ impl Notifier<'_> {
     pub(crate) fn end_tracking(&self, client: &Client) {
         self.interests.tracking.lock().end(client.id);
         client.tracks.store(false, Relaxed);
+        client.redirect_broken.store(false, Relaxed);
+        client.broadcasts.store(false, Relaxed);
         self.review_tracking();
     }
 }

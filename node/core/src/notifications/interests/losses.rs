@@ -80,6 +80,7 @@ impl Notifier<'_> {
 
         if was_down {
             self.all_stale_here();
+            self.stale_for_targets(None);
         }
         if let Some(missed) = missed {
             self.disconnect_subscribers(missed);
@@ -94,6 +95,7 @@ impl Notifier<'_> {
         }
 
         self.all_stale_here();
+        self.stale_for_targets(Some(peer));
         self.disconnect_subscribers(missed);
         self.blocking.may_have_turns(peer);
         self.interests.wake();
@@ -106,8 +108,10 @@ impl Notifier<'_> {
         }
     }
 
-    /// Invalidates the tracked keys that `peer` may own.
+    /// Invalidates the tracked keys that `peer` may own, and those that it tracks for clients of this node.
     pub(super) fn stale_at(&self, peer: NodeId) {
+        self.stale_for_targets(Some(peer));
+
         let view = self.view();
         // Without a lease, the view may be outdated even for this node's own slots.
         let may_own_all = !self.has_lease(&view);

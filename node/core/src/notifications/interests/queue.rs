@@ -36,6 +36,13 @@ pub(super) enum Kind {
     Turn,
     /// The token of this node's client that is no longer blocked.
     Gone,
+    /// The ID of the peer's client that becomes the target of a tracking redirect.
+    Redirect,
+    /// The ID of such a target, and an invalidated key.
+    RedirectedKey,
+    RedirectedAll,
+    /// The ID of this node's target that has disconnected.
+    RedirectBroken,
     /// A marker for dropped entries, none of which was a message.
     LostEvents,
     /// A marker for dropped entries of any kind.
@@ -79,6 +86,10 @@ impl Kind {
         (Kind::ChangedAll, "f"),
         (Kind::Turn, "w"),
         (Kind::Gone, "x"),
+        (Kind::Redirect, "t"),
+        (Kind::RedirectedKey, "d"),
+        (Kind::RedirectedAll, "D"),
+        (Kind::RedirectBroken, "b"),
         (Kind::LostEvents, "l"),
         (Kind::LostMessages, "L"),
     ];

@@ -5,6 +5,7 @@ use super::losses::Missed;
 use super::queue::Kind;
 use crate::clients::subscribed::SubscriptionKind;
 use crate::notifications::Notifier;
+use crate::notifications::tracking::Invalidated;
 use dcache_keyspace::events::EventFilter;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
@@ -194,6 +195,10 @@ impl Notifier<'_> {
             Kind::ChangedAll => self.all_stale_here(),
             Kind::Turn => self.blocking.has_turn(id_of(subject), from),
             Kind::Gone => self.blocking.withdraw(from, id_of(subject)),
+            Kind::Redirect => return usize::from(self.add_target(from, id_of(subject))),
+            Kind::RedirectedKey => self.notify_target(from, id_of(subject), Invalidated::Keys(&[payload])),
+            Kind::RedirectedAll => self.notify_target(from, id_of(subject), Invalidated::Everything),
+            Kind::RedirectBroken => self.on_broken_redirect(from, id_of(subject)),
             Kind::LostEvents => self.on_loss(from, Missed::RemoteEvents),
             Kind::LostMessages => self.on_loss(from, Missed::Messages),
         }
@@ -205,6 +210,7 @@ impl Notifier<'_> {
         match entry.kind {
             Kind::Message => self.count_receivers(SubscriptionKind::Channel, entry.subject),
             Kind::ShardMessage => self.count_receivers(SubscriptionKind::Shard, entry.subject),
+            Kind::Redirect => usize::from(self.clients.find(id_of(entry.subject)).is_some()),
             _ => 0,
         }
     }

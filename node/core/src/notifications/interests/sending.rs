@@ -51,11 +51,12 @@ impl Notifier<'_> {
         let view = self.view();
         let timeout = self.lease.failure_timeout();
         let has_lease = self.has_lease(&view);
+        let has_targets = self.interests.targets.lock().has_any();
 
         let own = self.interests.own.lock();
         let mut peers = self.interests.peers.lock();
         let now = self.now();
-        let sends_checks = own.has_listeners() && view.level() >= NUMBERED_NOTIFICATIONS;
+        let sends_checks = (own.has_listeners() || has_targets) && view.level() >= NUMBERED_NOTIFICATIONS;
         let mut sender = Sender { notifier: *self, invalidator, view: &view, own: &own, now, interest: None };
 
         let mut requests = Vec::new();

@@ -192,6 +192,40 @@ fn joining_node_learns_of_existing_listeners() {
 }
 
 #[test]
+fn invalidations_are_redirected_to_another_gateway() {
+    let cluster = cluster(3);
+    let key = key_of(2, 3, 0);
+    let mut target = cluster.client(1, Gateway);
+    let target_id = target.session.id();
+    target.run("SUBSCRIBE __redis__:invalidate");
+
+    let mut reader = cluster.client(0, Gateway);
+    reader.run("HELLO 3");
+    let refusal = reader.request(&format!("CLIENT TRACKING ON REDIRECT {}", target_id + 1));
+    assert_eq!(refusal, "-ERR The client ID you want redirect to does not exist|");
+    assert!(reader.request("CLIENT TRACKINGINFO").contains("|off|"));
+    assert_eq!(reader.request(&format!("CLIENT TRACKING ON REDIRECT {target_id}")), "+OK|");
+
+    let mut change = || {
+        reader.run(&format!("GET {key}"));
+        cluster.client(2, Gateway).run(&format!("SET {key} v"));
+        cluster.exchange_interests();
+        reader.pushes()
+    };
+    assert_eq!(change(), "");
+    assert_eq!(target.pushes(), format!("*3|$7|message|$20|__redis__:invalidate|*1|${}|{key}|", key.len()));
+
+    make_unreachable(&cluster, &[0]);
+    run_for(&cluster, 3000);
+    assert_eq!(target.pushes(), "*3|$7|message|$20|__redis__:invalidate|$-1|", "the tracking node is silent");
+
+    make_unreachable(&cluster, &[]);
+    run_for(&cluster, 1000);
+    drop(target);
+    assert_eq!(change(), format!(">2|$21|tracking-redir-broken|:{target_id}|"));
+}
+
+#[test]
 fn script_publishes_like_a_client() {
     let cluster = cluster(3);
     let mut subscribers = [Gateway, ListenerKind::Cluster].map(|port| cluster.client(1, port));
