@@ -23,6 +23,11 @@ impl Random {
         range.start + self.next_u64() % (range.end - range.start).max(1)
     }
 
+    /// Returns a random element of `items`, which must not be empty.
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
+        &items[self.within(0..items.len() as u64) as usize]
+    }
+
     /// Returns `true` with a probability of `per_mille` in 1000.
     pub fn chance(&mut self, per_mille: u64) -> bool {
         self.next_u64() % 1000 < per_mille

@@ -38,14 +38,16 @@ pub struct Connection {
     pub process: Rc<Process>,
     session: Session,
     woken: Signal,
+    is_closed: bool,
 }
 
 impl Connection {
     pub fn open(process: Rc<Process>) -> Connection {
         let woken = Signal::default();
-        // The node's own sessions get `-TIMEOUT` for every unknown outcome, so a missing reply always means a fault.
-        let session = process.with(|core| Session::of_node(core, 0, woken.waker()));
-        Connection { process, session, woken }
+        let session = process.with(|core| {
+            Session::new(core, ListenerKind::Gateway, 0, "client:1".into(), "node:1".into(), woken.waker())
+        });
+        Connection { process, session, woken, is_closed: false }
     }
 
     /// Sends a request. Returns `None` if no reply arrived, after which the connection is unusable.
@@ -79,9 +81,39 @@ impl Connection {
     }
 
     async fn send(&mut self, world: &Rc<World>, input: &[u8], time_limit: Duration) -> Option<String> {
-        let respond = self.process.respond(world, &mut self.session, &self.woken, input);
-        let output = timeout(time_limit, self.process.while_alive(respond)).await.ok()??;
+        let output = self.exchange(world, input, time_limit).await?;
         Some(String::from_utf8_lossy(&output).into_owned())
+    }
+
+    /// Sends encoded requests and returns the encoded replies. Returns `None` if the connection closes first.
+    pub async fn exchange(&mut self, world: &Rc<World>, input: &[u8], time_limit: Duration) -> Option<Vec<u8>> {
+        if self.is_closed {
+            return None;
+        }
+
+        let respond = self.process.respond(world, &mut self.session, &self.woken, input);
+        let output = timeout(time_limit, self.process.while_alive(respond)).await.ok().flatten().flatten();
+        self.is_closed = output.is_none();
+        output
+    }
+
+    /// Returns the encoded push messages that have arrived since the last call.
+    pub fn take_pushes(&mut self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.process.with(|core| {
+            while self.session.has_pushes(core) {
+                self.session.write_pushes(core, &mut out);
+            }
+        });
+        out
+    }
+
+    pub fn close(&mut self) {
+        self.is_closed = true;
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.is_closed || !self.process.is_alive.get() || self.session.is_killed() || self.session.is_ending()
     }
 }
 

@@ -12,6 +12,7 @@ mod disk;
 mod full_nodes;
 mod invalidation_faults;
 mod ledger;
+mod mixed;
 mod net;
 mod operator;
 mod persistence;

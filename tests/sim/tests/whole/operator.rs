@@ -61,7 +61,8 @@ fn next(world: &Rc<World>, metadata: &Metadata) -> Option<Command> {
     start(world, metadata, &request)
 }
 
-fn start(world: &World, metadata: &Metadata, request: &PlanRequest) -> Option<Command> {
+/// Returns the command that starts an operation, or `None` if it cannot be planned.
+pub fn start(world: &World, metadata: &Metadata, request: &PlanRequest) -> Option<Command> {
     let made = plan(metadata, &Load::default(), request).ok()?;
     let mut moves = check(&made, metadata).ok()?;
     // Small moves would all start in one round, which leaves faults little time to interrupt the operation.

@@ -138,7 +138,7 @@ impl Process {
         };
         let core = Arc::new(Node::new(config, metadata.clone()));
         core.set_failure_timeout(world.setting.failure_timeout);
-        let store = world.setting.restarts.map(|_| {
+        let store = world.layout.has_disks.then(|| {
             let opened =
                 Store::open_on(Mount::attach(&world.volume(index)), core.clone(), DATA_DIR.as_ref(), CLUSTER_ID, &[]);
             opened.expect("a disk accepts writes when a process starts")
@@ -191,7 +191,7 @@ impl Process {
                 sleep(MS * 10).await;
                 world.net.awake(process.index).await;
                 process.with(|core| _ = core.maintain(0, 1));
-                if world.setting.transfers.is_some() {
+                if world.setting.runs_rounds() {
                     process.scripts_due.notify();
                 }
                 if !process.is_leaving.get() {

@@ -3,14 +3,15 @@
 //! Unlike a real connection, a session finishes each fan-out before it advances again. Requests between two nodes are
 //! independent of each other, so they can be reordered.
 
-use crate::net::{MS, now};
+use crate::net::{self, MS, now};
 use crate::process::{Process, Signal};
 use crate::world::World;
 use dcache_core::gateway::{SCRIPTS, request_id};
 use dcache_core::job::Job;
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
+use dcache_core::replication::reply_buffer::ReplyBuffer;
 use dcache_core::session::PAUSE;
-use dcache_core::{Fanout, FanoutOutcome, ForwardError, Served, Session, Settled, Step, SubRequest};
+use dcache_core::{Blocked, Fanout, FanoutOutcome, ForwardError, Served, Session, Settled, Step, SubRequest, Waited};
 use dcache_protocol::peer::DataStatus;
 use futures_util::future::join_all;
 use std::rc::Rc;
@@ -22,6 +23,12 @@ use tokio::time::{sleep, timeout};
 const COMMIT_PREFIX: &[u8] = &[0, 2];
 
 type Reply = Result<Vec<u8>, ForwardError>;
+
+/// A request that has no reply yet.
+enum Pending {
+    Forwarded(Fanout),
+    Blocked(Blocked),
+}
 
 /// Polls the process's rounds, and sends their messages and those of script threads.
 pub async fn drive_rounds(process: Rc<Process>, world: Rc<World>) {
@@ -48,8 +55,15 @@ pub async fn drive_rounds(process: Rc<Process>, world: Rc<World>) {
 }
 
 impl Process {
-    /// Executes a client's requests on this node and returns the replies. `woken` receives the session's wake-ups.
-    pub async fn respond(&self, world: &Rc<World>, session: &mut Session, woken: &Signal, input: &[u8]) -> Vec<u8> {
+    /// Executes a client's requests on this node and returns the replies, or `None` if it closes the connection.
+    /// `woken` receives the session's wake-ups.
+    pub async fn respond(
+        &self,
+        world: &Rc<World>,
+        session: &mut Session,
+        woken: &Signal,
+        input: &[u8],
+    ) -> Option<Vec<u8>> {
         let (mut consumed, mut out, mut commit_waits) = (0, Vec::new(), Vec::new());
         loop {
             world.net.awake(self.index).await;
@@ -62,8 +76,18 @@ impl Process {
             match advance.step {
                 Step::Pause => sleep(PAUSE).await,
                 Step::Waiting => woken.wait().await,
-                Step::Forward(fanout) => commit_waits.extend(self.finish_forwarded(world, *fanout, &mut out).await),
-                _ => return self.settle(world, out, commit_waits).await,
+                Step::OutputFull => {}
+                Step::Forward(fanout) => {
+                    commit_waits.extend(self.complete(world, Pending::Forwarded(*fanout), woken, &mut out).await?);
+                }
+                Step::Wait(blocked) => {
+                    commit_waits.extend(self.complete(world, Pending::Blocked(blocked), woken, &mut out).await?);
+                }
+                Step::Close | Step::SendFile => return None,
+                Step::NeedInput { .. } => {
+                    let out = self.settle(world, out, commit_waits).await;
+                    return (!session.is_killed()).then_some(out);
+                }
             }
         }
     }
@@ -100,28 +124,56 @@ impl Process {
         }
     }
 
-    async fn finish_forwarded(&self, world: &Rc<World>, mut fanout: Fanout, out: &mut Vec<u8>) -> Vec<CommitWait> {
+    /// Appends the reply to a request that is forwarded or blocked. Returns `None` if the connection must close.
+    async fn complete(
+        &self,
+        world: &Rc<World>,
+        mut pending: Pending,
+        woken: &Signal,
+        out: &mut Vec<u8>,
+    ) -> Option<Vec<CommitWait>> {
         loop {
-            sleep(fanout.delay).await;
-            if let Some(job) = fanout.job() {
-                self.run_job(world, job).await;
-            }
-            let forward = |sub_request: &SubRequest| {
-                let usual = world.setting.failure_timeout.forward() + sub_request.extra_timeout;
-                self.forward(world, sub_request.clone(), fanout.client(), fanout.early_timeout().unwrap_or(usual))
+            pending = match pending {
+                Pending::Forwarded(fanout) => match self.finish_forwarded(world, fanout, out).await {
+                    FanoutOutcome::Done(commit_waits, _) => return Some(commit_waits),
+                    FanoutOutcome::Again(again) => Pending::Forwarded(again),
+                    FanoutOutcome::Wait(blocked) => Pending::Blocked(blocked),
+                    FanoutOutcome::HangUp => return None,
+                },
+                Pending::Blocked(blocked) => match self.with(|core| blocked.poll(core)) {
+                    Waited::Done(ReplyBuffer { bytes, commit_waits }) => {
+                        out.extend(self.settle(world, bytes, commit_waits).await);
+                        return Some(Vec::new());
+                    }
+                    Waited::Forward(fanout) => Pending::Forwarded(fanout),
+                    Waited::Pending(blocked) => {
+                        let left = blocked.deadline().map(|at| at.saturating_sub(self.with(|_| net::monotonic())));
+                        // The request is polled again either way.
+                        let _ = timeout(left.unwrap_or(Duration::from_secs(60)).max(MS), woken.wait()).await;
+                        world.net.awake(self.index).await;
+                        Pending::Blocked(blocked)
+                    }
+                },
             };
-            let replies = join_all(fanout.sub_requests.iter().map(forward)).await;
-            world.net.awake(self.index).await;
-            let outcome = self.with(|core| fanout.finish(core, replies, out));
-            self.schedule_flush();
-            match outcome {
-                FanoutOutcome::Done(commit_waits, _) => return commit_waits,
-                FanoutOutcome::Again(again) => fanout = again,
-                FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
-                    panic!("simulated clients never block on keys, and are never hung up on")
-                }
-            }
         }
+    }
+
+    async fn finish_forwarded(&self, world: &Rc<World>, fanout: Fanout, out: &mut Vec<u8>) -> FanoutOutcome {
+        sleep(fanout.delay).await;
+        if let Some(job) = fanout.job() {
+            self.run_job(world, job).await;
+        }
+
+        let forward = |sub_request: &SubRequest| {
+            let usual = world.setting.failure_timeout.forward() + sub_request.extra_timeout;
+            self.forward(world, sub_request.clone(), fanout.client(), fanout.early_timeout().unwrap_or(usual))
+        };
+        let replies = join_all(fanout.sub_requests.iter().map(forward)).await;
+        world.net.awake(self.index).await;
+
+        let outcome = self.with(|core| fanout.finish(core, replies, out));
+        self.schedule_flush();
+        outcome
     }
 
     /// Runs a job inline or submits it, and waits for its result.

@@ -9,6 +9,8 @@ use crate::restarts::{DiskFault, Episode, Invalidations, Outage, Plan};
 use crate::transfers::{CHECKED_TO_THE_END, READERS, WRITERS};
 use crate::world::{self, Outcome, Setting};
 use dcache_protocol::Consistency;
+use std::cell::RefCell;
+use std::sync::Once;
 
 const STOP: Plan = Plan {
     outage: Outage::StopInTurn,
@@ -23,8 +25,26 @@ const STOP: Plan = Plan {
 /// One node keeps old files of partitions that are emptied before the other nodes are killed during their shutdown.
 const EMPTIED: Plan = Plan { outage: Outage::InterruptedStop, is_victim_behind: true, deletes: true, ..STOP };
 
-fn number(name: &str, otherwise: u64) -> u64 {
+pub fn number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(otherwise)
+}
+
+/// Returns the message of the first panic in `run`. The runtime replaces that of a task with one of its own.
+pub fn first_panic<T>(run: impl FnOnce() -> T + std::panic::UnwindSafe) -> Option<String> {
+    thread_local!(static FIRST: RefCell<Option<String>> = const { RefCell::new(None) });
+    static HOOK: Once = Once::new();
+
+    HOOK.call_once(|| {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |info| {
+            FIRST.with_borrow_mut(|first| _ = first.get_or_insert_with(|| info.to_string()));
+            report(info);
+        }));
+    });
+
+    FIRST.set(None);
+    std::panic::catch_unwind(run).err()?;
+    FIRST.take()
 }
 
 #[test]
@@ -286,8 +306,6 @@ fn same_seed_produces_the_same_trace() {
 mod mutants {
     use super::*;
     use dcache_cluster::mutant::{Rule, break_rule};
-    use std::cell::RefCell;
-    use std::sync::Once;
 
     /// Returns seeds that caught `rule` before. Trying them first only saves time: a change to the nodes can alter what
     /// a seed does. `--nocapture` prints the current ones.
@@ -425,24 +443,6 @@ mod mutants {
             break_rule(None);
             assert_eq!(world::run(seed, transfers(consistency)).violation, None, "seed {seed} fails without {rule:?}");
         }
-    }
-
-    /// Returns the message of the first panic in `run`. The runtime replaces that of a task with one of its own.
-    fn first_panic<T>(run: impl FnOnce() -> T + std::panic::UnwindSafe) -> Option<String> {
-        thread_local!(static FIRST: RefCell<Option<String>> = const { RefCell::new(None) });
-        static HOOK: Once = Once::new();
-
-        HOOK.call_once(|| {
-            let report = std::panic::take_hook();
-            std::panic::set_hook(Box::new(move |info| {
-                FIRST.with_borrow_mut(|first| _ = first.get_or_insert_with(|| info.to_string()));
-                report(info);
-            }));
-        });
-
-        FIRST.set(None);
-        std::panic::catch_unwind(run).err()?;
-        FIRST.take()
     }
 
     #[test]

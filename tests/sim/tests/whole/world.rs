@@ -1,9 +1,9 @@
-//! The simulated cluster, its faults and its invariants. Four nodes, three of them voters, run in one thread on tokio's
-//! paused clock.
+//! The simulated cluster, its faults and its invariants. All nodes run in one thread on tokio's paused clock.
 
 use crate::client::{self, CLIENTS};
 use crate::disk::{Platter, SimDisk};
 use crate::invalidation_faults;
+use crate::mixed::{self, features::Features};
 use crate::net::{self, MS, Net, NodeClock, now};
 use crate::operator;
 use crate::process::Process;
@@ -79,6 +79,84 @@ pub struct Setting {
     pub transfers: Option<Consistency>,
     /// Whether to run only the scenario of `full_nodes.rs`.
     pub fills_nodes: bool,
+    /// If set, runs only the scenario of `mixed.rs`, with these features.
+    pub mixed: Option<Features>,
+}
+
+impl Setting {
+    /// Returns whether clients send scripts and transactions.
+    pub fn runs_rounds(&self) -> bool {
+        self.transfers.is_some() || self.mixed.is_some()
+    }
+}
+
+/// The shape of a cluster.
+#[derive(Debug)]
+pub struct Layout {
+    pub nodes: usize,
+    /// The number of nodes that form the cluster. The others may join later.
+    pub founders: usize,
+    pub partitions: u16,
+    pub replicas: u8,
+    pub rebuild_after_ms: u64,
+    /// Whether the nodes can persist keys.
+    pub has_disks: bool,
+    pub namespaces: Vec<NamespaceSpec>,
+}
+
+impl Layout {
+    fn new(seed: u64, setting: Setting) -> Layout {
+        if let Some(features) = setting.mixed {
+            return mixed::layout::choose(seed, features);
+        }
+
+        let strong = NamespaceSpec {
+            name: "strong".into(),
+            matches: Some(Match::Prefix("s:".into())),
+            consistency: Consistency::Strong,
+            strong_read: match setting.is_confirmed.unwrap_or(seed.is_multiple_of(3)) {
+                true => StrongRead::Confirm,
+                false => StrongRead::Lease,
+            },
+            ..NamespaceSpec::default_namespace()
+        };
+        let uncopied = NamespaceSpec {
+            name: "uncopied".into(),
+            matches: Some(Match::Prefix("u:".into())),
+            replicas: Some(0),
+            ..NamespaceSpec::default_namespace()
+        };
+        let any = NamespaceSpec {
+            name: "any".into(),
+            matches: Some(Match::Prefix("a:".into())),
+            reads: if setting.has_zones { Reads::Zone } else { Reads::Any },
+            max_staleness_ms: Some(MAX_STALENESS.as_millis() as u64),
+            ..NamespaceSpec::default_namespace()
+        };
+        let filled = NamespaceSpec {
+            name: "filled".into(),
+            matches: Some(Match::Prefix("f:".into())),
+            fills_ms: Some(60_000),
+            ..NamespaceSpec::default_namespace()
+        };
+        let persisted = NamespaceSpec { persist: Some(restarts::policy(seed)), ..NamespaceSpec::default_namespace() };
+        let (namespaces, rebuild_after_ms) = match setting.restarts {
+            Some(_) => (vec![strong, persisted], 300_000),
+            None if setting.fills_nodes => (vec![crate::full_nodes::protect(strong, seed)], 3000),
+            None => (vec![strong, any, uncopied, filled], 3000),
+        };
+
+        let has_disks = setting.restarts.is_some();
+        Layout {
+            nodes: NODES,
+            founders: NODES,
+            partitions: PARTITIONS,
+            replicas: 1,
+            rebuild_after_ms,
+            has_disks,
+            namespaces,
+        }
+    }
 }
 
 /// The result of a run.
@@ -132,6 +210,7 @@ pub struct World {
     pub was_calm: Cell<bool>,
     hasher: RefCell<DefaultHasher>,
     pub setting: Setting,
+    pub layout: Layout,
     pub seed: u64,
     outcome: RefCell<Outcome>,
 }
@@ -162,20 +241,25 @@ pub fn run(seed: u64, setting: Setting) -> Outcome {
 
 impl World {
     fn new(seed: u64, setting: Setting) -> World {
+        let layout = Layout::new(seed, setting);
+        let nodes = layout.nodes;
         let mut random = Random::new(seed);
         let mut clock = |_| {
             let drift = random.within(980..1021);
             let wall_ms = random.within(0..4000) as i64 - 2000;
-            Rc::new(Cell::new(NodeClock { offset_us: random.within(0..1_000_000_000), per_mille: drift, wall_ms }))
+            let clock = NodeClock { offset_us: random.within(0..1_000_000_000), per_mille: drift, wall_ms };
+            // The comparison with a single server needs to know when a key expires.
+            let exact = NodeClock { per_mille: 1000, wall_ms: 0, ..clock };
+            Rc::new(Cell::new(if setting.mixed.is_some() { exact } else { clock }))
         };
         World {
-            net: Net::new(seed, NODES),
-            clocks: (0..NODES).map(&mut clock).collect(),
+            net: Net::new(seed, nodes),
+            clocks: (0..nodes).map(&mut clock).collect(),
             random: RefCell::new(random),
-            processes: (0..NODES).map(|_| RefCell::default()).collect(),
-            platters: (0..NODES).map(|_| RefCell::default()).collect(),
-            volumes: (0..NODES).map(|_| RefCell::default()).collect(),
-            wipes: (0..NODES).map(|_| Cell::default()).collect(),
+            processes: (0..nodes).map(|_| RefCell::default()).collect(),
+            platters: (0..nodes).map(|_| RefCell::default()).collect(),
+            volumes: (0..nodes).map(|_| RefCell::default()).collect(),
+            wipes: (0..nodes).map(|_| Cell::default()).collect(),
             values: Cell::new(0),
             incarnations: Cell::new(0),
             histories: RefCell::default(),
@@ -186,6 +270,7 @@ impl World {
             was_calm: Cell::new(false),
             hasher: RefCell::default(),
             setting,
+            layout,
             seed,
             outcome: RefCell::default(),
         }
@@ -199,7 +284,7 @@ impl World {
     /// Returns whether requests between nodes are retransmitted, and still arrive after their sender has given up or
     /// died. Otherwise, such requests are lost.
     pub fn delivers_late(&self) -> bool {
-        self.setting.transfers.is_some()
+        self.setting.runs_rounds()
     }
 
     /// Returns the time by which a node delays its next metadata update, so that nodes disagree about ownership.
@@ -223,7 +308,7 @@ impl World {
     }
 
     pub fn nodes(&self) -> Range<usize> {
-        0..NODES
+        0..self.layout.nodes
     }
 
     pub fn id_of(&self, index: usize) -> NodeId {
@@ -335,14 +420,20 @@ impl World {
     pub async fn start(self: &Rc<Self>, index: usize) {
         // The torn write is shorter than a record header, so it cannot be mistaken for a record.
         let torn = vec![7; self.random(0..12) as usize];
-        let torn = if self.incarnations.get() < NODES as u64 { &[][..] } else { &torn };
+        let is_new = self.incarnations.get() < self.layout.founders as u64 || self.is_outside(index);
+        let torn = if is_new { &[][..] } else { &torn };
         let disk = SimDisk::attach(&self.platters[index].borrow(), torn);
         let process = Process::start(self, index, self.record_of(index), disk, self.clocks[index].clone()).await;
-        if self.wipes[index].get() > 0 {
+        if self.wipes[index].get() > 0 || index >= self.layout.founders {
             process.join();
         }
         *self.processes[index].borrow_mut() = Some(process);
         self.note(&format!("node {index} starts"));
+    }
+
+    /// Returns whether a node has never joined the cluster.
+    fn is_outside(&self, index: usize) -> bool {
+        index >= self.layout.founders && !self.knows(self.id_of(index))
     }
 
     pub fn crash(&self, index: usize) {
@@ -372,62 +463,29 @@ impl World {
     }
 
     async fn form(self: &Rc<Self>) {
-        for index in self.nodes() {
+        let Layout { founders, partitions, replicas, rebuild_after_ms, .. } = self.layout;
+        let voter_count = VOTERS.min(founders);
+        for index in 0..founders {
             self.start(index).await;
         }
         let processes: Vec<Rc<Process>> = self.nodes().filter_map(|index| self.process(index)).collect();
-        let voters: Vec<NodeId> = (0..VOTERS).map(|index| self.id_of(index)).collect();
+        let voters: Vec<NodeId> = (0..voter_count).map(|index| self.id_of(index)).collect();
         processes[0].log.initialize(&voters).await.expect("begins");
         let nodes: Vec<NodeRecord> = processes.iter().map(|process| process.record.clone()).collect();
         let candidates: Vec<Candidate> =
             nodes.iter().map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
-        let table = place_replicas(&place(PARTITIONS, &candidates, &[]), &candidates, 2, &[]);
+        let table = place_replicas(&place(partitions, &candidates, &[]), &candidates, usize::from(replicas) + 1, &[]);
         let at = |node: &NodeRecord| ClusterSpecNode {
             peers: node.addresses.peers.clone(),
             name: None,
             weight: None,
             zone: None,
         };
-        let strong = NamespaceSpec {
-            name: "strong".into(),
-            matches: Some(Match::Prefix("s:".into())),
-            consistency: Consistency::Strong,
-            strong_read: match self.setting.is_confirmed.unwrap_or(self.seed.is_multiple_of(3)) {
-                true => StrongRead::Confirm,
-                false => StrongRead::Lease,
-            },
-            ..NamespaceSpec::default_namespace()
-        };
-        let uncopied = NamespaceSpec {
-            name: "uncopied".into(),
-            matches: Some(Match::Prefix("u:".into())),
-            replicas: Some(0),
-            ..NamespaceSpec::default_namespace()
-        };
-        let any = NamespaceSpec {
-            name: "any".into(),
-            matches: Some(Match::Prefix("a:".into())),
-            reads: if self.setting.has_zones { Reads::Zone } else { Reads::Any },
-            max_staleness_ms: Some(MAX_STALENESS.as_millis() as u64),
-            ..NamespaceSpec::default_namespace()
-        };
-        let filled = NamespaceSpec {
-            name: "filled".into(),
-            matches: Some(Match::Prefix("f:".into())),
-            fills_ms: Some(60_000),
-            ..NamespaceSpec::default_namespace()
-        };
-        let persisted =
-            NamespaceSpec { persist: Some(restarts::policy(self.seed)), ..NamespaceSpec::default_namespace() };
-        let (namespaces, rebuild_after_ms) = match self.setting.restarts {
-            Some(_) => (vec![strong, persisted], 300_000),
-            None if self.setting.fills_nodes => (vec![crate::full_nodes::protect(strong, self.seed)], 3000),
-            None => (vec![strong, any, uncopied, filled], 3000),
-        };
+        let namespaces = self.layout.namespaces.clone();
         let spec = ClusterSpec {
             name: "sim".into(),
-            partitions: PARTITIONS,
-            replicas: 1,
+            partitions,
+            replicas,
             rebuild_after_ms,
             failure_timeout: self.setting.failure_timeout,
             auto_rebalance: false,
@@ -437,12 +495,13 @@ impl World {
         let form = Command::Form { cluster_id: CLUSTER_ID, spec, nodes, table, namespaces, users: Default::default() };
         assert!(processes[0].propose(self, form).await, "a new log commits its first proposal");
         let is_formed = |process: &Rc<Process>| process.core.view().metadata.is_formed();
-        // The fourth node receives the metadata only after it is added as a learner.
-        while !processes[..VOTERS].iter().all(is_formed) {
+        // The other nodes receive the metadata only after they are added as learners.
+        while !processes[..voter_count].iter().all(is_formed) {
             sleep(MS).await;
         }
-        let enrolled = timeout(Duration::from_secs(5), processes[0].log.add_learners(&[self.id_of(3)].into())).await;
-        assert!(enrolled.is_ok(), "the fourth node is added as a learner");
+        let learners = (voter_count..founders).map(|index| self.id_of(index)).collect();
+        let enrolled = timeout(Duration::from_secs(5), processes[0].log.add_learners(&learners)).await;
+        assert!(enrolled.is_ok(), "the other nodes are added as learners");
         while !processes.iter().all(is_formed) {
             sleep(MS).await;
         }
@@ -482,6 +541,9 @@ impl World {
         if self.setting.fills_nodes {
             return crate::full_nodes::run(self).await;
         }
+        if let Some(features) = self.setting.mixed {
+            return mixed::run(self, features).await;
+        }
 
         let tasks = self.start_clients_and_faults();
         sleep((CALM_FROM + MS * 500).saturating_sub(now())).await;
@@ -512,7 +574,7 @@ impl World {
 
     /// Checks that at most one node serves each partition.
     fn check_servers(&self) {
-        for number in (0..PARTITIONS).map(PartitionId) {
+        for number in (0..self.layout.partitions).map(PartitionId) {
             let serves = |index: &usize| {
                 let process = self.process(*index);
                 process.is_some_and(|process| process.with(|core| core.serves(number)))
@@ -536,7 +598,7 @@ impl World {
                 .collect();
             digests.iter().any(|digest| digest.is_none() || *digest != digests[0])
         };
-        (0..PARTITIONS).map(PartitionId).filter(is_diverged).collect()
+        (0..self.layout.partitions).map(PartitionId).filter(is_diverged).collect()
     }
 
     fn finish(&self) -> Outcome {
@@ -578,6 +640,7 @@ impl World {
                 held if self.setting.changes_replicas => {
                     held == partition.replicas.len() && held > usize::from(view.metadata.replica_count())
                 }
+                held if self.setting.mixed.is_some() => held == partition.replicas.len(),
                 held => held == 2,
             });
             if outcome.violation.is_none() && !whole {

@@ -1,0 +1,42 @@
+//! The scenario that mixes all features, and compares the cluster with a single server.
+//!
+//! The seed chooses the features, the cluster, the requests and the incidents. Clients take turns, so their requests
+//! have one order, but background work, operations and faults continue during a request.
+//!
+//! ```text
+//! workload ─► cluster ─► reply ─► oracle ◄─ reference
+//!                │                  ▲
+//!            incidents ─► permits ──┘      the deviations whose cause has occurred
+//! ```
+//!
+//! After each incident, an *audit* reads every key and checks the observers: scans, subscribers and a client-side cache.
+
+mod audit;
+mod commands;
+mod driver;
+pub mod features;
+mod incidents;
+pub mod layout;
+mod model;
+mod observers;
+mod oracle;
+mod permits;
+mod reference;
+mod scans;
+#[cfg(feature = "sweeps")]
+mod sweep;
+mod unit;
+mod workload;
+
+use crate::world::World;
+use driver::Driver;
+use features::Features;
+use std::rc::Rc;
+
+/// Runs the scenario, and reports the first violation to the world.
+pub async fn run(world: &Rc<World>, features: Features) {
+    match Driver::new(world.clone(), features).run().await {
+        Ok(()) => world.was_calm.set(true),
+        Err(violation) => world.violate(violation),
+    }
+}

@@ -1,0 +1,202 @@
+//! The checks that read the whole state: after an incident, during a lasting fault, and at rest.
+
+use super::driver::{Checked, Client, Driver};
+use super::incidents::{Incident, LASTING};
+use super::model::{Entry, Expiry, Permit, Span};
+use super::oracle::Context;
+use super::unit::{KeyId, Outcome, Unit, args};
+use crate::net::{MS, now};
+use dcache_protocol::resp::value::Value;
+use dcache_protocol::{NodeState, PartitionId};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The time in which a cluster must recover once all faults have ended.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The time after which a request that was lost in the network can no longer arrive.
+const LATE_ARRIVAL: Duration = Duration::from_millis(700);
+
+/// The time into a lasting fault from which the majority must serve its keys.
+const WORKED_AROUND_AFTER: Duration = Duration::from_secs(11);
+
+/// One key as an audit has read it.
+struct Reading {
+    unit: Unit,
+    reply: Value,
+    span: Span,
+}
+
+impl Driver {
+    /// Reads all keys, checks them and the observers, and forgets the incidents that are not `ongoing`.
+    pub async fn audit(&mut self, ongoing: &[Incident]) -> Checked {
+        if self.is_in_doubt {
+            sleep(LATE_ARRIVAL).await;
+        }
+
+        let mut client =
+            Client::connect(&self.world, &self.avoided, self.version).await.ok_or("no node accepts a client")?;
+        let mut readings = Vec::new();
+        for key in 0..self.workload.keys.len() {
+            readings.push(self.read(&mut client, key).await?);
+        }
+
+        // The first pass finds out what was lost. The second fails if that has undone a key which was read before.
+        let permits = self.permits();
+        let first = permits.iter().map(|permit| Permit { may_be_stale: false, ..*permit });
+        let second = permits.iter().map(|permit| Permit { may_vanish: permit.may_vanish, ..Permit::default() });
+        for (permits, problem) in [(first.collect::<Vec<_>>(), "wrong data"), (second.collect(), "a torn request")] {
+            for Reading { unit, reply, span } in &readings {
+                let context =
+                    Context { span: *span, connection: 0, permits: &permits, is_strong: false, is_divisible: false };
+                let checked = self.oracle.check(unit, &Outcome::Replied(reply.clone()), context);
+                checked.map_err(|violation| format!("{problem} after {:?}: {violation}", self.causes.incidents))?;
+            }
+        }
+
+        if self.oracle.uncertainty() == 0 {
+            self.world.count_success("audit: unchecked".into());
+            let entries = readings.iter().map(|reading| self.entry(reading)).collect();
+            self.oracle.adopt(entries);
+        }
+        self.world.count_success("audit".into());
+
+        self.check_observers(ongoing).await?;
+        if !self.causes.incidents.is_empty() {
+            self.excuse_watches();
+        }
+        if ongoing.is_empty() {
+            self.oracle.settle(now());
+        }
+        self.causes.reset(ongoing);
+        self.is_in_doubt = false;
+        Ok(())
+    }
+
+    /// Checks that the nodes which still reach each other serve their keys, and that the others' caches do not go stale.
+    pub async fn work_around(&mut self, incidents: &[Incident], victims: [usize; 2], began: Duration) -> Checked {
+        sleep((began + WORKED_AROUND_AFTER).saturating_sub(now())).await;
+
+        // A partition that only one node holds waits for that node.
+        let is_voter = |node: &usize| *node < self.world.layout.founders.min(3);
+        let has_quorum = self.world.layout.founders >= 3 || !victims.iter().any(is_voter);
+        let is_replicated = self.world.metadata().table.iter().all(|partition| partition.replicas.len() > 1);
+        let needs_replica = self.world.layout.namespaces.iter().any(|spec| spec.min_in_sync.is_some());
+        if !has_quorum || !is_replicated || needs_replica || now() > began + WORKED_AROUND_AFTER + MS * 500 {
+            return Ok(());
+        }
+
+        // The victims may still hold requests that reach the other nodes once the fault ends.
+        let was_in_doubt = self.is_in_doubt;
+        self.avoided = victims.to_vec();
+        let mut client =
+            Client::connect(&self.world, &self.avoided, self.version).await.ok_or("no node accepts a client")?;
+        for key in 0..self.workload.keys.len() {
+            let read = self.read(&mut client, key).await;
+            read.map_err(|violation| format!("the majority is blocked by {incidents:?}: {violation}"))?;
+        }
+        self.world.count_success("lasting fault: served".into());
+
+        if !was_in_doubt {
+            self.audit(incidents).await?;
+            for _ in 0..15 {
+                if !self.is_in_doubt && now() < began + WORKED_AROUND_AFTER + Duration::from_secs(2) {
+                    self.step().await?;
+                }
+            }
+            sleep((began + LASTING - MS * 200).saturating_sub(now())).await;
+            self.check_cache(Duration::ZERO).await?;
+        }
+
+        self.avoided.clear();
+        Ok(())
+    }
+
+    /// Waits until every node is up and serves, every replica is in sync, and no operation is in progress.
+    pub async fn until_healthy(&self) -> Checked {
+        let deadline = now() + RECOVERY_TIMEOUT;
+        let mut healthy_since = now();
+
+        while now() < healthy_since + MS * 300 {
+            if let Some(problem) = self.health_problem() {
+                healthy_since = now();
+                if now() > deadline {
+                    return Err(format!("the cluster does not recover from {:?}: {problem}", self.causes.incidents));
+                }
+            }
+            sleep(MS * 50).await;
+        }
+        Ok(())
+    }
+
+    /// Checks that replicas equal their primaries, and that no intent is left.
+    pub async fn check_at_rest(&self) -> Checked {
+        let deadline = now() + Duration::from_secs(5);
+        loop {
+            let mut processes = self.world.nodes().filter_map(|node| self.world.process(node));
+            let locked = processes.find(|process| process.core.has_intents()).map(|process| process.index);
+            let diverged = self.diverged();
+            if locked.is_none() && diverged.is_empty() {
+                return Ok(());
+            }
+            if now() > deadline {
+                return Err(format!("at rest, node {locked:?} has intents, and the replicas of {diverged:?} differ"));
+            }
+            sleep(MS * 50).await;
+        }
+    }
+
+    fn diverged(&self) -> Vec<PartitionId> {
+        // A replica evicts keys on its own.
+        if self.world.layout.namespaces.iter().any(|spec| spec.memory_max_bytes.is_some() || spec.replicas == Some(0)) {
+            return Vec::new();
+        }
+
+        let metadata = self.world.metadata();
+        let mut diverged = self.world.diverged();
+        diverged.retain(|partition| metadata.table[partition.index()].is_replicated());
+        diverged
+    }
+
+    fn health_problem(&self) -> Option<String> {
+        let metadata = self.world.metadata();
+        for process in self.world.nodes().filter_map(|node| self.world.process(node)) {
+            let record = metadata.nodes.get(&process.record.id);
+            let is_up =
+                record.is_some_and(|it| it.state == NodeState::Up && it.incarnation == process.record.incarnation);
+            if !is_up || process.core.view().epoch() != metadata.epoch {
+                return Some(format!("node {} is down or behind", process.index));
+            }
+        }
+
+        for (number, partition) in (0..).map(PartitionId).zip(metadata.table.iter()) {
+            let primary = partition.primary.and_then(|primary| self.world.process(self.world.index_of(primary.node)?));
+            let is_served = primary.is_some_and(|process| process.with(|core| core.serves(number)));
+            if !is_served || partition.in_sync.len() < partition.replicas.len() {
+                return Some(format!("{number:?} is {partition:?}"));
+            }
+        }
+        metadata.operation().map(|operation| format!("{operation:?}"))
+    }
+
+    /// Reads a key from its primary.
+    async fn read(&mut self, client: &mut Client, key: KeyId) -> Checked<Reading> {
+        let name = &self.workload.keys[key].name;
+        let unit = Unit::transaction(vec![args(&["DUMP", name]), args(&["PTTL", name])], [key].into());
+
+        let start = now();
+        let replies = client.send(&self.world, &unit.requests).await;
+        match Outcome::new(replies.iter().flatten().last()) {
+            Outcome::Replied(reply @ Value::Array(_)) => Ok(Reading { unit, reply, span: Span { start, end: now() } }),
+            outcome => Err(format!("node {} does not serve {name}: {outcome:?}", client.node())),
+        }
+    }
+
+    fn entry(&mut self, reading: &Reading) -> Option<Rc<Entry>> {
+        let [Value::Bulk(payload), Value::Integer(ttl_ms)] = reading.reply.as_slice()? else { return None };
+        let expiry = u64::try_from(*ttl_ms).ok().map(|ttl_ms| Expiry::new(reading.span, Duration::from_millis(ttl_ms)));
+
+        Some(Rc::new(Entry { payload: payload.clone(), contents: self.oracle.reference.decode(payload), expiry }))
+    }
+}

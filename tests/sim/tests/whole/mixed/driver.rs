@@ -1,0 +1,451 @@
+//! Runs the clients, one request at a time, and starts the incidents.
+
+use super::features::{Feature, Features};
+use super::incidents::Incident;
+use super::layout::PREFIXES;
+use super::model::{Permit, Span};
+use super::observers::Observers;
+use super::oracle::{Context, Oracle};
+use super::permits::Causes;
+use super::reference::{Reference, enable_events, parse_all};
+use super::scans::Scans;
+use super::unit::{Args, Form, Outcome, Unit, Watch, args, show};
+use super::workload::{BLOCK_TIMEOUT, Workload};
+use crate::client::Connection;
+use crate::net::{MS, now};
+use crate::world::World;
+use dcache_cluster::metadata::Command;
+use dcache_protocol::resp::reply::Version;
+use dcache_protocol::resp::value::{Value, encode_request};
+use dcache_protocol::{Consistency, Persist};
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const CLIENTS: usize = 3;
+const EPISODES: usize = 3;
+
+/// The number of steps before each incident, and the most during one.
+const CALM_STEPS: usize = 25;
+const INCIDENT_STEPS_MAX: usize = 60;
+
+/// The time after which a client gives up and closes its connection.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The number of possible states at which the driver reads all keys.
+const UNCERTAINTY_MAX: usize = 8;
+
+/// The database that holds the keys which only use up memory.
+const BALLAST_DATABASE: &str = "2";
+
+/// A violation of a guarantee.
+pub type Checked<T = ()> = Result<T, String>;
+
+/// A connection to a gateway.
+pub struct Client {
+    pub id: u64,
+    pub connection: Connection,
+    /// The watched keys, the time of `WATCH`, and whether a transaction may abort although they have not changed.
+    watch: Option<(Watch, Duration, bool)>,
+}
+
+pub struct Driver {
+    pub world: Rc<World>,
+    pub features: Features,
+    pub workload: Workload,
+    pub oracle: Oracle,
+    pub causes: Causes,
+    pub observers: Observers,
+    pub scans: Scans,
+    pub version: Version,
+    /// The nodes to which no client connects.
+    pub avoided: Vec<usize>,
+    /// Whether a request may still take effect. No other is sent until the next audit.
+    pub is_in_doubt: bool,
+    clients: Vec<Option<Client>>,
+}
+
+impl Client {
+    /// Connects to a random running node that is not `avoided`.
+    pub async fn connect(world: &Rc<World>, avoided: &[usize], version: Version) -> Option<Client> {
+        let nodes = world.nodes().filter(|node| !avoided.contains(node));
+        let running = nodes.filter_map(|node| world.process(node));
+        let members: Vec<_> = running.filter(|process| process.core.view().metadata.is_formed()).collect();
+        let process = members.get(world.random(0..members.len() as u64) as usize)?.clone();
+
+        let mut client = Client { id: world.next_value(), connection: Connection::open(process), watch: None };
+        let hello = client.send(world, &[args(&["HELLO", &version.number().to_string()])]).await?;
+        (!matches!(hello[0], Value::Error(_))).then_some(client)
+    }
+
+    /// Sends requests at once. Returns `None` if the connection closes before all have a reply.
+    pub async fn send(&mut self, world: &Rc<World>, requests: &[Args]) -> Option<Vec<Value>> {
+        let mut input = Vec::new();
+        for request in requests {
+            encode_request(request, &mut input);
+        }
+
+        let replies = parse_all(&self.connection.exchange(world, &input, REQUEST_TIMEOUT).await?);
+        (replies.len() == requests.len()).then_some(replies)
+    }
+
+    /// Sends units as one pipeline.
+    pub async fn run(&mut self, world: &Rc<World>, units: &[Unit]) -> (Vec<Outcome>, Span) {
+        let start = now();
+        let requests: Vec<Args> = units.iter().flat_map(|unit| unit.requests.clone()).collect();
+        let mut replies = self.send(world, &requests).await.into_iter().flatten();
+
+        let mut outcomes = Vec::new();
+        for unit in units {
+            let reply = replies.nth(unit.requests.len() - 1);
+            let shown = reply.as_ref().map_or("no reply".into(), show);
+            world.note(&format!("client {} at node {} since {start:?}: {unit} => {shown}", self.id, self.node()));
+            outcomes.push(Outcome::new(reply.as_ref()));
+        }
+        (outcomes, Span { start, end: now() })
+    }
+
+    pub fn node(&self) -> usize {
+        self.connection.process.index
+    }
+}
+
+impl Driver {
+    pub fn new(world: Rc<World>, features: Features) -> Driver {
+        let workload = Workload::new(world.seed, features);
+        let version = if features.has(Feature::Resp3) { Version::Resp3 } else { Version::Resp2 };
+        let oracle = Oracle::new(Reference::new(workload.names(), version), workload.keys.len());
+
+        Driver {
+            causes: Causes::new(&world, &workload.keys),
+            observers: Observers::default(),
+            scans: Scans::default(),
+            avoided: Vec::new(),
+            is_in_doubt: false,
+            clients: (0..CLIENTS).map(|_| None).collect(),
+            world,
+            features,
+            workload,
+            oracle,
+            version,
+        }
+    }
+
+    pub async fn run(mut self) -> Checked {
+        self.set_up().await?;
+
+        for _ in 0..EPISODES {
+            for _ in 0..CALM_STEPS {
+                self.step().await?;
+                if self.is_in_doubt || !(1..UNCERTAINTY_MAX).contains(&self.oracle.uncertainty()) {
+                    self.audit(&[]).await?;
+                }
+            }
+            self.audit(&[]).await?;
+
+            let incidents = Incident::choose(&self.world, self.features);
+            if !incidents.is_empty() {
+                self.endure(&incidents).await?;
+            }
+        }
+
+        self.finish_scans().await?;
+        self.check_at_rest().await
+    }
+
+    async fn set_up(&mut self) -> Checked {
+        let mut changes = Vec::new();
+        if self.features.has(Feature::KeyEvents) {
+            changes.push(enable_events());
+        }
+        if self.features.has(Feature::ScriptTimeLimit) {
+            let values = [("script-time-max".into(), Some("15".into()))].into();
+            changes.push(Command::ChangeSettings { values, by: "simulator".into(), revision: None });
+        }
+
+        let first = self.world.process(0).expect("the first node is running");
+        for change in changes {
+            assert!(first.propose(&self.world, change).await, "a healthy cluster commits a change");
+        }
+
+        self.until_healthy().await?;
+        self.fill_scanned_keys().await?;
+        self.audit(&[]).await
+    }
+
+    /// Sends requests during the incidents, and audits the keys afterwards.
+    async fn endure(&mut self, incidents: &[Incident]) -> Checked {
+        // The oracle remembers only so many changes, so the files must not lag behind an earlier incident.
+        if matches!(self.world.layout.namespaces[0].persist, Some(Persist::Every(_))) {
+            sleep(Duration::from_secs(2)).await;
+        }
+
+        self.causes.incidents.extend(incidents);
+        let world = self.world.clone();
+        let start = |incident: &Incident| {
+            let delay = MS * world.random(0..40) as u32;
+            let incident = incident.run(world.clone());
+            world.count_fault();
+            tokio::task::spawn_local(async move {
+                sleep(delay).await;
+                incident.await;
+            })
+        };
+        let tasks: Vec<_> = incidents.iter().map(start).collect();
+
+        let began = now();
+        let victims = incidents.iter().find_map(|incident| incident.lasting_victims());
+        for step in 0..INCIDENT_STEPS_MAX {
+            let has_ended = tasks.iter().all(|task| task.is_finished());
+            let is_overdue = victims.is_some() && now() > began + Duration::from_secs(2);
+            if has_ended || is_overdue || self.is_in_doubt || self.oracle.uncertainty() == 0 {
+                break;
+            }
+            if step > INCIDENT_STEPS_MAX / 3 {
+                sleep(MS * world.random(0..150) as u32).await;
+            }
+            self.step().await?;
+        }
+
+        if let Some(victims) = victims {
+            self.work_around(incidents, victims, began).await?;
+        }
+        for task in tasks {
+            task.await.expect("no incident panics");
+        }
+        self.until_healthy().await?;
+        self.audit(&[]).await
+    }
+
+    /// Sends one request, or a few that belong together.
+    pub async fn step(&mut self) -> Checked {
+        if self.world.random(0..3) == 0 {
+            sleep(MS * self.world.random(0..12) as u32).await;
+        }
+
+        let number = self.world.random(0..CLIENTS as u64) as usize;
+        let mut client = self.clients[number].take().filter(|client| !self.avoided.contains(&client.node()));
+        if client.as_ref().is_none_or(|client| client.connection.is_closed()) {
+            client = Client::connect(&self.world, &self.avoided, self.version).await;
+        }
+        let Some(mut client) = client else { return Ok(()) };
+
+        let has = |feature| self.features.has(feature);
+        match self.world.random(0..100) {
+            0..35 if client.watch.is_some() => self.run_watched(&mut client).await?,
+            _ if client.watch.is_some() => {}
+            0..15 if has(Feature::Pipelines) => {
+                let units: Vec<Unit> = (0..self.world.random(2..6)).map(|_| self.workload.unit()).collect();
+                self.run_units(&mut client, &units).await?;
+            }
+            15..22 if has(Feature::Watches) => self.watch(&mut client).await,
+            22..29 if has(Feature::Blocking) => self.block(&mut client).await?,
+            29..39 if has(Feature::Tracking) => self.fill_cache().await?,
+            39..49 if has(Feature::Scans) => self.continue_scans().await?,
+            49..55 if has(Feature::MemoryLimit) || has(Feature::Eviction) => self.change_ballast(&mut client).await,
+            55..70 if has(Feature::Wait) => self.wait_for_replicas(&mut client).await?,
+            _ => {
+                let unit = self.workload.unit();
+                self.run_units(&mut client, &[unit]).await?;
+            }
+        }
+
+        self.clients[number] = Some(client);
+        Ok(())
+    }
+
+    pub async fn run_units(&mut self, client: &mut Client, units: &[Unit]) -> Checked<Vec<Outcome>> {
+        let (outcomes, span) = client.run(&self.world, units).await;
+        let permits = self.permits();
+
+        for (unit, outcome) in units.iter().zip(&outcomes) {
+            self.note_outcome(client, unit, outcome)?;
+            self.oracle.check(unit, outcome, self.context(client, unit, outcome, span, &permits))?;
+            self.observers.expect_events(self.oracle.events.take(), unit, &self.workload.keys);
+        }
+        Ok(outcomes)
+    }
+
+    pub fn permits(&mut self) -> Vec<Permit> {
+        let permits = self.causes.permits(&self.world);
+        if (0..permits.len()).any(|key| self.causes.is_unpredictable(key)) {
+            self.oracle.give_up();
+        }
+        permits
+    }
+
+    fn context<'a>(
+        &self,
+        client: &Client,
+        unit: &Unit,
+        outcome: &Outcome,
+        span: Span,
+        permits: &'a [Permit],
+    ) -> Context<'a> {
+        let specs = || unit.keys.iter().map(|key| self.causes.spec(*key));
+        let strong = specs().filter(|spec| spec.consistency == Consistency::Strong).count();
+
+        // Only a unit that has run to its end is sure to have used its strong key.
+        let has_all_keys = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "FLUSHDB"));
+        let has_used_all = matches!(unit.form, Form::Transaction | Form::Script)
+            && matches!(outcome, Outcome::Replied(Value::Array(_)))
+            && !has_all_keys;
+        let is_strong = strong == unit.keys.len() || (strong > 0 && has_used_all);
+
+        let flushes = unit.commands.iter().any(|command| command[0] == "FLUSHDB");
+        let is_divisible =
+            (unit.is_divisible() && strong == 0) || flushes || specs().any(|spec| spec.replicas == Some(0));
+
+        Context { span, connection: client.id, permits, is_strong, is_divisible }
+    }
+
+    /// Checks that a failure has a cause, and tells the observers about the unit.
+    fn note_outcome(&mut self, client: &Client, unit: &Unit, outcome: &Outcome) -> Checked {
+        let has = |feature| self.features.has(feature);
+        let has_limit = has(Feature::MemoryLimit) || has(Feature::Eviction);
+        let (kind, has_cause) = match outcome {
+            Outcome::Replied(_) => ("success", true),
+            Outcome::Refused(text) if text.contains("part of") => return Err(format!("{unit} was torn: {text}")),
+            Outcome::Refused(text) if text.contains("OOM") => ("OOM", has_limit),
+            Outcome::Refused(text) if text.contains("Script stopped") => ("time limit", unit.form == Form::Script),
+            Outcome::Refused(text) if text.starts_with("EXECABORT") => {
+                ("EXECABORT", has_limit || self.causes.is_interrupted())
+            }
+            Outcome::Refused(_) => ("refused", self.causes.is_interrupted()),
+            Outcome::Unknown => ("unknown", self.causes.is_interrupted()),
+        };
+        if !has_cause {
+            return Err(format!("{unit} failed without a fault: {outcome:?}"));
+        }
+
+        self.world.count_success(format!("{:?}: {kind}", unit.form));
+        self.is_in_doubt |= *outcome == Outcome::Unknown && unit.writes();
+        self.observers.expect_messages(client.id, unit, outcome, !self.causes.is_interrupted())?;
+
+        for watcher in self.clients.iter_mut().flatten().filter_map(|client| client.watch.as_mut()) {
+            watcher.2 |= unit.writes() && !watcher.0.keys.is_disjoint(&unit.keys);
+        }
+        Ok(())
+    }
+
+    async fn watch(&mut self, client: &mut Client) {
+        let keys = [self.workload.any_key(), self.workload.any_key()];
+        let request = args(&["WATCH", &self.workload.keys[keys[0]].name, &self.workload.keys[keys[1]].name]);
+
+        let began = now();
+        let replies = client.send(&self.world, std::slice::from_ref(&request)).await;
+        self.world.note(&format!("client {} at node {}: {request:?} => {replies:?}", client.id, client.node()));
+
+        match replies.as_deref() {
+            Some([Value::Simple(_)]) => {
+                let may_abort =
+                    !self.causes.incidents.is_empty() || self.oracle.may_have_changed(keys.into_iter(), began);
+                client.watch = Some((Watch { keys: keys.into(), since: self.oracle.units }, began, may_abort));
+            }
+            _ => client.connection.close(),
+        }
+    }
+
+    /// Lets every open watch abort its transaction. `EXEC` may do so after a primary has changed.
+    pub fn excuse_watches(&mut self) {
+        for watcher in self.clients.iter_mut().flatten().filter_map(|client| client.watch.as_mut()) {
+            watcher.2 = true;
+        }
+    }
+
+    async fn run_watched(&mut self, client: &mut Client) -> Checked {
+        let (watch, since, may_abort) = client.watch.take().expect("the client watches keys");
+        let keys = watch.keys.clone();
+        let unit = Unit { watch: Some(watch), ..self.workload.transaction() };
+
+        let (mut outcomes, span) = client.run(&self.world, std::slice::from_ref(&unit)).await;
+        let mut outcome = outcomes.remove(0);
+        let permits = self.permits();
+
+        if outcome == Outcome::Replied(Value::Null) {
+            let may_abort = may_abort
+                || !self.causes.incidents.is_empty()
+                || keys.iter().any(|key| permits[*key].may_vanish)
+                || self.oracle.may_have_changed(keys.iter().copied(), since);
+            if !may_abort {
+                return Err(format!("{unit} was aborted, but no watched key has changed"));
+            }
+            self.world.count_success("watch: aborted".into());
+            outcome = Outcome::Refused("nil".into());
+        } else {
+            self.note_outcome(client, &unit, &outcome)?;
+        }
+
+        self.oracle.check(&unit, &outcome, self.context(client, &unit, &outcome, span, &permits))?;
+        self.observers.expect_events(self.oracle.events.take(), &unit, &self.workload.keys);
+        Ok(())
+    }
+
+    /// Sends a blocking command on a new connection, and a write through `client` while it may be blocked.
+    async fn block(&mut self, client: &mut Client) -> Checked {
+        let Some((waiting, waking)) = self.workload.blocking_pair() else { return Ok(()) };
+        let Some(mut waiter) = Client::connect(&self.world, &self.avoided, self.version).await else { return Ok(()) };
+
+        let world = self.world.clone();
+        let wake = async {
+            sleep(MS * world.random(0..15) as u32).await;
+            client.run(&world, std::slice::from_ref(&waking)).await
+        };
+        let ((waited, waiter_span), (woke, span)) =
+            tokio::join!(waiter.run(&world, std::slice::from_ref(&waiting)), wake);
+
+        self.note_outcome(&waiter, &waiting, &waited[0])?;
+        self.note_outcome(client, &waking, &woke[0])?;
+        self.observers.expect_events(None, &waiting, &self.workload.keys);
+        self.observers.expect_events(None, &waking, &self.workload.keys);
+
+        let permits = self.permits();
+        let first = (&waking, &woke[0], self.context(client, &waking, &woke[0], span, &permits));
+        let second = (&waiting, &waited[0], self.context(&waiter, &waiting, &waited[0], waiter_span, &permits));
+
+        // A client that times out well after the write must not have missed it.
+        let has_timed_out = waited[0] == Outcome::Replied(Value::Null);
+        if has_timed_out && self.causes.incidents.is_empty() && span.end < waiter_span.start + BLOCK_TIMEOUT / 2 {
+            self.oracle.check(first.0, first.1, first.2)?;
+            return self.oracle.check(second.0, second.1, second.2);
+        }
+        self.oracle.check_concurrent([first, second])
+    }
+
+    async fn wait_for_replicas(&mut self, client: &mut Client) -> Checked {
+        let replicas = self.causes.newest.replica_count();
+        let replies = client.send(&self.world, &[args(&["WAIT", &replicas.to_string(), "100"])]).await;
+        self.world.note(&format!("client {} at node {}: WAIT => {replies:?}", client.id, client.node()));
+
+        let has_unreplicated = self.world.layout.namespaces.iter().any(|spec| spec.replicas == Some(0));
+        let is_confirmed = matches!(replies.as_deref(), Some([Value::Integer(count)]) if *count >= i64::from(replicas));
+        if replicas == 0 || has_unreplicated || !is_confirmed || self.causes.has_lost_a_partition() {
+            return Ok(());
+        }
+
+        self.world.count_success("WAIT: confirmed".into());
+        self.oracle.confirm(client.id)
+    }
+
+    /// Adds or deletes keys that compete with the workload for the memory of a namespace.
+    async fn change_ballast(&mut self, client: &mut Client) {
+        let prefix = PREFIXES[self.world.random(0..PREFIXES.len() as u64) as usize];
+        let deletes = self.world.random(0..6) == 0;
+
+        let mut requests = vec![args(&["SELECT", BALLAST_DATABASE])];
+        for _ in 0..if deletes { 20 } else { 150 } {
+            let key = format!("{prefix}ballast{}", self.world.random(0..600));
+            let value = "b".repeat(self.world.random(20..6000) as usize);
+            requests.push(if deletes {
+                args(&["DEL", &key])
+            } else {
+                args(&["SET", &key, &value, "NX", "EX", "1000"])
+            });
+        }
+        requests.push(args(&["SELECT", "0"]));
+
+        if self.causes.is_interrupted() || client.send(&self.world, &requests).await.is_none() {
+            client.connection.close();
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! The features that a seed switches on.
+//!
+//! Each seed enables a random subset and leaves the rest off, because a run with everything on rarely gets deep into
+//! any one state.
+
+use dcache_sim::random::Random;
+use std::fmt;
+
+macro_rules! features {
+    ($($(#[$doc:meta])* $name:ident: $per_mille:literal,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Feature {
+            $($(#[$doc])* $name,)*
+        }
+
+        /// Every feature, with the share of seeds that enable it.
+        pub const FEATURES: &[(Feature, u64)] = &[$((Feature::$name, $per_mille),)*];
+    };
+}
+
+features! {
+    Replicas: 800,
+    Strong: 500,
+    MinInSync: 200,
+    Unreplicated: 100,
+    ReplicaReads: 150,
+    Persistence: 400,
+    Compression: 150,
+    Pinning: 150,
+    Eviction: 150,
+    /// A namespace without eviction that reaches its memory limit.
+    MemoryLimit: 200,
+
+    Expiry: 400,
+    HashTags: 300,
+    Resp3: 300,
+    Flushes: 150,
+    Pipelines: 500,
+    Transactions: 600,
+    Watches: 350,
+    Scripts: 600,
+    ScriptTimeLimit: 150,
+    Blocking: 300,
+
+    Scans: 300,
+    Subscribers: 300,
+    KeyEvents: 250,
+    Tracking: 300,
+    Wait: 300,
+
+    Switchovers: 300,
+    Moves: 250,
+    Joins: 200,
+    ReplicaChanges: 200,
+    Restarts: 250,
+    FullStops: 250,
+
+    Crashes: 400,
+    FullCrashes: 150,
+    Pauses: 250,
+    Isolation: 250,
+    LinkCuts: 250,
+    PacketLoss: 200,
+}
+
+/// A set of features.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub struct Features(u64);
+
+impl Features {
+    pub fn from_seed(seed: u64) -> Features {
+        let mut random = Random::new(seed ^ 0x6665_6174);
+        let enabled = FEATURES.iter().filter(|(_, per_mille)| random.chance(*per_mille));
+
+        Features(enabled.map(|(feature, _)| 1 << *feature as u64).sum())
+    }
+
+    /// Parses a list in the format that `Debug` prints.
+    pub fn parse(list: &str) -> Features {
+        let bit = |name: &str| {
+            let found = FEATURES.iter().find(|(feature, _)| format!("{feature:?}") == name);
+            1 << found.unwrap_or_else(|| panic!("there is no feature {name:?}")).0 as u64
+        };
+
+        Features(list.split_terminator(',').map(bit).fold(0, |all, bit| all | bit))
+    }
+
+    pub fn has(self, feature: Feature) -> bool {
+        self.0 & (1 << feature as u64) != 0
+    }
+
+    pub fn without(self, feature: Feature) -> Features {
+        Features(self.0 & !(1 << feature as u64))
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = Feature> + Clone {
+        FEATURES.iter().map(|(feature, _)| *feature).filter(move |feature| self.has(*feature))
+    }
+}
+
+impl fmt::Debug for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<String> = self.iter().map(|feature| format!("{feature:?}")).collect();
+        f.write_str(&names.join(","))
+    }
+}

@@ -1,0 +1,223 @@
+//! Incidents: the operations and faults that happen while clients send requests.
+
+use super::features::{Feature, Features};
+use crate::net::{MS, now};
+use crate::world::World;
+use crate::{operator, persistence};
+use dcache_protocol::operation::{OperationKind, PlanRequest};
+use futures_util::future::join_all;
+use std::rc::Rc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The duration of a network fault that the cluster must work around instead of waiting for its end.
+pub const LASTING: Duration = Duration::from_secs(22);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Incident {
+    Switchover(usize),
+    Operation(OperationKind),
+    Join,
+    Restart(usize),
+    FullStop,
+
+    /// A crash, before which the node cannot send to the other nodes for the given time.
+    Crash(usize, Duration),
+    FullCrash,
+    Pause(usize),
+    /// A node that can neither send nor receive.
+    Isolation(usize, Duration),
+    /// A node that can only receive.
+    Mute(usize),
+    LinkCut(usize, usize, Duration),
+    PacketLoss,
+}
+
+impl Incident {
+    /// Chooses an operation, a fault, or one of each.
+    pub fn choose(world: &World, features: Features) -> Vec<Incident> {
+        let running: Vec<usize> = world.nodes().filter(|node| world.process(*node).is_some()).collect();
+        let node = || running[world.random(0..running.len() as u64) as usize];
+        let millis = |range| MS * world.random(range) as u32;
+        let lasts = if world.random(0..3) == 0 && running.len() > 2 { LASTING } else { millis(50..4000) };
+
+        let operations = [
+            (Feature::Switchovers, Incident::Switchover(node())),
+            (Feature::Moves, Incident::Operation(OperationKind::Drain)),
+            (Feature::ReplicaChanges, Incident::Operation(OperationKind::Replicas)),
+            (Feature::Joins, Incident::Join),
+            (Feature::Restarts, Incident::Restart(node())),
+            (Feature::FullStops, Incident::FullStop),
+        ];
+        let faults = [
+            (Feature::Crashes, Incident::Crash(node(), Duration::ZERO)),
+            (Feature::Crashes, Incident::Crash(node(), millis(1..200))),
+            (Feature::FullCrashes, Incident::FullCrash),
+            (Feature::Pauses, Incident::Pause(node())),
+            (Feature::Isolation, Incident::Isolation(node(), lasts)),
+            (Feature::Isolation, Incident::Mute(node())),
+            (Feature::LinkCuts, Incident::LinkCut(node(), node(), lasts)),
+            (Feature::PacketLoss, Incident::PacketLoss),
+        ];
+
+        let one_of = |all: &[(Feature, Incident)]| {
+            let enabled: Vec<Incident> = all.iter().filter(|it| features.has(it.0)).map(|it| it.1).collect();
+            enabled.get(world.random(0..enabled.len() as u64) as usize).copied()
+        };
+        match (one_of(&operations), one_of(&faults), world.random(0..5)) {
+            (Some(operation), Some(fault), 0) if !operation.interrupts() && fault.lasting_victims().is_none() => {
+                vec![operation, fault]
+            }
+            (Some(operation), _, 0..3) => vec![operation],
+            (operation, fault, _) => fault.or(operation).into_iter().collect(),
+        }
+    }
+
+    pub fn is_fault(self) -> bool {
+        use Incident::*;
+        !matches!(self, Switchover(_) | Operation(_) | Join | Restart(_) | FullStop)
+    }
+
+    /// Returns whether clients may see errors or lose their connections.
+    pub fn interrupts(self) -> bool {
+        self.is_fault() || matches!(self, Incident::Restart(_) | Incident::FullStop)
+    }
+
+    /// Returns the nodes that lack a link, if this is a [`LASTING`] fault.
+    pub fn lasting_victims(self) -> Option<[usize; 2]> {
+        match self {
+            Incident::Isolation(node, LASTING) => Some([node, node]),
+            Incident::LinkCut(one, other, LASTING) => Some([one, other]),
+            _ => None,
+        }
+    }
+
+    /// Causes the incident, and returns once it has ended.
+    pub async fn run(self, world: Rc<World>) {
+        let world = &world;
+        let downtime = MS * world.random(50..4000) as u32;
+        let running: Vec<usize> = world.nodes().filter(|node| world.process(*node).is_some()).collect();
+        world.note(&format!("INCIDENT {self:?}"));
+
+        match self {
+            Incident::Switchover(node) => switch_over(world, node).await,
+            Incident::Operation(kind) => operate(world, kind).await,
+            Incident::Join => join(world).await,
+            Incident::Restart(node) => {
+                persistence::stop(world, node).await;
+                start_after(world, &[node], downtime).await;
+            }
+            Incident::FullStop => {
+                join_all(running.iter().map(|node| persistence::stop(world, *node))).await;
+                start_after(world, &running, downtime).await;
+            }
+            Incident::Crash(node, silence) => {
+                cut(world, |from, _| from == node, silence).await;
+                world.crash(node);
+                start_after(world, &[node], downtime).await;
+            }
+            Incident::FullCrash => {
+                for node in &running {
+                    world.crash(*node);
+                }
+                start_after(world, &running, downtime).await;
+            }
+            Incident::Pause(node) => {
+                world.net.paused_until[node].set(now() + downtime);
+                sleep(downtime).await;
+            }
+            Incident::Isolation(node, lasts) => cut(world, |from, to| from == node || to == node, lasts).await,
+            Incident::Mute(node) => cut(world, |from, _| from == node, downtime).await,
+            Incident::LinkCut(one, other, lasts) => {
+                cut(world, |from, to| [(one, other), (other, one)].contains(&(from, to)), lasts).await;
+            }
+            Incident::PacketLoss => {
+                world.net.loss_per_mille.set(world.random(10..300));
+                sleep(downtime).await;
+                world.net.loss_per_mille.set(0);
+            }
+        }
+    }
+}
+
+async fn cut(world: &World, is_cut: impl Fn(usize, usize) -> bool, lasts: Duration) {
+    if lasts.is_zero() {
+        return;
+    }
+
+    let ways = world.nodes().flat_map(|from| world.nodes().map(move |to| (from, to)));
+    world.net.cuts.borrow_mut().extend(ways.filter(|(from, to)| from != to && is_cut(*from, *to)));
+    sleep(lasts).await;
+    world.net.cuts.borrow_mut().clear();
+}
+
+async fn start_after(world: &Rc<World>, nodes: &[usize], downtime: Duration) {
+    sleep(downtime).await;
+    for node in nodes {
+        world.start(*node).await;
+    }
+}
+
+async fn switch_over(world: &World, node: usize) {
+    let Some(process) = world.process(node) else { return };
+
+    for _ in 0..20 {
+        let metadata = process.core.view().metadata.clone();
+        for partition in metadata.partitions_of(process.record.id) {
+            process.with(|core| core.replicator().hand_over(partition));
+        }
+        process.flush();
+        sleep(MS * 10).await;
+    }
+}
+
+/// Starts the node that is not a founder, and gives it partitions.
+async fn join(world: &Rc<World>) {
+    let node = world.layout.founders;
+    if world.process(node).is_none() {
+        world.start(node).await;
+    }
+
+    let deadline = now() + Duration::from_secs(10);
+    while !world.knows(world.id_of(node)) && now() < deadline {
+        sleep(MS * 20).await;
+    }
+    operate(world, OperationKind::Rebalance).await;
+}
+
+/// Starts an operation, if the cluster accepts it, and waits for a while for its end.
+async fn operate(world: &Rc<World>, kind: OperationKind) {
+    let Some(process) = world.nodes().find_map(|node| world.process(node)) else { return };
+    let metadata = process.core.view().metadata.clone();
+    let names: Vec<&String> = metadata.nodes.values().map(|node| &node.name).collect();
+    if names.is_empty() {
+        return;
+    }
+
+    let mut request = PlanRequest::of(kind);
+    match kind {
+        OperationKind::Rebalance | OperationKind::Add => {}
+        OperationKind::Drain => request.nodes.push(names[world.random(0..names.len() as u64) as usize].clone()),
+        OperationKind::Replicas => {
+            let needs_replica = metadata.namespaces.values().any(|spec| spec.min_in_sync.is_some());
+            request.to = Some(world.random(u64::from(needs_replica)..3).to_string());
+        }
+        OperationKind::Remove
+        | OperationKind::Zone
+        | OperationKind::Upgrade
+        | OperationKind::Secure
+        | OperationKind::Restart
+        | OperationKind::Snapshot => unreachable!("the simulator does not run {kind:?}"),
+    }
+
+    if let Some(command) = operator::start(world, &metadata, &request) {
+        process.while_alive(process.propose(world, command)).await;
+    }
+
+    let deadline = now() + Duration::from_secs(5);
+    let is_running = || process.is_alive.get() && process.core.view().metadata.operation().is_some();
+    sleep(MS * 50).await;
+    while is_running() && now() < deadline {
+        sleep(MS * 20).await;
+    }
+}

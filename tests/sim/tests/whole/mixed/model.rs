@@ -1,0 +1,152 @@
+//! One state that the cluster may be in, and the ways in which it may change without a command.
+
+use super::unit::KeyId;
+use dcache_protocol::PartitionId;
+use dcache_protocol::resp::value::Value;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The bound on the difference between the clocks of two nodes, by which a key may expire early or late.
+const CLOCK_ERROR: Duration = Duration::from_millis(30);
+
+/// The time between sending a request and receiving its reply.
+#[derive(Clone, Copy, Debug)]
+pub struct Span {
+    pub start: Duration,
+    pub end: Duration,
+}
+
+/// The period in which a key expires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Expiry {
+    earliest: Duration,
+    latest: Duration,
+}
+
+#[derive(Debug)]
+pub struct Entry {
+    /// The value in the format of `DUMP`.
+    pub payload: Vec<u8>,
+    pub contents: Value,
+    pub expiry: Option<Expiry>,
+}
+
+/// The deviations from a single server that one key may show. Each is allowed only once its cause has occurred.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Permit {
+    /// The key may be evicted, or its loss has been reported ("strong writes" and "expiry" in `guarantees.md`).
+    pub may_vanish: bool,
+    /// The key's primary has failed, so its latest writes may be lost ("eventual writes").
+    pub may_lose_latest: bool,
+    /// This partition, which holds the key, has returned to its last file ("stopping all nodes").
+    pub reloaded: Option<PartitionId>,
+    /// A replica or an isolated primary may serve the key ("eventual reads").
+    pub may_be_stale: bool,
+}
+
+/// A change that a failure may still undo.
+#[derive(Clone, Debug)]
+pub struct Change {
+    /// The number of the unit, or 0 for an expiry or an eviction.
+    pub unit: u64,
+    pub at: Duration,
+    pub connection: Option<u64>,
+    /// Whether the change must survive a failover.
+    pub is_replicated: bool,
+    pub before: Vec<(KeyId, Option<Rc<Entry>>)>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct State {
+    pub entries: Vec<Option<Rc<Entry>>>,
+    /// The recent changes, oldest first.
+    pub changes: Vec<Change>,
+    /// The connections that have lost a write.
+    pub bereft: BTreeSet<u64>,
+}
+
+impl Expiry {
+    pub fn new(span: Span, ttl: Duration) -> Expiry {
+        let error = CLOCK_ERROR + ttl / 100;
+        Expiry { earliest: (span.start + ttl).saturating_sub(error), latest: span.end + ttl + error }
+    }
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Entry) -> bool {
+        self.contents == other.contents && self.expiry == other.expiry
+    }
+}
+
+impl Change {
+    pub fn touches(&self, key: KeyId) -> bool {
+        self.before.iter().any(|(changed, _)| *changed == key)
+    }
+}
+
+impl State {
+    /// Returns the states that differ from this one by what may have happened to `key` by the time of `span`.
+    pub fn variants(&self, key: KeyId, span: Span, permits: &[Permit]) -> Vec<State> {
+        let permit = permits[key];
+        let mut rolled_back = vec![self.clone()];
+        for (index, _) in self.changes.iter().enumerate().rev().filter(|(_, change)| change.touches(key)) {
+            if permit.reloaded.is_some() {
+                rolled_back.extend(self.undo(index, |other| permits[other].reloaded == permit.reloaded, true));
+            }
+            if permit.may_lose_latest {
+                rolled_back.extend(self.undo(index, |_| true, false));
+            }
+        }
+
+        let mut variants = Vec::new();
+        for state in rolled_back {
+            let expiry = state.entries[key].as_ref().and_then(|entry| entry.expiry);
+            let may_expire = expiry.is_some_and(|expiry| expiry.earliest <= span.end);
+            let vanished =
+                (state.entries[key].is_some() && (may_expire || permit.may_vanish)).then(|| state.without(key, span));
+
+            if expiry.is_none_or(|expiry| expiry.latest >= span.start) {
+                variants.push(state);
+            }
+            variants.extend(vanished);
+        }
+        variants
+    }
+
+    fn without(&self, key: KeyId, span: Span) -> State {
+        let mut state = self.clone();
+        let before = vec![(key, state.entries[key].take())];
+
+        state.changes.push(Change { unit: 0, at: span.end, connection: None, is_replicated: false, before });
+        state
+    }
+
+    /// Undoes a change, and all later ones that build on it, on the keys that are `in_scope`. Returns `None` if one of
+    /// them is replicated, unless the replicas are lost too.
+    fn undo(&self, index: usize, in_scope: impl Fn(KeyId) -> bool, are_replicas_lost: bool) -> Option<State> {
+        let mut keys = BTreeSet::new();
+        let mut undone = Vec::new();
+        for (at, change) in self.changes.iter().enumerate().skip(index) {
+            if at == index || keys.iter().any(|key| change.touches(*key)) {
+                keys.extend(change.before.iter().map(|(key, _)| *key).filter(|key| in_scope(*key)));
+                undone.push(at);
+            }
+        }
+
+        let mut state = self.clone();
+        for at in undone.into_iter().rev() {
+            let change = &mut state.changes[at];
+            if change.is_replicated && !are_replicas_lost {
+                return None;
+            }
+
+            state.bereft.extend(change.connection);
+            for (key, entry) in change.before.extract_if(.., |(key, _)| in_scope(*key)) {
+                state.entries[key] = entry;
+            }
+        }
+        state.changes.retain(|change| !change.before.is_empty());
+        Some(state)
+    }
+}

@@ -1,0 +1,288 @@
+//! Decides whether a single server could have sent the cluster's replies.
+//!
+//! The oracle keeps every state that is consistent with the replies so far. There is usually one. An unknown outcome
+//! adds another, as does each deviation that a [`Permit`] allows and that no reply has ruled out yet. A unit is run on
+//! the reference in each state, and the states that give another reply are dropped. If none is left, the cluster is wrong.
+
+use super::model::{Change, Entry, Permit, Span, State};
+use super::reference::{Evaluation, Event, Reference};
+use super::unit::{Form, KeyId, Outcome, Unit, show};
+use dcache_protocol::resp::value::Value;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// The number of states beyond which the oracle gives up until the next audit.
+const STATES_MAX: usize = 600;
+
+/// The time for which a change can be undone by loading a file, and for which an old value can be read.
+const HISTORY: Duration = Duration::from_secs(6);
+
+/// The circumstances in which a unit ran.
+#[derive(Clone, Copy)]
+pub struct Context<'a> {
+    pub span: Span,
+    pub connection: u64,
+    pub permits: &'a [Permit],
+    /// Whether the unit's writes survive a failover once they are acknowledged.
+    pub is_strong: bool,
+    /// Whether a failover may keep the unit's changes to some keys but not to others.
+    pub is_divisible: bool,
+}
+
+pub struct Oracle {
+    pub reference: Reference,
+    /// Empty once the oracle has given up.
+    states: Vec<State>,
+    /// The recent entries of each key, in any state, with the time at which they were replaced.
+    replaced: Vec<Vec<(Duration, Option<Rc<Entry>>)>>,
+    /// The number of the latest unit.
+    pub units: u64,
+    /// The keyspace events of the latest unit, or `None` if the states disagree about them.
+    pub events: Option<Vec<Event>>,
+}
+
+impl Oracle {
+    pub fn new(reference: Reference, keys: usize) -> Oracle {
+        let state = State { entries: vec![None; keys], ..State::default() };
+        Oracle { reference, states: vec![state], replaced: vec![Vec::new(); keys], units: 0, events: None }
+    }
+
+    /// Returns the number of possible states, or 0 if the oracle has given up.
+    pub fn uncertainty(&self) -> usize {
+        self.states.len()
+    }
+
+    /// Returns whether `key` may hold `contents` now.
+    pub fn may_hold(&self, key: KeyId, contents: &Value) -> bool {
+        let holds =
+            |state: &State| state.entries[key].as_ref().map_or(&Value::Null, |entry| &entry.contents) == contents;
+        self.states.is_empty() || self.states.iter().any(holds)
+    }
+
+    /// Returns whether one of the watched keys may have been written, or may have expired.
+    pub fn may_have_changed(&self, keys: impl Iterator<Item = KeyId> + Clone, since: Duration) -> bool {
+        let has_ttl =
+            |state: &State, key: KeyId| state.entries[key].as_ref().is_some_and(|entry| entry.expiry.is_some());
+        let has_changed = |state: &State| {
+            keys.clone()
+                .any(|key| has_ttl(state, key) || state.changes.iter().any(|it| it.at >= since && it.touches(key)))
+        };
+        self.states.is_empty() || self.states.iter().any(has_changed)
+    }
+
+    /// Checks the outcome of a unit, and advances the states.
+    pub fn check(&mut self, unit: &Unit, outcome: &Outcome, context: Context<'_>) -> Result<(), String> {
+        self.units += 1;
+        self.events = matches!(outcome, Outcome::Refused(_)).then(Vec::new);
+        if matches!(outcome, Outcome::Refused(_)) || self.states.is_empty() {
+            return Ok(());
+        }
+        let Some(variants) = self.variants(unit, context) else {
+            self.states.clear();
+            return Ok(());
+        };
+
+        let Outcome::Replied(reply) = outcome else {
+            let context = Context { is_strong: false, ..context };
+            for state in variants {
+                let evaluation = self.reference.run(&state.entries, unit, context.span);
+                let state = self.advance(state, evaluation, context);
+                self.states.push(state);
+            }
+            dedup(&mut self.states);
+            return Ok(());
+        };
+
+        let reply = self.reference.normalized(unit, reply.clone());
+        self.keep_matching(variants, unit, &reply, context)
+    }
+
+    /// Like [`Oracle::check`], for two units that ran concurrently.
+    pub fn check_concurrent(&mut self, units: [(&Unit, &Outcome, Context<'_>); 2]) -> Result<(), String> {
+        let before = self.states.clone();
+        let mut after = Vec::new();
+        let mut result = Ok(());
+        let mut has_given_up = false;
+
+        for order in [[1, 0], [0, 1]] {
+            self.states = before.clone();
+            match order.into_iter().try_for_each(|at| self.check(units[at].0, units[at].1, units[at].2)) {
+                Ok(()) if self.states.is_empty() => has_given_up = true,
+                Ok(()) => after.append(&mut self.states),
+                Err(violation) => result = Err(violation),
+            }
+        }
+
+        self.events = None;
+        self.states = if has_given_up { Vec::new() } else { after };
+        dedup(&mut self.states);
+        if has_given_up || !self.states.is_empty() { Ok(()) } else { result }
+    }
+
+    /// Records that `WAIT` has confirmed all writes of a connection.
+    pub fn confirm(&mut self, connection: u64) -> Result<(), String> {
+        if !self.states.is_empty() && self.states.iter().all(|state| state.bereft.contains(&connection)) {
+            return Err("WAIT confirmed a write that is lost".into());
+        }
+
+        self.states.retain(|state| !state.bereft.contains(&connection));
+        for change in self.states.iter_mut().flat_map(|state| &mut state.changes) {
+            change.is_replicated |= change.connection == Some(connection);
+        }
+        Ok(())
+    }
+
+    /// Records that all replicas are up to date at `now`, and forgets the changes that are in every file.
+    pub fn settle(&mut self, now: Duration) {
+        for state in &mut self.states {
+            state.changes.retain(|change| change.at + HISTORY > now);
+            for change in &mut state.changes {
+                change.is_replicated = true;
+            }
+        }
+        for entries in &mut self.replaced {
+            entries.retain(|(at, _)| *at + HISTORY > now);
+        }
+    }
+
+    /// Accepts every reply until the next call of [`Oracle::adopt`].
+    pub fn give_up(&mut self) {
+        self.states.clear();
+    }
+
+    /// Continues from the entries that the cluster holds.
+    pub fn adopt(&mut self, entries: Vec<Option<Rc<Entry>>>) {
+        self.states = vec![State { entries, ..State::default() }];
+    }
+
+    /// Returns the states in which a unit may have started, or `None` if there are too many.
+    fn variants(&self, unit: &Unit, context: Context<'_>) -> Option<Vec<State>> {
+        let watched = unit.watch.iter().flat_map(|watch| &watch.keys);
+        let mut variants = self.states.clone();
+
+        for &key in unit.keys.iter().chain(watched) {
+            variants = variants.iter().flat_map(|state| state.variants(key, context.span, context.permits)).collect();
+            dedup(&mut variants);
+            if variants.len() > STATES_MAX {
+                return None;
+            }
+        }
+        Some(variants)
+    }
+
+    fn keep_matching(
+        &mut self,
+        variants: Vec<State>,
+        unit: &Unit,
+        reply: &Value,
+        context: Context<'_>,
+    ) -> Result<(), String> {
+        let mut matching = Vec::new();
+        let mut events = Vec::new();
+        let mut expected = Vec::new();
+
+        for state in variants {
+            if is_watch_broken(&state, unit) {
+                expected.push("nil, because a watched key has changed".into());
+                continue;
+            }
+
+            let mut evaluation = self.reference.run(&state.entries, unit, context.span);
+            if !is_same_reply(unit, &evaluation.reply, reply) {
+                expected.push(show(&evaluation.reply));
+                continue;
+            }
+            events.push(std::mem::take(&mut evaluation.events));
+            matching.push(self.advance(state, evaluation, context));
+        }
+
+        events.dedup();
+        self.events = events.pop().filter(|_| events.is_empty());
+
+        let may_be_stale = !unit.writes() && unit.keys.iter().any(|key| context.permits[*key].may_be_stale);
+        if may_be_stale && (!matching.is_empty() || self.is_stale_read(unit, reply, context)) {
+            // The reply says nothing about the current state.
+            return Ok(());
+        }
+        if matching.is_empty() {
+            expected.dedup();
+            expected.truncate(4);
+            return Err(format!("{unit} returned {}, but one server returns {}", show(reply), expected.join(" or ")));
+        }
+
+        dedup(&mut matching);
+        self.states = matching;
+        Ok(())
+    }
+
+    /// Returns whether a read gives `reply` if some of its keys have an earlier value.
+    fn is_stale_read(&mut self, unit: &Unit, reply: &Value, context: Context<'_>) -> bool {
+        let mut mixtures: Vec<_> = self.variants(unit, context).into_iter().flatten().map(|it| it.entries).collect();
+
+        for &key in unit.keys.iter().filter(|key| context.permits[**key].may_be_stale) {
+            for entries in mixtures.clone() {
+                for (_, earlier) in &self.replaced[key] {
+                    mixtures.push([&entries[..key], std::slice::from_ref(earlier), &entries[key + 1..]].concat());
+                }
+            }
+            if mixtures.len() > STATES_MAX {
+                return true;
+            }
+        }
+
+        mixtures
+            .iter()
+            .any(|entries| is_same_reply(unit, &self.reference.run(entries, unit, context.span).reply, reply))
+    }
+
+    /// Applies the changes of a unit to the state in which it ran.
+    fn advance(&mut self, mut state: State, evaluation: Evaluation, context: Context<'_>) -> State {
+        let at = context.span.end;
+        let mut before = Vec::new();
+
+        for (key, entry) in evaluation.after {
+            if entry == state.entries[key] {
+                continue;
+            }
+
+            let old = std::mem::replace(&mut state.entries[key], entry);
+            for entry in [&old, &state.entries[key]] {
+                self.replaced[key].retain(|(_, known)| known != entry);
+                self.replaced[key].push((at, entry.clone()));
+            }
+            before.push((key, old));
+        }
+
+        let connection = Some(context.connection);
+        let part_length = if context.is_divisible { 1 } else { usize::MAX };
+        for part in before.chunks(part_length) {
+            let is_replicated = context.is_strong;
+            state.changes.push(Change { unit: self.units, at, connection, is_replicated, before: part.to_vec() });
+        }
+        state
+    }
+}
+
+fn is_watch_broken(state: &State, unit: &Unit) -> bool {
+    let Some(watch) = &unit.watch else { return false };
+    let mut later = state.changes.iter().filter(|change| change.unit > watch.since);
+
+    later.any(|change| watch.keys.iter().any(|key| change.touches(*key)))
+}
+
+fn is_same_reply(unit: &Unit, expected: &Value, actual: &Value) -> bool {
+    // A client that has blocked already gets another error than a new one, or none.
+    let has_failed = matches!((expected, actual), (Value::Error(_), Value::Error(_) | Value::Null));
+    expected == actual || (unit.form == Form::Blocking && has_failed)
+}
+
+/// Keeps the first of the states with the same entries.
+fn dedup(states: &mut Vec<State>) {
+    let mut distinct: Vec<State> = Vec::new();
+    for state in states.drain(..) {
+        if distinct.iter().all(|known| known.entries != state.entries) {
+            distinct.push(state);
+        }
+    }
+    *states = distinct;
+}

@@ -1,0 +1,100 @@
+//! Derives the deviations that are allowed from what has happened since the last audit.
+
+use super::incidents::Incident;
+use super::model::Permit;
+use super::workload::Key;
+use crate::world::World;
+use dcache_cluster::metadata::Metadata;
+use dcache_protocol::namespace::Reads;
+use dcache_protocol::{Consistency, Eviction, NamespaceSpec, PartitionId, Persist};
+use std::sync::Arc;
+
+pub struct Causes {
+    /// The incidents that were in progress at some time since the last audit.
+    pub incidents: Vec<Incident>,
+    /// The metadata at the last audit, and the newest one seen.
+    audited: Arc<Metadata>,
+    pub newest: Arc<Metadata>,
+    partitions: Vec<PartitionId>,
+    specs: Vec<NamespaceSpec>,
+    /// Whether any node has ever been short of memory.
+    has_evicted: bool,
+}
+
+impl Causes {
+    pub fn new(world: &World, keys: &[Key]) -> Causes {
+        let view = world.process(0).expect("the first node is running").core.view();
+        let partitions = keys.iter().map(|key| view.partition_of(view.slot_in(0, key.name.as_bytes()))).collect();
+        let specs = keys.iter().map(|key| world.layout.namespaces[key.namespace].clone()).collect();
+        let newest = world.metadata();
+
+        Causes { incidents: Vec::new(), audited: newest.clone(), newest, partitions, specs, has_evicted: false }
+    }
+
+    pub fn has_fault(&self) -> bool {
+        self.incidents.iter().any(|incident| incident.is_fault())
+    }
+
+    pub fn is_interrupted(&self) -> bool {
+        self.incidents.iter().any(|incident| incident.interrupts())
+    }
+
+    pub fn spec(&self, key: usize) -> &NamespaceSpec {
+        &self.specs[key]
+    }
+
+    /// Returns whether a partition has restarted empty or from a file since the cluster was formed.
+    pub fn has_lost_a_partition(&self) -> bool {
+        self.newest.table.iter().any(|partition| partition.generation > 1)
+    }
+
+    /// Starts over after an audit. `ongoing` are the incidents that have not ended.
+    pub fn reset(&mut self, ongoing: &[Incident]) {
+        self.incidents = ongoing.to_vec();
+        self.audited = self.newest.clone();
+    }
+
+    /// Returns the permit of each key.
+    pub fn permits(&mut self, world: &World) -> Vec<Permit> {
+        for process in world.nodes().filter_map(|node| world.process(node)) {
+            let view = process.core.view();
+            if view.metadata.epoch > self.newest.epoch {
+                self.newest = view.metadata.clone();
+            }
+            self.has_evicted |= process.core.engine().stats().iter().any(|stats| stats.evictions + stats.refused > 0);
+        }
+
+        (0..self.specs.len()).map(|key| self.permit(key)).collect()
+    }
+
+    /// Returns whether the key's partition has returned to a file of which the oracle may know nothing.
+    pub fn is_unpredictable(&self, key: usize) -> bool {
+        let partition = self.partitions[key].index();
+        let is_reloaded = self.newest.table[partition].generation > self.audited.table[partition].generation;
+
+        is_reloaded && self.has_fault() && self.newest.persist_of(&self.specs[key]) == Persist::Stop
+    }
+
+    fn permit(&self, key: usize) -> Permit {
+        let spec = &self.specs[key];
+        let partition = self.partitions[key];
+        let before = &self.audited.table[partition.index()];
+        let after = &self.newest.table[partition.index()];
+
+        let is_eventual = spec.consistency == Consistency::Eventual;
+        let is_persisted = self.newest.persists();
+        let has_new_primary = after.term > before.term;
+        let is_lost = after.generation > before.generation && (self.has_fault() || !is_persisted);
+        let is_reloaded = is_lost && is_persisted && is_eventual;
+
+        let is_evictable = spec.memory_max_bytes.is_some() && spec.eviction != Eviction::None;
+        let lacks_replica = spec.replicas == Some(0) && has_new_primary && self.is_interrupted();
+
+        Permit {
+            may_vanish: (is_evictable && self.has_evicted) || lacks_replica || (is_lost && !is_reloaded),
+            may_lose_latest: is_eventual && has_new_primary && self.has_fault(),
+            reloaded: is_reloaded.then_some(partition),
+            may_be_stale: is_eventual && (spec.reads != Reads::Primary || self.has_fault()),
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The single server with which the cluster is compared: a standalone node without a memory limit, whose clock stands
+//! still. The differential tests tie such a node to Redis.
+
+use super::model::{Entry, Expiry, Span};
+use super::unit::{Form, KeyId, Unit, args, normalize};
+use crate::script_threads::OUTSIDE;
+use dcache_cluster::metadata::{Command, Metadata};
+use dcache_core::script::LuaVm;
+use dcache_core::{Clock, Config, Fanout, FanoutOutcome, ListenerKind, Node, Session, Step};
+use dcache_protocol::resp::parse::Limits;
+use dcache_protocol::resp::reply::Version;
+use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+use dcache_protocol::{Incarnation, NodeId, NodeRecord};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A key with a TTL is loaded with this one plus its number, which shows where a command has carried that TTL.
+const MARKER_TTL_MS: i64 = 1 << 40;
+
+/// The channels of the keyspace events of database 0.
+pub const EVENT_PATTERN: &str = "__keyspace@0__:*";
+
+/// A key and the name of a keyspace event.
+pub type Event = (String, String);
+
+pub struct Reference {
+    core: Arc<Node>,
+    machine: LuaVm,
+    client: Session,
+    listener: Session,
+    names: Vec<String>,
+}
+
+/// The result of running a unit.
+pub struct Evaluation {
+    pub reply: Value,
+    /// The entries of the unit's keys.
+    pub after: Vec<(KeyId, Option<Rc<Entry>>)>,
+    pub events: Vec<Event>,
+}
+
+/// Returns the change that enables keyspace events.
+pub fn enable_events() -> Command {
+    let values = [("notify-keyspace-events".to_owned(), Some("KA".to_owned()))].into();
+    Command::ChangeSettings { values, by: "simulator".into(), revision: None }
+}
+
+/// Parses complete replies.
+pub fn parse_all(mut bytes: &[u8]) -> Vec<Value> {
+    let mut replies = Vec::new();
+    while !bytes.is_empty() {
+        let (reply, length) = parse_value(bytes, &Limits::default()).ok().flatten().expect("a well-formed reply");
+        replies.push(reply);
+        bytes = &bytes[length..];
+    }
+    replies
+}
+
+pub fn text(value: &Value) -> String {
+    String::from_utf8_lossy(value.as_bytes().unwrap_or_default()).into_owned()
+}
+
+/// Returns the keyspace event in a push message, if it is one.
+pub fn event_in(push: &Value) -> Option<Event> {
+    let [_, _, channel, event] = push.as_slice()? else { return None };
+    Some((text(channel).split_once(':')?.1.to_owned(), text(event)))
+}
+
+impl Reference {
+    pub fn new(names: Vec<String>, version: Version) -> Reference {
+        let record = NodeRecord::new(NodeId(1), Incarnation(1), "reference");
+        let config = Config {
+            id: record.id,
+            incarnation: record.incarnation,
+            workers: 1,
+            memory_bytes: 1 << 30,
+            clock: Clock { monotonic: || Duration::from_secs(1), unix_ms: || 1_700_000_000_000 },
+            clients_max: 10,
+            seed: 1,
+            fill_secret: |bytes| bytes.fill(7),
+            process_id: 1,
+        };
+
+        let mut metadata = Metadata::standalone(record);
+        let core = Arc::new(Node::new(config, Arc::new(metadata.clone())));
+        metadata.apply(&enable_events(), 0).expect("the setting is valid");
+        core.publish(Arc::new(metadata), None);
+
+        let session =
+            || Session::new(&core, ListenerKind::Gateway, 0, "client:1".into(), "node:1".into(), Arc::new(|| {}));
+        let machine = LuaVm::new(&core, 0, OUTSIDE);
+        let mut reference = Reference { client: session(), listener: session(), machine, core, names };
+
+        reference.send(&[args(&["PSUBSCRIBE", EVENT_PATTERN])]);
+        std::mem::swap(&mut reference.client, &mut reference.listener);
+        reference.send(&[args(&["HELLO", &version.number().to_string()])]);
+        reference
+    }
+
+    /// Runs `unit` on a keyspace with the given entries. `span` is the time in which the cluster ran it.
+    pub fn run(&mut self, entries: &[Option<Rc<Entry>>], unit: &Unit, span: Span) -> Evaluation {
+        for &key in &unit.keys {
+            if let Some(entry) = &entries[key] {
+                let ttl_ms = if entry.expiry.is_some() { MARKER_TTL_MS + key as i64 } else { 0 };
+                self.restore(&self.names[key].clone(), ttl_ms, &entry.payload);
+            }
+        }
+        self.take_events();
+
+        let reply = match unit.form {
+            Form::Blocking => self.run_without_blocking(unit),
+            _ => self.send(&unit.requests).pop().expect("a reply"),
+        };
+        let events = self.take_events();
+
+        let after = unit.keys.iter().map(|&key| (key, self.take_entry(key, entries, span))).collect();
+        Evaluation { reply: self.normalized(unit, reply), after, events }
+    }
+
+    /// Returns the reply in a form that does not depend on which server sent it.
+    pub fn normalized(&mut self, unit: &Unit, mut reply: Value) -> Value {
+        for (command, part) in unit.parts(&mut reply) {
+            match (&*command[0], &*part) {
+                ("DUMP", Value::Bulk(payload)) => *part = self.decode(payload),
+                (name, _) => normalize(name, part),
+            }
+        }
+        reply
+    }
+
+    /// Returns the contents of a `DUMP` payload.
+    pub fn decode(&mut self, payload: &[u8]) -> Value {
+        self.restore("decoded", 0, payload);
+        self.take_contents("decoded")
+    }
+
+    fn run_without_blocking(&mut self, unit: &Unit) -> Value {
+        let transaction = Unit::transaction(unit.commands.clone(), unit.keys.clone());
+        let replies = self.send(&transaction.requests).pop().expect("a reply");
+        replies.as_slice().expect("the transaction runs")[0].clone()
+    }
+
+    fn restore(&mut self, name: &str, ttl_ms: i64, payload: &[u8]) {
+        let ttl_ms = ttl_ms.to_string();
+        let replies = self.send(&[vec![b"RESTORE", name.as_bytes(), ttl_ms.as_bytes(), payload]]);
+        assert_eq!(replies, [Value::Simple("OK".into())], "a payload of DUMP can be restored");
+    }
+
+    /// Deletes a key and returns its entry. `before` holds the entries that were loaded.
+    fn take_entry(&mut self, key: KeyId, before: &[Option<Rc<Entry>>], span: Span) -> Option<Rc<Entry>> {
+        let name = self.names[key].clone();
+        let replies = self.send(&[args(&["DUMP", &name]), args(&["PTTL", &name])]);
+        let [Value::Bulk(payload), Value::Integer(ttl_ms)] = &replies[..] else { return None };
+
+        let expiry = match *ttl_ms {
+            ..0 => None,
+            MARKER_TTL_MS.. => before[(ttl_ms - MARKER_TTL_MS) as usize].as_ref().and_then(|entry| entry.expiry),
+            ttl_ms => Some(Expiry::new(span, Duration::from_millis(ttl_ms as u64))),
+        };
+        Some(Rc::new(Entry { payload: payload.clone(), contents: self.take_contents(&name), expiry }))
+    }
+
+    /// Deletes a key and returns its type and contents.
+    fn take_contents(&mut self, name: &str) -> Value {
+        let kind = text(&self.send(&[args(&["TYPE", name])])[0]);
+        let reads = match &*kind {
+            "string" => vec![args(&["GET", name])],
+            "list" => vec![args(&["LRANGE", name, "0", "-1"])],
+            "hash" => vec![args(&["HGETALL", name])],
+            "set" => vec![args(&["SMEMBERS", name])],
+            "zset" => vec![args(&["ZRANGE", name, "0", "-1", "WITHSCORES"])],
+            _ => vec![
+                args(&["XRANGE", name, "-", "+"]),
+                args(&["XINFO", "GROUPS", name]),
+                args(&["XPENDING", name, "g"]),
+            ],
+        };
+
+        let mut contents = self.send(&reads);
+        normalize(&reads[0][0], &mut contents[0]);
+        if let Value::Bulk(bytes) = &mut contents[0]
+            && bytes.starts_with(b"HYLL")
+            && let Some(cached_count) = bytes.get_mut(8..16)
+        {
+            cached_count.fill(0);
+        }
+        // The error for a missing group names the key.
+        contents.retain(|reply| !matches!(reply, Value::Error(_)));
+
+        self.send(&[args(&["DEL", name])]);
+        contents.insert(0, Value::Simple(kind));
+        Value::Array(contents)
+    }
+
+    fn take_events(&mut self) -> Vec<Event> {
+        let mut out = Vec::new();
+        while self.listener.has_pushes(&self.core) {
+            self.listener.write_pushes(&self.core, &mut out);
+        }
+        parse_all(&out).iter().filter_map(event_in).collect()
+    }
+
+    fn send<A: AsRef<[u8]>>(&mut self, requests: &[Vec<A>]) -> Vec<Value> {
+        let mut input = Vec::new();
+        for request in requests {
+            encode_request(request, &mut input);
+        }
+
+        let mut out = Vec::new();
+        let mut consumed = 0;
+        loop {
+            let advance = self.client.advance(&self.core, &input[consumed..], &mut out);
+            consumed += advance.consumed;
+            match advance.step {
+                Step::NeedInput { .. } => return parse_all(&out),
+                Step::OutputFull => {}
+                Step::Forward(fanout) => self.finish(*fanout, &mut out),
+                step => panic!("a single server with one client does not stop with {step:?}"),
+            }
+        }
+    }
+
+    fn finish(&mut self, fanout: Fanout, out: &mut Vec<u8>) {
+        if let Some(job) = fanout.job() {
+            self.core.submit(0, job, Arc::new(|| {}));
+            // A script that flushes restarts once.
+            for _ in 0..3 {
+                while self.machine.run_next() {}
+                self.core.poll_rounds(0);
+            }
+            assert!(job.reply.is_settled(), "nothing delays a job on a single server");
+        }
+
+        if let FanoutOutcome::Again(again) = fanout.finish(&self.core, Vec::new(), out) {
+            self.finish(again, out);
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! Units: the requests that a single server runs atomically, and the comparison of their replies.
+
+use dcache_core::command::lookup;
+use dcache_protocol::resp::value::Value;
+use std::collections::BTreeSet;
+
+/// The arguments of one command.
+pub type Args = Vec<String>;
+
+/// An index into the keys of a run.
+pub type KeyId = usize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    Command,
+    /// A blocking command outside a transaction.
+    Blocking,
+    Transaction,
+    /// A script that returns the replies to its commands as an array.
+    Script,
+}
+
+/// One command, transaction or script.
+#[derive(Clone, Debug)]
+pub struct Unit {
+    pub form: Form,
+    pub commands: Vec<Args>,
+    /// The requests that the client sends. The reply to the last one is the unit's.
+    pub requests: Vec<Args>,
+    pub keys: BTreeSet<KeyId>,
+    pub watch: Option<Watch>,
+}
+
+/// The keys that a connection watches.
+#[derive(Clone, Debug)]
+pub struct Watch {
+    pub keys: BTreeSet<KeyId>,
+    /// The number of the last unit before `WATCH`.
+    pub since: u64,
+}
+
+/// The meaning of a reply, according to "Did a failed write happen?" in `guarantees.md`.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Outcome {
+    Replied(Value),
+    Refused(String),
+    Unknown,
+}
+
+const NOT_APPLIED: [&str; 7] =
+    ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "OOM", "BUSY ", "EXECABORT", "ERR Script stopped"];
+
+/// The commands whose replies have no defined order.
+const UNORDERED: &str = "SMEMBERS SINTER SUNION SDIFF SPOP SRANDMEMBER HGETALL HKEYS HVALS HRANDFIELD ZRANDMEMBER KEYS";
+
+pub fn args(words: &[&str]) -> Args {
+    words.iter().map(ToString::to_string).collect()
+}
+
+impl Outcome {
+    pub fn new(reply: Option<&Value>) -> Outcome {
+        match reply {
+            None => Outcome::Unknown,
+            Some(Value::Error(text)) if text.starts_with("TIMEOUT") => Outcome::Unknown,
+            Some(Value::Error(text)) if NOT_APPLIED.iter().any(|code| text.starts_with(code)) => {
+                Outcome::Refused(text.clone())
+            }
+            Some(reply) => Outcome::Replied(reply.clone()),
+        }
+    }
+}
+
+impl Unit {
+    pub fn command(command: Args, keys: BTreeSet<KeyId>) -> Unit {
+        Unit { form: Form::Command, requests: vec![command.clone()], commands: vec![command], keys, watch: None }
+    }
+
+    pub fn transaction(commands: Vec<Args>, keys: BTreeSet<KeyId>) -> Unit {
+        let requests = [&[args(&["MULTI"])], &commands[..], &[args(&["EXEC"])]].concat();
+        Unit { form: Form::Transaction, commands, requests, keys, watch: None }
+    }
+
+    pub fn writes(&self) -> bool {
+        let is_read = |command: &Args| lookup(command[0].as_bytes()).is_some_and(|command| command.is_read());
+        !self.commands.iter().all(is_read)
+    }
+
+    /// Returns whether the unit is unwatched and merely sets, expires or deletes whole values. A failover may keep a
+    /// part of such a unit in eventual namespaces.
+    pub fn is_divisible(&self) -> bool {
+        let names = ["SET", "SETEX", "PSETEX", "MSET", "DEL", "UNLINK", "EXPIRE", "PEXPIRE", "FLUSHDB"];
+        let is_simple = |command: &Args| names.contains(&&*command[0]);
+
+        self.form != Form::Script && self.watch.is_none() && self.commands.iter().all(is_simple)
+    }
+
+    /// Returns each command with its part of `reply`. A transaction or script that has failed as a whole has no parts.
+    pub fn parts<'a>(&'a self, reply: &'a mut Value) -> Vec<(&'a Args, &'a mut Value)> {
+        match (self.form, reply) {
+            (Form::Command | Form::Blocking, reply) => vec![(&self.commands[0], reply)],
+            (_, Value::Array(replies)) => self.commands.iter().zip(replies).collect(),
+            _ => Vec::new(),
+        }
+    }
+}
+
+/// Removes from the reply to `command` what may differ between two correct servers.
+pub fn normalize(command: &str, reply: &mut Value) {
+    match (command, reply) {
+        ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME", Value::Integer(time)) => *time = (*time).min(0),
+        // The subscribers check this count.
+        ("PUBLISH", Value::Integer(count)) => *count = 0,
+        (_, Value::Array(items) | Value::Set(items)) if UNORDERED.split(' ').any(|name| name == command) => {
+            items.sort_by_cached_key(|item| format!("{item:?}"));
+        }
+        ("HGETALL", Value::Map(pairs)) => pairs.sort_by_cached_key(|pair| format!("{pair:?}")),
+        _ => {}
+    }
+}
+
+/// Formats a reply on one line.
+pub fn show(reply: &Value) -> String {
+    let list = |items: &mut dyn Iterator<Item = &Value>| format!("[{}]", items.map(show).collect::<Vec<_>>().join(" "));
+
+    match reply {
+        Value::Bulk(bytes) => shorten(&bytes.escape_ascii().to_string()),
+        Value::Simple(text) => text.clone(),
+        Value::Error(text) => format!("(-{text})"),
+        Value::Integer(number) => format!(":{number}"),
+        Value::Null => "nil".into(),
+        Value::Array(items) | Value::Set(items) | Value::Push(items) => list(&mut items.iter()),
+        Value::Map(pairs) => list(&mut pairs.iter().flat_map(|(key, value)| [key, value])),
+        other => format!("{other:?}"),
+    }
+}
+
+pub fn shorten(text: &str) -> String {
+    match text.get(..16).filter(|_| text.len() > 40) {
+        Some(start) => format!("{start}…({} bytes)", text.len()),
+        None => text.into(),
+    }
+}
+
+impl std::fmt::Display for Unit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let words = |command: &Args| command.iter().map(|arg| shorten(arg)).collect::<Vec<_>>().join(" ");
+        let commands: Vec<String> = self.commands.iter().map(words).collect();
+
+        write!(f, "{:?}({})", self.form, commands.join("; "))
+    }
+}

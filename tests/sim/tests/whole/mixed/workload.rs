@@ -1,0 +1,239 @@
+//! Generates the keys of a run, and random units on them.
+
+use super::commands::{self, FAMILIES, Family};
+use super::features::{Feature, Features};
+use super::layout::PREFIXES;
+use super::unit::{Args, Form, KeyId, Unit, args};
+use dcache_sim::random::Random;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const KEYS: usize = 12;
+
+pub const CHANNELS: [&str; 2] = ["news", "jobs"];
+
+/// The timeout of blocking commands.
+pub const BLOCK_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Runs the commands in `ARGV`, each preceded by its length. Its text never changes, so a worker may run it.
+const INTERPRETER: &str = "local replies, at = {}, 1 \
+    while at <= #ARGV do \
+        replies[#replies + 1] = redis.call(unpack(ARGV, at + 1, at + ARGV[at])) \
+        at = at + ARGV[at] + 1 \
+    end \
+    return replies";
+
+pub struct Key {
+    pub name: String,
+    /// An index into [`PREFIXES`].
+    pub namespace: usize,
+    family: Family,
+}
+
+pub struct Workload {
+    pub keys: Vec<Key>,
+    features: Features,
+    random: Random,
+    /// The keys of the unit that is being generated.
+    used: BTreeSet<KeyId>,
+    /// The key that was chosen last. It is likely to be chosen again.
+    recent: KeyId,
+    values: u64,
+    stream_ids: u64,
+}
+
+impl Workload {
+    pub fn new(seed: u64, features: Features) -> Workload {
+        let mut random = Random::new(seed ^ 0x776f_726b);
+        let families: Vec<Family> = (0..random.within(1..4)).map(|_| *random.pick(FAMILIES)).collect();
+
+        let key = |number: usize| {
+            let namespace = random.within(0..PREFIXES.len() as u64) as usize;
+            let tag = if random.chance(500) && features.has(Feature::HashTags) { "{t}" } else { "" };
+            let name = format!("{}k{number}{tag}", PREFIXES[namespace]);
+            Key { name, namespace, family: families[number % families.len()] }
+        };
+        let keys = (0..KEYS).map(key).collect();
+
+        Workload { keys, features, random, used: BTreeSet::new(), recent: 0, values: 0, stream_ids: 0 }
+    }
+
+    pub fn names(&self) -> Vec<String> {
+        self.keys.iter().map(|key| key.name.clone()).collect()
+    }
+
+    /// Returns a unit of a random form.
+    pub fn unit(&mut self) -> Unit {
+        match self.random.within(0..10) {
+            0..3 if self.features.has(Feature::Transactions) => self.transaction(),
+            3..6 if self.features.has(Feature::Scripts) => self.script(),
+            _ => self.single_command(),
+        }
+    }
+
+    pub fn single_command(&mut self) -> Unit {
+        let command = self.command();
+        Unit::command(command, std::mem::take(&mut self.used))
+    }
+
+    pub fn transaction(&mut self) -> Unit {
+        let commands = self.commands();
+        Unit::transaction(commands, std::mem::take(&mut self.used))
+    }
+
+    /// Returns a blocking command, and a write that may wake it. Returns `None` if the chosen key's type has none.
+    pub fn blocking_pair(&mut self) -> Option<(Unit, Unit)> {
+        let family = self.random.pick(&self.keys).family;
+        if family.blocking().is_empty() {
+            return None;
+        }
+
+        let command = self.expand_one(family.blocking(), family);
+        let waiter = Unit { form: Form::Blocking, ..Unit::command(command, std::mem::take(&mut self.used)) };
+
+        let write = vec![self.expand_one(family.writes(), family)];
+        let waker = match self.random.within(0..3) {
+            0 if self.features.has(Feature::Transactions) => Unit::transaction(write, std::mem::take(&mut self.used)),
+            1 if self.features.has(Feature::Scripts) => self.script_from(write),
+            _ => Unit::command(write.concat(), std::mem::take(&mut self.used)),
+        };
+        Some((waiter, waker))
+    }
+
+    /// Returns a random key, or the one that was chosen last.
+    pub fn any_key(&mut self) -> KeyId {
+        if !self.random.chance(400) {
+            self.recent = self.random.within(0..KEYS as u64) as usize;
+        }
+        self.recent
+    }
+
+    fn script(&mut self) -> Unit {
+        let commands = self.commands();
+        self.script_from(commands)
+    }
+
+    fn script_from(&mut self, commands: Vec<Args>) -> Unit {
+        let keys = std::mem::take(&mut self.used);
+        let declared_per_mille = *self.random.pick(&[1000, 1000, 500, 0]);
+        let declared = keys.iter().filter(|_| self.random.chance(declared_per_mille));
+        let declared: Args = declared.map(|key| self.keys[*key].name.clone()).collect();
+
+        let is_interpreted = self.random.chance(400);
+        let source = if is_interpreted { INTERPRETER.into() } else { self.source(&commands) };
+
+        let mut request = args(&["EVAL", &source, &declared.len().to_string()]);
+        request.extend(declared);
+        for command in commands.iter().filter(|_| is_interpreted) {
+            request.push(command.len().to_string());
+            request.extend(command.iter().cloned());
+        }
+
+        Unit { form: Form::Script, commands, requests: vec![request], keys, watch: None }
+    }
+
+    /// Returns a script that contains its commands. A slow one reads other keys between them.
+    fn source(&mut self, commands: &[Args]) -> String {
+        // As in Redis, `pcall` can catch these refusals before the script's first write. The reference has none.
+        let may_be_refused = [Feature::MemoryLimit, Feature::Eviction, Feature::MinInSync];
+        let may_be_refused = may_be_refused.into_iter().any(|feature| self.features.has(feature));
+        let call = if self.random.chance(500) && !may_be_refused { "pcall" } else { "call" };
+        let pauses = *self.random.pick(&[0, 0, 2, 8]);
+
+        let mut source = String::from("local replies = {} ");
+        for (number, command) in (1..).zip(commands) {
+            source += &format!("replies[{number}] = redis.{call}('{}') ", command.join("', '"));
+            if pauses > 0 && number < commands.len() {
+                source += &format!("for n = 1, {pauses} do redis.call('EXISTS', 'absent:' .. n) end ");
+            }
+        }
+        source + "return replies"
+    }
+
+    fn commands(&mut self) -> Vec<Args> {
+        (0..self.random.within(2..5)).map(|_| self.command()).collect()
+    }
+
+    fn command(&mut self) -> Args {
+        let key = self.any_key();
+        let family = self.keys[key].family;
+        let templates = match self.random.within(0..100) {
+            0 if self.features.has(Feature::Flushes) => &[commands::FLUSH],
+            1..16 if self.features.has(Feature::Subscribers) => &[commands::PUBLISH],
+            16..34 if self.features.has(Feature::Expiry) => family.expiring(),
+            34..46 => commands::GENERIC,
+            46..75 => family.others(),
+            _ => family.writes(),
+        };
+
+        let command = self.expand_one(templates, family);
+        if matches!(&*command[0], "KEYS" | "FLUSHDB") {
+            self.used.extend(0..KEYS);
+        }
+        command
+    }
+
+    fn expand_one(&mut self, templates: &[&str], family: Family) -> Args {
+        let template = *self.random.pick(templates);
+        let mut command = Args::new();
+        let mut is_first_key = true;
+
+        for token in template.split(' ') {
+            let choices: Vec<&str> = token.split('|').collect();
+            for word in self.random.pick(&choices).split_terminator(',') {
+                let arg = match word {
+                    "$K" | "$k" => self.key((word == "$K").then_some(family), std::mem::take(&mut is_first_key)),
+                    _ => self.operand(word),
+                };
+                command.push(arg);
+            }
+        }
+        command
+    }
+
+    /// Returns the name of a key, which only rarely belongs to another family than the given one.
+    fn key(&mut self, family: Option<Family>, is_first: bool) -> String {
+        let family = family.filter(|_| !self.random.chance(30));
+        let fits = |key: &KeyId| family.is_none_or(|family| self.keys[*key].family == family);
+        let fitting: Vec<KeyId> = (0..KEYS).filter(fits).collect();
+
+        let key = if is_first && fitting.contains(&self.recent) { self.recent } else { *self.random.pick(&fitting) };
+        if is_first {
+            self.recent = key;
+        }
+
+        self.used.insert(key);
+        self.keys[key].name.clone()
+    }
+
+    fn operand(&mut self, word: &str) -> String {
+        match word {
+            "$v" => self.value(),
+            "$m" => self.random.pick(&["x", "y", "z"]).to_string(),
+            "$i" => (self.random.within(0..5) as i64 - 2).to_string(),
+            "$t" => self.random.pick(&[3, 8, 15, 25, 40, 150, 100_000]).to_string(),
+            "$c" => self.random.pick(&CHANNELS).to_string(),
+            "$b" => BLOCK_TIMEOUT.as_secs_f64().to_string(),
+            "$B" => BLOCK_TIMEOUT.as_millis().to_string(),
+            "$e" => {
+                self.stream_ids += 1;
+                format!("{}-0", self.stream_ids)
+            }
+            _ if word.contains("$n") => word.replace("$n", &self.random.within(1..6).to_string()),
+            _ => word.into(),
+        }
+    }
+
+    /// Returns a unique value. Some are too long for a compact collection, or for a namespace that is nearly full.
+    fn value(&mut self) -> String {
+        let has_limit = self.features.has(Feature::MemoryLimit) || self.features.has(Feature::Eviction);
+        let padding = match self.random.within(0..20) {
+            0 => 100,
+            1..5 if has_limit => self.random.within(500..4000),
+            _ => 0,
+        };
+
+        self.values += 1;
+        format!("v{}{}", self.values, ".".repeat(padding as usize))
+    }
+}
