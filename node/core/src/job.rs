@@ -103,6 +103,8 @@ pub struct Job {
     pub reply: JobReply,
     wake: Mutex<Option<Wake>>,
     pub(crate) has_started: AtomicBool,
+    /// Whether the job has entered a script or function, and is thus subject to the time limit.
+    pub(crate) runs_lua: AtomicBool,
     /// Start time in nanoseconds on the monotonic clock.
     began: AtomicU64,
     has_written: AtomicBool,
@@ -117,6 +119,7 @@ pub(crate) enum AbortReason {
     Not,
     Killed,
     TimeLimit,
+    Shutdown,
 }
 
 /// The result of a job.
@@ -192,6 +195,7 @@ impl Job {
             reply: JobReply::default(),
             wake: Mutex::new(None),
             has_started: AtomicBool::new(false),
+            runs_lua: AtomicBool::new(false),
             began: AtomicU64::new(0),
             has_written: AtomicBool::new(false),
             end: AtomicU8::new(0),
@@ -364,6 +368,7 @@ impl Job {
             AbortReason::Not => return,
             AbortReason::Killed => 1,
             AbortReason::TimeLimit => 2,
+            AbortReason::Shutdown => 3,
         };
 
         // If the script is aborted more than once, keep the first reason.
@@ -374,7 +379,8 @@ impl Job {
         match self.end.load(Relaxed) {
             0 => AbortReason::Not,
             1 => AbortReason::Killed,
-            _ => AbortReason::TimeLimit,
+            2 => AbortReason::TimeLimit,
+            _ => AbortReason::Shutdown,
         }
     }
 }

@@ -248,12 +248,19 @@ impl Scripts {
 
         let running = self.running();
         let older_than = |age| running.iter().filter(move |job| now.saturating_sub(job.began()) >= age);
-        for job in older_than(self.time_limit()) {
+        for job in older_than(self.time_limit()).filter(|job| job.runs_lua.load(Relaxed)) {
             job.end_by(AbortReason::TimeLimit);
         }
 
         self.wake_if(self.queue.set_stuck(older_than(LONG).count()));
         older_than(self.busy_limit().max(LONG)).map(|job| (job.holder(), busy_with(job))).collect()
+    }
+
+    /// Stops every running job, because the node is shutting down.
+    pub(crate) fn stop_all(&self) {
+        for job in self.running() {
+            job.end_by(AbortReason::Shutdown);
+        }
     }
 
     /// Handles `SCRIPT KILL` or `FUNCTION KILL`: aborts long-running scripts that have not written anything.

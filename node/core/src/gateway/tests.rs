@@ -5,8 +5,8 @@
 mod everywhere;
 mod lost;
 pub(crate) mod pinned;
-mod scan;
 mod replica_wait;
+mod scan;
 
 use super::*;
 use crate::clients::listener_kind::ListenerKind;

@@ -26,6 +26,7 @@ impl Node {
         let waited = now.saturating_sub(self.intents.close(now));
         if waited >= FINISH_TIMEOUT {
             self.rounds.promise_all();
+            self.scripts.stop_all();
         }
 
         // A participant logs its end before it releases its intents, so the intents are checked first.

@@ -163,7 +163,12 @@ impl Calls {
         }
 
         let mut guard = cx.node.engine().lock(call.place?.slot.number());
-        let Some(entry) = guard.peek_held(call.database, command.first_key(args)?, now_ms) else { return Some(0) };
+        let key = command.first_key(args)?;
+        if guard.is_expiry_deferred(call.database, key, now_ms) {
+            return Some(0);
+        }
+
+        let Some(entry) = guard.peek_held(call.database, key, now_ms) else { return Some(0) };
         let (kind, bytes) = entry.kind_and_bytes();
         // A fast command returns few elements of a large collection.
         let is_partial = command.flags.has(Flags::FAST)

@@ -1,7 +1,7 @@
 //! Tests of rounds on three nodes without replicas. The simulator covers failovers.
 
-mod refusals;
 mod composed;
+mod refusals;
 mod undo;
 
 use crate::clients::listener_kind::ListenerKind::Gateway;

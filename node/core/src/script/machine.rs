@@ -234,11 +234,11 @@ impl ScriptHost {
         true
     }
 
-    /// Returns the error for a script that has written and has then exceeded its time limit.
+    /// Returns the error for a script that has written and has then been stopped.
     fn overrun(&self) -> Option<&'static str> {
         let running = self.running.borrow();
         let job = &running.as_ref()?.job;
-        (job.end() == AbortReason::TimeLimit && job.has_written()).then(|| stopped(job))
+        (job.end() != AbortReason::Not && job.has_written()).then(|| stopped(job))
     }
 
     /// Abandons a script that is too slow for a worker, unless it cannot be undone.
@@ -266,6 +266,7 @@ pub(super) fn stopped(job: &Job) -> &'static str {
         AbortReason::Killed if job.function().is_some() => "ERR Script killed by user with FUNCTION KILL.",
         AbortReason::Killed => "ERR Script killed by user with SCRIPT KILL.",
         AbortReason::TimeLimit => "ERR Script stopped: it ran longer than script-time-max",
+        AbortReason::Shutdown => "CLUSTERDOWN the node is shutting down and has stopped the request",
         AbortReason::Not => RESTART,
     }
 }

@@ -397,6 +397,7 @@ impl LuaVm {
             }
         }
 
+        job.runs_lua.store(true, Relaxed);
         if let Some(name) = &name {
             job.set_function(name);
         }

@@ -4,7 +4,7 @@
 use crate::net::{MS, now};
 use crate::process::{Process, Signal};
 use crate::world::{CALM_FROM, END, MAX_STALENESS, World};
-use dcache_core::Session;
+use dcache_core::{ListenerKind, Session};
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use dcache_sim::linearizable::{Kind, Operation};
@@ -42,7 +42,15 @@ pub struct Connection {
 }
 
 impl Connection {
+    /// Opens a session that gets `-TIMEOUT` for every unknown outcome, so that a missing reply always means a fault.
     pub fn open(process: Rc<Process>) -> Connection {
+        let woken = Signal::default();
+        let session = process.with(|core| Session::of_node(core, 0, woken.waker()));
+        Connection { process, session, woken, is_closed: false }
+    }
+
+    /// Opens a connection to the gateway port.
+    pub fn open_gateway(process: Rc<Process>) -> Connection {
         let woken = Signal::default();
         let session = process.with(|core| {
             Session::new(core, ListenerKind::Gateway, 0, "client:1".into(), "node:1".into(), woken.waker())

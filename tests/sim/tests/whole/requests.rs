@@ -83,9 +83,9 @@ impl Process {
                 Step::Wait(blocked) => {
                     commit_waits.extend(self.complete(world, Pending::Blocked(blocked), woken, &mut out).await?);
                 }
-                Step::Close | Step::SendFile => return None,
-                Step::NeedInput { .. } => {
-                    let out = self.settle(world, out, commit_waits).await;
+                Step::SendFile => return None,
+                Step::NeedInput { .. } | Step::Close => {
+                    let out = self.settle(world, out, commit_waits).await?;
                     return (!session.is_killed()).then_some(out);
                 }
             }
@@ -142,7 +142,7 @@ impl Process {
                 },
                 Pending::Blocked(blocked) => match self.with(|core| blocked.poll(core)) {
                     Waited::Done(ReplyBuffer { bytes, commit_waits }) => {
-                        out.extend(self.settle(world, bytes, commit_waits).await);
+                        out.extend(self.settle(world, bytes, commit_waits).await?);
                         return Some(Vec::new());
                     }
                     Waited::Forward(fanout) => Pending::Forwarded(fanout),
@@ -206,15 +206,15 @@ impl Process {
         self.schedule_flush();
         waits.iter_mut().for_each(|wait| (wait.start, wait.end) = (0, out.len()));
         match status {
-            DataStatus::Replied => Ok(self.settle(world, out, waits).await),
+            DataStatus::Replied => self.settle(world, out, waits).await.ok_or(ForwardError::LinkLost),
             DataStatus::NotOwner => Err(ForwardError::NotOwner),
         }
     }
 
-    /// Holds a reply until its writes are committed or the wait times out.
-    async fn settle(&self, world: &World, out: Vec<u8>, commit_waits: Vec<CommitWait>) -> Vec<u8> {
+    /// Holds a reply until its writes are committed or the wait times out. Returns `None` if the connection must close.
+    async fn settle(&self, world: &World, out: Vec<u8>, commit_waits: Vec<CommitWait>) -> Option<Vec<u8>> {
         if commit_waits.is_empty() {
-            return out;
+            return Some(out);
         }
         let (woken, replication) = (Signal::default(), self.core.replication());
         let mut held = self.with(|_| HeldReplies::new(out, commit_waits, replication, &woken.waker()));
@@ -226,7 +226,7 @@ impl Process {
             }
             world.net.awake(self.index).await;
         }
-        held.bytes
+        (!held.is_cut()).then_some(held.bytes)
     }
 }
 

@@ -148,8 +148,9 @@ impl Driver {
     }
 
     fn diverged(&self) -> Vec<PartitionId> {
-        // A replica evicts keys on its own.
-        if self.world.layout.namespaces.iter().any(|spec| spec.memory_max_bytes.is_some() || spec.replicas == Some(0)) {
+        // A replica evicts keys on its own, and does not learn of a consumer's read that returns no entries.
+        let has_limit = self.world.layout.namespaces.iter().any(|spec| spec.memory_max_bytes.is_some());
+        if has_limit || self.workload.has_streams() {
             return Vec::new();
         }
 

@@ -73,7 +73,7 @@ impl Client {
         let members: Vec<_> = running.filter(|process| process.core.view().metadata.is_formed()).collect();
         let process = members.get(world.random(0..members.len() as u64) as usize)?.clone();
 
-        let mut client = Client { id: world.next_value(), connection: Connection::open(process), watch: None };
+        let mut client = Client { id: world.next_value(), connection: Connection::open_gateway(process), watch: None };
         let hello = client.send(world, &[args(&["HELLO", &version.number().to_string()])]).await?;
         (!matches!(hello[0], Value::Error(_))).then_some(client)
     }
@@ -86,7 +86,11 @@ impl Client {
         }
 
         let replies = parse_all(&self.connection.exchange(world, &input, REQUEST_TIMEOUT).await?);
-        (replies.len() == requests.len()).then_some(replies)
+        if replies.len() < requests.len() {
+            self.connection.close();
+            return None;
+        }
+        Some(replies)
     }
 
     /// Sends units as one pipeline.
@@ -293,8 +297,7 @@ impl Driver {
         let is_strong = strong == unit.keys.len() || (strong > 0 && has_used_all);
 
         let flushes = unit.commands.iter().any(|command| command[0] == "FLUSHDB");
-        let is_divisible =
-            (unit.is_divisible() && strong == 0) || flushes || specs().any(|spec| spec.replicas == Some(0));
+        let is_divisible = strong == 0 || flushes || specs().any(|spec| spec.replicas == Some(0));
 
         Context { span, connection: client.id, permits, is_strong, is_divisible }
     }

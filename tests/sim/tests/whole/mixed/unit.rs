@@ -85,15 +85,6 @@ impl Unit {
         !self.commands.iter().all(is_read)
     }
 
-    /// Returns whether the unit is unwatched and merely sets, expires or deletes whole values. A failover may keep a
-    /// part of such a unit in eventual namespaces.
-    pub fn is_divisible(&self) -> bool {
-        let names = ["SET", "SETEX", "PSETEX", "MSET", "DEL", "UNLINK", "EXPIRE", "PEXPIRE", "FLUSHDB"];
-        let is_simple = |command: &Args| names.contains(&&*command[0]);
-
-        self.form != Form::Script && self.watch.is_none() && self.commands.iter().all(is_simple)
-    }
-
     /// Returns each command with its part of `reply`. A transaction or script that has failed as a whole has no parts.
     pub fn parts<'a>(&'a self, reply: &'a mut Value) -> Vec<(&'a Args, &'a mut Value)> {
         match (self.form, reply) {
