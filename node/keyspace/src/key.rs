@@ -8,7 +8,7 @@ use crate::events::EventClass;
 use crate::glob::{self, Case};
 use crate::number::parse_integer;
 use crate::{Context, refused, string_of, text};
-use dcache_engine::{Engine, Guard, NamespaceId, Tags, Value, ValueRef};
+use dcache_engine::{Engine, Guard, NamespaceId, Overdraft, Tags, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::namespace::PINNED;
@@ -448,7 +448,9 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
             Ok(true)
         }
         Err((error, value)) => {
-            put(source, value, context.namespace_of(source), expires_at_ms).map_err(|(error, _)| error)?;
+            // The source's namespace may be over its limit, or another thread may have taken the memory.
+            let restored = Overdraft::Large.allow(|| put(source, value, context.namespace_of(source), expires_at_ms));
+            restored.map_err(|(error, _)| error)?;
             Err(error)
         }
     }

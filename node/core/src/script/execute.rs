@@ -276,7 +276,11 @@ impl<'a> Execution<'a> {
                 self.fail(AbortCause::Failed(why))
             }
             // Until its first write, a script can handle the error itself.
-            Err(error) if is_refusal(&error) && had_written && self.attempt.timing == Timing::Tentative => {
+            Err(error)
+                if is_refusal(&error)
+                    && self.attempt.timing == Timing::Tentative
+                    && (had_written || self.attempt.round.local.has_changes()) =>
+            {
                 self.fail(AbortCause::Failed(error))
             }
             result => result,

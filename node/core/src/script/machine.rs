@@ -234,6 +234,12 @@ impl ScriptHost {
         true
     }
 
+    /// Returns whether the running script has changed no key, but has messages that wait for its commit.
+    fn has_only_messages(&self) -> bool {
+        let attempt = self.attempt.borrow();
+        attempt.as_ref().is_some_and(|attempt| !attempt.messages.is_empty() && !attempt.round.local.has_changes())
+    }
+
     /// Returns the error for a script that has written and has then been stopped.
     fn overrun(&self) -> Option<&'static str> {
         let running = self.running.borrow();
@@ -260,6 +266,9 @@ impl ScriptHost {
         }
     }
 }
+
+/// The errors with which the node refuses a script's first write. They tell the client that nothing was applied.
+const REFUSALS: [&[u8]; 2] = [b"-OOM ", b"-NOREPLICAS "];
 
 pub(super) fn stopped(job: &Job) -> &'static str {
     match job.end() {
@@ -442,6 +451,8 @@ impl LuaVm {
                 host.undo(EXHAUSTED);
             } else if let Some(error) = host.overrun().filter(|error| !host.undo(error)) {
                 ended = format!("-{error}: part of the script ran\r\n").into_bytes();
+            } else if host.has_only_messages() && REFUSALS.iter().any(|code| ended.starts_with(code)) {
+                host.undo(&String::from_utf8_lossy(ended[1..].trim_ascii_end()));
             }
         }
 

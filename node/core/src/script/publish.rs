@@ -60,6 +60,11 @@ struct RemoteCount {
 }
 
 impl Messages {
+    /// Returns whether no message waits for the commit.
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
     /// Publishes the held messages of a committed attempt. Each follows the `events` of the commands before it.
     #[inline]
     pub fn publish(&mut self, cx: &RoundContext<'_>, events: &mut Vec<KeyEvent>) {

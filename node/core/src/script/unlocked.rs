@@ -34,6 +34,18 @@ impl Execution<'_> {
             let Execution { host, job, attempt, state, .. } = &mut *self;
             let result = Execution { host, view, job, attempt, state }.forward(command, args, out);
 
+            // The script must not go on, and commit, without the keys of a node that is down.
+            let result = match out[start..].strip_prefix(b"-CLUSTERDOWN ") {
+                Some(reason) if result.is_ok() => {
+                    Err(WireError::ClusterDown { reason: String::from_utf8_lossy(reason.trim_ascii_end()).into() })
+                }
+                _ => result,
+            };
+            if let Err(error @ WireError::ClusterDown { .. }) = result {
+                out.truncate(start);
+                return Err(self.stop_if_down(error));
+            }
+
             let has_not_run = match &result {
                 Ok(()) => [&b"-TRYAGAIN "[..], b"-BUSY "].iter().any(|word| out[start..].starts_with(word)),
                 Err(error) => matches!(error, WireError::NotServing | WireError::NoLease),

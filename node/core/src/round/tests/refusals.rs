@@ -40,3 +40,20 @@ fn lack_of_memory_undoes_earlier_writes() {
         assert_eq!(client.call(&["LLEN", &queue]), ":1|", "from {source} to {target}");
     }
 }
+
+#[test]
+fn refused_rename_keeps_its_source() {
+    let cluster = cluster_without_eviction();
+    let source = key_of(0, NODES, 0);
+    let target = key_of(0, NODES, 1);
+    let mut client = cluster.client(0, Gateway);
+    assert_eq!(client.call(&["SET", &source, &"x".repeat(100 << 10)]), "+OK|");
+
+    let mut metadata = (*cluster.nodes[0].view().metadata).clone();
+    metadata.namespaces.get_mut(DEFAULT).expect("it always exists").memory_max_bytes = Some(64 << 10);
+    cluster.publish(&metadata);
+
+    let reply = client.call(&["RENAME", &source, &target]);
+    assert!(reply.starts_with("-OOM"), "{reply}");
+    assert_eq!(client.call(&["STRLEN", &source]), ":102400|");
+}

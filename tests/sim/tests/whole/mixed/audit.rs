@@ -130,34 +130,26 @@ impl Driver {
         Ok(())
     }
 
-    /// Checks that replicas equal their primaries, and that no intent is left.
-    pub async fn check_at_rest(&self) -> Checked {
+    /// Checks that the replicas hold what their primaries do, by promoting them, and that no intent is left.
+    pub async fn check_at_rest(&mut self) -> Checked {
+        if self.world.metadata().replica_count() > 0 {
+            let switchover = Incident::Switchover(self.world.random(0..self.world.layout.founders as u64) as usize);
+            self.causes.incidents.push(switchover);
+            switchover.run(self.world.clone()).await;
+            self.until_healthy().await?;
+            self.audit(&[]).await?;
+        }
+
         let deadline = now() + Duration::from_secs(5);
-        loop {
-            let mut processes = self.world.nodes().filter_map(|node| self.world.process(node));
-            let locked = processes.find(|process| process.core.has_intents()).map(|process| process.index);
-            let diverged = self.diverged();
-            if locked.is_none() && diverged.is_empty() {
-                return Ok(());
+        for process in self.world.nodes().filter_map(|node| self.world.process(node)) {
+            while process.core.has_intents() {
+                if now() > deadline {
+                    return Err(format!("at rest, node {} has intents", process.index));
+                }
+                sleep(MS * 50).await;
             }
-            if now() > deadline {
-                return Err(format!("at rest, node {locked:?} has intents, and the replicas of {diverged:?} differ"));
-            }
-            sleep(MS * 50).await;
         }
-    }
-
-    fn diverged(&self) -> Vec<PartitionId> {
-        // A replica evicts keys on its own, and does not learn of a consumer's read that returns no entries.
-        let has_limit = self.world.layout.namespaces.iter().any(|spec| spec.memory_max_bytes.is_some());
-        if has_limit || self.workload.has_streams() {
-            return Vec::new();
-        }
-
-        let metadata = self.world.metadata();
-        let mut diverged = self.world.diverged();
-        diverged.retain(|partition| metadata.table[partition.index()].is_replicated());
-        diverged
+        Ok(())
     }
 
     fn health_problem(&self) -> Option<String> {

@@ -296,7 +296,7 @@ impl Driver {
             && !has_all_keys;
         let is_strong = strong == unit.keys.len() || (strong > 0 && has_used_all);
 
-        let flushes = unit.commands.iter().any(|command| command[0] == "FLUSHDB");
+        let flushes = unit.flushes();
         let is_divisible = strong == 0 || flushes || specs().any(|spec| spec.replicas == Some(0));
 
         Context { span, connection: client.id, permits, is_strong, is_divisible }
@@ -315,6 +315,8 @@ impl Driver {
                 ("EXECABORT", has_limit || self.causes.is_interrupted())
             }
             Outcome::Refused(_) => ("refused", self.causes.is_interrupted()),
+            // A script that flushes runs without undo data, so the time limit leaves its outcome open.
+            Outcome::Unknown if has(Feature::ScriptTimeLimit) && unit.flushes() => ("unknown", true),
             Outcome::Unknown => ("unknown", self.causes.is_interrupted()),
         };
         if !has_cause {
@@ -322,6 +324,10 @@ impl Driver {
         }
 
         self.world.count_success(format!("{:?}: {kind}", unit.form));
+        // Such a request has no undo data, so any part of it may remain ("Limits" in `transactions.md`).
+        if *outcome == Outcome::Unknown && unit.flushes() {
+            self.oracle.give_up();
+        }
         self.is_in_doubt |= *outcome == Outcome::Unknown && unit.writes();
         self.observers.expect_messages(client.id, unit, outcome, !self.causes.is_interrupted())?;
 

@@ -23,10 +23,16 @@ fn run(seed: u64, features: Features, is_traced: bool) -> Outcome {
     outcome
 }
 
-/// Switches off each feature without which the seed still fails. Returns the others, and the violation.
+/// Returns the first word of a violation after its time.
+fn symptom(violation: &str) -> Option<&str> {
+    violation.split([' ', '(']).nth(2)
+}
+
+/// Switches off each feature without which the seed still fails in the same way. Returns the others, and the violation.
 fn shrink(seed: u64, mut features: Features, mut violation: String) -> (Features, String) {
     for feature in features.iter() {
-        if let Some(smaller) = run(seed, features.without(feature), false).violation {
+        let smaller = run(seed, features.without(feature), false).violation;
+        if let Some(smaller) = smaller.filter(|smaller| symptom(smaller) == symptom(&violation)) {
             features = features.without(feature);
             violation = smaller;
         }

@@ -85,6 +85,10 @@ impl Unit {
         !self.commands.iter().all(is_read)
     }
 
+    pub fn flushes(&self) -> bool {
+        self.commands.iter().any(|command| command[0] == "FLUSHDB")
+    }
+
     /// Returns each command with its part of `reply`. A transaction or script that has failed as a whole has no parts.
     pub fn parts<'a>(&'a self, reply: &'a mut Value) -> Vec<(&'a Args, &'a mut Value)> {
         match (self.form, reply) {

@@ -58,10 +58,6 @@ impl Workload {
         Workload { keys, features, random, used: BTreeSet::new(), recent: 0, values: 0, stream_ids: 0 }
     }
 
-    pub fn has_streams(&self) -> bool {
-        self.keys.iter().any(|key| key.family == Family::Streams)
-    }
-
     pub fn names(&self) -> Vec<String> {
         self.keys.iter().map(|key| key.name.clone()).collect()
     }
