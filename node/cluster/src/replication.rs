@@ -51,6 +51,7 @@ mod backup;
 mod configure;
 mod dirty;
 mod error;
+mod groups;
 mod incomplete;
 mod log;
 mod message;
@@ -79,10 +80,13 @@ pub use mutant::Mutant;
 pub use output::ReplicaOutput;
 pub use primary::{Lag, SyncState};
 
-/// Maximum number of entries in one message.
+/// Maximum number of entries in one message, unless the last one is part of a group.
 const BATCH: usize = 512;
 
-/// Maximum unacknowledged bytes in flight to one peer. A single entry may exceed this limit.
+/// Size above which a group is sent in several messages, because it might not fit in a frame.
+const GROUP_BYTES_MAX: u64 = 512 << 20;
+
+/// Maximum unacknowledged bytes in flight to one peer. A single entry or group may exceed this limit.
 const IN_FLIGHT_BYTES: u64 = 1 << 20;
 
 /// Maximum number of unacknowledged chunks in flight to one learner.

@@ -467,6 +467,12 @@ impl Command {
         }
     }
 
+    /// Returns `true` if the request merely sets, expires or deletes whole values.
+    pub(crate) fn replaces_values(&self, args: Args<'_>) -> bool {
+        let removes = matches!(self.name, "del" | "unlink" | "expire" | "pexpire" | "expireat" | "pexpireat");
+        removes || self.is_absolute(args)
+    }
+
     /// Returns `true` if the command takes about the same time whatever its key holds, so that consecutive requests can
     /// be timed together.
     pub fn is_steady(&self) -> bool {

@@ -40,7 +40,7 @@ impl Cut {
     pub const COMMIT: Cut = Cut(u32::MAX);
 }
 
-/// The partition whose log holds the outcome of a strong round, and the only term in which it may commit.
+/// The partition whose log holds the outcome of a round, and the only term in which it may commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Anchor {
     pub partition: PartitionId,

@@ -4,16 +4,17 @@
 //! |---|---|
 //! | one key; `MGET`, `EXISTS` and `TOUCH` in eventual namespaces; a flush | announced; queued only after a conflict |
 //! | any other command with several keys; a transaction | claims its keys |
-//! | the same, if it writes and has strong keys in several partitions | runs as a round |
+//! | the same, if it writes and has strong keys in several partitions, or if its [`Writes`] need an anchor | runs as a round |
 
-use crate::command::{Command, Gateway, InternalFlags, key_indexes, keys_of};
+use crate::command::{Command, Gateway, InternalFlags, key_indexes, keys_of, written_keys};
 use crate::intent::{Claim, Denial, Grant, Holder, Intent, KeyGuard, OnConflict};
 use crate::node::Node;
 use crate::route;
 use crate::view::View;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::EVENTUAL_ANCHORS;
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::{PartitionId, SLOTS};
+use dcache_protocol::{PartitionId, SLOTS, Slot};
 
 /// The result of requesting access to a request's keys.
 pub(crate) enum Admission<'a> {
@@ -74,6 +75,63 @@ impl Spread {
     }
 }
 
+/// Returns whether an anchor can keep a write to this key together with others through a failover.
+pub(crate) fn may_anchor(node: &Node, view: &View, database: u16, key: &[u8], slot: Slot) -> bool {
+    if !view.is_replicated_slot(slot) || view.level() < EVENTUAL_ANCHORS {
+        return false;
+    }
+
+    // A namespace with minority writes must not wait for its replicas.
+    let namespace = view.namespace_of(database, key);
+    node.replication().is_replicated(namespace) && !view.namespace(namespace).minority_writes
+}
+
+/// The keys that a request writes, in any namespace.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Writes {
+    /// Whether the request depends on watched keys. Set it before adding commands.
+    pub is_watched: bool,
+    first: Option<PartitionId>,
+    has_several_keys: bool,
+    has_several_partitions: bool,
+    /// The partition of a write that a failover must not separate from the others. A local one is preferred.
+    anchor: Option<PartitionId>,
+}
+
+impl Writes {
+    /// Adds the keys that a command writes.
+    pub fn add(&mut self, node: &Node, view: &View, command: &'static Command, args: Args<'_>, database: u16) {
+        if !command.is_write() || !view.has_replicas() {
+            return;
+        }
+
+        let replaces_values = !self.is_watched && command.replaces_values(args);
+        for key in written_keys(command, args) {
+            let slot = view.slot_in(database, key);
+            let partition = view.partition_of(slot);
+            self.has_several_keys |= self.first.is_some();
+            self.has_several_partitions |= *self.first.get_or_insert(partition) != partition;
+
+            // Applications must already cope with the loss of any one of these values.
+            let is_cached = replaces_values && !view.namespace(view.namespace_of(database, key)).can_fill_up();
+            let is_preferred = self.anchor.is_none() || view.is_mine(slot);
+            if !is_cached && is_preferred && may_anchor(node, view, database, key, slot) {
+                self.anchor = Some(partition);
+            }
+        }
+    }
+
+    /// Returns the anchor for a round with these writes, if it needs one.
+    pub fn anchor(self) -> Option<PartitionId> {
+        self.anchor.filter(|_| self.has_several_keys)
+    }
+
+    /// Returns whether the writes need a round even on one node, because its partitions fail over separately.
+    pub fn needs_round(self) -> bool {
+        self.has_several_partitions && self.anchor.is_some()
+    }
+}
+
 impl Node {
     /// Returns the intent on a key. It covers the same name in every database, as `MOVE` and `COPY` need.
     #[inline]
@@ -112,7 +170,15 @@ impl Node {
     #[inline]
     pub(crate) fn needs_round(&self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
         let writes_several = matches!(command.gateway, Gateway::Split(_) | Gateway::SameSlot) && command.is_write();
-        writes_several && self.spread_of(view, command, args, database).needs_anchor()
+        if !writes_several {
+            return false;
+        }
+
+        let mut writes = Writes::default();
+        if view.may_refuse_writes() || !command.replaces_values(args) {
+            writes.add(self, view, command, args, database);
+        }
+        writes.needs_round() || self.spread_of(view, command, args, database).needs_anchor()
     }
 
     /// Announces a command. Returns `None` if another request holds one of its keys.

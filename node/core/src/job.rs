@@ -91,6 +91,8 @@ pub struct Job {
     /// The declared slots of a job for a thread, sorted and deduplicated, and the partitions that they are in.
     pub(crate) slots: Vec<u16>,
     pub(crate) spread: Spread,
+    /// Whether a job for a script thread may write.
+    pub(crate) may_write: bool,
     /// The attempt that waits for its intents or for a thread.
     pub(crate) attempt: Mutex<Option<Box<Attempt>>>,
     /// The claim of a parked request.
@@ -187,6 +189,7 @@ impl Job {
             script: None,
             slots: Vec::new(),
             spread: Spread::default(),
+            may_write: false,
             attempt: Mutex::new(None),
             queued_claim: Mutex::new(None),
             order: OnceLock::new(),
@@ -238,7 +241,7 @@ impl Job {
         let script = crate::script::run::script_of(node, command, args);
         let spread = node.spread_of(view, command, args, database);
         let slots = sorted(route::slots_of(view, command, args, database));
-        Arc::new(Job { script, slots, spread, ..Job::new(Kind::Thread, request, now) })
+        Arc::new(Job { script, slots, spread, may_write: command.may_write(), ..Job::new(Kind::Thread, request, now) })
     }
 
     /// Creates the job for an encoded [`PeerCommand::Exec`].
@@ -248,7 +251,12 @@ impl Job {
         }
 
         let slots = sorted(footprint.intents.iter().map(|intent| intent.slot).collect());
-        Arc::new(Job { slots, spread: footprint.spread, ..Job::new(Kind::Thread, request, now) })
+        Arc::new(Job {
+            slots,
+            spread: footprint.spread,
+            may_write: footprint.writes,
+            ..Job::new(Kind::Thread, request, now)
+        })
     }
 
     /// Parks a forwarded request. Also returns the callback for the end of its wait.

@@ -34,6 +34,7 @@ pub mod disk_writes;
 mod due;
 pub mod effect;
 mod freshness;
+pub(crate) mod groups;
 pub(crate) mod guard;
 mod invalidated;
 mod journal;
@@ -335,6 +336,8 @@ struct PartitionState {
     comparing: Comparing,
     deletions: Vec<AwaitedDeletion>,
     rounds: round_records::RoundRecords,
+    /// Number of requests that have a [`groups::Group`] open.
+    open_groups: u32,
     reservations: capacity::Reservations,
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod participant;
 pub(crate) mod pipeline;
 pub(crate) mod plan;
 mod recovery;
+mod relay;
 pub(crate) mod retry;
 mod scratch;
 pub(crate) mod serve;
@@ -52,6 +53,7 @@ pub(crate) struct Rounds {
     ledger: serve::Ledger,
     recovery: Mutex<recovery::Recovery>,
     pings: inquiry::Pings,
+    relays: relay::Relays,
     stamps: calls::Stamps,
     /// One reference for each read that holds large partial replies, and this one.
     large_reads: std::sync::Arc<()>,
@@ -73,6 +75,7 @@ impl Rounds {
             ledger: serve::Ledger::default(),
             recovery: Mutex::default(),
             pings: inquiry::Pings::default(),
+            relays: relay::Relays::default(),
             stamps: calls::Stamps::default(),
             large_reads: Default::default(),
         }

@@ -219,7 +219,7 @@ pub(crate) fn selected_by(view: &View, command: &Command, args: Args<'_>) -> Opt
 pub(crate) fn parts_of<'a>(
     database: u16,
     args: Args<'a>,
-) -> (impl Iterator<Item = (u16, &'a [u8], u64)>, impl Iterator<Item = &'a [u8]>) {
+) -> (impl Iterator<Item = (u16, &'a [u8], u64)>, impl Iterator<Item = &'a [u8]> + Clone) {
     let count = args.get(2).and_then(dcache_keyspace::key::parse_cursor).unwrap_or(0);
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(args.len() / 2);
     let watched = (0..count).map(move |index| {

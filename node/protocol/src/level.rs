@@ -109,6 +109,12 @@ pub const INTERNAL_COMMANDS: u16 = 10;
 /// The first level at which messages and events travel between nodes in numbered batches, which are retried.
 pub const NUMBERED_NOTIFICATIONS: u16 = 10;
 
+/// The first level at which rounds in eventual namespaces are decided by an anchor.
+pub const EVENTUAL_ANCHORS: u16 = 10;
+
+/// The first level at which a node queries a round's decider for another node.
+pub const RELAYED_QUERIES: u16 = 10;
+
 /// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {
     1

@@ -38,7 +38,7 @@ fn endless_script_blocks_only_its_slot_until_killed() {
 }
 
 #[test]
-fn unkillable_script_stops_at_the_time_limit() {
+fn unkillable_script_is_undone_at_the_time_limit() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut endless = RespClient::connect(&node.gateway);
@@ -56,7 +56,7 @@ fn unkillable_script_stops_at_the_time_limit() {
     assert_eq!(other.request(&["CONFIG", "SET", "script-time-max", "1500"]), "+OK\r\n");
     let reply = String::from_utf8(endless.reply()).unwrap();
     assert!(reply.starts_with("-ERR Script stopped: it ran longer than script-time-max"), "{reply}");
-    assert_eq!(other.request(&["GET", "held"]), "$1\r\n1\r\n");
+    assert_eq!(other.request(&["GET", "held"]), "$-1\r\n");
 }
 
 #[test]

@@ -48,6 +48,7 @@ impl Replica {
             }
             self.log.push(entry);
         }
+        self.log.groups.add(previous.seq, through);
         if broken!(self, CutsBeyondResend) {
             self.log.cut(through);
         }

@@ -1,5 +1,6 @@
 //! The in-memory replication log and its size accounting. The caller decides when to trim it.
 
+use super::groups::Groups;
 use super::{EffectBytes, Entry, Position};
 use std::collections::VecDeque;
 
@@ -24,6 +25,7 @@ pub struct Log {
     entries: VecDeque<Logged>,
     /// The largest size since the last compaction.
     peak_bytes: u64,
+    pub(super) groups: Groups,
 }
 
 pub fn cost(entry: &Entry) -> u64 {
@@ -54,7 +56,9 @@ impl Log {
 
     /// Discards all entries and restarts the log after `base`.
     pub fn begin(&mut self, base: Position) {
-        *self = Log { base, ..Log::default() };
+        let mut groups = std::mem::take(&mut self.groups);
+        groups.restart(base.seq);
+        *self = Log { base, groups, ..Log::default() };
     }
 
     #[inline]
@@ -107,6 +111,7 @@ impl Log {
     /// Removes the entries after `seq`.
     pub fn cut(&mut self, seq: u64) {
         self.entries.truncate(seq.saturating_sub(self.base.seq) as usize);
+        self.groups.cut(self.last().seq);
     }
 
     /// Removes the oldest entries, up to sequence number `up_to`, while the log is larger than `bytes`.
@@ -118,6 +123,7 @@ impl Log {
                 self.base_through = first.through;
             }
         }
+        self.groups.forget(self.base.seq);
 
         if self.peak_bytes > 2 * self.bytes() + SLACK_BYTES && self.bytes() <= bytes {
             self.compact();
@@ -128,6 +134,7 @@ impl Log {
     fn compact(&mut self) {
         self.peak_bytes = self.bytes();
         self.entries.shrink_to(2 * self.entries.len() + 8);
+        self.groups.compact();
         let mut all = EffectBytes::from(self.iter().map(|entry| &*entry.effect).collect::<Vec<_>>().concat());
         for Logged { entry, .. } in &mut self.entries {
             entry.effect = all.split_to(entry.effect.len());

@@ -2,8 +2,8 @@
 //! syncs.
 
 use super::{
-    BATCH, Body, DOUBLED_MAX, EffectBytes, Position, REPROPOSE_AFTER, RESEND_AFTER, Replica, ReplicaOutput,
-    SNAPSHOT_AGAIN_AFTER, WINDOW, broken, log,
+    BATCH, Body, DOUBLED_MAX, EffectBytes, GROUP_BYTES_MAX, Position, REPROPOSE_AFTER, RESEND_AFTER, Replica,
+    ReplicaOutput, SNAPSHOT_AGAIN_AFTER, WINDOW, broken, log,
 };
 use crate::failover::{Change, Member};
 use std::time::Duration;
@@ -258,6 +258,7 @@ impl Replica {
 
     fn flush_to(&mut self, index: usize, now: Duration, out: &mut Vec<ReplicaOutput>) {
         let end = self.log.last().seq;
+        let sendable = self.sendable();
         let commit = self.commit;
         let term_start = self.term_start;
         let is_late = self.is_awaited(self.peers[index].member) && self.is_late(&self.peers[index]);
@@ -274,7 +275,8 @@ impl Replica {
         match peer.acked {
             Some(acked) if resends && acked < peer.sent => peer.sent = acked,
             Some(_)
-                if peer.sent < end || (resends && (peer.applied < commit || is_late || peer.rewound_at.is_some())) => {}
+                if peer.sent < sendable
+                    || (resends && (peer.applied < commit || is_late || peer.rewound_at.is_some())) => {}
             // The peer has not responded yet, so probe whether it has the end of this log.
             None if resends => peer.sent = end,
             _ => return,
@@ -290,18 +292,8 @@ impl Replica {
 
         loop {
             let ahead = self.log.bytes_between(peer.acked.unwrap_or(end), peer.sent);
-            let available = self.in_flight_bytes.saturating_sub(ahead);
-            let mut bytes = 0;
-            let mut count = 0;
-            for entry in self.log.after(peer.sent).take(BATCH) {
-                bytes += log::cost(entry);
-                if bytes > available && (count > 0 || ahead > 0) {
-                    break;
-                }
-                count += 1;
-            }
-
-            if count == 0 && peer.sent < end {
+            let count = next_batch(&self.log, peer.sent, self.in_flight_bytes.saturating_sub(ahead), ahead == 0);
+            if count == 0 && peer.sent < sendable {
                 return;
             }
 
@@ -317,7 +309,7 @@ impl Replica {
             self.sent_through = self.sent_through.max(peer.sent);
             out.push(ReplicaOutput::Send(peer.member, message));
             previous = match self.log.position(peer.sent) {
-                Some(position) if peer.sent < end => position,
+                Some(position) if peer.sent < sendable => position,
                 _ => return,
             };
         }
@@ -364,7 +356,7 @@ impl Replica {
 
     /// Returns a member that commits wait for but that should leave the in-sync set.
     fn leaving(&self, now: Duration) -> Option<Member> {
-        let end = self.log.last().seq;
+        let end = self.sendable();
         let counted = || self.counted();
         if self.must_be_alone() && !self.must_step_down() {
             return counted().next();
@@ -663,7 +655,8 @@ impl Replica {
             let has_data = (peer.has_data && peer.rewound_at.is_none()) || broken!(self, ExpandsBeforeEnd);
             // The learner's log must start at a committed entry. Otherwise it could not follow a promoted replica that
             // lacks that entry.
-            has_data && peer.begins <= self.commit && peer.acked.is_some_and(|acked| acked >= needed)
+            let is_caught_up = |acked| acked >= needed && self.is_between_groups(acked);
+            has_data && peer.begins <= self.commit && peer.acked.is_some_and(is_caught_up)
         };
         let is_learner = |peer: &ReplicaProgress| {
             let is_late = self.is_late(peer) && !broken!(self, TakesInWhoIsLate);
@@ -726,4 +719,28 @@ impl Replica {
         debug_assert!(committed <= self.applied, "a primary commits only entries that it has applied");
         self.commit = self.commit.max(committed);
     }
+}
+
+/// Returns the number of entries after `sent` for the next message. They fit in `available` bytes, except for the rest
+/// of the last group, and for the first entry if the peer `is_idle`.
+#[inline]
+fn next_batch(log: &log::Log, sent: u64, available: u64, is_idle: bool) -> usize {
+    let unsent = log.groups.sendable(log.last().seq).saturating_sub(sent) as usize;
+
+    let mut bytes = 0;
+    let mut count = 0;
+    for entry in log.after(sent).take(unsent.min(BATCH)) {
+        bytes += log::cost(entry);
+        if bytes > available && (count > 0 || !is_idle) {
+            break;
+        }
+        count += 1;
+    }
+
+    if count == 0 || count == unsent {
+        return count;
+    }
+
+    let last = log.groups.end_of(sent + count as u64);
+    if log.bytes_between(sent, last) > GROUP_BYTES_MAX { count } else { (last - sent) as usize }
 }

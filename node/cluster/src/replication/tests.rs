@@ -138,6 +138,61 @@ fn write_commits_once_all_in_sync_replicas_acknowledge() {
     assert_eq!(pair.store(2), [7]);
 }
 
+/// Flushes the log of node 1, and returns the number of entries in each message.
+fn flushed_batches(pair: &mut Pair) -> Vec<usize> {
+    let mut out = Vec::new();
+    pair.of(1).flush(ms(100), &mut out);
+
+    let batch = |output: &ReplicaOutput| match output {
+        ReplicaOutput::Send(_, Message { body: Body::Append { entries, .. }, .. }) => Some(entries.len()),
+        _ => None,
+    };
+    let batches = out.iter().filter_map(batch).collect();
+    pair.carry_out(member(1), out);
+    batches
+}
+
+#[test]
+fn group_is_held_back_and_sent_whole() {
+    let mut pair = Pair::new(&[1, 2]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
+    pair.tick(1, ms(100));
+
+    pair.write(1, 1);
+    pair.of(1).open_group();
+    for _ in 0..2 * BATCH {
+        pair.write(1, 2);
+    }
+    assert_eq!(flushed_batches(&mut pair), [1]);
+
+    pair.tick(1, ms(10_000));
+    assert_eq!(pair.proposed, [], "the replica is not silent");
+
+    pair.of(1).close_group();
+    pair.write(1, 3);
+    assert_eq!(flushed_batches(&mut pair), [2 * BATCH, 1]);
+}
+
+#[test]
+fn learner_is_not_admitted_inside_a_group() {
+    let mut pair = Pair::new(&[1, 2]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[]);
+    pair.of(1).open_group();
+    pair.write(1, 1);
+    pair.tick(1, ms(10));
+    pair.of(1).trim(0, 10_000);
+
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[2]);
+    pair.tick(1, ms(100));
+    assert_eq!(pair.store(2), [1]);
+    assert_eq!(pair.proposed, []);
+
+    pair.write(1, 2);
+    pair.of(1).close_group();
+    pair.tick(1, ms(200));
+    assert_eq!(pair.proposed, [Change::Expand(member(2))]);
+}
+
 #[test]
 fn resends_wait_only_while_their_link_is_congested() {
     let mut pair = Pair::new(&[1, 2, 3]);

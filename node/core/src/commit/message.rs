@@ -136,6 +136,9 @@ pub(crate) enum Message<'a> {
     Query(RoundId, Option<Anchor>),
     /// Asks the coordinator whether the round is still open.
     Probe(RoundId),
+    /// Asks a node to send a query to a decider that the sender cannot reach. It replies [`Status::Open`] until it has
+    /// the decider's response.
+    Relay(RoundId, Option<Anchor>, NodeId),
 }
 
 impl<'a> Message<'a> {
@@ -155,6 +158,7 @@ impl<'a> Message<'a> {
             Message::Finish(id, cut) => (3, *id, None, cut.0, Work::default()),
             Message::Query(id, anchor) => (4, *id, *anchor, 0, Work::default()),
             Message::Probe(id) => (5, *id, None, 0, Work::default()),
+            Message::Relay(id, anchor, _) => (6, *id, *anchor, 0, Work::default()),
         };
 
         let mut out = Vec::with_capacity(96 + work.calls.len());
@@ -162,6 +166,9 @@ impl<'a> Message<'a> {
         put_round(id, anchor, &mut out);
         out.put_u32_le(number);
 
+        if let Message::Relay(_, _, decider) = self {
+            out.put_u64_le(decider.0);
+        }
         if let Message::Step(step) = self {
             out.extend([step.locking as u8, step.timing as u8, step.is_first.into(), step.commits.into()]);
             if let Deciders::Nodes(nodes) = &step.deciders {
@@ -190,6 +197,7 @@ impl<'a> Message<'a> {
             3 => Some(Message::Finish(id, Cut(number))),
             4 => Some(Message::Query(id, anchor)),
             5 => Some(Message::Probe(id)),
+            6 => Some(Message::Relay(id, anchor, NodeId(rest.try_get_u64_le().ok()?))),
             _ => None,
         }
     }

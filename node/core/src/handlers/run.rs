@@ -10,6 +10,7 @@
 
 use super::{CommandContext, dispatch};
 use crate::clients::listener_kind::ListenerKind;
+use crate::command::Gateway;
 use crate::command::{Command, InternalFlags, Run};
 use crate::handlers::ClientState;
 use crate::node::Node;
@@ -115,7 +116,13 @@ impl<'a> Invocation<'a> {
             node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
         }
 
-        let result = if self.needs_guard() { self.run_guarded(client, out) } else { self.call_handler(client, out) };
+        let result = match self.needs_guard() {
+            true if self.command.gateway == Gateway::Single && self.command.name != "move" => {
+                self.run_guarded(client, out)
+            }
+            true => self.run_grouped(client, out),
+            false => self.call_handler(client, out),
+        };
 
         node.blocking.queue_wakeups(self.command, self.args, &mut client.ready);
         result
@@ -130,6 +137,20 @@ impl<'a> Invocation<'a> {
     #[inline]
     fn flushes(&self) -> bool {
         self.command.internal_flags.has(InternalFlags::FLUSHES)
+    }
+
+    /// Runs a command that may write several keys, or one key in two databases. A transaction or script has a group of its own.
+    #[inline(never)]
+    fn run_grouped(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        let CallSite { node, view, .. } = self.site;
+        let is_grouped = self.mode == RunMode::Standalone && self.command.is_write();
+
+        match self.place.filter(|_| is_grouped) {
+            Some(place) => {
+                node.replicator().as_group(view.partition_of(place.slot), out, |out| self.run_guarded(client, out))
+            }
+            None => self.run_guarded(client, out),
+        }
     }
 
     fn run_guarded(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {

@@ -253,6 +253,22 @@ impl Replication {
         self.log(number, record(END, id, None), None, commits)
     }
 
+    /// Returns the last entry of a partition's log, and has it sent at once.
+    pub(super) fn wait_for_log(&self, number: PartitionId) -> Logged {
+        let partition = self.of(number).ok_or(WireError::NotServing)?;
+
+        let state = partition.state.lock();
+        let term = partition.serving.load(Relaxed);
+        if term == 0 {
+            return Err(WireError::NotServing);
+        }
+        let Some(seq) = state.replica.as_ref().map(|replica| replica.last().seq) else { return Ok(None) };
+        drop(state);
+
+        self.pacing.hurry();
+        Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false, hangs_up: false }))
+    }
+
     /// Commits a round in its anchor's log.
     pub(crate) fn log_commit(&self, anchor: Anchor, id: RoundId) -> Logged {
         self.log(anchor.partition, record(COMMIT, id, None), Some(anchor.term), false)
@@ -298,6 +314,9 @@ impl Replication {
         drop(state);
 
         partition.raise(&partition.is_busy);
+        if commits || only_in_term.is_some() {
+            self.pacing.hurry();
+        }
         self.note_changed(number, partition);
         Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false, hangs_up: false }))
     }

@@ -173,6 +173,10 @@ impl Replicator<'_> {
                 // The lease is checked per request, not by each partition's state machine.
                 replica.renew(Duration::MAX);
                 replica.set_failure_timeout(self.lease.failure_timeout());
+                if state.open_groups > 0 {
+                    replica.open_group();
+                }
+
                 let role = if replica.is_primary() { PRIMARY } else { BACKUP };
                 state.replica = Some(replica);
                 drop(state);

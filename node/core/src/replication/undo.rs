@@ -8,7 +8,7 @@ use super::commit_wait::CommitWait;
 use super::effect::{self, Effect};
 use super::{PRIMARY, Partition, Replication, Replicator};
 use crate::clients::memory::{Charge, ClientMemory};
-use crate::commit::message::take_bytes;
+use crate::commit::message::{put_bytes, take_bytes};
 use crate::commit::{Anchor, ChainId, RoundId};
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
@@ -42,8 +42,8 @@ pub(crate) struct UndoLog {
     pub logged_as: Option<(RoundId, Option<Anchor>)>,
     /// The unlogged effects, oldest first, encoded as a chunk.
     effects: Vec<u8>,
-    /// The partitions that have records of the round, each with the last record's position until it is taken.
-    logged: BTreeMap<PartitionId, Option<CommitWait>>,
+    /// The partitions that have records of the round.
+    logged: BTreeMap<PartitionId, Records>,
     /// The hashes of the keys that were saved whole. Their later changes need no undo data.
     saved_keys: BTreeSet<u64>,
     count: u32,
@@ -55,6 +55,15 @@ pub(crate) struct UndoLog {
     pub is_full: bool,
     /// Whether to apply such changes without undo data instead.
     is_best_effort: bool,
+}
+
+/// A round's records in one partition.
+#[derive(Debug)]
+struct Records {
+    /// The term of the first record, or `None` if the partition had no replicas.
+    term: Option<u64>,
+    /// Whether the round has logged anything since [`UndoLog::take_waits`].
+    has_new_entries: bool,
 }
 
 impl UndoLog {
@@ -78,7 +87,7 @@ impl UndoLog {
         result
     }
 
-    /// Returns the size that the log may reach. The atomicity of a strong round must not depend on other clients.
+    /// Returns the size that the log may reach. The atomicity of an anchored round must not depend on other clients.
     fn limit(&self, memory: &ClientMemory) -> u64 {
         let bytes = match self.logged_as {
             Some(_) => memory.limit_max() as u64,
@@ -107,17 +116,70 @@ impl UndoLog {
     /// Logs that the round uses a partition, so that a new primary waits for its outcome.
     pub fn enlist(&mut self, replication: &Replication, number: PartitionId) -> Result<(), WireError> {
         if let Some((id, anchor)) = self.logged_as.filter(|_| !self.logged.contains_key(&number)) {
-            self.logged.insert(number, replication.log_undo(number, id, anchor, 0, &[])?);
+            let wait = replication.log_undo(number, id, anchor, 0, &[])?;
+            self.note_record(number, wait);
         }
         Ok(())
     }
 
-    /// Takes the positions of the records that were logged since the last call.
-    pub fn take_waits(&mut self) -> impl Iterator<Item = CommitWait> {
-        self.logged.values_mut().filter_map(Option::take)
+    fn note_record(&mut self, number: PartitionId, wait: Option<CommitWait>) {
+        let first = Records { term: wait.map(|wait| wait.term), has_new_entries: true };
+        self.logged.entry(number).or_insert(first).has_new_entries = true;
+    }
+
+    /// Adds waits that cover the round's records and changes since the last call. A change follows its record in the
+    /// log, and may have none of its own.
+    pub fn take_waits(&mut self, replication: &Replication, waits: &mut Vec<CommitWait>) -> Result<(), WireError> {
+        for (number, records) in &mut self.logged {
+            if std::mem::take(&mut records.has_new_entries) {
+                waits.extend(replication.wait_for_log(*number)?);
+            }
+        }
+        Ok(())
+    }
+
+    /// Logs the undo data that has been kept in memory so far. The round must be set in `logged_as`.
+    pub fn log_earlier(&mut self, replication: &Replication, view: &View) -> Result<(), WireError> {
+        let Some((id, anchor)) = self.logged_as else { return Ok(()) };
+        debug_assert!(self.logged.is_empty(), "a round starts logging once");
+
+        let earlier = std::mem::take(&mut self.effects);
+        let mut chunk = &earlier[..];
+        let effects: Vec<&[u8]> = std::iter::from_fn(|| take_bytes(&mut chunk)).collect();
+
+        // Logged changes are undone first. If logging fails midway, they must therefore be a key's later ones.
+        let mut result = Ok(());
+        let mut kept = Vec::new();
+        for (index, effect) in effects.into_iter().enumerate().rev() {
+            let partition = replicated_partition_of(replication, view, effect).filter(|_| result.is_ok());
+            let Some(number) = partition else {
+                kept.push(effect);
+                continue;
+            };
+
+            match replication.log_undo(number, id, anchor, index as u32 + 1, effect) {
+                Ok(wait) => self.note_record(number, wait),
+                Err(error) => {
+                    result = Err(error);
+                    kept.push(effect);
+                }
+            }
+        }
+
+        for effect in kept.into_iter().rev() {
+            put_bytes(effect, &mut self.effects);
+        }
+        result
     }
 
     fn save(&mut self, replication: &Replication, slot: u16, undo: EntryChange<'_>) -> bool {
+        if !self.logged.is_empty()
+            && let Some((number, _)) = replication.of_slot(slot)
+            && let Some(records) = self.logged.get_mut(&number)
+        {
+            records.has_new_entries = true;
+        }
+
         let (is_whole, bytes) = match undo {
             EntryChange::Set { hash, .. } if self.saved_keys.contains(&hash) => return true,
             EntryChange::Set { value, .. } => (true, value.bytes()),
@@ -151,7 +213,7 @@ impl UndoLog {
 
             let logged = replication.log_undo(number, id, anchor, self.count, &self.effects[start + 4..]);
             self.effects.truncate(start);
-            logged.map(|wait| self.logged.insert(number, wait)).is_ok()
+            logged.map(|wait| self.note_record(number, wait)).is_ok()
         })
     }
 
@@ -184,6 +246,15 @@ impl UndoLog {
     }
 }
 
+/// Returns the partition of an encoded effect if its key has replicas.
+fn replicated_partition_of(replication: &Replication, view: &View, effect: &[u8]) -> Option<PartitionId> {
+    let (database, slot, key) = effect::decode_tagged(effect)?.1.place()?;
+    let (number, partition) = replication.of_slot(slot)?;
+
+    let is_replicated = replication.is_replicated(view.namespace_of(database, key));
+    (is_replicated && partition.role.load(Relaxed) == PRIMARY).then_some(number)
+}
+
 /// The way in which a round's tentative changes end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
@@ -201,11 +272,11 @@ impl Replication {
 }
 
 impl Replicator<'_> {
-    /// Runs changes, and undoes them if the node refuses one. If `is_strong` is set, they are in one partition, and a
+    /// Runs changes, and undoes them if the node refuses one. If `is_logged` is set, they are in one partition, and a
     /// failover keeps all of them or none. The caller holds their intents.
     pub(crate) fn all_or_nothing(
         &self,
-        is_strong: bool,
+        is_logged: bool,
         out: &mut ReplyBuffer,
         run: impl FnOnce(&mut ReplyBuffer) -> Result<(), WireError>,
     ) -> Result<(), WireError> {
@@ -215,7 +286,7 @@ impl Replicator<'_> {
 
         let chain = ChainId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };
         let id = RoundId { chain, seq: self.replication.local_rounds.fetch_add(1, Relaxed) };
-        let logged_as = is_strong.then_some((id, None));
+        let logged_as = is_logged.then_some((id, None));
         let mut log = Some(Box::new(UndoLog { logged_as, is_best_effort: true, ..UndoLog::default() }));
         let start = out.checkpoint();
         let mut result = UndoLog::record(self.clients.memory(), &mut log, || run(out));
@@ -228,8 +299,8 @@ impl Replicator<'_> {
             }
         }
 
-        for (&number, begun) in log.iter().flat_map(|log| &log.logged) {
-            let is_same_term = begun.is_none_or(|begun| begun.term == self.replication.serving(number));
+        for (&number, records) in log.iter().flat_map(|log| &log.logged) {
+            let is_same_term = records.term.is_none_or(|term| term == self.replication.serving(number));
             match is_same_term.then(|| self.replication.log_end(number, id, true)) {
                 Some(Ok(wait)) => out.commit_waits.extend(wait),
                 _ => {

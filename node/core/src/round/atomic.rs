@@ -15,7 +15,7 @@ use crate::command::{self, Command, Gateway, InternalFlags, keys_of};
 use crate::commit::Cut;
 use crate::commit::message::{Locking, Response, Status, Timing};
 use crate::intent::Holder;
-use crate::isolation::Spread;
+use crate::isolation::{Spread, Writes};
 use crate::job::{Job, JobState};
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
@@ -67,6 +67,7 @@ struct Attempt {
 struct Survey {
     plan: Plan,
     spread: Spread,
+    written: Writes,
     writes: bool,
     flushes: bool,
     is_repeatable: bool,
@@ -86,6 +87,8 @@ impl Survey {
         for key in keys_of(command, args) {
             self.spread.add(cx.node, cx.view, database, key);
         }
+
+        self.written.add(cx.node, cx.view, command, args, database);
 
         let can_fill_up = |key| cx.view.namespace(cx.view.namespace_of(database, key)).can_fill_up();
         self.may_not_fit |=
@@ -130,6 +133,7 @@ impl AtomicRequest {
 
             let (watched, requests) = transaction::parts_of(database, args);
             for (database, key, fingerprint) in watched {
+                survey.written.is_watched = true;
                 survey.spread.add(cx.node, view, database, key);
                 survey.plan.work_for(view, view.slot_in(database, key))?.add_watched(database, key, fingerprint);
             }
@@ -145,7 +149,7 @@ impl AtomicRequest {
         if !self.retries.is_due(cx) || (self.only_reads && lacks_buffer_space(cx)) {
             return Ok(None);
         }
-        let Survey { plan, spread, writes, flushes, is_repeatable, may_not_fit } = self.survey(cx)?;
+        let Survey { plan, spread, written, writes, flushes, is_repeatable, may_not_fit } = self.survey(cx)?;
         self.only_reads = !writes;
         if self.only_reads && lacks_buffer_space(cx) {
             return Ok(None);
@@ -156,7 +160,8 @@ impl AtomicRequest {
             return Ok(None);
         }
 
-        let is_tentative = self.may_undo && writes && !flushes && (spread.strong.is_some() || may_not_fit);
+        let anchor = spread.strong.or(written.anchor());
+        let is_tentative = self.may_undo && writes && !flushes && (anchor.is_some() || may_not_fit);
         let timing = if is_tentative { Timing::Tentative } else { Timing::Deferred };
         let (locking, holder) = match self.retries.conflicts {
             0 => (Locking::Try, Holder::Brief),
@@ -166,7 +171,7 @@ impl AtomicRequest {
         let mut round = (!is_unlocked).then(|| Round::new(cx.node, holder, cx.now, self.retries.probe_timeout(cx)));
         if is_tentative
             && let Some(round) = &mut round
-            && let Some(partition) = spread.strong
+            && let Some(partition) = anchor
         {
             round.anchor_in(cx, partition);
         }

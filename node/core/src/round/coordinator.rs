@@ -110,7 +110,7 @@ enum Stage {
     Confirming(Box<Confirmation>),
     Deciding(Inquiry),
     Decided(Cut),
-    /// The local participant has ended. In a strong round, its end records are being replicated.
+    /// The local participant has ended. In an anchored round, its end records are being replicated.
     Ending(Cut, Option<Box<Confirmation>>),
     Closed(Cut),
 }
@@ -163,7 +163,8 @@ impl Round {
         self.deciders.as_ref()?.anchor()
     }
 
-    /// Makes the round strong. It must have no deciders yet, and must later use `partition`.
+    /// Makes the log of `partition` decide the round. The round must have no deciders yet, and must use `partition`. It
+    /// gets an abort cause if its earlier changes cannot be logged.
     pub fn anchor_in(&mut self, cx: &RoundContext<'_>, partition: PartitionId) {
         debug_assert!(self.is_open(), "only an open round takes an anchor");
         debug_assert!(self.deciders.is_none(), "a round chooses its deciders once");
@@ -173,7 +174,9 @@ impl Round {
         let anchor = Anchor { partition, term };
 
         self.deciders = Some(Deciders::Anchor(anchor));
-        self.local.log_as(id, Some(anchor));
+        if self.local.log_as(cx, id, Some(anchor)).is_err() {
+            self.abort_cause.get_or_insert(AbortCause::NotServing(cx.view.me));
+        }
     }
 
     pub fn involves(&self, node: NodeId) -> bool {
@@ -311,9 +314,9 @@ impl Round {
 
         self.since = cx.now;
         let has_asked = self.remotes.iter().any(|remote| remote.call.is_some());
-        let is_strong = self.anchor().is_some() && !self.is_alone();
+        let is_anchored = self.anchor().is_some() && !self.is_alone();
 
-        let mut is_prepared = || self.local.is_intact(cx.node) && (!is_strong || self.local.enlist(cx).is_ok());
+        let mut is_prepared = || self.local.is_intact(cx.node) && (!is_anchored || self.local.enlist(cx).is_ok());
         if self.abort_cause.is_none() && !has_asked && !is_prepared() {
             self.abort_cause = Some(AbortCause::NotServing(cx.view.me));
         }
@@ -321,7 +324,7 @@ impl Round {
             return self.decide(cx, Cut::ABORT);
         }
 
-        if is_strong {
+        if is_anchored {
             let waits = std::mem::take(&mut self.local.commit_waits);
             self.stage = Stage::Confirming(Box::new(Confirmation::new(cx, waits)));
             return;
@@ -330,7 +333,7 @@ impl Round {
         self.ask_deciders(cx, cut, has_asked);
     }
 
-    /// Starts the commit of an eventual round, or decides it at once if it has no remote participant. `has_asked` is
+    /// Starts the commit of a round without an anchor, or decides it at once if it has no remote participant. `has_asked` is
     /// set if a step has already carried the commit.
     fn ask_deciders(&mut self, cx: &RoundContext<'_>, cut: Cut, has_asked: bool) {
         let (Some(id), Some(deciders), false) = (self.id, &self.deciders, self.remotes.is_empty()) else {

@@ -1,5 +1,6 @@
 //! Questions to other nodes: the outcome of a round, and whether a node is alive.
 
+use super::relay::RelayedQueries;
 use super::tasks::{RemoteCall, RoundContext};
 use super::{PROBE_TIMEOUT, RETRY_INTERVAL};
 use crate::commit::message::Message;
@@ -18,6 +19,7 @@ pub(super) struct Inquiry {
     pub tally: Tally,
     /// The unanswered requests.
     pub calls: Vec<Arc<RemoteCall>>,
+    relayed: RelayedQueries,
     not_before: Duration,
 }
 
@@ -28,10 +30,17 @@ impl Inquiry {
             Deciders::Nodes(nodes) => nodes.iter().copied().filter(|node| *node != cx.view.me).collect(),
             Deciders::Anchor(_) => Vec::new(),
         };
-        Inquiry { id, anchor: deciders.anchor(), tally: Tally::new(others), calls: Vec::new(), not_before: cx.now }
+        Inquiry {
+            id,
+            anchor: deciders.anchor(),
+            tally: Tally::new(others),
+            calls: Vec::new(),
+            relayed: RelayedQueries::new(cx),
+            not_before: cx.now,
+        }
     }
 
-    /// Returns the outcome once it is known. Nodes for which `is_asked` is true get no question for now.
+    /// Returns the outcome once it is known. Nodes for which `is_asked` is true get no direct query for now.
     pub fn poll(&mut self, cx: &RoundContext<'_>, is_asked: impl Fn(NodeId) -> bool) -> Option<Cut> {
         let mut known = None;
         self.calls.retain(|call| {
@@ -43,17 +52,26 @@ impl Inquiry {
             self.not_before = cx.now + RETRY_INTERVAL;
             false
         });
+        self.relayed.collect(cx, |decider, status| {
+            known = known.or(status.outcome());
+            self.tally.record(decider, status);
+        });
+
         self.tally.waiting.retain(|node| cx.view.process_of(*node).is_some());
         let outcome = if self.anchor.is_some() { known } else { self.tally.outcome() };
-        if outcome.is_none() && cx.now >= self.not_before {
-            let holder = self.anchor.and_then(|anchor| holder_of(cx, anchor));
-            for node in self.tally.waiting.iter().copied().chain(holder) {
-                if !is_asked(node) && self.calls.iter().all(|call| call.sub_request.to != node) {
-                    self.calls.push(cx.send(node, &Message::Query(self.id, self.anchor)));
-                }
-            }
+        if outcome.is_some() {
+            return outcome;
         }
-        outcome
+
+        let holder = self.anchor.and_then(|anchor| holder_of(cx, anchor));
+        for node in self.tally.waiting.iter().copied().chain(holder) {
+            let is_due = cx.now >= self.not_before && !is_asked(node);
+            if is_due && self.calls.iter().all(|call| call.sub_request.to != node) {
+                self.calls.push(cx.send(node, &Message::Query(self.id, self.anchor)));
+            }
+            self.relayed.send(cx, self.id, self.anchor, node);
+        }
+        None
     }
 }
 

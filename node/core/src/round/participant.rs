@@ -12,6 +12,7 @@ use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
 use crate::isolation::is_refusal;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::replication::groups::Group;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::undo::{Ending, UndoLog};
 use crate::transaction::number_of;
@@ -32,6 +33,8 @@ pub(crate) struct Participant {
     pub stamped: Vec<u16>,
     deferred: Option<(Calls, DataHeader)>,
     undo: Option<Box<UndoLog>>,
+    /// The hold on the log of the partition that a script has written, until its undo data is logged.
+    group: Option<Group>,
     /// The events of the tentative changes, and the changed keys on which clients are blocked.
     pub events: Vec<KeyEvent>,
     ready: Vec<WaitedKey>,
@@ -50,6 +53,7 @@ impl Participant {
             stamped: Vec::new(),
             deferred: None,
             undo: None,
+            group: None,
             events: Vec::new(),
             ready: Vec::new(),
             now_ms: None,
@@ -57,9 +61,40 @@ impl Participant {
         }
     }
 
-    /// Logs all further undo data in the partitions.
-    pub fn log_as(&mut self, id: RoundId, anchor: Option<Anchor>) {
-        self.undo.get_or_insert_default().logged_as = Some((id, anchor));
+    /// Logs all undo data in the partitions, which makes a group unnecessary. If this fails, the round must abort.
+    pub fn log_as(&mut self, cx: &RoundContext<'_>, id: RoundId, anchor: Option<Anchor>) -> Result<(), WireError> {
+        if !self.is_intact(cx.node) {
+            return Err(WireError::NotServing);
+        }
+
+        let undo = self.undo.get_or_insert_default();
+        undo.logged_as = Some((id, anchor));
+        undo.log_earlier(cx.node.replication(), cx.view)?;
+
+        self.close_group(cx.node);
+        Ok(())
+    }
+
+    /// Returns the partition in which the participant has a group open.
+    #[inline]
+    pub fn grouped(&self) -> Option<PartitionId> {
+        self.group.as_ref().map(|group| group.partition)
+    }
+
+    /// Keeps all further changes to `partition` together. Returns `false` if the group is refused.
+    #[inline]
+    pub fn open_group(&mut self, node: &Node, partition: PartitionId) -> bool {
+        debug_assert!(self.group.is_none(), "a participant has at most one group");
+
+        self.group = node.replication().open_group(partition);
+        self.group.is_some()
+    }
+
+    #[inline]
+    pub fn close_group(&mut self, node: &Node) {
+        if let Some(group) = self.group.take() {
+            node.replication().close_group(group);
+        }
     }
 
     /// Makes all further calls see the time `now_ms`.
@@ -110,12 +145,19 @@ impl Participant {
         }
     }
 
-    /// Logs the round in every replicated partition in use, and adds its records to the commit waits.
+    /// Adds the round's log entries to the commit waits. Strong reads must also hold through a failover, so in a cluster
+    /// with strong namespaces, the round is first logged in every replicated partition in use.
     pub fn enlist(&mut self, cx: &RoundContext<'_>) -> Result<(), WireError> {
         let Some(undo) = &mut self.undo else { return Ok(()) };
-        let mut replicated = self.tenures.iter().filter(|(partition, _)| cx.view.is_replicated(*partition));
-        replicated.try_for_each(|(partition, _)| undo.enlist(cx.node.replication(), *partition))?;
-        self.commit_waits.extend(undo.take_waits());
+        let replication = cx.node.replication();
+
+        if replication.has_strong() {
+            for (partition, _) in self.tenures.iter().filter(|(partition, _)| cx.view.is_replicated(*partition)) {
+                undo.enlist(replication, *partition)?;
+            }
+        }
+
+        undo.take_waits(replication, &mut self.commit_waits)?;
         if self.is_intact(cx.node) { Ok(()) } else { Err(WireError::NotServing) }
     }
 
@@ -341,6 +383,8 @@ impl Participant {
                 return false;
             }
         }
+
+        self.close_group(node);
 
         if cut != Cut::ABORT {
             let mut waits = std::mem::take(&mut self.commit_waits);

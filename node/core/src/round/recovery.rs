@@ -87,6 +87,7 @@ impl Node {
         });
 
         rounds.chains.lock().forget_before(before);
+        rounds.relays.forget_before(now.saturating_sub(CLEANUP_INTERVAL));
         recovery.commit_cleanup.get_or_insert(CommitCleanup::new(before));
     }
 }

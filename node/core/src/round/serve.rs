@@ -91,6 +91,7 @@ pub(crate) fn serve(
             chain.end(cx, out)
         }),
         Some(Message::Query(id, anchor)) => in_chain(id, &mut |chain| chain.query(cx, id, anchor, out)),
+        Some(Message::Relay(id, anchor, decider)) => rounds.relays.query(cx, id, anchor, decider),
         Some(Message::Probe(id)) if id.chain.incarnation == cx.node.config().incarnation => {
             rounds.chains.lock().status(id)
         }
@@ -201,7 +202,7 @@ impl Chain {
         Status::Decided(if is_committed { Cut::COMMIT } else { Cut::ABORT })
     }
 
-    /// Writes the commit record of a strong round. The participant ends once the record is known to be committed.
+    /// Writes the commit record of an anchored round. The participant ends once the record is known to be committed.
     fn record(&mut self, cx: &RoundContext<'_>, id: RoundId, anchor: Anchor, out: &mut ReplyBuffer) -> Status {
         let mut trial = self.ballot;
         trial.commit(Cut::COMMIT);
@@ -242,7 +243,8 @@ impl RemoteParticipant {
         let mut participant = Participant::new(cx.node, if is_brief { Holder::Brief } else { Holder::Round });
         // The coordinator may retry after this node fails, so a new primary must be able to undo its changes.
         if step.timing == Timing::Tentative {
-            participant.log_as(step.id, step.deciders.anchor());
+            let logged = participant.log_as(cx, step.id, step.deciders.anchor());
+            debug_assert!(logged.is_ok(), "a new participant has nothing to log");
         }
 
         let deciders = step.deciders.clone();

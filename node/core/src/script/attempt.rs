@@ -25,6 +25,7 @@ use crate::round::retry::{AbortCause, Retries};
 use crate::round::tasks::{RoundContext, Task};
 use crate::transaction::with_request;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::EVENTUAL_ANCHORS;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
 use std::collections::BTreeSet;
@@ -39,8 +40,8 @@ pub(super) struct History {
     retries: Retries,
     /// The undeclared slots that the job has used or asked for.
     pub slots: BTreeSet<u16>,
-    /// A partition in which the job uses a strong key.
-    pub strong: Option<PartitionId>,
+    /// The partition that anchors the job's rounds, if they need one.
+    pub anchor: Option<PartitionId>,
     /// Whether the job runs with every slot and without undo data.
     pub is_exclusive: bool,
 }
@@ -72,10 +73,10 @@ impl Attempt {
         // also be able to stop a loop.
         let is_pinned = job.request().context.database & PINNED != 0 && on_conflict == OnConflict::Queue;
         let is_contained = job.script.as_ref().is_some_and(|script| script.is_straight || is_pinned);
-        let needs_undo =
-            !is_contained || held.len() < job.slots.len() || job.spread.strong.is_some() || cx.view.may_refuse_writes();
+        let is_spread = held.len() < job.slots.len() || (cx.view.has_replicas() && spans_partitions(cx, &held));
+        let needs_undo = !is_contained || is_spread || job.spread.strong.is_some() || cx.view.may_refuse_writes();
 
-        let history = History { strong: job.spread.strong, ..History::default() };
+        let history = History { anchor: job.spread.strong, ..History::default() };
         let timing = if needs_undo { Timing::Tentative } else { Timing::Irreversible };
         let mut attempt = Attempt::new(cx, job, history, held, timing);
 
@@ -101,8 +102,19 @@ impl Attempt {
         }
 
         let is_local = |partition: &PartitionId| cx.view.is_mine(partition.slots(cx.view.metadata.partitions).first);
-        if let Some(partition) = self.history.strong.filter(is_local).filter(|_| self.round.deciders.is_none()) {
+        if let Some(partition) = self.history.anchor.filter(is_local).filter(|_| self.round.deciders.is_none()) {
             self.round.anchor_in(cx, partition);
+        }
+    }
+
+    /// Lets replication pass the attempt's writes, because it is about to wait or has become slow. Its undo data is
+    /// logged instead. An attempt without undo data keeps its group.
+    pub(super) fn release_group(&mut self, cx: &RoundContext<'_>) {
+        let Some(partition) = self.round.local.grouped().filter(|_| self.timing == Timing::Tentative) else { return };
+
+        match self.round.deciders {
+            None => self.round.anchor_in(cx, partition),
+            Some(_) => self.round.local.close_group(cx.node),
         }
     }
 
@@ -165,6 +177,28 @@ impl Attempt {
             }
         });
     }
+}
+
+fn partition_of(cx: &RoundContext<'_>, slot: u16) -> Option<PartitionId> {
+    Slot::new(slot).map(|slot| cx.view.partition_of(slot))
+}
+
+/// Returns whether slots, in ascending order, are in several partitions.
+fn spans_partitions(cx: &RoundContext<'_>, slots: &[u16]) -> bool {
+    matches!(slots, [first, .., last] if partition_of(cx, *first) != partition_of(cx, *last))
+}
+
+/// Returns the anchor for a restarted job that takes slots on other nodes before it runs. Without one, the job would
+/// have to restart again at its first remote call.
+fn likely_anchor(cx: &RoundContext<'_>, slots: &BTreeSet<u16>) -> Option<PartitionId> {
+    let view = cx.view;
+    let is_local = slots.iter().all(|slot| is_mine(cx, *slot));
+    if is_local || view.level() < EVENTUAL_ANCHORS || view.namespaces().any(|(_, spec)| spec.minority_writes) {
+        return None;
+    }
+
+    let slot = slots.iter().find(|slot| is_mine(cx, **slot)).or(slots.first())?;
+    partition_of(cx, *slot).filter(|partition| view.is_replicated(*partition))
 }
 
 fn is_mine(cx: &RoundContext<'_>, slot: u16) -> bool {
@@ -314,9 +348,13 @@ impl Restart {
         }
 
         if history.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
+            if history.anchor.is_none() && job.may_write && !history.is_exclusive && !is_local {
+                history.anchor = likely_anchor(cx, &slots);
+            }
+
             let held = slots.into_iter().filter(|slot| is_mine(cx, *slot)).collect();
             let mut attempt = Attempt::new(cx, job, std::mem::take(history), held, Timing::Tentative);
-            if let Some(partition) = attempt.history.strong {
+            if let Some(partition) = attempt.history.anchor {
                 attempt.round.anchor_in(cx, partition);
             }
             self.begun = Some((attempt, plan.parts));

@@ -7,13 +7,13 @@
 use super::attempt::Attempt;
 use super::machine::{ScriptHost, stopped};
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, InternalFlags, keys_of};
+use crate::command::{Command, Gateway, InternalFlags, keys_of, written_keys};
 use crate::commit::Deciders;
 use crate::commit::message::{Locking, Timing};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::intent::{Denial, Grant, Intent, OnConflict};
-use crate::isolation::{Spread, is_refusal};
+use crate::isolation::{Spread, is_refusal, may_anchor};
 use crate::job::{AbortReason, Job};
 use crate::round::compose::Composed;
 use crate::round::plan::{Plan, owner_of};
@@ -110,8 +110,12 @@ impl<'a> Execution<'a> {
     pub fn check_watched(&mut self, watched: &[(u16, &[u8], u64)]) -> Result<(), WireError> {
         let mut plan = Plan::default();
         for (database, key, fingerprint) in watched {
+            let slot = self.view.slot_in(*database, key);
             self.use_key(*database, key)?;
-            plan.work_for(self.view, self.view.slot_in(*database, key))?.add_watched(*database, key, *fingerprint);
+            if !self.view.is_mine(slot) {
+                self.use_planned_key(*database, key, slot)?;
+            }
+            plan.work_for(self.view, slot)?.add_watched(*database, key, *fingerprint);
         }
         self.run_plan(&mut plan)
     }
@@ -160,6 +164,7 @@ impl<'a> Execution<'a> {
             if !std::mem::replace(&mut is_blocked, true) {
                 host.wake_completed();
                 host.node.scripts.set_blocked(true);
+                self.attempt.release_group(&RoundContext::new(&host.node, self.view, host.worker));
             }
             host.pause(POLL_INTERVAL);
         };
@@ -170,29 +175,65 @@ impl<'a> Execution<'a> {
         result.map_or_else(|| self.fail(AbortCause::Failed(WireError::Other(stopped(self.job).into()))), Ok)
     }
 
-    /// Makes the round strong if the key is.
+    /// Anchors the round if the key is strong.
     #[inline]
     fn use_key(&mut self, database: u16, key: &[u8]) -> Result<(), WireError> {
         let mut spread = Spread::default();
         spread.add(&self.host.node, self.view, database, key);
-        let Some(partition) = spread.strong.filter(|_| self.attempt.round.anchor().is_none()) else { return Ok(()) };
-        if !self.attempt.can_undo(self.job) {
+
+        if spread.strong.is_some() { self.anchor_at(self.view.slot_in(database, key)) } else { Ok(()) }
+    }
+
+    /// Anchors a round that may write before it sends a step for the key. The deciders cannot change after that.
+    fn use_planned_key(&mut self, database: u16, key: &[u8], slot: Slot) -> Result<(), WireError> {
+        let is_needed = self.job.may_write && !self.attempt.history.is_exclusive;
+        if !is_needed || !may_anchor(&self.host.node, self.view, database, key, slot) {
             return Ok(());
         }
 
-        self.attempt.history.strong = Some(partition);
-        self.attempt.history.slots.insert(self.view.slot_in(database, key).number());
+        // A local anchor saves the commit a round trip.
+        let mut held = self.attempt.held.iter().filter_map(|slot| Slot::new(*slot));
+        let local = held.find(|slot| self.view.is_replicated_slot(*slot));
+        self.anchor_at(local.unwrap_or(slot))
+    }
 
-        // The participants on other nodes rely on the deciders that they were given, and the undo data of earlier changes
-        // is not in the log.
-        let round = &self.attempt.round;
-        if round.deciders.is_some() || round.local.has_changes() || self.host.is_worker() {
+    /// Keeps a local write together with the job's other writes: in a group while they are all in one partition, and
+    /// otherwise with an anchor.
+    #[inline]
+    fn use_written_key(&mut self, database: u16, key: &[u8], slot: Slot) -> Result<(), WireError> {
+        let node = &*self.host.node;
+        let partition = self.view.partition_of(slot);
+        let Attempt { round, history, .. } = &mut *self.attempt;
+
+        let grouped = round.local.grouped();
+        if grouped == Some(partition) || round.anchor().is_some() || history.is_exclusive {
+            return Ok(());
+        }
+        if grouped.is_none() && round.deciders.is_none() && round.local.open_group(node, partition) {
+            return Ok(());
+        }
+
+        if may_anchor(node, self.view, database, key, slot) { self.anchor_at(slot) } else { Ok(()) }
+    }
+
+    /// Makes the partition of `slot` the round's anchor, unless it has one or cannot be undone.
+    fn anchor_at(&mut self, slot: Slot) -> Result<(), WireError> {
+        if self.attempt.round.anchor().is_some() || !self.attempt.can_undo(self.job) {
+            return Ok(());
+        }
+
+        let partition = self.view.partition_of(slot);
+        self.attempt.history.anchor = Some(partition);
+        self.attempt.history.slots.insert(slot.number());
+
+        // The participants on other nodes rely on the deciders that they were given.
+        if self.attempt.round.deciders.is_some() {
             return self.fail(AbortCause::Conflict);
         }
 
         self.keep_undo_data();
         self.attempt.round.anchor_in(&RoundContext::new(&self.host.node, self.view, self.host.worker), partition);
-        Ok(())
+        if self.attempt.round.abort_cause.is_some() { Err(WireError::NotServing) } else { Ok(()) }
     }
 
     fn keep_undo_data(&mut self) {
@@ -262,6 +303,19 @@ impl<'a> Execution<'a> {
         }
         route::implied_slot(command, database).map_or(Ok(()), |slot| self.hold(slot))?;
 
+        if command.is_write() && view.has_replicas() {
+            match (place, command.gateway) {
+                (Some(place), Gateway::Single) => {
+                    self.use_written_key(database, command.first_key(args).unwrap_or_default(), place.slot)?;
+                }
+                _ => {
+                    for key in written_keys(command, args) {
+                        self.use_written_key(database, key, view.slot_in(database, key))?;
+                    }
+                }
+            }
+        }
+
         let listener_kind = if self.job.request().is_one_slot { ListenerKind::Cluster } else { ListenerKind::Gateway };
         let now = if view.has_replicas() { node.now() } else { Duration::ZERO };
         let now_ms = self.host.now_ms.get();
@@ -298,6 +352,7 @@ impl<'a> Execution<'a> {
                     plan.work_for(self.view, slot)?.add_slot(slot.number());
                     self.attempt.history.slots.insert(slot.number());
                     self.use_key(database, key)?;
+                    self.use_planned_key(database, key, slot)?;
                 }
                 plan.add(self.view, database, command, args, request)
             });

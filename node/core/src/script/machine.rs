@@ -30,6 +30,7 @@ use crate::handlers::ClientState;
 use crate::job::{AbortReason, Job};
 use crate::node::Node;
 use crate::round::retry::AbortCause;
+use crate::round::tasks::RoundContext;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::state::{GcIncParams, GcMode};
@@ -46,6 +47,9 @@ use std::time::Duration;
 /// `KEPT_BYTES_MAX`.
 const KEPT_PART: usize = 32;
 const KEPT_BYTES_MAX: usize = 64 << 20;
+
+/// Running time after which a script no longer holds back its partition's log.
+const GROUP_TIMEOUT: Duration = Duration::from_millis(10);
 
 /// Number of Lua instructions between checks for an aborted script.
 const HOOK_INTERVAL: u32 = 10_000;
@@ -210,13 +214,28 @@ impl ScriptHost {
         match running.as_ref() {
             Some(running) if self.is_worker() => self.limit_time_on_worker(lua, &running.job),
             // This script is slower than most, so do not delay the batched wake-ups any longer.
-            _ => self.wake_completed(),
+            running => {
+                self.wake_completed();
+                if let Some(running) = running {
+                    self.release_group_if_slow(&running.job);
+                }
+            }
         }
         let is_late = self.loading.borrow().as_ref().is_some_and(|loading| self.node.now() > loading.until);
         match running.as_ref() {
             Some(running) if running.job.end() != AbortReason::Not => Some(stopped(&running.job)),
             _ if is_late => Some("ERR FUNCTION LOAD timeout"),
             _ => (self.is_ending.get() || self.is_abandoned.get()).then_some(RESTART),
+        }
+    }
+
+    /// Keeps a slow script from delaying the replication of its partition.
+    fn release_group_if_slow(&self, job: &Job) {
+        let Ok(mut attempt) = self.attempt.try_borrow_mut() else { return };
+        let Some(attempt) = attempt.as_mut().filter(|attempt| attempt.round.local.grouped().is_some()) else { return };
+
+        if self.node.now().saturating_sub(job.began()) >= GROUP_TIMEOUT {
+            attempt.release_group(&RoundContext::new(&self.node, &self.node.view_of_worker(self.worker), self.worker));
         }
     }
 

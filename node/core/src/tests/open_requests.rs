@@ -140,10 +140,10 @@ fn open_round(node: &Node) -> Participant {
 
     let chain = ChainId { number: 0, node: node.config().id, incarnation: node.config().incarnation };
     let mut participant = Participant::new(node, Holder::Round);
-    participant.log_as(RoundId { chain, seq: 1 }, None);
-
     let view = node.view();
     let cx = RoundContext::new(node, &view, 0);
+    assert_eq!(participant.log_as(&cx, RoundId { chain, seq: 1 }, None), Ok(()));
+
     let mode = (Locking::Try, Timing::Tentative);
     let status = participant.step(&cx, DataHeader::default(), mode, work.borrow(), &mut Vec::new());
     assert!(matches!(status, Some(Status::Ready(_))), "{status:?}");

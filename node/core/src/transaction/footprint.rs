@@ -5,7 +5,7 @@ use super::try_each;
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Gateway, Gather, InternalFlags, keys_of};
 use crate::intent::Intent;
-use crate::isolation::Spread;
+use crate::isolation::{Spread, Writes};
 use crate::node::Node;
 use crate::route::{self, Route};
 use crate::view::View;
@@ -22,6 +22,8 @@ pub(crate) struct Footprint {
     /// Whether a request runs on every node, as `DBSIZE` does.
     pub covers_nodes: bool,
     flushes: bool,
+    /// Whether its writes need an anchor because they are in several partitions.
+    has_spread_writes: bool,
 }
 
 impl Footprint {
@@ -31,7 +33,7 @@ impl Footprint {
         view: &View,
         (database, is_one_slot): (u16, bool),
         watched: impl Iterator<Item = (u16, &'a [u8], u64)>,
-        requests: impl Iterator<Item = &'a [u8]>,
+        requests: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Footprint {
         let mut all = Footprint::default();
         for (database, key, _) in watched {
@@ -39,8 +41,10 @@ impl Footprint {
             all.spread.add(node, view, database, key);
         }
 
+        let is_watched = !all.intents.is_empty();
+
         // A request that cannot be parsed fails when it runs.
-        let _ = try_each(view, database, requests, |queued| {
+        let _ = try_each(view, database, requests.clone(), |queued| {
             let command = queued.command;
             let args = queued.args;
             let database = queued.database;
@@ -70,7 +74,25 @@ impl Footprint {
             }
             Ok(())
         });
+
+        if view.has_replicas() && !all.needs_thread && all.may_write_several_partitions(view) {
+            let mut writes = Writes::default();
+            writes.is_watched = is_watched;
+            let _ = try_each(view, database, requests, |queued| {
+                writes.add(node, view, queued.command, queued.args, queued.database);
+                Ok(())
+            });
+            all.has_spread_writes = writes.needs_round();
+        }
         all
+    }
+
+    fn may_write_several_partitions(&self, view: &View) -> bool {
+        let written = self.intents.iter().filter(|intent| !intent.is_shared);
+        let mut partitions = written.filter_map(|intent| Slot::new(intent.slot)).map(|slot| view.partition_of(slot));
+
+        let first = partitions.next();
+        partitions.any(|partition| Some(partition) != first)
     }
 
     /// Returns, for each key, whether this node owns it.
@@ -80,7 +102,7 @@ impl Footprint {
 
     /// Returns whether the transaction can run at once on a worker of this node, given its intents.
     pub fn is_inline(&self, view: &View) -> bool {
-        let needs_round = self.covers_nodes || (self.writes && self.spread.needs_anchor());
+        let needs_round = self.covers_nodes || self.has_spread_writes || (self.writes && self.spread.needs_anchor());
         !self.needs_thread && !needs_round && self.ownership(view).all(|is_mine| is_mine)
     }
 

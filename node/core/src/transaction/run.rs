@@ -10,7 +10,7 @@
 
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
-use crate::command::{Command, Gateway, keys_of};
+use crate::command::{Command, Gateway, keys_of, written_keys};
 use crate::isolation::is_refusal;
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
@@ -20,6 +20,7 @@ use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::view::View;
 use dcache_keyspace::events::hold_back;
+use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -83,13 +84,47 @@ impl LocalTransaction<'_> {
             .then(footprint)
             .is_some_and(|all| all.writes && all.spread.strong.is_some());
 
-        if !is_strong && !self.view.may_refuse_writes() {
+        let replication = self.node.replication();
+        let grouped = if is_strong || !self.view.has_replicas() { None } else { self.first_written_partition() };
+        let group = grouped.and_then(|partition| replication.open_group(partition));
+
+        let is_logged = is_strong || (grouped.is_some() && group.is_none());
+        let result = self.run_whole(is_logged, out, run_one);
+
+        if let Some(group) = group {
+            replication.close_group(group);
+        }
+        result
+    }
+
+    /// Returns the partition of the first write. The transaction would be a round if a failover had to keep that write
+    /// together with one in another partition.
+    fn first_written_partition(&self) -> Option<PartitionId> {
+        let view = self.view;
+        let mut database = self.database;
+
+        self.requests.iter().find_map(|request| {
+            with_request(request, |command, args| {
+                let key = written_keys(command, args).next().filter(|_| command.is_write());
+                let slot = key
+                    .map(|key| view.slot_in(database, key))
+                    .or_else(|| route::implied_slot(command, database).filter(|_| command.is_write()));
+
+                database = selected_by(view, command, args).unwrap_or(database);
+                slot.map(|slot| view.partition_of(slot))
+            })?
+        })
+    }
+
+    /// Runs the requests, with undo data if the node may refuse one or if that data `is_logged`.
+    fn run_whole(&self, is_logged: bool, out: &mut ReplyBuffer, run_one: &mut RunOne<'_>) -> Result<(), WireError> {
+        if !is_logged && !self.view.may_refuse_writes() {
             return self.run_requests(false, out, run_one);
         }
 
         let mut events = Vec::new();
         let run = |out: &mut ReplyBuffer| self.run_requests(false, out, run_one);
-        let result = hold_back(&mut events, || self.node.replicator().all_or_nothing(is_strong, out, run));
+        let result = hold_back(&mut events, || self.node.replicator().all_or_nothing(is_logged, out, run));
 
         // Only these errors can follow changes that were not undone.
         if matches!(result, Ok(()) | Err(WireError::TryAgain { .. } | WireError::NotConfirmed { .. })) {

@@ -188,6 +188,12 @@ fn stateful_reads_stay_on_the_primary() {
 fn collection_scans_ignore_a_local_replica() {
     let cluster = cluster_with(Reads::Any, "z2");
     let mut client = cluster.client(REPLICA, Gateway);
+    let is_serving = |_| {
+        replicate(&cluster);
+        client.request("GET a");
+        near_and_far(&cluster).0 > 0
+    };
+    assert!((0..20).any(is_serving));
     let before = near_and_far(&cluster).0;
 
     for request in ["HSCAN h 0", "SSCAN s 0", "ZSCAN z 0"] {

@@ -2,7 +2,7 @@
 
 use super::keys;
 use crate::clients::listener_kind::ListenerKind::Gateway;
-use crate::tests::fixture::{self, Caller, Cluster};
+use crate::tests::fixture::{Caller, Cluster};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::level::LEVEL_OLDEST;
 use std::collections::BTreeMap;
@@ -145,9 +145,11 @@ fn tracking_invalidates_only_the_destination() {
 
 #[test]
 fn older_nodes_get_no_internal_commands() {
-    let metadata = Metadata { level: LEVEL_OLDEST, ..fixture::metadata(3) };
-    let cluster = Cluster::of((0..3).map(|number| fixture::node(number, &metadata)).collect());
+    let cluster = Cluster::new(3);
     let mut subscriber = subscribe(&cluster);
+
+    let metadata = (*cluster.nodes[0].view().metadata).clone();
+    cluster.publish(&Metadata { level: LEVEL_OLDEST, ..metadata });
     effects_of(&mut subscriber, "SET @b 1");
 
     let mut events: Vec<String> = effects_of(&mut subscriber, "RENAME @b @c").events.into_values().flatten().collect();

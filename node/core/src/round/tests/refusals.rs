@@ -26,18 +26,18 @@ fn lack_of_memory_undoes_earlier_writes() {
         let queue = key_of(source, NODES, 0);
         let job = key_of(target, NODES, 1);
         let mut client = cluster.client(0, Gateway);
-        assert_eq!(client.call(&["RPUSH", &queue, "job"]), ":1|");
+        assert_eq!(client.call(&["RPUSH", &queue, "job"]), ":1\r\n");
 
         let reply = client.call(&["EVAL", script, "2", &queue, &job, &large]);
         assert!(reply.starts_with("-OOM"), "from {source} to {target}: {reply}");
-        assert_eq!(client.call(&["LLEN", &queue]), ":1|", "from {source} to {target}");
+        assert_eq!(client.call(&["LLEN", &queue]), ":1\r\n", "from {source} to {target}");
 
         client.call(&["MULTI"]);
         client.call(&["LPOP", &queue]);
         client.call(&["SET", &job, &large]);
         let reply = client.call(&["EXEC"]);
         assert!(reply.starts_with("-EXECABORT") && reply.contains("OOM"), "from {source} to {target}: {reply}");
-        assert_eq!(client.call(&["LLEN", &queue]), ":1|", "from {source} to {target}");
+        assert_eq!(client.call(&["LLEN", &queue]), ":1\r\n", "from {source} to {target}");
     }
 }
 
@@ -47,7 +47,7 @@ fn refused_rename_keeps_its_source() {
     let source = key_of(0, NODES, 0);
     let target = key_of(0, NODES, 1);
     let mut client = cluster.client(0, Gateway);
-    assert_eq!(client.call(&["SET", &source, &"x".repeat(100 << 10)]), "+OK|");
+    assert_eq!(client.call(&["SET", &source, &"x".repeat(100 << 10)]), "+OK\r\n");
 
     let mut metadata = (*cluster.nodes[0].view().metadata).clone();
     metadata.namespaces.get_mut(DEFAULT).expect("it always exists").memory_max_bytes = Some(64 << 10);
@@ -55,5 +55,5 @@ fn refused_rename_keeps_its_source() {
 
     let reply = client.call(&["RENAME", &source, &target]);
     assert!(reply.starts_with("-OOM"), "{reply}");
-    assert_eq!(client.call(&["STRLEN", &source]), ":102400|");
+    assert_eq!(client.call(&["STRLEN", &source]), ":102400\r\n");
 }

@@ -237,7 +237,7 @@ const PLACES: &[&str] = &[
 /// The commands on keys that have no template, and the reason.
 const WITHOUT_TEMPLATE: &[(&str, &str)] = &[
     ("eval watch scan hscan sscan zscan", "a request form or an observer sends them"),
-    ("eval_ro evalsha evalsha_ro fcall fcall_ro script", "they run like EVAL"),
+    ("eval_ro evalsha evalsha_ro fcall fcall_ro script function", "they run like EVAL"),
     ("flushall move", "the reference has one database"),
     ("dbsize", "it counts expired keys until they are removed"),
     ("randomkey", "its reply is random"),

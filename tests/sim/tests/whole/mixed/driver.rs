@@ -296,8 +296,12 @@ impl Driver {
             && !has_all_keys;
         let is_strong = strong == unit.keys.len() || (strong > 0 && has_used_all);
 
-        let flushes = unit.flushes();
-        let is_divisible = strong == 0 || flushes || specs().any(|spec| spec.replicas == Some(0));
+        // These are the exceptions under "Failures" and "Limits" in `transactions.md`.
+        let is_cached = unit.watch.is_none() && unit.only_replaces_values() && specs().any(|spec| !spec.can_fill_up());
+        let has_replicas = self.world.layout.replicas > 0;
+        let is_divisible = (strong == 0 && (is_cached || !has_replicas))
+            || unit.flushes()
+            || specs().any(|spec| spec.replicas == Some(0));
 
         Context { span, connection: client.id, permits, is_strong, is_divisible }
     }

@@ -85,6 +85,16 @@ impl Unit {
         !self.commands.iter().all(is_read)
     }
 
+    /// Returns whether the unit is no script, and its only writes set, expire or delete whole values.
+    pub fn only_replaces_values(&self) -> bool {
+        let replaces = |command: &Args| match &*command[0] {
+            "SET" => command.len() == 3 || (command.len() == 5 && ["EX", "PX"].contains(&&*command[3])),
+            "SETEX" | "PSETEX" | "MSET" | "DEL" | "UNLINK" | "EXPIRE" | "PEXPIRE" | "EXPIREAT" | "PEXPIREAT" => true,
+            name => lookup(name.as_bytes()).is_some_and(|command| !command.is_write()),
+        };
+        self.form != Form::Script && self.commands.iter().all(replaces)
+    }
+
     pub fn flushes(&self) -> bool {
         self.commands.iter().any(|command| command[0] == "FLUSHDB")
     }
