@@ -63,6 +63,8 @@ pub(crate) enum ReplyPolicy {
     Added,
     /// Like `Added`, but fails unless every peer replies.
     AddedOfAll,
+    /// Returns the local reply unchanged, but fails unless every peer succeeds.
+    Confirmed,
     /// Returns `OK` if any peer does, and their error otherwise.
     AnyOk,
     /// Appends the texts of the peers that reply to the local text.

@@ -97,6 +97,9 @@ pub const BUSY_NOTICES: u16 = 10;
 /// The first level at which `CLIENT NO-TOUCH` applies to forwarded requests.
 pub const FORWARDED_NO_TOUCH: u16 = 10;
 
+/// The first level at which `CLIENT PAUSE` and `CLIENT UNPAUSE` are passed on to other nodes.
+pub const FORWARDED_PAUSE: u16 = 10;
+
 /// The first level at which a `SCAN` cursor names a slot instead of a node.
 pub const SLOT_CURSORS: u16 = 10;
 

@@ -110,7 +110,10 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("client|no-touch", "The client's reads also count as neither hits nor misses."),
     (
         "client|pause",
-        "Pauses only clients of the receiving node, for at most 24 hours. Keys still expire during the pause.",
+        "Lasts at most 24 hours. Requests already in progress between nodes still finish. Keys still expire, because \
+         reads and background work delete them regardless of the pause. If a node does not reply, the others stay \
+         paused and the reply is -TRYAGAIN. On the cluster port, or beside a node of release 0.2.0, it pauses only \
+         the receiving node.",
     ),
     (
         "client|tracking",
@@ -121,7 +124,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
              before that request's reply. With OPTIN, OPTOUT, MULTI or pinned keys, a script that runs on another node \
              tracks its declared keys instead of the keys that it reads.",
     ),
-    ("client|unpause", OF_NODE),
+    ("client|unpause", "Covers the same nodes as CLIENT PAUSE, and fails with -TRYAGAIN if one does not reply."),
     (
         "cluster",
         "Available only on the cluster port. The gateway port replies like a Redis server with cluster support \

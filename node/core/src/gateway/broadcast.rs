@@ -126,7 +126,7 @@ impl BroadcastReply {
                 let refusal = || replies.iter().flatten().next().filter(|_| replies.iter().all(Result::is_ok));
                 out.extend_from_slice(replies.iter().flatten().find(is_ok).or_else(refusal).ok_or_else(incomplete)?);
             }
-            ReplyPolicy::AddedOfAll
+            ReplyPolicy::AddedOfAll | ReplyPolicy::Confirmed
                 if replies.iter().any(|reply| reply.as_ref().map_or(true, |reply| reply.starts_with(b"-"))) =>
             {
                 return Err(incomplete());
@@ -136,7 +136,7 @@ impl BroadcastReply {
                 let here = integer_of(&self.reply).unwrap_or(0);
                 Reply::new(out, version).integer(here + others);
             }
-            ReplyPolicy::Ignored | ReplyPolicy::Awaited => out.extend_from_slice(&self.reply),
+            ReplyPolicy::Ignored | ReplyPolicy::Awaited | ReplyPolicy::Confirmed => out.extend_from_slice(&self.reply),
         }
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Handlers for `MONITOR` and the `CLIENT` subcommands that list, kill, pause and unblock clients or configure
 //! tracking.
 //!
-//! On the gateway port, `LIST`, `KILL` and `UNBLOCK` cover the clients of all nodes. Tracking covers keys on all nodes,
-//! whichever node the client is connected to.
+//! On the gateway port, `LIST`, `KILL`, `PAUSE`, `UNPAUSE` and `UNBLOCK` cover the clients of all nodes. Tracking covers
+//! keys on all nodes, whichever node the client is connected to.
 
 use super::CommandContext;
 use super::pubsub::await_peers;
@@ -19,6 +19,7 @@ use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{SplitMix, help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::FORWARDED_PAUSE;
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -210,7 +211,7 @@ fn kill(context: &mut CommandContext<'_>, client: &Arc<Client>) {
     }
 }
 
-/// Handles `CLIENT PAUSE timeout [WRITE|ALL]`. Only this node's clients are paused.
+/// Handles `CLIENT PAUSE timeout [WRITE|ALL]`. Each node measures the timeout from when it receives the request.
 pub fn client_pause(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if context.args.len() > 4 {
         return Err(unknown_subcommand_or_arity("CLIENT", context.arg(1)));
@@ -235,14 +236,24 @@ pub fn client_pause(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     });
     drop(pause);
     node.keyspace.events.set(WatchReason::PAUSED, true);
+
     context.reply.ok();
+    forward_pause(context);
     Ok(())
 }
 
 pub fn client_unpause(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.node.pause.unpause();
     context.reply.ok();
+    forward_pause(context);
     Ok(())
+}
+
+/// Passes `CLIENT PAUSE` or `CLIENT UNPAUSE` on to the other nodes, if all of them accept it from a peer.
+fn forward_pause(context: &mut CommandContext<'_>) {
+    if context.view.level() >= FORWARDED_PAUSE {
+        ask_other_nodes(context, ReplyPolicy::Confirmed);
+    }
 }
 
 /// Handles `CLIENT UNBLOCK id [TIMEOUT|ERROR]`, which wakes a blocked client with a timeout reply or an error.
@@ -504,10 +515,7 @@ pub fn client_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             ),
             ("NO-EVICT (ON|OFF)", "Protect current client connection from eviction."),
             ("NO-TOUCH (ON|OFF)", "Will not touch LRU/LFU stats when this mode is on."),
-            (
-                "PAUSE <timeout> [WRITE|ALL]",
-                "Suspend all, or just write, clients of this node for <timeout> milliseconds.",
-            ),
+            ("PAUSE <timeout> [WRITE|ALL]", "Suspend all, or just write, clients for <timeout> milliseconds."),
             ("REPLY (ON|OFF|SKIP)", "Control the replies sent to the current connection."),
             ("SETINFO <option> <value>", "Set client meta attr. Options are LIB-NAME and LIB-VER."),
             ("SETNAME <name>", "Assign the name <name> to the current connection."),

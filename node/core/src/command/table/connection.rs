@@ -357,11 +357,12 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
+        gateway: Gateway::Clients,
         docs: docs(
             "connection",
             "3.0.0",
             "O(1)",
-            "Suspends requests from this node's clients.",
+            "Suspends requests from clients.",
             &[
                 integer("timeout"),
                 oneof("mode", &[pure_token("write", "WRITE"), pure_token("all", "ALL")]).since("6.2.0").optional(),
@@ -376,6 +377,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
+        gateway: Gateway::Clients,
         internal_flags: InternalFlags::ENDS_PAUSE,
         docs: docs(
             "connection",

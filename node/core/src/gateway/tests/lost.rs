@@ -632,9 +632,9 @@ fn peer_request_runs_only_if_all_keys_are_local() {
     assert_eq!(serve(&["MSET", &mine, "1", &other, "2"]), (None, String::new()), "it needs a round");
     assert_eq!(serve(&["GET", &mine]), (replied, "$-1\r\n".into()), "nothing ran");
     assert_eq!(serve(&["SET", &mine, "1"]), (replied, "+OK\r\n".into()));
-    let (status, reply) = serve(&["CLIENT", "PAUSE", "1"]);
+    let (status, reply) = serve(&["CLIENT", "SETNAME", "a"]);
     assert_eq!(status, replied);
-    assert!(reply.starts_with("-ERR 'client|pause' runs on the node that receives it"), "{reply}");
+    assert!(reply.starts_with("-ERR 'client|setname' runs on the node that receives it"), "{reply}");
     assert_eq!(serve(&["NOSUCH"]).0, replied);
 
     let mut request = Vec::new();

@@ -2,6 +2,8 @@
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
+use dcache_cluster::metadata::Metadata;
+use dcache_protocol::level::LEVEL_OLDEST;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Connects three clients and sends `line` from the first. Returns the reply and which clients are still connected.
@@ -119,6 +121,47 @@ fn pause_delays_requests_until_it_ends() {
     ] {
         assert_eq!(client.request(line), reply, "{line}");
     }
+}
+
+/// Returns, for each node, whether it delays writes.
+fn paused_nodes(cluster: &Cluster) -> Vec<bool> {
+    cluster.nodes.iter().map(|node| node.pause.is_paused(|| true)).collect()
+}
+
+#[test]
+fn gateway_pauses_clients_of_all_nodes() {
+    let cluster = Cluster::new(3);
+    let [mut first, mut second, mut third] = [0, 1, 2].map(|node| cluster.client(node, ListenerKind::Gateway));
+
+    assert_eq!(first.request("CLIENT PAUSE 10000"), "+OK|");
+    assert_eq!(paused_nodes(&cluster), [true; 3]);
+    assert_eq!(second.request("CLIENT UNPAUSE"), "+OK|");
+    assert_eq!(paused_nodes(&cluster), [false; 3]);
+
+    let begun = third.node.now();
+    assert_eq!(first.request("CLIENT PAUSE 100 WRITE"), "+OK|");
+    assert_eq!(third.request("GET k"), "$-1|");
+    assert!((third.node.now() - begun).as_millis() < 100, "reads are not paused");
+    assert_eq!(third.request("SET k v"), "+OK|");
+    assert!((third.node.now() - begun).as_millis() >= 100);
+
+    cluster.broken.borrow_mut().insert(fixture::id(1), crate::sub_request::ForwardError::TimedOut);
+    assert!(first.request("CLIENT PAUSE 100 WRITE").starts_with("-TRYAGAIN"));
+}
+
+#[test]
+fn cluster_port_pauses_only_its_node() {
+    let cluster = Cluster::new(3);
+    assert_eq!(cluster.client(0, ListenerKind::Cluster).request("CLIENT PAUSE 10000"), "+OK|");
+    assert_eq!(paused_nodes(&cluster), [true, false, false]);
+}
+
+#[test]
+fn older_nodes_are_not_asked_to_pause() {
+    let metadata = Metadata { level: LEVEL_OLDEST, ..fixture::metadata(3) };
+    let cluster = Cluster::of((0..3).map(|number| fixture::node(number, &metadata)).collect());
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).request("CLIENT PAUSE 10000"), "+OK|");
+    assert_eq!(paused_nodes(&cluster), [true, false, false]);
 }
 
 #[test]
