@@ -5,8 +5,11 @@ use crate::Context;
 use crate::number::parse_integer;
 use dcache_protocol::error::WireError;
 
-/// Maximum size of the dynamic programming table. Time and memory grow with the product of the two string lengths.
-const CELLS_MAX: usize = 32 << 20;
+/// Maximum size of the dynamic programming table. Redis has the same limit by default: 512 MiB of 4-byte cells.
+const CELLS_MAX: usize = 128 << 20;
+
+// A common subsequence is no longer than the shorter string, so its length fits in a `u16`.
+const _: () = assert!(CELLS_MAX.isqrt() <= u16::MAX as usize);
 
 /// Implements `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`.
 pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -46,21 +49,12 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
 
     let a = &texts[0];
     let b = &texts[1];
-    let width = b.len() + 1;
-    if (a.len() + 1).checked_mul(width).is_none_or(|cells| cells > CELLS_MAX) {
-        return Err(error("Insufficient memory, failed allocating transient memory, string too long for LCS"));
+    if (a.len() + 1).checked_mul(b.len() + 1).is_none_or(|cells| cells > CELLS_MAX) {
+        return Err(error("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"));
     }
 
-    let mut lengths = vec![0u32; (a.len() + 1) * width];
-    for i in 1..=a.len() {
-        for j in 1..=b.len() {
-            lengths[i * width + j] = match a[i - 1] == b[j - 1] {
-                true => lengths[(i - 1) * width + j - 1] + 1,
-                false => lengths[(i - 1) * width + j].max(lengths[i * width + j - 1]),
-            };
-        }
-    }
-    let length = lengths[a.len() * width + b.len()];
+    let table = Table::new(a, b);
+    let length = table.length;
 
     if wants_length {
         context.reply.integer(i64::from(length));
@@ -81,7 +75,7 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
             run = Some(run.map_or((i, j, 1), |(.., length)| (i, j, length + 1)));
         } else {
             matches.extend(run.take());
-            if lengths[(i - 1) * width + j] > lengths[i * width + j - 1] {
+            if table.skips_a(i - 1, j - 1) {
                 i -= 1;
             } else {
                 j -= 1;
@@ -116,4 +110,45 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
     reply.bulk("len");
     reply.integer(i64::from(length));
     Ok(())
+}
+
+/// The dynamic programming table, reduced to the one bit per cell that backtracking needs.
+struct Table {
+    /// The length of the longest common subsequence.
+    length: u16,
+    width: usize,
+    /// The results of [`Table::skips_a`], row by row.
+    bits: Vec<u64>,
+}
+
+impl Table {
+    fn new(a: &[u8], b: &[u8]) -> Table {
+        let width = if a.is_empty() { 0 } else { b.len() };
+        let mut bits = vec![0u64; (a.len() * width).div_ceil(64)];
+        // The lengths of the current row up to the current cell, and of the previous row from there on.
+        let mut row = vec![0u16; width];
+        let mut cell = 0usize;
+
+        for byte_of_a in a {
+            let mut left = 0u16;
+            let mut diagonal = 0u16;
+            for (length, byte_of_b) in row.iter_mut().zip(b) {
+                let above = *length;
+                bits[cell / 64] |= u64::from(above > left) << (cell % 64);
+                *length = if byte_of_a == byte_of_b { diagonal + 1 } else { above.max(left) };
+
+                left = *length;
+                diagonal = above;
+                cell += 1;
+            }
+        }
+
+        Table { length: row.last().copied().unwrap_or(0), width, bits }
+    }
+
+    /// Returns whether `a[..=i]` and `b[..=j]` have more in common without `a[i]` than without `b[j]`.
+    fn skips_a(&self, i: usize, j: usize) -> bool {
+        let cell = i * self.width + j;
+        (self.bits[cell / 64] >> (cell % 64)) & 1 == 1
+    }
 }

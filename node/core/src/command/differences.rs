@@ -255,11 +255,6 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("latency", OF_NODE),
     ("latency|doctor", "Reports the sample count, mean and maximum of each event. The wording differs from Redis."),
     ("latency|graph", "Draws one horizontal bar per sample, proportional to its latency."),
-    (
-        "lcs",
-        "The product of the two string lengths is limited to 33,554,432. Larger inputs get the error that \
-             Redis returns for strings that are too long.",
-    ),
     ("lease", "Specific to dcache, like the LEASE option of SET. See dcache help invalidation."),
     ("lolwut", "Prints the version without any artwork."),
     ("memory", OF_NODE),

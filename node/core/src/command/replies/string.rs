@@ -257,3 +257,19 @@ fn gateway_allows_cross_slot_keys_on_one_node() {
          RENAME a b => -CROSSSLOT Keys in request don't hash to the same slot",
     );
 }
+
+#[test]
+fn lcs_has_the_size_limit_of_redis() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let first = format!("{}one{}two", "a".repeat(3000), "a".repeat(3000));
+    let second = format!("one{}two{}", "b".repeat(3000), "b".repeat(3000));
+    client.call(&["MSET", "first", &first, "second", &second, "long", &"c".repeat(11_585)]);
+
+    assert_eq!(client.request("LCS first second"), "$6|onetwo|");
+    assert_eq!(client.request("LCS missing long LEN"), ":0|");
+    assert_eq!(
+        client.request("LCS long long LEN"),
+        "-ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len|"
+    );
+}
