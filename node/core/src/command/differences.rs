@@ -154,6 +154,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("cluster|set-config-epoch", "Refused: the epoch increases automatically when the metadata changes."),
     ("cluster|setslot", PLACED),
     ("cluster|shards", "Every node is listed as a shard with one master. Replicas are not shown."),
+    ("cluster|slaves", "Always empty, like CLUSTER REPLICAS."),
     ("cluster|slots", "Each range lists one node. Replicas are not shown."),
     ("commandlog", VALKEY_8_1),
     ("command|docs", "The history field is omitted."),
@@ -386,10 +387,6 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
 pub const ABSENT: &[(&str, &str)] = &[
     ("cluster|count-failure-reports", "Use dcache cluster status to see which nodes are down."),
     ("cluster|links", "Use dcache stats or the metrics to inspect nodes and their peer connections."),
-    (
-        "cluster|slaves",
-        "CLUSTER REPLICAS is the equivalent. It is always empty, because replicas are not shown to clients.",
-    ),
     ("module|load", "Modules are not supported."),
     ("module|loadex", "Modules are not supported."),
     ("module|unload", "Modules are not supported."),

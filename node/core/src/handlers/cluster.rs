@@ -242,8 +242,8 @@ fn slot_arg(arg: &[u8], error: &str) -> Result<Slot, WireError> {
     slot.ok_or_else(|| WireError::Other(format!("ERR {error}")))
 }
 
-/// Handles `CLUSTER REPLICAS`. The list is always empty, because replicas are not shown to clients. An unknown node ID
-/// is an error.
+/// Handles `CLUSTER REPLICAS` and `CLUSTER SLAVES`. The list is always empty, because replicas are not shown to
+/// clients. An unknown node ID is an error.
 pub fn cluster_replicas(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     let id = String::from_utf8_lossy(context.arg(2)).into_owned();
@@ -660,6 +660,7 @@ mod tests {
         assert_eq!(client.run("CLUSTER MYID"), format!("$40\r\n{}\r\n", id(1).redis_id()));
         assert_eq!(client.run("CLUSTER MYSHARDID"), format!("$40\r\n{}\r\n", id(1).redis_id()));
         assert_eq!(client.run(&format!("CLUSTER REPLICAS {}", id(0).redis_id())), "*0\r\n");
+        assert_eq!(client.run(&format!("CLUSTER SLAVES {}", id(0).redis_id())), "*0\r\n");
         assert_eq!(client.run("CLUSTER REPLICAS nobody"), "-ERR Unknown node nobody\r\n");
         assert_eq!(client.run("CLUSTER BOGUS"), "-ERR unknown subcommand 'BOGUS'. Try CLUSTER HELP.\r\n");
         assert!(client.run("CLUSTER HELP").starts_with("*"));

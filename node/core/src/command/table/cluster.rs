@@ -155,6 +155,17 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
+        tips: &["nondeterministic_output"],
+        docs: docs("cluster", "3.0.0", "O(1)", "Behaves like CLUSTER REPLICAS.", &[string_arg("node-id")]),
+        ..command(
+            "cluster|slaves",
+            3,
+            Flags::ADMIN.or(Flags::STALE),
+            Categories::NONE,
+            Run::Node(Handler::ClusterReplicas),
+        )
+    },
+    Command {
         docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|meet",
