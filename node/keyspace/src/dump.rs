@@ -217,3 +217,32 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
     context.reply.ok();
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::fixture::Keys;
+    use dcache_rdb::RdbVersion;
+    use dcache_rdb::payload::seal;
+
+    #[test]
+    fn small_hash_with_field_ttl_is_restored() {
+        const PLAIN_WITH_TTLS: u8 = 24;
+        const PACKED_WITH_TTLS: u8 = 25;
+
+        // The soonest expiry, then a listpack of 23 bytes with a field, its value and its expiry.
+        let expiry = 4_000_000_000_000u64.to_le_bytes();
+        let mut payload = vec![PACKED_WITH_TTLS];
+        payload.extend(expiry);
+        payload.extend([23, 23, 0, 0, 0, 3, 0, 0x81, b'f', 2, 0x81, b'v', 2, 0xf4]);
+        payload.extend(expiry);
+        payload.extend([9, 0xff]);
+        seal(&mut payload, RdbVersion::REDIS_7_4);
+
+        let keys = Keys::new();
+        assert_eq!(keys.request(&[b"RESTORE", b"h", b"0", &payload]), b"+OK\r\n");
+
+        let dump = keys.request(&[b"DUMP", b"h"]);
+        let kind = dump.iter().skip_while(|byte| **byte != b'\n').nth(1);
+        assert_eq!(kind, Some(&PLAIN_WITH_TTLS));
+    }
+}

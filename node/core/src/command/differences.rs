@@ -103,10 +103,6 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "Added in Redis 8. Available only on the cluster port with RESP3. The gateway port treats it as an \
              unknown subcommand.",
     ),
-    (
-        "client|no-evict",
-        "Has no effect except on the flags in CLIENT LIST, because clients are never evicted to free memory.",
-    ),
     ("client|no-touch", "The client's reads also count as neither hits nor misses."),
     (
         "client|pause",
@@ -305,8 +301,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("replicaof", REPLICAS),
     (
         "restore",
-        "Reads streams dumped by Redis 5.0 to 7.4, and other types dumped by Redis 7.0 to 7.4, except for \
-             small hashes with field TTLs.",
+        "Reads payloads of Redis 5 to 8 and of Valkey, except for types that dcache does not have, such as those of \
+         modules.",
     ),
     ("role", "Always reports a master without replicas."),
     ("save", NOT_ON_DISK),

@@ -238,7 +238,7 @@ fn switch(arg: &[u8]) -> Result<bool, WireError> {
     }
 }
 
-/// Handles `CLIENT NO-EVICT`. Clients are never evicted to free memory, so the flag is only recorded for `CLIENT LIST`.
+/// Handles `CLIENT NO-EVICT`. It exempts the client from being disconnected to free memory.
 pub fn client_no_evict(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let on = switch(context.arg(2))?;
     if let Some(client) = &context.client.client {
