@@ -18,7 +18,7 @@ pub const GENERAL: &[(&str, &str)] = &[
         "Multi-key commands",
         "These commands are atomic, as in Redis, wherever their keys are. In an eventual namespace, a failover \
          can keep a part of one: see dcache help transactions. Keyspace events are in order for each key, but not \
-         between keys of different nodes.",
+         between keys of different nodes, which send them separately.",
     ),
     (
         "Namespaces",
@@ -35,7 +35,7 @@ pub const GENERAL: &[(&str, &str)] = &[
     (
         "Limits",
         "A request can have at most 640 MiB and 16,777,216 arguments, each at most 512 MiB. Client output \
-             buffers always have a limit.",
+             buffers always have a limit, because they count towards the node's memory.",
     ),
     (
         "Keyspace events",
@@ -47,9 +47,9 @@ pub const GENERAL: &[(&str, &str)] = &[
 
 const REDIS_7_4: &str = "Added in Redis 7.4.";
 const REDIS_8: &str = "Added in Redis 8.";
-const VALKEY_8_1: &str = "Added in Valkey 8.1. Applies only to the receiving node.";
+const VALKEY_8_1: &str = "Added in Valkey 8.1. Applies only to the receiving node, like SLOWLOG.";
 const NOT_ON_DISK: &str = "Refused: use dcache namespace set --persist or dcache snapshot.";
-const OF_NODE: &str = "Applies only to the receiving node.";
+const OF_NODE: &str = "Applies only to the receiving node, because it describes one process.";
 const REPLICAS: &str = "Refused: nodes replicate each other's keys automatically. See dcache cluster init --replicas and \
          dcache cluster failover.";
 const PLACED: &str = "Refused: dcache cluster init assigns slots, and dcache rebalance moves them.";
@@ -66,16 +66,16 @@ const PATTERNS: &str =
 pub const DIFFERENCES: &[(&str, &str)] = &[
     (
         "acl",
-        "Users are cluster-wide and survive restarts. There can be at most 1,000 users, and rules must be \
-             valid UTF-8. A blocked client gets an error as soon as it loses access to a key that it is \
-             waiting for.",
+        "Users are cluster-wide and survive restarts. There can be at most 1,000 users, and rules must be valid \
+         UTF-8, because they are stored in the cluster metadata. A blocked client gets an error as soon as it loses \
+         access to a key that it is waiting for.",
     ),
     ("acl|deluser", CHANGES),
     ("acl|load", "Refused in a cluster, whose members share their users: use dcache user import."),
     (
         "acl|log",
-        "Shows only the receiving node's log. Denials inside a script are logged on the node that owns the \
-             script's keys. dcache user log merges the logs of all nodes.",
+        "Shows only the receiving node's log, because each node groups and numbers its own entries. Denials inside a \
+         script are logged on the node that owns the script's keys. dcache user log merges the logs of all nodes.",
     ),
     (
         "acl|save",
@@ -83,15 +83,15 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("acl|setuser", CHANGES),
     ("asking", "Has no effect, because a slot has exactly one owner at any time."),
-    ("auth", "The reply to a wrong password is delayed by 100 ms."),
+    ("auth", "The reply to a wrong password is delayed by 100 ms, to slow down guessing."),
     ("bgrewriteaof", NOT_ON_DISK),
     ("bgsave", NOT_ON_DISK),
     ("client|capa", "Added in Valkey 8. Any capability is accepted, and none affects replies."),
     ("client|id", "IDs are unique in the cluster, and increase on each node."),
     (
         "client|kill",
-        "Fails with -TRYAGAIN if a node does not reply. MAXAGE was added in Redis 7.4. TYPE MASTER and TYPE \
-         REPLICA match no clients.",
+        "Fails with -TRYAGAIN if a node does not reply. MAXAGE was added in Redis 7.4. TYPE MASTER and TYPE REPLICA \
+         match no clients, because nodes do not connect to each other as clients.",
     ),
     (
         "client|list",
@@ -103,7 +103,11 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "Added in Redis 8. Available only on the cluster port with RESP3. The gateway port treats it as an \
              unknown subcommand.",
     ),
-    ("client|no-touch", "The client's reads also count as neither hits nor misses."),
+    (
+        "client|no-touch",
+        "The client's reads also count as neither hits nor misses, because the engine counts these when it records an \
+         access.",
+    ),
     (
         "client|pause",
         "Lasts at most 24 hours. Requests already in progress between nodes still finish. Keys still expire, because \
@@ -134,14 +138,19 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("cluster|failover", "Refused: use dcache cluster failover NODE to switch over a node's partitions."),
     ("cluster|flushslots", PLACED),
     ("cluster|forget", "Refused: use dcache cluster remove NODE or dcache cluster forget NODE."),
-    ("cluster|getkeysinslot", "Returns at most 1,048,576 keys."),
-    ("cluster|info", "The state is ok as long as the node serves requests. Message counters are always 0."),
+    ("cluster|getkeysinslot", "Returns at most 1,048,576 keys, to bound the size of the reply."),
+    (
+        "cluster|info",
+        "The state is ok as long as the node serves requests. Message counters are always 0, because there is no \
+         cluster bus.",
+    ),
     ("cluster|meet", "Refused: use dcache cluster init or dcache cluster add."),
     ("cluster|myshardid", "Returns the node ID, because every node is its own shard."),
     (
         "cluster|nodes",
-        "Every node is listed as a master with the slots that it serves. Replicas are not shown, and ping \
-         times are 0.",
+        "Every node is listed as a master with the slots that it serves. Replicas are not shown, because many clients \
+         fail if one address is both a master and a replica. Ping times are 0, because not all pairs of nodes \
+         exchange heartbeats.",
     ),
     ("cluster|replicas", "Always empty, because replicas are not shown to clients."),
     ("cluster|replicate", REPLICAS),
@@ -149,13 +158,16 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("cluster|saveconfig", "Refused: metadata is saved automatically."),
     ("cluster|set-config-epoch", "Refused: the epoch increases automatically when the metadata changes."),
     ("cluster|setslot", PLACED),
-    ("cluster|shards", "Every node is listed as a shard with one master. Replicas are not shown."),
+    ("cluster|shards", "Every node is listed as a shard with one master. Replicas are not shown, as in CLUSTER NODES."),
     ("cluster|slaves", "Always empty, like CLUSTER REPLICAS."),
-    ("cluster|slots", "Each range lists one node. Replicas are not shown."),
+    ("cluster|slots", "Each range lists one node. Replicas are not shown, as in CLUSTER NODES."),
     ("commandlog", VALKEY_8_1),
-    ("command|docs", "The history field is omitted."),
+    ("command|docs", "The history field is omitted, because it describes Redis's releases."),
     ("config|get", "Supports the settings that clients commonly query, and returns the receiving node's values."),
-    ("config|resetstat", "INFO counters are reset. Metrics and reports are not affected."),
+    (
+        "config|resetstat",
+        "INFO counters are reset. Metrics and reports are not affected, because their counters must never decrease.",
+    ),
     ("config|rewrite", "Refused: dcache never modifies a node's configuration file."),
     (
         "config|set",
@@ -166,8 +178,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "copy",
-        "Copying between a pinned database and another database fails with -CROSSSLOT unless one node owns \
-         both keys.",
+        "Copying between a pinned database and another database fails with -CROSSSLOT unless one node owns both keys, \
+         because a request is routed by its keys' slots in the selected database.",
     ),
     (
         "debug",
@@ -181,8 +193,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("digest", "Added in Redis 8.4."),
     (
         "dump",
-        "The payload can be read by Redis 7.0 and later. Hashes with field TTLs use the Redis 7.4 format. \
-             As in Redis 7.0, the active time of stream consumers is omitted.",
+        "The payload can be read by Redis 7.0 and later. Hashes with field TTLs use the Redis 7.4 format. The active \
+         time of stream consumers is omitted, because Redis 7.0 could not read it.",
     ),
     (
         "eval",
@@ -201,20 +213,23 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("failover", REPLICAS),
     (
         "fcall",
-        "The differences listed for EVAL apply. Each script thread has its own copy of the variables that \
-             a library keeps between calls.",
+        "The differences listed for EVAL apply. Each script thread has its own copy of the variables that a library \
+         keeps between calls, because threads cannot share a Lua state. Undoing a call does not restore them.",
     ),
     ("flushall", FLUSH),
     ("flushdb", FLUSH),
     (
         "function",
-        "Libraries are cluster-wide and survive restarts. A node's libraries are discarded when it joins a \
-             cluster. There can be at most 64 libraries with a total size of 2 MiB. Each is limited to 512 KiB \
-             and 1,024 functions, and its code must be valid UTF-8.",
+        "Libraries are cluster-wide and survive restarts. A node's libraries are discarded when it joins a cluster. \
+         There can be at most 64 libraries with a total size of 2 MiB. Each is limited to 512 KiB and 1,024 \
+         functions, and its code must be valid UTF-8, because libraries are stored in the cluster metadata.",
     ),
     ("function|delete", CHANGES),
     ("function|flush", "ASYNC behaves like SYNC: everything is deleted before the reply is sent."),
-    ("function|kill", "Stops every function that has run for more than 20 ms, on all nodes."),
+    (
+        "function|kill",
+        "Stops every function that has run for more than 20 ms, on all nodes, because several can run at once.",
+    ),
     ("function|load", CHANGES),
     ("function|restore", CHANGES),
     (
@@ -267,20 +282,35 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "Returns the bytes that the key counts against its namespace's memory. SAMPLES is validated but ignored.",
     ),
     ("migrate", "Refused: use dcache rebalance or dcache cluster add to move keys between nodes."),
-    ("monitor", "Shows only the commands run by clients of the receiving node."),
-    ("move", "Refused between a pinned database and another database. Use COPY, then delete the original key."),
+    (
+        "monitor",
+        "Shows only the commands run by clients of the receiving node, because one connection cannot carry the \
+         traffic of every node.",
+    ),
+    (
+        "move",
+        "Refused between a pinned database and another database, because the key's slot would change. Use COPY, then \
+         delete the original key.",
+    ),
     ("msetex", "Added in Redis 8.4 and Valkey 9.1."),
-    ("multi", "A transaction is limited to 1,048,576 commands and 256 MiB in total."),
+    (
+        "multi",
+        "A transaction is limited to 1,048,576 commands and 256 MiB in total, because it is held in memory and may be \
+         sent to another node.",
+    ),
     (
         "object|encoding",
-        "A string with a TTL that was modified in place is reported as int or embstr, depending on its \
-             value, instead of raw.",
+        "A string with a TTL that was modified in place is reported as int or embstr, depending on its value, instead \
+         of raw, because the entry does not record the modification.",
     ),
     (
         "object|freq",
         "Returns the access counter of the lfu policy, at most 255, if the key's namespace uses that policy.",
     ),
-    ("object|idletime", "Wraps around to zero after 49 days without an access."),
+    (
+        "object|idletime",
+        "Wraps around to zero after 49 days without an access, because an entry stores the time in 32 bits.",
+    ),
     ("object|refcount", "Always 1, because values are never shared."),
     ("persist", "If the namespace has a maximum TTL, the key gets that TTL instead."),
     ("psubscribe", MESSAGES),
@@ -290,7 +320,11 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
              receiving node on the cluster port.",
     ),
     ("pubsub", "On the cluster port, it covers only the receiving node's subscribers, as in Redis Cluster."),
-    ("randomkey", "Every node that has keys is equally likely to be chosen, regardless of how many keys it has."),
+    (
+        "randomkey",
+        "Every node that has keys is equally likely to be chosen, regardless of how many keys it has, because \
+         weighting would need a key count from every node.",
+    ),
     (
         "readonly",
         "Works on the cluster port of any node. Sufficiently up-to-date replicas serve reads, and reads \
@@ -304,19 +338,23 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "Reads payloads of Redis 5 to 8 and of Valkey, except for types that dcache does not have, such as those of \
          modules.",
     ),
-    ("role", "Always reports a master without replicas."),
+    (
+        "role",
+        "Always reports a master without replicas, because every node is a primary for some keys and a replica for \
+         others.",
+    ),
     ("save", NOT_ON_DISK),
     (
         "scan",
         "The gateway scans the slots in order, and the cursor is valid on every gateway. COUNT is limited to \
          10,000 keys per range of slots.",
     ),
-    ("script|debug", "Refused: script debugging is not supported."),
+    ("script|debug", "Refused: script debugging is not supported, because a paused script would keep its keys locked."),
     ("script|flush", FLUSH),
     (
         "script|kill",
-        "Stops every script that has run for more than 20 ms, on all nodes. Any script that exceeds \
-             script-time-max (30 s by default) is stopped, and its writes are undone.",
+        "Stops every script that has run for more than 20 ms, on all nodes, because several can run at once. Any \
+         script that exceeds script-time-max (30 s by default) is stopped, and its writes are undone.",
     ),
     (
         "set",
@@ -331,21 +369,26 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("slaveof", REPLICAS),
     (
         "slowlog",
-        "Applies only to the receiving node, which keeps at most 100,000 entries. The duration of a \
-             forwarded request includes the round trip to the other node.",
+        "Applies only to the receiving node, because each node numbers its own entries, of which it keeps at most \
+         100,000. dcache slowlog merges the logs of all nodes. The duration of a forwarded request includes the round \
+         trip to the other node.",
     ),
     ("sort", PATTERNS),
     ("sort_ro", PATTERNS),
     ("spublish", SHARD),
     ("ssubscribe", SHARD),
     ("subscribe", MESSAGES),
-    ("swapdb", "Refused: databases are distributed across nodes and cannot be swapped atomically."),
+    (
+        "swapdb",
+        "Refused: the database number is part of every stored, replicated and saved key, and selects its namespace, \
+         so a swap would rewrite both databases on all nodes at once.",
+    ),
     (
         "sync",
-        "Sends redis-cli --rdb one file with the keys of all nodes. No replication stream follows, so \
-             Redis cannot be a replica of dcache. The file is not a point-in-time snapshot: each value is \
-             written as it was when read. If partitions move during the transfer, the connection closes \
-             without the end-of-file marker.",
+        "Sends redis-cli --rdb one file with the keys of all nodes. No replication stream follows, so Redis cannot be \
+         a replica of dcache. The file is not a point-in-time snapshot: each value is written as it was when read, \
+         because nodes do not fork. If partitions move during the transfer, the connection closes without the \
+         end-of-file marker.",
     ),
     ("time", "Returns the median of the nodes' clocks. A node never returns the same microsecond twice."),
     (
@@ -361,9 +404,9 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "watch",
-        "At most 65,536 keys can be watched. Changes to a stream's groups and consumers count as changes \
-             to the key. If a watched key gets a new primary, the transaction is aborted even if \
-             none of its keys changed. Retry it as after any other conflict.",
+        "At most 65,536 keys can be watched. Changes to a stream's groups and consumers count as changes to the key. \
+         If a watched key gets a new primary, the transaction is aborted even if none of its keys changed, because \
+         only the old primary counted the writes. Retry it as after any other conflict.",
     ),
     ("xackdel", "Added in Redis 8.2."),
     ("xadd", "KEEPREF, DELREF and ACKED were added in Redis 8.2. IDMP and IDMPAUTO are not supported."),
@@ -371,18 +414,21 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("xinfo|stream", "There is no radix tree, so radix-tree-nodes is always radix-tree-keys plus one."),
     (
         "xreadgroup",
-        "A read that returns no entries does not update the consumer's idle time on replicas, so the idle \
-             time may be higher after a failover. CLAIM was added in Redis 8.4. It scans the group's pending entries, \
-             and returns equally idle ones in ID order. A blocked client looks for idle entries at intervals of a \
-             tenth of min-idle-time, between 50 ms and 1 s.",
+        "A read that returns no entries is not replicated, so the consumer's idle time may be higher after a \
+         failover. CLAIM was added in Redis 8.4. It scans the group's pending entries, and returns equally idle ones \
+         in ID order. A blocked client looks for idle entries at intervals of a tenth of min-idle-time, between 50 ms \
+         and 1 s.",
     ),
     ("xtrim", "KEEPREF, DELREF and ACKED were added in Redis 8.2."),
 ];
 
 /// Redis 7.2 commands that dcache does not implement, sorted by name, each with the reason or an alternative.
 pub const ABSENT: &[(&str, &str)] = &[
-    ("cluster|count-failure-reports", "Use dcache cluster status to see which nodes are down."),
-    ("cluster|links", "Use dcache stats or the metrics to inspect nodes and their peer connections."),
+    (
+        "cluster|count-failure-reports",
+        "There is no gossip protocol. Use dcache cluster status to see which nodes are down.",
+    ),
+    ("cluster|links", "There is no cluster bus. Use dcache stats or the metrics to inspect peer connections."),
     ("module|load", "Modules are not supported."),
     ("module|loadex", "Modules are not supported."),
     ("module|unload", "Modules are not supported."),
