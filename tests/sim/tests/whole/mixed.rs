@@ -13,6 +13,8 @@
 
 mod audit;
 mod commands;
+#[cfg(feature = "sweeps")]
+mod coverage;
 mod driver;
 pub mod features;
 mod incidents;
@@ -21,6 +23,7 @@ mod model;
 mod observers;
 mod oracle;
 mod permits;
+pub mod rare;
 mod reference;
 mod scans;
 #[cfg(feature = "sweeps")]

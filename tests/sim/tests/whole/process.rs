@@ -191,6 +191,7 @@ impl Process {
                 sleep(MS * 10).await;
                 world.net.awake(process.index).await;
                 process.with(|core| _ = core.maintain(0, 1));
+                world.probes.borrow_mut().on_tick(&world, &process);
                 if world.setting.runs_rounds() {
                     process.scripts_due.notify();
                 }

@@ -239,6 +239,11 @@ async fn exchange(world: Rc<World>, (from, to): (usize, usize), sub_request: Sub
     transmit(&world, from, to).await?;
     let there = world.process(to).ok_or(ForwardError::LinkLost)?;
     let reply = there.while_alive(there.serve(&world, &sub_request, line)).await.ok_or(ForwardError::LinkLost)?;
+    if let Ok(reply) = &reply
+        && world.setting.mixed.is_some()
+    {
+        world.probes.borrow_mut().on_served(&world, to, &sub_request.request, reply);
+    }
     if world.setting.is_traced && line == SCRIPTS {
         let (request, reply) = (printable(&sub_request.request), reply.as_deref().map(printable));
         eprintln!("{:?} call {from} > {to} since {sent:?}: {request} => {reply:?}", now());

@@ -3,7 +3,7 @@
 use crate::client::{self, CLIENTS};
 use crate::disk::{Platter, SimDisk};
 use crate::invalidation_faults;
-use crate::mixed::{self, features::Features};
+use crate::mixed::{self, features::Features, rare::Probes};
 use crate::net::{self, MS, Net, NodeClock, now};
 use crate::operator;
 use crate::process::Process;
@@ -208,6 +208,7 @@ pub struct World {
     /// Receives the index of the next node that asks another to commit a round.
     pub on_commit: Cell<Option<oneshot::Sender<usize>>>,
     pub was_calm: Cell<bool>,
+    pub probes: RefCell<Probes>,
     hasher: RefCell<DefaultHasher>,
     pub setting: Setting,
     pub layout: Layout,
@@ -268,6 +269,7 @@ impl World {
             invalidated: RefCell::default(),
             on_commit: Cell::default(),
             was_calm: Cell::new(false),
+            probes: RefCell::default(),
             hasher: RefCell::default(),
             setting,
             layout,

@@ -4,6 +4,7 @@ use super::driver::{Checked, Client, Driver};
 use super::incidents::{Incident, LASTING};
 use super::model::{Entry, Expiry, Permit, Span};
 use super::oracle::Context;
+use super::rare::Rare;
 use super::unit::{KeyId, Outcome, Unit, args};
 use crate::net::{MS, now};
 use dcache_protocol::resp::value::Value;
@@ -96,7 +97,7 @@ impl Driver {
             let read = self.read(&mut client, key).await;
             read.map_err(|violation| format!("the majority is blocked by {incidents:?}: {violation}"))?;
         }
-        self.world.count_success("lasting fault: served".into());
+        Rare::ServedDuringLastingFault.count(&self.world);
 
         if !was_in_doubt {
             self.audit(incidents).await?;

@@ -7,6 +7,7 @@ use super::model::{Permit, Span};
 use super::observers::Observers;
 use super::oracle::{Context, Oracle};
 use super::permits::Causes;
+use super::rare::{Rare, round_retries};
 use super::reference::{Reference, enable_events, parse_all};
 use super::scans::Scans;
 use super::unit::{Args, Form, Outcome, Unit, Watch, args, show};
@@ -259,7 +260,12 @@ impl Driver {
     }
 
     pub async fn run_units(&mut self, client: &mut Client, units: &[Unit]) -> Checked<Vec<Outcome>> {
+        let retries = units.iter().all(|unit| unit.form == Form::Script).then(|| round_retries(&self.world));
         let (outcomes, span) = client.run(&self.world, units).await;
+        if retries.is_some_and(|before| round_retries(&self.world) > before) {
+            Rare::ScriptRestart.count(&self.world);
+        }
+
         let permits = self.permits();
 
         for (unit, outcome) in units.iter().zip(&outcomes) {
@@ -324,6 +330,10 @@ impl Driver {
         }
 
         self.world.count_success(format!("{:?}: {kind}", unit.form));
+        if let Some(event) = Rare::of_outcome(unit, outcome) {
+            event.count(&self.world);
+        }
+
         // Such a request has no undo data, so any part of it may remain ("Limits" in `transactions.md`).
         if *outcome == Outcome::Unknown && unit.flushes() {
             self.oracle.give_up();
@@ -379,7 +389,7 @@ impl Driver {
             if !may_abort {
                 return Err(format!("{unit} was aborted, but no watched key has changed"));
             }
-            self.world.count_success("watch: aborted".into());
+            Rare::WatchAborted.count(&self.world);
             outcome = Outcome::Refused("nil".into());
         } else {
             self.note_outcome(client, &unit, &outcome)?;
@@ -432,7 +442,7 @@ impl Driver {
             return Ok(());
         }
 
-        self.world.count_success("WAIT: confirmed".into());
+        Rare::WaitConfirmed.count(&self.world);
         self.oracle.confirm(client.id)
     }
 

@@ -63,6 +63,13 @@ features! {
     PacketLoss: 200,
 }
 
+impl Feature {
+    /// Returns the name under which a run counts the uses of this feature.
+    pub fn counter(self) -> String {
+        format!("feature: {self:?}")
+    }
+}
+
 /// A set of features.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Features(u64);

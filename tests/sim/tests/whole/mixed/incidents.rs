@@ -61,16 +61,21 @@ impl Incident {
         ];
 
         let one_of = |all: &[(Feature, Incident)]| {
-            let enabled: Vec<Incident> = all.iter().filter(|it| features.has(it.0)).map(|it| it.1).collect();
+            let enabled: Vec<(Feature, Incident)> = all.iter().copied().filter(|it| features.has(it.0)).collect();
             enabled.get(world.random(0..enabled.len() as u64) as usize).copied()
         };
-        match (one_of(&operations), one_of(&faults), world.random(0..5)) {
-            (Some(operation), Some(fault), 0) if !operation.interrupts() && fault.lasting_victims().is_none() => {
+        let chosen = match (one_of(&operations), one_of(&faults), world.random(0..5)) {
+            (Some(operation), Some(fault), 0) if !operation.1.interrupts() && fault.1.lasting_victims().is_none() => {
                 vec![operation, fault]
             }
             (Some(operation), _, 0..3) => vec![operation],
             (operation, fault, _) => fault.or(operation).into_iter().collect(),
+        };
+
+        for (feature, _) in &chosen {
+            world.count_success(feature.counter());
         }
+        chosen.into_iter().map(|(_, incident)| incident).collect()
     }
 
     pub fn is_fault(self) -> bool {

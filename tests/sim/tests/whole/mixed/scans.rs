@@ -3,6 +3,7 @@
 use super::driver::{Checked, Client, Driver};
 use super::features::Feature;
 use super::layout::SCANNED_PREFIX;
+use super::rare::Rare;
 use super::reference::text;
 use super::unit::{Args, args};
 use dcache_protocol::resp::value::Value;
@@ -27,6 +28,8 @@ struct Cursor {
     /// `None` before the first call.
     position: Option<String>,
     seen: BTreeSet<String>,
+    /// The result of [`terms`] at the first page.
+    first_terms: Option<u64>,
 }
 
 fn element(number: usize) -> String {
@@ -35,6 +38,17 @@ fn element(number: usize) -> String {
 
 fn collection(command: &str) -> String {
     format!("{SCANNED_PREFIX}{command}")
+}
+
+/// Returns the sum of the terms of the partitions that a scan covers, as the client's gateway knows them.
+fn terms(client: &Client, command: &str) -> u64 {
+    let view = client.connection.process.core.view();
+    if command == "SCAN" {
+        return view.metadata.table.iter().map(|partition| partition.term).sum();
+    }
+
+    let slot = view.slot_in(DATABASE.parse().expect("a database number"), collection(command).as_bytes());
+    view.metadata.of_slot(slot).term
 }
 
 impl Driver {
@@ -96,8 +110,13 @@ impl Driver {
         };
         cursor.seen.extend(elements.iter().map(text));
         cursor.position = Some(text(position));
+        let first_terms = *cursor.first_terms.get_or_insert_with(|| terms(client, command));
         if text(position) != "0" {
             return Ok(());
+        }
+
+        if terms(client, command) > first_terms {
+            Rare::ScanAcrossPrimaryChange.count(&self.world);
         }
 
         let seen = std::mem::take(cursor).seen;

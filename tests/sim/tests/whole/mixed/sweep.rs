@@ -1,12 +1,31 @@
 //! Runs the scenario for many seeds, and reports each failure with the features that it needs.
 //!
 //! `DCACHE_SIM_FEATURES` replaces the features that the seeds would choose, and `DCACHE_SIM_WITHOUT` removes some.
+//! The sweep runs one seed per core at a time. Pass `-- --nocapture` to see its coverage and its slow seeds.
 
-use super::features::{FEATURES, Features};
+use super::coverage::Coverage;
+use super::features::Features;
 use crate::sweeps::{first_panic, number};
 use crate::world::{self, Outcome, Setting};
-use std::collections::{BTreeMap, BTreeSet};
+use parking_lot::Mutex;
 use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+/// The number of seeds from which a sweep must reach every rare event and every pair of features.
+const COVERING_SEEDS: u64 = 2000;
+
+/// The real time above which a seed is reported as slow.
+const SLOW_SEED: Duration = Duration::from_secs(5);
+
+/// The state that the threads of a sweep share.
+struct Sweep {
+    is_traced: bool,
+    /// The number of failures that are shrunk.
+    shrinks: u64,
+    failures: AtomicU64,
+    coverage: Mutex<Coverage>,
+}
 
 fn features_from(variable: &str) -> Option<Features> {
     std::env::var(variable).ok().map(|list| Features::parse(&list))
@@ -14,13 +33,18 @@ fn features_from(variable: &str) -> Option<Features> {
 
 /// Runs one seed. A panic counts as a violation.
 fn run(seed: u64, features: Features, is_traced: bool) -> Outcome {
-    let mut outcome = Outcome::default();
-    let setting = Setting { mixed: Some(features), is_traced, ..Setting::default() };
+    let simulate = move || {
+        let mut outcome = Outcome::default();
+        let setting = Setting { mixed: Some(features), is_traced, ..Setting::default() };
 
-    if let Some(message) = first_panic(AssertUnwindSafe(|| outcome = world::run(seed, setting))) {
-        outcome.violation = Some(message);
-    }
-    outcome
+        if let Some(message) = first_panic(AssertUnwindSafe(|| outcome = world::run(seed, setting))) {
+            outcome.violation = Some(message);
+        }
+        outcome
+    };
+
+    // The nodes have thread-local state, which a run that panics could pass on to the next one.
+    std::thread::spawn(simulate).join().expect("the panics of a run are caught")
 }
 
 /// Returns the first word of a violation after its time.
@@ -40,39 +64,57 @@ fn shrink(seed: u64, mut features: Features, mut violation: String) -> (Features
     (features, violation)
 }
 
+impl Sweep {
+    fn run_seed(&self, seed: u64) {
+        let chosen = features_from("DCACHE_SIM_FEATURES").unwrap_or_else(|| Features::from_seed(seed));
+        let features = features_from("DCACHE_SIM_WITHOUT").unwrap_or_default().iter().fold(chosen, Features::without);
+
+        let began = Instant::now();
+        let outcome = run(seed, features, self.is_traced);
+        let took = began.elapsed();
+        if took > SLOW_SEED {
+            eprintln!("seed {seed} took {took:.1?} with {features:?}");
+        }
+        self.coverage.lock().add(seed, features, outcome.successes);
+
+        let Some(violation) = outcome.violation else { return };
+        let shrinks = self.failures.fetch_add(1, Relaxed) < self.shrinks && !self.is_traced;
+        let (features, violation) = if shrinks { shrink(seed, features, violation) } else { (features, violation) };
+
+        let variables = format!("DCACHE_SIM_FIRST={seed} DCACHE_SIM_SEEDS=1 DCACHE_SIM_FEATURES={features:?}");
+        eprintln!("seed {seed}: {violation}\n  {variables} DCACHE_SIM_TRACE=1 cargo sweeps one_server");
+    }
+}
+
 #[test]
 fn cluster_behaves_like_one_server() {
     let first = number("DCACHE_SIM_FIRST", 1);
     let seeds = number("DCACHE_SIM_SEEDS", 40);
-    let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
-    let mut shrinks_left = number("DCACHE_SIM_SHRINK", 3);
+    let sweep = Sweep {
+        is_traced: std::env::var("DCACHE_SIM_TRACE").is_ok(),
+        shrinks: number("DCACHE_SIM_SHRINK", 3),
+        failures: AtomicU64::new(0),
+        coverage: Mutex::default(),
+    };
 
-    let mut failures = 0;
-    let mut counts = BTreeMap::<String, u64>::new();
-    let mut pairs = BTreeSet::new();
-
-    for seed in first..first + seeds {
-        let chosen = features_from("DCACHE_SIM_FEATURES").unwrap_or_else(|| Features::from_seed(seed));
-        let features = features_from("DCACHE_SIM_WITHOUT").unwrap_or_default().iter().fold(chosen, Features::without);
-        let outcome = run(seed, features, is_traced);
-
-        pairs.extend(features.iter().flat_map(|one| features.iter().map(move |other| (one, other))));
-        for (event, count) in outcome.successes {
-            *counts.entry(event).or_default() += count;
+    // The traces of concurrent runs would be interleaved.
+    let threads = if sweep.is_traced { 1 } else { std::thread::available_parallelism().map_or(1, usize::from) };
+    let unclaimed = Mutex::new(first..first + seeds);
+    let claim = || unclaimed.lock().next();
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(|| {
+                while let Some(seed) = claim() {
+                    sweep.run_seed(seed);
+                }
+            });
         }
+    });
 
-        let Some(violation) = outcome.violation else { continue };
-        let shrinks = shrinks_left > 0 && !is_traced;
-        let (features, violation) = if shrinks { shrink(seed, features, violation) } else { (features, violation) };
-        shrinks_left -= u64::from(shrinks);
-        failures += 1;
+    let coverage = sweep.coverage.into_inner();
+    eprintln!("{coverage}");
+    assert_eq!(sweep.failures.into_inner(), 0, "failed seeds out of {seeds}");
 
-        eprintln!("seed {seed}: {violation}");
-        eprintln!(
-            "  DCACHE_SIM_FIRST={seed} DCACHE_SIM_SEEDS=1 DCACHE_SIM_FEATURES={features:?} DCACHE_SIM_TRACE=1 cargo sweeps one_server"
-        );
-    }
-
-    eprintln!("{} of {} pairs of features were combined; events: {counts:#?}", pairs.len(), FEATURES.len().pow(2));
-    assert_eq!(failures, 0, "failed seeds out of {seeds}");
+    let gaps = coverage.gaps();
+    assert!(seeds < COVERING_SEEDS || gaps.is_empty(), "{seeds} seeds never reached {gaps:?}");
 }

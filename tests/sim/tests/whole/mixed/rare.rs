@@ -1,0 +1,201 @@
+//! The rare events that a long sweep must reach, and the probes for those that no client can see.
+//!
+//! The probes read the messages between nodes and the nodes' public stats. They neither wait nor draw random numbers,
+//! so they do not change a run.
+
+use super::features::Feature;
+use super::unit::{Outcome, Unit};
+use crate::process::Process;
+use crate::world::World;
+use dcache_core::Node;
+use dcache_core::command::lookup;
+use dcache_protocol::NodeState;
+use dcache_protocol::resp::parse::Limits;
+use dcache_protocol::resp::value::parse_value;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+macro_rules! rare_events {
+    ($($(#[$doc:meta])* $name:ident: $($feature:ident)*,)*) => {
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Rare {
+            $($(#[$doc])* $name,)*
+        }
+
+        /// Every rare event, with features that suffice to cause it. A sweep without one of them need not reach it.
+        pub const RARE_EVENTS: &[(Rare, &[Feature])] = &[$((Rare::$name, &[$(Feature::$feature),*]),)*];
+    };
+}
+
+rare_events! {
+    /// A participant was told to abort after it had run a write with undo data.
+    AbortAfterTentativeWrite: Scripts ScriptTimeLimit,
+    /// A primary evicted a key while it was building a replica on a node that is up.
+    EvictionDuringFullSync: Replicas Eviction Moves Joins ReplicaChanges,
+    /// A partition failed over from a process that held intents.
+    PromotionWithOpenRound: Replicas Scripts Crashes Isolation,
+    ScriptRestart: Scripts Flushes,
+    ScriptStoppedAtTimeLimit: Scripts ScriptTimeLimit,
+    UnknownWriteOutcome: Crashes,
+    RefusedWithOom: MemoryLimit,
+    RefusedWithNoReplicas: Replicas MinInSync Crashes,
+    WatchAborted: Watches,
+    WaitConfirmed: Replicas Wait,
+    /// A scan finished although a partition that it covers got a new primary after its first page.
+    ScanAcrossPrimaryChange: Replicas Scans Switchovers,
+    /// The majority served all keys while a network fault lasted.
+    ServedDuringLastingFault: Replicas Isolation,
+}
+
+/// Values in the messages of rounds. `node/core/src/commit/message.rs` has the encoding.
+const STEP: u8 = 1;
+const FINISH: u8 = 3;
+const TENTATIVE: u8 = 1;
+const READY: u8 = b'r';
+
+type RoundId = [u8; 28];
+
+/// The state that the probes keep between observations. Nodes and partitions are identified by their index.
+#[derive(Default)]
+pub struct Probes {
+    /// The participants that have run a tentative write.
+    tentative: BTreeSet<(usize, RoundId)>,
+    /// The eviction count of each node that was building a replica at its last tick.
+    building: BTreeMap<usize, u64>,
+    primaries: BTreeMap<usize, Primary>,
+}
+
+/// The latest primary of a partition. Its intents remain readable after it has crashed.
+struct Primary {
+    core: Arc<Node>,
+    term: u64,
+    switchovers: u64,
+}
+
+impl Rare {
+    /// Returns the event that the outcome of a unit shows, if any.
+    pub fn of_outcome(unit: &Unit, outcome: &Outcome) -> Option<Rare> {
+        match outcome {
+            Outcome::Unknown if unit.writes() => Some(Rare::UnknownWriteOutcome),
+            Outcome::Refused(text) if text.contains("OOM") => Some(Rare::RefusedWithOom),
+            Outcome::Refused(text) if text.contains("NOREPLICAS") => Some(Rare::RefusedWithNoReplicas),
+            Outcome::Refused(text) if text.contains("Script stopped") => Some(Rare::ScriptStoppedAtTimeLimit),
+            _ => None,
+        }
+    }
+
+    /// Returns the name of the event's counter.
+    pub fn name(self) -> String {
+        format!("{self:?}")
+    }
+
+    pub fn count(self, world: &World) {
+        world.count_success(self.name());
+    }
+}
+
+impl Probes {
+    /// Observes a request that `node` has served for another node.
+    pub fn on_served(&mut self, world: &World, node: usize, request: &[u8], reply: &[u8]) {
+        let [0, kind, rest @ ..] = request else { return };
+        let Some((round, fields)) = rest.split_first_chunk() else { return };
+        let participant: (usize, RoundId) = (node, *round);
+
+        if *kind == STEP && reply.last() == Some(&READY) && writes_tentatively(fields) == Some(true) {
+            self.tentative.insert(participant);
+        }
+
+        // The fields are an absent anchor and the cut, which is 0 for an abort.
+        if *kind == FINISH && self.tentative.remove(&participant) && fields.iter().all(|byte| *byte == 0) {
+            Rare::AbortAfterTentativeWrite.count(world);
+        }
+    }
+
+    /// Observes a process after its background work.
+    pub fn on_tick(&mut self, world: &World, process: &Process) {
+        let Some(features) = world.setting.mixed else { return };
+
+        self.observe_promotions(world, process);
+        if features.has(Feature::Eviction) {
+            self.observe_evictions(world, process);
+        }
+    }
+
+    fn observe_promotions(&mut self, world: &World, process: &Process) {
+        let view = process.core.view();
+
+        for (number, partition) in view.metadata.table.iter().enumerate() {
+            let is_new = || self.primaries.get(&number).is_none_or(|known| known.term < partition.term);
+            if partition.primary != Some(process.member()) || !is_new() {
+                continue;
+            }
+
+            let primary =
+                Primary { core: process.core.clone(), term: partition.term, switchovers: partition.switchovers };
+            if let Some(former) = self.primaries.insert(number, primary)
+                && former.switchovers == partition.switchovers
+                && former.core.config().id != process.record.id
+                && former.core.has_intents()
+            {
+                Rare::PromotionWithOpenRound.count(world);
+            }
+        }
+    }
+
+    fn observe_evictions(&mut self, world: &World, process: &Process) {
+        let evictions = || process.core.engine().stats().iter().map(|stats| stats.evictions).sum::<u64>();
+        if self.building.remove(&process.index).is_some_and(|before| evictions() > before) {
+            Rare::EvictionDuringFullSync.count(world);
+        }
+
+        let view = process.core.view();
+        let is_up =
+            |name: &str| view.metadata.nodes.values().any(|node| node.name == name && node.state == NodeState::Up);
+        let links = process.with(|core| core.replicator().replication_stats().links);
+        if links.iter().any(|link| link.building > 0 && is_up(&link.node)) {
+            self.building.insert(process.index, evictions());
+        }
+    }
+}
+
+/// Returns the number of rounds that the running nodes have restarted.
+pub fn round_retries(world: &World) -> u64 {
+    let processes = world.nodes().filter_map(|node| world.process(node));
+    processes.map(|process| process.core.traffic().round_retries).sum()
+}
+
+/// Returns whether a step runs a write command at once and with undo data. `fields` start after the round's ID.
+fn writes_tentatively(fields: &[u8]) -> Option<bool> {
+    // The anchor and the probe timeout precede the flags.
+    let has_anchor = *fields.first()? != 0;
+    let (&[_, timing, _, _], mut rest) = fields.get(if has_anchor { 15.. } else { 5.. })?.split_first_chunk::<4>()?;
+    if timing != TENTATIVE {
+        return Some(false);
+    }
+
+    if !has_anchor {
+        let (count, deciders) = rest.split_first_chunk::<2>()?;
+        rest = deciders.get(8 * usize::from(u16::from_le_bytes(*count))..)?;
+    }
+    let _slots = take_bytes(&mut rest)?;
+    let _watched = take_bytes(&mut rest)?;
+    let mut calls = take_bytes(&mut rest)?;
+
+    while !calls.is_empty() {
+        // A call starts with its index and its database.
+        calls = calls.get(6..)?;
+        let (request, _) = parse_value(take_bytes(&mut calls)?, &Limits::default()).ok()??;
+        if lookup(request.as_slice()?.first()?.as_bytes()?).is_some_and(|command| command.is_write()) {
+            return Some(true);
+        }
+    }
+    Some(false)
+}
+
+/// Removes a length-prefixed item from the front of `bytes`.
+fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, rest) = bytes.split_first_chunk::<4>()?;
+    let (item, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    *bytes = rest;
+    Some(item)
+}
