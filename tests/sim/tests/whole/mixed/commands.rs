@@ -9,7 +9,8 @@
 //! | `$b` | the timeout of a blocking command, in seconds. `$B` is the same in milliseconds |
 //! | `A\|B,C\|` | either `A`, or `B C`, or nothing |
 
-use dcache_core::command::{COMMANDS, Gateway};
+use dcache_core::command::{COMMANDS, lookup};
+use std::collections::BTreeSet;
 
 /// A group of commands that work on one type of value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +65,20 @@ pub const PUBLISH: &str = "PUBLISH $c $v";
 
 pub const FLUSH: &str = "FLUSHDB";
 
+/// Two commands that are sent only outside transactions and scripts.
+pub const FLUSH_ALL: &str = "FLUSHALL";
+pub const COUNT_KEYS: &str = "DBSIZE";
+
+/// The commands on the TTLs of fields. The clocks of a run start at 1,700,000,000 s.
+pub const FIELD_TTLS: &[&str] = &[
+    "HEXPIRE|HPEXPIRE $K 100000000 NX|XX|| FIELDS 2 $m $m",
+    "HEXPIREAT $K 1800000000|1800000000|1 FIELDS 1 $m",
+    "HPEXPIREAT $K 1800000000000|1800000000000|1 FIELDS 1 $m",
+    "HTTL|HPTTL|HEXPIRETIME|HPEXPIRETIME|HPERSIST $K FIELDS 2 $m $m",
+    "HGETEX $K EX,100000|PERSIST FIELDS 1 $m",
+    "HSETEX $K EX,100000|KEEPTTL FIELDS 1 $m $v",
+];
+
 impl Family {
     /// Returns the commands that create a value. They are chosen more often than the others.
     pub fn writes(self) -> &'static [&'static str] {
@@ -107,6 +122,18 @@ impl Family {
             Family::SortedSets => &["BZPOPMIN|BZPOPMAX $K $K| $b", "BZMPOP $b 2 $K $K MIN|MAX"],
             Family::Streams => &["XREAD BLOCK $B STREAMS $K 0", "XREADGROUP GROUP g $m BLOCK $B STREAMS $K >"],
             _ => &[],
+        }
+    }
+
+    /// Returns the commands of `Feature::RareCommands`. The values in the payloads make their checksums ASCII.
+    pub fn rare(self) -> &'static [&'static str] {
+        match self {
+            Family::Strings | Family::Counters => &["RESTORE $K 0 \x00\x0282\x0a\x00YR\x06JlC}Y REPLACE|"],
+            Family::Lists => &["RESTORE $K 0 \x01\x02\x01x\x03161\x0a\x00*%y\x11Sqdt REPLACE|"],
+            Family::Sets => &["RESTORE $K 0 \x02\x02\x01x\x03126\x0a\x007ZH/CWhP REPLACE|"],
+            Family::Hashes => &["RESTORE $K 0 \x04\x01\x01x\x0233\x0a\x00\x0f\x05\x13>\x0aiMU REPLACE|"],
+            Family::Streams => &["XINFO GROUPS $K"],
+            Family::Bitmaps | Family::HyperLogLogs | Family::SortedSets | Family::Places => &["OBJECT REFCOUNT $k"],
         }
     }
 
@@ -234,31 +261,75 @@ const PLACES: &[&str] = &[
     "GEORADIUSBYMEMBER|GEORADIUSBYMEMBER_RO $K $m 300 km ASC",
 ];
 
-/// The commands on keys that have no template, and the reason.
-const WITHOUT_TEMPLATE: &[(&str, &str)] = &[
-    ("eval watch scan hscan sscan zscan", "a request form or an observer sends them"),
-    ("eval_ro evalsha evalsha_ro fcall fcall_ro script", "they run like EVAL"),
-    ("flushall move", "the reference has one database"),
-    ("dbsize", "it counts expired keys until they are removed"),
+/// The commands that the request forms, the observers and the driver send.
+const SENT_WITHOUT_TEMPLATE: &str = "eval eval_ro evalsha evalsha_ro script|load multi exec watch wait hello select \
+    scan hscan sscan zscan subscribe psubscribe client|tracking";
+
+/// The commands that are never sent, and the reason. A container stands for its subcommands that are not sent.
+const EXCLUDED: &[(&str, &str)] = &[
+    ("move", "the model has one database"),
     ("randomkey", "its reply is random"),
-    ("object memory xinfo debug", "their replies depend on the representation or on the time"),
-    ("hexpire hpexpire hexpireat hpexpireat httl hpttl hexpiretime hpexpiretime", "the model has no field TTLs"),
-    ("restore", "the templates have no binary arguments"),
+    (
+        "object|encoding object|freq object|idletime memory debug",
+        "their replies depend on the representation or on use",
+    ),
+    ("xinfo|stream xinfo|consumers", "their replies depend on the representation or on the time"),
+    ("fcall fcall_ro function", "a simulated process does not commit the libraries that clients load"),
+    ("script", "the reference must keep the scripts that the cluster has loaded, and none is killed"),
     ("spublish ssubscribe sunsubscribe", "the observers use no shard channels"),
-    ("tag stale lease migrate", "a single Redis server has no equivalent"),
+    ("unsubscribe punsubscribe pubsub", "the observers stay subscribed, and the reference does not have them"),
+    ("tag stale lease invalidate", "a single Redis server has no equivalent"),
+    ("ping echo auth quit reset client discard unwatch", "they concern only the connection"),
+    ("cluster readonly readwrite asking", "the clients do not use the cluster port"),
+    ("acl config", "the users and settings of a run are fixed"),
+    ("info time role lastsave slowlog commandlog latency monitor", "they report on the server instead of its data"),
+    ("command lolwut module object|help xgroup|help xinfo|help", "their replies are constant"),
+    ("waitaof", "it never waits"),
+    ("sync replconf", "the simulator does not transfer RDB files"),
+    ("migrate swapdb save bgsave bgrewriteaof shutdown replicaof slaveof failover", "dcache refuses them"),
 ];
 
+/// Returns the names of the command table's rows that a template can select.
+fn rows_of(template: &str) -> Vec<String> {
+    let template = template.to_lowercase();
+    let tokens: Vec<&str> = template.split(' ').collect();
+
+    let mut rows = Vec::new();
+    for name in tokens[0].split('|') {
+        if lookup(name.as_bytes()).is_some_and(|command| command.is_container) {
+            rows.extend(tokens[1].split('|').map(|subcommand| format!("{name}|{subcommand}")));
+        } else {
+            rows.push(name.to_owned());
+        }
+    }
+    rows
+}
+
 #[test]
-fn every_command_on_keys_is_generated_or_excluded() {
-    let of_families = FAMILIES.iter().flat_map(|it| [it.writes(), it.expiring(), it.blocking(), it.others()]);
-    let templates = of_families.chain([GENERIC, &[FLUSH]]).flatten();
-    let generated = templates.flat_map(|template| template.split(' ').take(1).flat_map(|names| names.split('|')));
-    let excluded = WITHOUT_TEMPLATE.iter().flat_map(|(names, _)| names.split(' '));
-    let known: Vec<String> = generated.chain(excluded).map(str::to_lowercase).collect();
+fn every_command_is_generated_or_excluded() {
+    let of_families =
+        FAMILIES.iter().flat_map(|it| [it.writes(), it.expiring(), it.blocking(), it.rare(), it.others()]);
+    let templates = of_families.chain([GENERIC, FIELD_TTLS, &[PUBLISH, FLUSH, FLUSH_ALL, COUNT_KEYS]]).flatten();
 
-    let on_keys = COMMANDS.iter().filter(|it| !it.keys.is_empty() || matches!(it.gateway, Gateway::Everywhere(_)));
-    let mut missing: Vec<&str> = on_keys.map(|command| command.container().unwrap_or(command.name)).collect();
-    missing.retain(|name| !known.iter().any(|known| known == name));
+    let mut sent: BTreeSet<String> = templates.flat_map(|template| rows_of(template)).collect();
+    sent.extend(SENT_WITHOUT_TEMPLATE.split(' ').map(String::from));
+    let excluded: BTreeSet<String> =
+        EXCLUDED.iter().flat_map(|(names, _)| names.split(' ')).map(String::from).collect();
 
+    let mut missing = Vec::new();
+    for command in COMMANDS.iter().filter(|command| !command.is_container) {
+        let is_excluded =
+            excluded.contains(command.name) || command.container().is_some_and(|it| excluded.contains(it));
+        if !is_excluded && !sent.contains(command.name) {
+            missing.push(command.name);
+        }
+    }
     assert!(missing.is_empty(), "add a template or a reason for {missing:?}");
+
+    let unknown: Vec<_> =
+        sent.union(&excluded).filter(|name| COMMANDS.iter().all(|it| it.name != name.as_str())).collect();
+    assert!(unknown.is_empty(), "the command table has no {unknown:?}");
+
+    let outdated: Vec<_> = sent.intersection(&excluded).collect();
+    assert!(outdated.is_empty(), "remove the reason for {outdated:?}, which are sent");
 }

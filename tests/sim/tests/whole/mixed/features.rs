@@ -61,6 +61,14 @@ features! {
     Isolation: 250,
     LinkCuts: 250,
     PacketLoss: 200,
+
+    // New features go last, so that the others keep their seeds.
+    /// TTLs of hash fields. They are too long to expire during a run, or have passed already.
+    FieldTtls: 400,
+    /// `RESTORE`, `DBSIZE`, `FLUSHALL` and the commands that describe a value.
+    RareCommands: 400,
+    /// `EVAL_RO`, `EVALSHA` and `EVALSHA_RO`.
+    ScriptVariants: 400,
 }
 
 impl Feature {

@@ -167,7 +167,7 @@ impl Reference {
         let reads = match &*kind {
             "string" => vec![args(&["GET", name])],
             "list" => vec![args(&["LRANGE", name, "0", "-1"])],
-            "hash" => vec![args(&["HGETALL", name])],
+            "hash" => vec![args(&["HGETALL", name]), args(&["HPTTL", name, "FIELDS", "3", "x", "y", "z"])],
             "set" => vec![args(&["SMEMBERS", name])],
             "zset" => vec![args(&["ZRANGE", name, "0", "-1", "WITHSCORES"])],
             _ => vec![
@@ -178,7 +178,9 @@ impl Reference {
         };
 
         let mut contents = self.send(&reads);
-        normalize(&reads[0][0], &mut contents[0]);
+        for (read, reply) in reads.iter().zip(&mut contents) {
+            normalize(&read[0], reply);
+        }
         if let Value::Bulk(bytes) = &mut contents[0]
             && bytes.starts_with(b"HYLL")
             && let Some(cached_count) = bytes.get_mut(8..16)

@@ -1,6 +1,6 @@
 //! Units: the requests that a single server runs atomically, and the comparison of their replies.
 
-use dcache_core::command::lookup;
+use dcache_core::command::{lookup, lookup_subcommand};
 use dcache_protocol::resp::value::Value;
 use std::collections::BTreeSet;
 
@@ -47,14 +47,24 @@ pub enum Outcome {
     Unknown,
 }
 
-const NOT_APPLIED: [&str; 7] =
-    ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "OOM", "BUSY ", "EXECABORT", "ERR Script stopped"];
+/// A fault can also undo a `SCRIPT LOAD`, or make it fail, which causes `-NOSCRIPT`.
+const NOT_APPLIED: [&str; 8] =
+    ["NOSCRIPT", "CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "OOM", "BUSY ", "EXECABORT", "ERR Script stopped"];
 
 /// The commands whose replies have no defined order.
 const UNORDERED: &str = "SMEMBERS SINTER SUNION SDIFF SPOP SRANDMEMBER HGETALL HKEYS HVALS HRANDFIELD ZRANDMEMBER KEYS";
 
 pub fn args(words: &[&str]) -> Args {
     words.iter().map(ToString::to_string).collect()
+}
+
+/// Returns whether the command table marks a command as read-only.
+pub fn is_read(command: &[String]) -> bool {
+    let mut row = lookup(command[0].as_bytes());
+    if let Some(container) = row.filter(|row| row.is_container) {
+        row = lookup_subcommand(container, command[1].as_bytes());
+    }
+    row.is_some_and(|row| row.is_read())
 }
 
 impl Outcome {
@@ -81,12 +91,11 @@ impl Unit {
     }
 
     pub fn writes(&self) -> bool {
-        let is_read = |command: &Args| lookup(command[0].as_bytes()).is_some_and(|command| command.is_read());
-        !self.commands.iter().all(is_read)
+        !self.commands.iter().all(|command| is_read(command))
     }
 
     pub fn flushes(&self) -> bool {
-        self.commands.iter().any(|command| command[0] == "FLUSHDB")
+        self.commands.iter().any(|command| matches!(&*command[0], "FLUSHDB" | "FLUSHALL"))
     }
 
     /// Returns each command with its part of `reply`. A transaction or script that has failed as a whole has no parts.
@@ -103,6 +112,11 @@ impl Unit {
 pub fn normalize(command: &str, reply: &mut Value) {
     match (command, reply) {
         ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME", Value::Integer(time)) => *time = (*time).min(0),
+        ("HTTL" | "HPTTL" | "HEXPIRETIME" | "HPEXPIRETIME", Value::Array(times)) => {
+            for time in times {
+                normalize("TTL", time);
+            }
+        }
         // The subscribers check this count.
         ("PUBLISH", Value::Integer(count)) => *count = 0,
         (_, Value::Array(items) | Value::Set(items)) if UNORDERED.split(' ').any(|name| name == command) => {
@@ -138,7 +152,9 @@ pub fn shorten(text: &str) -> String {
 
 impl std::fmt::Display for Unit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let words = |command: &Args| command.iter().map(|arg| shorten(arg)).collect::<Vec<_>>().join(" ");
+        let words = |command: &Args| {
+            command.iter().map(|arg| shorten(&arg.escape_debug().to_string())).collect::<Vec<_>>().join(" ")
+        };
         let commands: Vec<String> = self.commands.iter().map(words).collect();
 
         write!(f, "{:?}({})", self.form, commands.join("; "))

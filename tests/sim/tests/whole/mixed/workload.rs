@@ -3,7 +3,7 @@
 use super::commands::{self, FAMILIES, Family};
 use super::features::{Feature, Features};
 use super::layout::PREFIXES;
-use super::unit::{Args, Form, KeyId, Unit, args};
+use super::unit::{Args, Form, KeyId, Unit, args, is_read};
 use dcache_sim::random::Random;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,6 +22,9 @@ const INTERPRETER: &str = "local replies, at = {}, 1 \
         at = at + ARGV[at] + 1 \
     end \
     return replies";
+
+/// The SHA-1 digest of [`INTERPRETER`].
+const INTERPRETER_SHA: &str = "6f8c08e39332cfada719420e5c950b767b7c546d";
 
 pub struct Key {
     pub name: String,
@@ -72,7 +75,7 @@ impl Workload {
     }
 
     pub fn single_command(&mut self) -> Unit {
-        let command = self.command();
+        let command = self.command_on_all_keys().unwrap_or_else(|| self.command());
         Unit::command(command, std::mem::take(&mut self.used))
     }
 
@@ -122,14 +125,27 @@ impl Workload {
         let is_interpreted = self.random.chance(400);
         let source = if is_interpreted { INTERPRETER.into() } else { self.source(&commands) };
 
-        let mut request = args(&["EVAL", &source, &declared.len().to_string()]);
+        let has_variants = self.features.has(Feature::ScriptVariants);
+        let is_loaded = has_variants && is_interpreted && self.random.chance(500);
+        let is_read_only = has_variants && commands.iter().all(|command| is_read(command));
+        let name = match (is_loaded, is_read_only) {
+            (false, false) => "EVAL",
+            (false, true) => "EVAL_RO",
+            (true, false) => "EVALSHA",
+            (true, true) => "EVALSHA_RO",
+        };
+
+        let script = if is_loaded { INTERPRETER_SHA } else { source.as_str() };
+        let mut request = args(&[name, script, &declared.len().to_string()]);
         request.extend(declared);
         for command in commands.iter().filter(|_| is_interpreted) {
             request.push(command.len().to_string());
             request.extend(command.iter().cloned());
         }
 
-        Unit { form: Form::Script, commands, requests: vec![request], keys, watch: None }
+        let load = is_loaded.then(|| args(&["SCRIPT", "LOAD", INTERPRETER]));
+        let requests = load.into_iter().chain([request]).collect();
+        Unit { form: Form::Script, commands, requests, keys, watch: None }
     }
 
     /// Returns a script that contains its commands. A slow one reads other keys between them.
@@ -142,7 +158,10 @@ impl Workload {
 
         let mut source = String::from("local replies = {} ");
         for (number, command) in (1..).zip(commands) {
-            source += &format!("replies[{number}] = redis.{call}('{}') ", command.join("', '"));
+            // A payload of `RESTORE` contains control characters.
+            let escape = |it: char| if it.is_control() { format!("\\{:03}", u32::from(it)) } else { it.to_string() };
+            let literals: String = command.join("', '").chars().map(escape).collect();
+            source += &format!("replies[{number}] = redis.{call}('{literals}') ");
             if pauses > 0 && number < commands.len() {
                 source += &format!("for n = 1, {pauses} do redis.call('EXISTS', 'absent:' .. n) end ");
             }
@@ -163,6 +182,8 @@ impl Workload {
             16..34 if self.features.has(Feature::Expiry) => family.expiring(),
             34..46 => commands::GENERIC,
             46..75 => family.others(),
+            75..85 if self.features.has(Feature::FieldTtls) && family == Family::Hashes => commands::FIELD_TTLS,
+            85..89 if self.features.has(Feature::RareCommands) => family.rare(),
             _ => family.writes(),
         };
 
@@ -171,6 +192,24 @@ impl Workload {
             self.used.extend(0..KEYS);
         }
         command
+    }
+
+    /// Returns `DBSIZE` or `FLUSHALL` in a few cases.
+    fn command_on_all_keys(&mut self) -> Option<Args> {
+        let features = self.features;
+        if !features.has(Feature::RareCommands) {
+            return None;
+        }
+
+        let name = match self.random.within(0..100) {
+            // `DBSIZE` counts expired keys until they are removed.
+            0..3 if !features.has(Feature::Expiry) => commands::COUNT_KEYS,
+            // The scanned keys must stay.
+            3 if features.has(Feature::Flushes) && !features.has(Feature::Scans) => commands::FLUSH_ALL,
+            _ => return None,
+        };
+        self.used.extend(0..KEYS);
+        Some(args(&[name]))
     }
 
     fn expand_one(&mut self, templates: &[&str], family: Family) -> Args {
