@@ -1,7 +1,8 @@
 //! The scenario that mixes all features, and compares the cluster with a single server.
 //!
 //! The seed chooses the features, the cluster, the requests and the incidents. Clients take turns, so their requests
-//! have one order, but background work, operations and faults continue during a request.
+//! have one order, but background work, operations and faults continue during a request. In a *burst*, a few clients send
+//! at once, and the oracle searches for their order.
 //!
 //! ```text
 //! workload ─► cluster ─► reply ─► oracle ◄─ reference
@@ -12,6 +13,7 @@
 //! After each incident, an *audit* reads every key and checks the observers: scans, subscribers and a client-side cache.
 
 mod audit;
+mod burst;
 mod commands;
 #[cfg(feature = "sweeps")]
 mod coverage;

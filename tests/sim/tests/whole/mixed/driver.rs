@@ -5,7 +5,7 @@ use super::incidents::Incident;
 use super::layout::PREFIXES;
 use super::model::{Permit, Span};
 use super::observers::Observers;
-use super::oracle::{Context, Oracle};
+use super::oracle::{Concurrent, Context, Oracle};
 use super::permits::Causes;
 use super::rare::{Rare, round_retries};
 use super::reference::{Reference, enable_events, parse_all};
@@ -249,6 +249,7 @@ impl Driver {
             39..49 if has(Feature::Scans) => self.continue_scans().await?,
             49..55 if has(Feature::MemoryLimit) || has(Feature::Eviction) => self.change_ballast(&mut client).await,
             55..70 if has(Feature::Wait) => self.wait_for_replicas(&mut client).await?,
+            70..82 if has(Feature::Concurrent) => self.burst(&mut client).await?,
             _ => {
                 let unit = self.workload.unit();
                 self.run_units(&mut client, &[unit]).await?;
@@ -284,7 +285,7 @@ impl Driver {
         permits
     }
 
-    fn context<'a>(
+    pub fn context<'a>(
         &self,
         client: &Client,
         unit: &Unit,
@@ -309,7 +310,7 @@ impl Driver {
     }
 
     /// Checks that a failure has a cause, and tells the observers about the unit.
-    fn note_outcome(&mut self, client: &Client, unit: &Unit, outcome: &Outcome) -> Checked {
+    pub fn note_outcome(&mut self, client: &Client, unit: &Unit, outcome: &Outcome) -> Checked {
         let has = |feature| self.features.has(feature);
         let has_limit = has(Feature::MemoryLimit) || has(Feature::Eviction);
         let (kind, has_cause) = match outcome {
@@ -419,16 +420,18 @@ impl Driver {
         self.observers.expect_events(None, &waking, &self.workload.keys);
 
         let permits = self.permits();
-        let first = (&waking, &woke[0], self.context(client, &waking, &woke[0], span, &permits));
-        let second = (&waiting, &waited[0], self.context(&waiter, &waiting, &waited[0], waiter_span, &permits));
+        let context = self.context(client, &waking, &woke[0], span, &permits);
+        let write = Concurrent { unit: &waking, outcome: &woke[0], context };
+        let context = self.context(&waiter, &waiting, &waited[0], waiter_span, &permits);
+        let wait = Concurrent { unit: &waiting, outcome: &waited[0], context };
 
         // A client that times out well after the write must not have missed it.
         let has_timed_out = waited[0] == Outcome::Replied(Value::Null);
         if has_timed_out && self.causes.incidents.is_empty() && span.end < waiter_span.start + BLOCK_TIMEOUT / 2 {
-            self.oracle.check(first.0, first.1, first.2)?;
-            return self.oracle.check(second.0, second.1, second.2);
+            self.oracle.check(write.unit, write.outcome, write.context)?;
+            return self.oracle.check(wait.unit, wait.outcome, wait.context);
         }
-        self.oracle.check_concurrent([first, second])
+        self.oracle.check_concurrent(&[wait, write])
     }
 
     async fn wait_for_replicas(&mut self, client: &mut Client) -> Checked {

@@ -69,6 +69,8 @@ features! {
     RareCommands: 400,
     /// `EVAL_RO`, `EVALSHA` and `EVALSHA_RO`.
     ScriptVariants: 400,
+    /// Bursts of units from several clients at once.
+    Concurrent: 500,
 }
 
 impl Feature {

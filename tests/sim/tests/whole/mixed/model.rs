@@ -54,6 +54,8 @@ pub struct Change {
     pub connection: Option<u64>,
     /// Whether the change must survive a failover.
     pub is_replicated: bool,
+    /// Whether the unit ran concurrently with others. They all have the same number.
+    pub is_concurrent: bool,
     pub before: Vec<(KeyId, Option<Rc<Entry>>)>,
 }
 
@@ -114,11 +116,30 @@ impl State {
         variants
     }
 
+    /// Returns the order in which concurrent units have changed each key, as the key, the number and the connection.
+    /// Two orders can lead to the same entries, but differ in what a failure leaves of them.
+    pub fn concurrent_order(&self) -> Vec<(KeyId, u64, Option<u64>)> {
+        let mut order = Vec::new();
+        for change in self.changes.iter().filter(|change| change.is_concurrent) {
+            order.extend(change.before.iter().map(|(key, _)| (*key, change.unit, change.connection)));
+        }
+
+        order.sort_by_key(|(key, _, _)| *key);
+        order
+    }
+
     fn without(&self, key: KeyId, span: Span) -> State {
         let mut state = self.clone();
         let before = vec![(key, state.entries[key].take())];
 
-        state.changes.push(Change { unit: 0, at: span.end, connection: None, is_replicated: false, before });
+        state.changes.push(Change {
+            unit: 0,
+            at: span.end,
+            connection: None,
+            is_replicated: false,
+            is_concurrent: false,
+            before,
+        });
         state
     }
 

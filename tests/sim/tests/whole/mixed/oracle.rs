@@ -14,6 +14,9 @@ use std::time::Duration;
 /// The number of states beyond which the oracle gives up until the next audit.
 const STATES_MAX: usize = 600;
 
+/// The most concurrent units: those of a burst, each of which may run twice.
+const CONCURRENT_MAX: usize = 8;
+
 /// The time for which a change can be undone by loading a file, and for which an old value can be read.
 const HISTORY: Duration = Duration::from_secs(6);
 
@@ -27,6 +30,20 @@ pub struct Context<'a> {
     pub is_strong: bool,
     /// Whether a failover may keep the unit's changes to some keys but not to others.
     pub is_divisible: bool,
+}
+
+/// One of several units that ran at about the same time.
+pub struct Concurrent<'a> {
+    pub unit: &'a Unit,
+    pub outcome: &'a Outcome,
+    pub context: Context<'a>,
+}
+
+impl Concurrent<'_> {
+    /// Returns whether the unit had its reply before `other` was sent.
+    fn precedes(&self, other: &Concurrent<'_>) -> bool {
+        matches!(self.outcome, Outcome::Replied(_)) && self.context.span.end < other.context.span.start
+    }
 }
 
 pub struct Oracle {
@@ -47,9 +64,10 @@ impl Oracle {
         Oracle { reference, states: vec![state], replaced: vec![Vec::new(); keys], units: 0, events: None }
     }
 
-    /// Returns the number of possible states, or 0 if the oracle has given up.
+    /// Returns the number of possible states that a read can tell apart, or 0 if the oracle has given up.
     pub fn uncertainty(&self) -> usize {
-        self.states.len()
+        let is_first = |at: &usize| self.states[..*at].iter().all(|known| known.entries != self.states[*at].entries);
+        (0..self.states.len()).filter(is_first).count()
     }
 
     /// Returns whether `key` may hold `contents` now.
@@ -97,26 +115,18 @@ impl Oracle {
         self.keep_matching(variants, unit, &reply, context)
     }
 
-    /// Like [`Oracle::check`], for two units that ran concurrently.
-    pub fn check_concurrent(&mut self, units: [(&Unit, &Outcome, Context<'_>); 2]) -> Result<(), String> {
-        let before = self.states.clone();
-        let mut after = Vec::new();
-        let mut result = Ok(());
-        let mut has_given_up = false;
+    /// Like [`Oracle::check`], for a few concurrent units. Keeps the states of every serial order that explains their
+    /// replies, and in which no unit comes after one that it [precedes](Concurrent::precedes).
+    pub fn check_concurrent(&mut self, units: &[Concurrent<'_>]) -> Result<(), String> {
+        debug_assert!(units.len() <= CONCURRENT_MAX, "the search takes exponential time");
 
-        for order in [[1, 0], [0, 1]] {
-            self.states = before.clone();
-            match order.into_iter().try_for_each(|at| self.check(units[at].0, units[at].1, units[at].2)) {
-                Ok(()) if self.states.is_empty() => has_given_up = true,
-                Ok(()) => after.append(&mut self.states),
-                Err(violation) => result = Err(violation),
-            }
-        }
-
+        let number = self.units + 1;
+        let searched = self.search(units, number);
+        self.units = number;
         self.events = None;
-        self.states = if has_given_up { Vec::new() } else { after };
-        dedup(&mut self.states);
-        if has_given_up || !self.states.is_empty() { Ok(()) } else { result }
+
+        self.states = searched?;
+        Ok(())
     }
 
     /// Records that `WAIT` has confirmed all writes of a connection.
@@ -153,6 +163,57 @@ impl Oracle {
     /// Continues from the entries that the cluster holds.
     pub fn adopt(&mut self, entries: Vec<Option<Rc<Entry>>>) {
         self.states = vec![State { entries, ..State::default() }];
+    }
+
+    /// Returns the states after all of `units`, or none if there are too many. Their changes get the given `number`.
+    ///
+    /// Orders that start with the same units share the rest of the search, so it visits each subset once.
+    fn search(&mut self, units: &[Concurrent<'_>], number: u64) -> Result<Vec<State>, String> {
+        if self.states.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        // The states after each subset of the units, indexed by its bit mask.
+        let all: usize = (1 << units.len()) - 1;
+        let mut reached: Vec<Vec<State>> = vec![Vec::new(); all + 1];
+        reached[0] = std::mem::take(&mut self.states);
+        let mut violations = Vec::new();
+
+        for done in 0..all {
+            let states = std::mem::take(&mut reached[done]);
+            let pending = || units.iter().enumerate().filter(move |(at, _)| done & (1 << *at) == 0);
+
+            for (at, next) in pending() {
+                if states.is_empty() || pending().any(|(_, other)| other.precedes(next)) {
+                    continue;
+                }
+
+                self.states = states.clone();
+                self.units = number - 1;
+                if let Err(violation) = self.check(next.unit, next.outcome, next.context) {
+                    violations.push((done.count_ones(), violation));
+                    continue;
+                }
+                if self.states.is_empty() {
+                    return Ok(Vec::new());
+                }
+
+                for change in self.states.iter_mut().flat_map(|state| &mut state.changes) {
+                    change.is_concurrent |= change.unit == number;
+                }
+                let after = &mut reached[done | (1 << at)];
+                after.append(&mut self.states);
+                dedup(after);
+            }
+        }
+
+        let states = reached.swap_remove(all);
+        if states.is_empty() {
+            let (depth, violation) = violations.into_iter().max().expect("a reply has ended each order");
+            let units: Vec<String> = units.iter().map(|concurrent| concurrent.unit.to_string()).collect();
+            return Err(format!("unserializable units {}: after {depth} of them, {violation}", units.join(" and ")));
+        }
+        Ok(states)
     }
 
     /// Returns the states in which a unit may have started, or `None` if there are too many.
@@ -257,7 +318,14 @@ impl Oracle {
         let part_length = if context.is_divisible { 1 } else { usize::MAX };
         for part in before.chunks(part_length) {
             let is_replicated = context.is_strong;
-            state.changes.push(Change { unit: self.units, at, connection, is_replicated, before: part.to_vec() });
+            state.changes.push(Change {
+                unit: self.units,
+                at,
+                connection,
+                is_replicated,
+                is_concurrent: false,
+                before: part.to_vec(),
+            });
         }
         state
     }
@@ -276,13 +344,55 @@ fn is_same_reply(unit: &Unit, expected: &Value, actual: &Value) -> bool {
     expected == actual || (unit.form == Form::Blocking && has_failed)
 }
 
-/// Keeps the first of the states with the same entries.
+/// Keeps the first of the states with the same entries and the same order of concurrent changes.
 fn dedup(states: &mut Vec<State>) {
     let mut distinct: Vec<State> = Vec::new();
     for state in states.drain(..) {
-        if distinct.iter().all(|known| known.entries != state.entries) {
+        let is_same =
+            |known: &State| known.entries == state.entries && known.concurrent_order() == state.concurrent_order();
+        if !distinct.iter().any(is_same) {
             distinct.push(state);
         }
     }
     *states = distinct;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mixed::unit::args;
+    use crate::net::MS;
+    use dcache_protocol::resp::reply::Version;
+
+    /// Checks two increments of a new key, given as their replies and their start times. Each takes 10 ms.
+    fn increments(runs: [(i64, u32); 2]) -> Result<(), String> {
+        let mut oracle = Oracle::new(Reference::new(vec!["k".into()], Version::Resp2), 1);
+        let unit = Unit::command(args(&["INCR", "k"]), [0].into());
+        let outcomes = runs.map(|(reply, _)| Outcome::Replied(Value::Integer(reply)));
+        let permits = [Permit::default()];
+
+        let mut units = Vec::new();
+        for (connection, (outcome, (_, start))) in (1..).zip(outcomes.iter().zip(runs)) {
+            let span = Span { start: MS * start, end: MS * (start + 10) };
+            let context = Context { span, connection, permits: &permits, is_strong: false, is_divisible: false };
+            units.push(Concurrent { unit: &unit, outcome, context });
+        }
+        oracle.check_concurrent(&units)
+    }
+
+    #[test]
+    fn overlapping_units_run_in_either_order() {
+        assert_eq!(increments([(1, 0), (2, 5)]), Ok(()));
+        assert_eq!(increments([(2, 0), (1, 5)]), Ok(()));
+    }
+
+    #[test]
+    fn lost_update_has_no_serial_order() {
+        assert!(increments([(1, 0), (1, 5)]).is_err());
+    }
+
+    #[test]
+    fn serial_order_respects_real_time() {
+        assert!(increments([(2, 0), (1, 20)]).is_err());
+    }
 }

@@ -35,6 +35,8 @@ rare_events! {
     /// A partition failed over from a process that held intents.
     PromotionWithOpenRound: Replicas Scripts Crashes Isolation,
     ScriptRestart: Scripts Flushes,
+    /// A round restarted while several clients contended for its keys.
+    RestartDuringBurst: Concurrent Transactions Scripts,
     ScriptStoppedAtTimeLimit: Scripts ScriptTimeLimit,
     UnknownWriteOutcome: Crashes,
     RefusedWithOom: MemoryLimit,

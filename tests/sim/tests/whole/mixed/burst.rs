@@ -1,0 +1,149 @@
+//! Concurrent mode: a few clients send one unit each at about the same time.
+//!
+//! The oracle searches for the serial orders that explain the replies. A read of the units' keys then rules out those
+//! that do not explain the data.
+
+use super::driver::{Checked, Client, Driver};
+use super::features::Feature;
+use super::oracle::Concurrent;
+use super::rare::{Rare, round_retries};
+use super::unit::{Form, KeyId, Outcome, Unit, args};
+use crate::net::MS;
+use dcache_protocol::Consistency;
+use dcache_protocol::namespace::Reads;
+use futures_util::future::join_all;
+use std::collections::BTreeSet;
+use tokio::time::sleep;
+
+const UNITS_MAX: u64 = 4;
+
+/// The number of units from which those of a burst are selected.
+const CANDIDATES_MAX: usize = 50;
+
+impl Driver {
+    /// Runs a burst on new connections, and reads its keys through `reader`.
+    pub async fn burst(&mut self, reader: &mut Client) -> Checked {
+        let units = self.contending_units();
+        let mut clients = Vec::new();
+        for _ in &units {
+            let Some(client) = Client::connect(&self.world, &self.avoided, self.version).await else { return Ok(()) };
+            clients.push(client);
+        }
+
+        let world = self.world.clone();
+        let retries = round_retries(&world);
+        let runs = clients.iter_mut().zip(&units).map(|(client, unit)| {
+            let world = &world;
+            async move {
+                sleep(MS * world.random(0..4) as u32).await;
+                let (mut outcomes, span) = client.run(world, std::slice::from_ref(unit)).await;
+                (outcomes.remove(0), span)
+            }
+        });
+        let results = join_all(runs).await;
+
+        world.count_success(Feature::Concurrent.counter());
+        if round_retries(&world) > retries {
+            Rare::RestartDuringBurst.count(&world);
+        }
+
+        let permits = self.permits();
+        let unknown = Outcome::Unknown;
+        let mut concurrent = Vec::new();
+        for ((client, unit), (outcome, span)) in clients.iter().zip(&units).zip(&results) {
+            self.note_outcome(client, unit, outcome)?;
+            self.observers.expect_events(None, unit, &self.workload.keys);
+
+            let context = self.context(client, unit, outcome, *span, &permits);
+            if !self.may_see_a_part(unit, &units) {
+                concurrent.push(Concurrent { unit, outcome, context });
+            }
+            if self.may_run_twice(unit, outcome) {
+                concurrent.push(Concurrent { unit, outcome: &unknown, context });
+            }
+        }
+        self.oracle.check_concurrent(&concurrent)?;
+
+        let read = self.read_keys_of(&units, reader).await;
+        read.map_err(|violation| format!("concurrent units left wrong data: {violation}"))
+    }
+
+    /// Returns isolated units, each of which shares a key with an earlier one.
+    fn contending_units(&mut self) -> Vec<Unit> {
+        let count = self.world.random(2..UNITS_MAX + 1) as usize;
+        let mut units: Vec<Unit> = Vec::new();
+
+        for _ in 0..CANDIDATES_MAX {
+            let unit = self.workload.unit();
+            let contends = units.iter().any(|other| !other.keys.is_disjoint(&unit.keys));
+            if unit.keys.is_empty() || !(contends || units.is_empty()) {
+                continue;
+            }
+
+            units.push(unit);
+            if !self.are_isolated(&units) {
+                units.pop();
+            }
+            if units.len() == count {
+                break;
+            }
+        }
+        units
+    }
+
+    /// Returns whether the units must have a serial order ("several keys" in `guarantees.md`). `transactions.md` lists
+    /// the requests that are not isolated.
+    fn are_isolated(&self, units: &[Unit]) -> bool {
+        let writers = units.iter().filter(|unit| unit.writes()).count();
+
+        units.iter().all(|unit| {
+            let is_split = unit.form == Form::Command && unit.keys.len() > 1;
+            let is_eventual = unit.keys.iter().any(|key| self.causes.spec(*key).consistency == Consistency::Eventual);
+
+            unit.commands.iter().all(|command| match &*command[0] {
+                "KEYS" | "DBSIZE" | "FLUSHDB" | "FLUSHALL" => false,
+                "XREAD" => !is_split,
+                // They can see the later of two separate writes without the earlier.
+                "MGET" | "EXISTS" | "TOUCH" => !(is_split && is_eventual && writers > 1),
+                _ => true,
+            })
+        })
+    }
+
+    /// Returns whether a replica may serve `read` while one of `units` writes its key. "Replica reads are not isolated"
+    /// ("several keys" in `guarantees.md`), so the reply is not checked.
+    fn may_see_a_part(&self, read: &Unit, units: &[Unit]) -> bool {
+        let is_on_replicas = |key: &KeyId| self.causes.spec(*key).reads != Reads::Primary;
+        let is_written = |key: &KeyId| units.iter().any(|unit| unit.writes() && unit.keys.contains(key));
+
+        let may_use_replica = read.form != Form::Transaction && !read.writes();
+        may_use_replica && read.keys.iter().any(|key| is_on_replicas(key) && is_written(key))
+    }
+
+    /// Returns whether the gateway may have repeated a write whose reply was lost, so that another unit can run between
+    /// the attempts ("one key" and "Did a failed write happen?" in `guarantees.md`).
+    fn may_run_twice(&self, unit: &Unit, outcome: &Outcome) -> bool {
+        let command = &unit.commands[0];
+        let is_unconditional = match &*command[0] {
+            "SET" => command.len() == 3 || (command.len() == 5 && command[3] == "PX"),
+            name => matches!(name, "SETEX" | "PSETEX" | "MSET"),
+        };
+        let is_eventual = unit.keys.iter().all(|key| self.causes.spec(*key).consistency == Consistency::Eventual);
+        let may_have_run = !matches!(outcome, Outcome::Refused(_));
+
+        unit.form == Form::Command && is_unconditional && is_eventual && may_have_run && self.causes.is_interrupted()
+    }
+
+    /// Reads the keys of `units` in one transaction. If one of them may still take effect, the next audit does so.
+    async fn read_keys_of(&mut self, units: &[Unit], reader: &mut Client) -> Checked {
+        let keys: BTreeSet<KeyId> = units.iter().flat_map(|unit| unit.keys.iter().copied()).collect();
+        if self.is_in_doubt || keys.is_empty() {
+            return Ok(());
+        }
+
+        let names = keys.iter().map(|key| self.workload.keys[*key].name.as_str());
+        let commands = names.flat_map(|name| [args(&["DUMP", name]), args(&["PTTL", name])]).collect();
+        self.run_units(reader, &[Unit::transaction(commands, keys)]).await?;
+        Ok(())
+    }
+}
