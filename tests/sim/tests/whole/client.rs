@@ -49,12 +49,11 @@ impl Connection {
         Connection { process, session, woken, is_closed: false }
     }
 
-    /// Opens a connection to the gateway port.
-    pub fn open_gateway(process: Rc<Process>) -> Connection {
+    /// Opens a connection to one of the ports for clients.
+    pub fn open_port(process: Rc<Process>, kind: ListenerKind) -> Connection {
         let woken = Signal::default();
-        let session = process.with(|core| {
-            Session::new(core, ListenerKind::Gateway, 0, "client:1".into(), "node:1".into(), woken.waker())
-        });
+        let session =
+            process.with(|core| Session::new(core, kind, 0, "client:1".into(), "node:1".into(), woken.waker()));
         Connection { process, session, woken, is_closed: false }
     }
 

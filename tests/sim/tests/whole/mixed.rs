@@ -1,8 +1,8 @@
 //! The scenario that mixes all features, and compares the cluster with a single server.
 //!
 //! The seed chooses the features, the cluster, the requests and the incidents. Clients take turns, so their requests
-//! have one order, but background work, operations and faults continue during a request. In a *burst*, a few clients send
-//! at once, and the oracle searches for their order.
+//! have one order, but background work, operations and faults continue during a request. In a *burst*, a few clients
+//! send at once, and the oracle searches for their order.
 //!
 //! ```text
 //! workload ─► cluster ─► reply ─► oracle ◄─ reference
@@ -21,6 +21,7 @@ mod driver;
 pub mod features;
 mod incidents;
 pub mod layout;
+mod memcached;
 mod model;
 mod observers;
 mod oracle;

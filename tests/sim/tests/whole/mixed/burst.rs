@@ -25,8 +25,8 @@ impl Driver {
     pub async fn burst(&mut self, reader: &mut Client) -> Checked {
         let units = self.contending_units();
         let mut clients = Vec::new();
-        for _ in &units {
-            let Some(client) = Client::connect(&self.world, &self.avoided, self.version).await else { return Ok(()) };
+        for unit in &units {
+            let Some(client) = self.connect_for(unit).await else { return Ok(()) };
             clients.push(client);
         }
 
@@ -74,7 +74,10 @@ impl Driver {
         let mut units: Vec<Unit> = Vec::new();
 
         for _ in 0..CANDIDATES_MAX {
-            let unit = self.workload.unit();
+            let is_memcached = self.features.has(Feature::Memcached) && self.world.random(0..4) == 0;
+            let memcached = if is_memcached { self.workload.memcached() } else { None };
+            let unit = memcached.unwrap_or_else(|| self.workload.unit());
+
             let contends = units.iter().any(|other| !other.keys.is_disjoint(&unit.keys));
             if unit.keys.is_empty() || !(contends || units.is_empty()) {
                 continue;
@@ -97,12 +100,14 @@ impl Driver {
         let writers = units.iter().filter(|unit| unit.writes()).count();
 
         units.iter().all(|unit| {
-            let is_split = unit.form == Form::Command && unit.keys.len() > 1;
+            let is_split = matches!(unit.form, Form::Command | Form::Memcached) && unit.keys.len() > 1;
             let is_eventual = unit.keys.iter().any(|key| self.causes.spec(*key).consistency == Consistency::Eventual);
 
             unit.commands.iter().all(|command| match &*command[0] {
                 "KEYS" | "DBSIZE" | "FLUSHDB" | "FLUSHALL" => false,
                 "XREAD" => !is_split,
+                // "memcached requests are ordered only per key" ("order" in `guarantees.md`).
+                "get" => !is_split,
                 // They can see the later of two separate writes without the earlier.
                 "MGET" | "EXISTS" | "TOUCH" => !(is_split && is_eventual && writers > 1),
                 _ => true,

@@ -6,6 +6,7 @@
 //! | `$v` | a new value |
 //! | `$m`, `$n`, `$i` | one of a few members; a small positive number; a small index |
 //! | `$t`, `$e`, `$c` | a TTL in milliseconds; a new stream ID; a channel |
+//! | `$x` | the expiry of a memcached item, in seconds |
 //! | `$b` | the timeout of a blocking command, in seconds. `$B` is the same in milliseconds |
 //! | `A\|B,C\|` | either `A`, or `B C`, or nothing |
 
@@ -64,6 +65,20 @@ pub const EXPIRING: &[&str] = &["PEXPIRE $K $t", "PEXPIRE $K $t NX|XX", "EXPIRE 
 pub const PUBLISH: &str = "PUBLISH $c $v";
 
 pub const FLUSH: &str = "FLUSHDB";
+
+/// The memcached commands, in the form that `memcached::encode` takes. The first is not sent if memory can run out: it
+/// then deletes the old value, as in memcached, but the oracle expects a refused command to have no effect.
+pub const MEMCACHED: &[&str] = &[
+    "set $K 0 $x $v|$n",
+    "add|replace $K 0 $x $v|$n",
+    "append|prepend $K 0 0 $v|$n",
+    "get $K $K| $K|",
+    "gets $K",
+    "incr|decr $K $n",
+    "delete $K",
+    "touch $K $x",
+    "gat $x $K",
+];
 
 /// Two commands that are sent only outside transactions and scripts.
 pub const FLUSH_ALL: &str = "FLUSHALL";

@@ -3,6 +3,7 @@
 use super::features::{Feature, Features};
 use super::incidents::Incident;
 use super::layout::PREFIXES;
+use super::memcached;
 use super::model::{Permit, Span};
 use super::observers::Observers;
 use super::oracle::{Concurrent, Context, Oracle};
@@ -16,6 +17,7 @@ use crate::client::Connection;
 use crate::net::{MS, now};
 use crate::world::World;
 use dcache_cluster::metadata::Command;
+use dcache_core::ListenerKind;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::{Value, encode_request};
 use dcache_protocol::{Consistency, Persist};
@@ -46,6 +48,7 @@ pub type Checked<T = ()> = Result<T, String>;
 pub struct Client {
     pub id: u64,
     pub connection: Connection,
+    port: ListenerKind,
     /// The watched keys, the time of `WATCH`, and whether a transaction may abort although they have not changed.
     watch: Option<(Watch, Duration, bool)>,
 }
@@ -67,20 +70,30 @@ pub struct Driver {
 }
 
 impl Client {
-    /// Connects to a random running node that is not `avoided`.
+    /// Connects to the gateway port of a random running node that is not `avoided`.
     pub async fn connect(world: &Rc<World>, avoided: &[usize], version: Version) -> Option<Client> {
+        let mut client = Client::open(world, avoided, ListenerKind::Gateway)?;
+        let hello = client.send(world, &[args(&["HELLO", &version.number().to_string()])]).await?;
+        (!matches!(hello[0], Value::Error(_))).then_some(client)
+    }
+
+    fn open(world: &World, avoided: &[usize], port: ListenerKind) -> Option<Client> {
         let nodes = world.nodes().filter(|node| !avoided.contains(node));
         let running = nodes.filter_map(|node| world.process(node));
         let members: Vec<_> = running.filter(|process| process.core.view().metadata.is_formed()).collect();
         let process = members.get(world.random(0..members.len() as u64) as usize)?.clone();
 
-        let mut client = Client { id: world.next_value(), connection: Connection::open_gateway(process), watch: None };
-        let hello = client.send(world, &[args(&["HELLO", &version.number().to_string()])]).await?;
-        (!matches!(hello[0], Value::Error(_))).then_some(client)
+        Some(Client { id: world.next_value(), connection: Connection::open_port(process, port), port, watch: None })
     }
 
     /// Sends requests at once. Returns `None` if the connection closes before all have a reply.
     pub async fn send(&mut self, world: &Rc<World>, requests: &[Args]) -> Option<Vec<Value>> {
+        if self.port == ListenerKind::Memcached {
+            debug_assert_eq!(requests.len(), 1, "memcached requests are ordered only per key");
+            let response = self.connection.exchange(world, &memcached::encode(&requests[0]), REQUEST_TIMEOUT).await?;
+            return Some(vec![memcached::parse(&response)]);
+        }
+
         let mut input = Vec::new();
         for request in requests {
             encode_request(request, &mut input);
@@ -250,6 +263,7 @@ impl Driver {
             49..55 if has(Feature::MemoryLimit) || has(Feature::Eviction) => self.change_ballast(&mut client).await,
             55..70 if has(Feature::Wait) => self.wait_for_replicas(&mut client).await?,
             70..82 if has(Feature::Concurrent) => self.burst(&mut client).await?,
+            82..94 if has(Feature::Memcached) => self.run_memcached().await?,
             _ => {
                 let unit = self.workload.unit();
                 self.run_units(&mut client, &[unit]).await?;
@@ -275,6 +289,33 @@ impl Driver {
             self.observers.expect_events(self.oracle.events.take(), unit, &self.workload.keys);
         }
         Ok(outcomes)
+    }
+
+    /// Returns a new client that can send `unit`.
+    pub async fn connect_for(&self, unit: &Unit) -> Option<Client> {
+        if unit.form != Form::Memcached {
+            return Client::connect(&self.world, &self.avoided, self.version).await;
+        }
+
+        self.world.count_success(Feature::Memcached.counter());
+        Client::open(&self.world, &self.avoided, ListenerKind::Memcached)
+    }
+
+    /// Sends a memcached command. A hit of `gets` is followed by a `cas`, sometimes after another command.
+    async fn run_memcached(&mut self) -> Checked {
+        let Some(unit) = self.workload.memcached() else { return Ok(()) };
+        let Some(mut client) = self.connect_for(&unit).await else { return Ok(()) };
+
+        let outcomes = self.run_units(&mut client, std::slice::from_ref(&unit)).await?;
+        let [Outcome::Replied(reply)] = &outcomes[..] else { return Ok(()) };
+        let Some(id) = memcached::cas_id(reply) else { return Ok(()) };
+
+        for unit in self.workload.memcached_cas(&unit, &id) {
+            if !self.is_in_doubt && !client.connection.is_closed() {
+                self.run_units(&mut client, &[unit]).await?;
+            }
+        }
+        Ok(())
     }
 
     pub fn permits(&mut self) -> Vec<Permit> {

@@ -71,6 +71,8 @@ features! {
     ScriptVariants: 400,
     /// Bursts of units from several clients at once.
     Concurrent: 500,
+    /// Requests on the memcached port, if the run has keys for strings or counters.
+    Memcached: 500,
 }
 
 impl Feature {

@@ -1,6 +1,7 @@
 //! The single server with which the cluster is compared: a standalone node without a memory limit, whose clock stands
 //! still. The differential tests tie such a node to Redis.
 
+use super::memcached;
 use super::model::{Entry, Expiry, Span};
 use super::unit::{Form, KeyId, Unit, args, normalize};
 use crate::script_threads::OUTSIDE;
@@ -29,6 +30,7 @@ pub struct Reference {
     machine: LuaVm,
     client: Session,
     listener: Session,
+    memcached: Session,
     names: Vec<String>,
 }
 
@@ -87,10 +89,15 @@ impl Reference {
         metadata.apply(&enable_events(), 0).expect("the setting is valid");
         core.publish(Arc::new(metadata), None);
 
-        let session =
-            || Session::new(&core, ListenerKind::Gateway, 0, "client:1".into(), "node:1".into(), Arc::new(|| {}));
-        let machine = LuaVm::new(&core, 0, OUTSIDE);
-        let mut reference = Reference { client: session(), listener: session(), machine, core, names };
+        let session = |port| Session::new(&core, port, 0, "client:1".into(), "node:1".into(), Arc::new(|| {}));
+        let mut reference = Reference {
+            machine: LuaVm::new(&core, 0, OUTSIDE),
+            client: session(ListenerKind::Gateway),
+            listener: session(ListenerKind::Gateway),
+            memcached: session(ListenerKind::Memcached),
+            core,
+            names,
+        };
 
         reference.send(&[args(&["PSUBSCRIBE", EVENT_PATTERN])]);
         std::mem::swap(&mut reference.client, &mut reference.listener);
@@ -110,6 +117,9 @@ impl Reference {
 
         let reply = match unit.form {
             Form::Blocking => self.run_without_blocking(unit),
+            Form::Memcached => {
+                memcached::parse(&self.exchange(ListenerKind::Memcached, &memcached::encode(&unit.commands[0])))
+            }
             _ => self.send(&unit.requests).pop().expect("a reply"),
         };
         let events = self.take_events();
@@ -208,14 +218,18 @@ impl Reference {
         for request in requests {
             encode_request(request, &mut input);
         }
+        parse_all(&self.exchange(ListenerKind::Gateway, &input))
+    }
 
+    fn exchange(&mut self, port: ListenerKind, input: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         let mut consumed = 0;
         loop {
-            let advance = self.client.advance(&self.core, &input[consumed..], &mut out);
+            let session = if port == ListenerKind::Memcached { &mut self.memcached } else { &mut self.client };
+            let advance = session.advance(&self.core, &input[consumed..], &mut out);
             consumed += advance.consumed;
             match advance.step {
-                Step::NeedInput { .. } => return parse_all(&out),
+                Step::NeedInput { .. } => return out,
                 Step::OutputFull => {}
                 Step::Forward(fanout) => self.finish(*fanout, &mut out),
                 step => panic!("a single server with one client does not stop with {step:?}"),

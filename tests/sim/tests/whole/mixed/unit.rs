@@ -1,5 +1,6 @@
 //! Units: the requests that a single server runs atomically, and the comparison of their replies.
 
+use super::memcached;
 use dcache_core::command::{lookup, lookup_subcommand};
 use dcache_protocol::resp::value::Value;
 use std::collections::BTreeSet;
@@ -18,6 +19,8 @@ pub enum Form {
     Transaction,
     /// A script that returns the replies to its commands as an array.
     Script,
+    /// A command on the memcached port.
+    Memcached,
 }
 
 /// One command, transaction or script.
@@ -85,13 +88,20 @@ impl Unit {
         Unit { form: Form::Command, requests: vec![command.clone()], commands: vec![command], keys, watch: None }
     }
 
+    pub fn memcached(command: Args, keys: BTreeSet<KeyId>) -> Unit {
+        Unit { form: Form::Memcached, ..Unit::command(command, keys) }
+    }
+
     pub fn transaction(commands: Vec<Args>, keys: BTreeSet<KeyId>) -> Unit {
         let requests = [&[args(&["MULTI"])], &commands[..], &[args(&["EXEC"])]].concat();
         Unit { form: Form::Transaction, commands, requests, keys, watch: None }
     }
 
     pub fn writes(&self) -> bool {
-        !self.commands.iter().all(|command| is_read(command))
+        match self.form {
+            Form::Memcached => !memcached::is_read(&self.commands[0]),
+            _ => !self.commands.iter().all(|command| is_read(command)),
+        }
     }
 
     pub fn flushes(&self) -> bool {
@@ -101,7 +111,7 @@ impl Unit {
     /// Returns each command with its part of `reply`. A transaction or script that has failed as a whole has no parts.
     pub fn parts<'a>(&'a self, reply: &'a mut Value) -> Vec<(&'a Args, &'a mut Value)> {
         match (self.form, reply) {
-            (Form::Command | Form::Blocking, reply) => vec![(&self.commands[0], reply)],
+            (Form::Command | Form::Blocking | Form::Memcached, reply) => vec![(&self.commands[0], reply)],
             (_, Value::Array(replies)) => self.commands.iter().zip(replies).collect(),
             _ => Vec::new(),
         }

@@ -103,6 +103,30 @@ impl Workload {
         Some((waiter, waker))
     }
 
+    /// Returns a memcached command, or `None` if no key is meant for strings.
+    pub fn memcached(&mut self) -> Option<Unit> {
+        let holds_string = |key: &KeyId| matches!(self.keys[*key].family, Family::Strings | Family::Counters);
+        let strings: Vec<KeyId> = (0..KEYS).filter(holds_string).collect();
+        if strings.is_empty() {
+            return None;
+        }
+        if !strings.contains(&self.recent) {
+            self.recent = *self.random.pick(&strings);
+        }
+
+        let templates = &commands::MEMCACHED[usize::from(self.has_limit())..];
+        let command = self.expand_one(templates, self.keys[self.recent].family);
+        Some(Unit::memcached(command, std::mem::take(&mut self.used)))
+    }
+
+    /// Returns the commands that follow `gets`, which has returned `id`: a `cas`, and sometimes another before it.
+    pub fn memcached_cas(&mut self, gets: &Unit, id: &str) -> Vec<Unit> {
+        let between = if self.random.chance(400) { self.memcached() } else { None };
+        let cas = args(&["cas", &gets.commands[0][1], "0", "0", id, &self.value()]);
+
+        between.into_iter().chain([Unit::memcached(cas, gets.keys.clone())]).collect()
+    }
+
     /// Returns a random key, or the one that was chosen last.
     pub fn any_key(&mut self) -> KeyId {
         if !self.random.chance(400) {
@@ -251,6 +275,8 @@ impl Workload {
             "$m" => self.random.pick(&["x", "y", "z"]).to_string(),
             "$i" => (self.random.within(0..5) as i64 - 2).to_string(),
             "$t" => self.random.pick(&[3, 8, 15, 25, 40, 150, 100_000]).to_string(),
+            "$x" if self.features.has(Feature::Expiry) => self.random.pick(&[0, 0, 1, 1000, -1]).to_string(),
+            "$x" => "0".into(),
             "$c" => self.random.pick(&CHANNELS).to_string(),
             "$b" => BLOCK_TIMEOUT.as_secs_f64().to_string(),
             "$B" => BLOCK_TIMEOUT.as_millis().to_string(),
@@ -263,12 +289,15 @@ impl Workload {
         }
     }
 
+    fn has_limit(&self) -> bool {
+        self.features.has(Feature::MemoryLimit) || self.features.has(Feature::Eviction)
+    }
+
     /// Returns a unique value. Some are too long for a compact collection, or for a namespace that is nearly full.
     fn value(&mut self) -> String {
-        let has_limit = self.features.has(Feature::MemoryLimit) || self.features.has(Feature::Eviction);
         let padding = match self.random.within(0..20) {
             0 => 100,
-            1..5 if has_limit => self.random.within(500..4000),
+            1..5 if self.has_limit() => self.random.within(500..4000),
             _ => 0,
         };
 

@@ -1,0 +1,95 @@
+//! Units in memcached's text protocol.
+//!
+//! A storage command has its data as the last argument and omits the length. All items have the flags 0, because other
+//! flags are stored in a second database, which the model lacks.
+
+use dcache_protocol::resp::value::Value;
+
+const STORAGE_COMMANDS: [&str; 6] = ["set", "add", "replace", "append", "prepend", "cas"];
+
+/// The position of the data's length among the words of a storage command.
+const LENGTH_AT: usize = 4;
+
+/// The error of a command that has run. Any other `SERVER_ERROR` reports a failure of the cluster.
+const WRONG_TYPE: &str = "the key holds a Redis value";
+
+pub fn is_read(command: &[String]) -> bool {
+    matches!(&*command[0], "get" | "gets")
+}
+
+pub fn encode(command: &[String]) -> Vec<u8> {
+    let mut words = command.to_vec();
+    if !STORAGE_COMMANDS.contains(&&*command[0]) {
+        return format!("{}\r\n", words.join(" ")).into_bytes();
+    }
+
+    let data = words.pop().expect("a storage command has data");
+    words.insert(LENGTH_AT, data.len().to_string());
+    format!("{}\r\n{data}\r\n", words.join(" ")).into_bytes()
+}
+
+/// Converts the response to one command into an array of its lines, or into the error that a Redis client would get.
+pub fn parse(response: &[u8]) -> Value {
+    let lines = response.split_inclusive(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r\n").unwrap_or(line));
+
+    match lines.clone().find_map(failure_in) {
+        Some(failure) => Value::Error(failure),
+        None => Value::Array(lines.map(|line| Value::Bulk(line.to_vec())).collect()),
+    }
+}
+
+/// Returns the CAS ID in the reply to `gets`, if it is a hit.
+pub fn cas_id(reply: &Value) -> Option<String> {
+    let header = std::str::from_utf8(reply.as_slice()?.first()?.as_bytes()?).ok()?;
+    header.strip_prefix("VALUE ")?.split(' ').nth(3).map(String::from)
+}
+
+fn failure_in(line: &[u8]) -> Option<String> {
+    let line = std::str::from_utf8(line).ok()?;
+    // A simulated process does not tell `HeldReplies` the client's protocol, so it reports a failed wait in RESP.
+    if line.starts_with("-TIMEOUT") {
+        return Some(line[1..].into());
+    }
+
+    match line.strip_prefix("SERVER_ERROR ")? {
+        error if error.starts_with(WRONG_TYPE) => None,
+        error if error.starts_with("out of memory") => Some(format!("OOM {error}")),
+        error => Some(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mixed::model::Span;
+    use crate::mixed::reference::Reference;
+    use crate::mixed::unit::{Outcome, Unit, args};
+    use dcache_protocol::resp::reply::Version;
+    use std::time::Duration;
+
+    #[test]
+    fn cas_id_survives_reloading_the_reference() {
+        let mut reference = Reference::new(vec!["k".into()], Version::Resp2);
+        let span = Span { start: Duration::ZERO, end: Duration::ZERO };
+        let mut entries = vec![None];
+        let mut run = |words: &[&str]| {
+            let mut evaluation = reference.run(&entries, &Unit::memcached(args(words), [0].into()), span);
+            entries[0] = evaluation.after.remove(0).1;
+            evaluation.reply
+        };
+
+        assert_eq!(run(&["set", "k", "0", "0", "old"]), parse(b"STORED\r\n"));
+        let id = cas_id(&run(&["gets", "k"])).expect("the key exists");
+        assert_eq!(run(&["cas", "k", "0", "0", &id, "new"]), parse(b"STORED\r\n"));
+        assert_eq!(run(&["cas", "k", "0", "0", &id, "newer"]), parse(b"EXISTS\r\n"));
+    }
+
+    #[test]
+    fn server_errors_keep_their_meaning() {
+        let outcome = |response: &str| Outcome::new(Some(&parse(response.as_bytes())));
+
+        assert_eq!(outcome("SERVER_ERROR TIMEOUT the write is not confirmed\r\n"), Outcome::Unknown);
+        assert!(matches!(outcome("SERVER_ERROR out of memory storing object\r\n"), Outcome::Refused(_)));
+        assert!(matches!(outcome("VALUE k 0 1\r\nx\r\nSERVER_ERROR TRYAGAIN later\r\nEND\r\n"), Outcome::Refused(_)));
+    }
+}
