@@ -3,10 +3,12 @@
 use super::features::{Feature, Features};
 use super::incidents::Incident;
 use super::layout::PREFIXES;
+use super::memcached;
 use super::model::{Permit, Span};
 use super::observers::Observers;
-use super::oracle::{Context, Oracle};
+use super::oracle::{Concurrent, Context, Oracle};
 use super::permits::Causes;
+use super::rare::{Rare, round_retries};
 use super::reference::{Reference, enable_events, parse_all};
 use super::scans::Scans;
 use super::unit::{Args, Form, Outcome, Unit, Watch, args, show};
@@ -15,6 +17,7 @@ use crate::client::Connection;
 use crate::net::{MS, now};
 use crate::world::World;
 use dcache_cluster::metadata::Command;
+use dcache_core::ListenerKind;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::{Value, encode_request};
 use dcache_protocol::{Consistency, Persist};
@@ -45,6 +48,7 @@ pub type Checked<T = ()> = Result<T, String>;
 pub struct Client {
     pub id: u64,
     pub connection: Connection,
+    port: ListenerKind,
     /// The watched keys, the time of `WATCH`, and whether a transaction may abort although they have not changed.
     watch: Option<(Watch, Duration, bool)>,
 }
@@ -66,20 +70,30 @@ pub struct Driver {
 }
 
 impl Client {
-    /// Connects to a random running node that is not `avoided`.
+    /// Connects to the gateway port of a random running node that is not `avoided`.
     pub async fn connect(world: &Rc<World>, avoided: &[usize], version: Version) -> Option<Client> {
+        let mut client = Client::open(world, avoided, ListenerKind::Gateway)?;
+        let hello = client.send(world, &[args(&["HELLO", &version.number().to_string()])]).await?;
+        (!matches!(hello[0], Value::Error(_))).then_some(client)
+    }
+
+    fn open(world: &World, avoided: &[usize], port: ListenerKind) -> Option<Client> {
         let nodes = world.nodes().filter(|node| !avoided.contains(node));
         let running = nodes.filter_map(|node| world.process(node));
         let members: Vec<_> = running.filter(|process| process.core.view().metadata.is_formed()).collect();
         let process = members.get(world.random(0..members.len() as u64) as usize)?.clone();
 
-        let mut client = Client { id: world.next_value(), connection: Connection::open_gateway(process), watch: None };
-        let hello = client.send(world, &[args(&["HELLO", &version.number().to_string()])]).await?;
-        (!matches!(hello[0], Value::Error(_))).then_some(client)
+        Some(Client { id: world.next_value(), connection: Connection::open_port(process, port), port, watch: None })
     }
 
     /// Sends requests at once. Returns `None` if the connection closes before all have a reply.
     pub async fn send(&mut self, world: &Rc<World>, requests: &[Args]) -> Option<Vec<Value>> {
+        if self.port == ListenerKind::Memcached {
+            debug_assert_eq!(requests.len(), 1, "memcached requests are ordered only per key");
+            let response = self.connection.exchange(world, &memcached::encode(&requests[0]), REQUEST_TIMEOUT).await?;
+            return Some(vec![memcached::parse(&response)]);
+        }
+
         let mut input = Vec::new();
         for request in requests {
             encode_request(request, &mut input);
@@ -248,6 +262,8 @@ impl Driver {
             39..49 if has(Feature::Scans) => self.continue_scans().await?,
             49..55 if has(Feature::MemoryLimit) || has(Feature::Eviction) => self.change_ballast(&mut client).await,
             55..70 if has(Feature::Wait) => self.wait_for_replicas(&mut client).await?,
+            70..82 if has(Feature::Concurrent) => self.burst(&mut client).await?,
+            82..94 if has(Feature::Memcached) => self.run_memcached().await?,
             _ => {
                 let unit = self.workload.unit();
                 self.run_units(&mut client, &[unit]).await?;
@@ -259,7 +275,12 @@ impl Driver {
     }
 
     pub async fn run_units(&mut self, client: &mut Client, units: &[Unit]) -> Checked<Vec<Outcome>> {
+        let retries = units.iter().all(|unit| unit.form == Form::Script).then(|| round_retries(&self.world));
         let (outcomes, span) = client.run(&self.world, units).await;
+        if retries.is_some_and(|before| round_retries(&self.world) > before) {
+            Rare::ScriptRestart.count(&self.world);
+        }
+
         let permits = self.permits();
 
         for (unit, outcome) in units.iter().zip(&outcomes) {
@@ -270,6 +291,33 @@ impl Driver {
         Ok(outcomes)
     }
 
+    /// Returns a new client that can send `unit`.
+    pub async fn connect_for(&self, unit: &Unit) -> Option<Client> {
+        if unit.form != Form::Memcached {
+            return Client::connect(&self.world, &self.avoided, self.version).await;
+        }
+
+        self.world.count_success(Feature::Memcached.counter());
+        Client::open(&self.world, &self.avoided, ListenerKind::Memcached)
+    }
+
+    /// Sends a memcached command. A hit of `gets` is followed by a `cas`, sometimes after another command.
+    async fn run_memcached(&mut self) -> Checked {
+        let Some(unit) = self.workload.memcached() else { return Ok(()) };
+        let Some(mut client) = self.connect_for(&unit).await else { return Ok(()) };
+
+        let outcomes = self.run_units(&mut client, std::slice::from_ref(&unit)).await?;
+        let [Outcome::Replied(reply)] = &outcomes[..] else { return Ok(()) };
+        let Some(id) = memcached::cas_id(reply) else { return Ok(()) };
+
+        for unit in self.workload.memcached_cas(&unit, &id) {
+            if !self.is_in_doubt && !client.connection.is_closed() {
+                self.run_units(&mut client, &[unit]).await?;
+            }
+        }
+        Ok(())
+    }
+
     pub fn permits(&mut self) -> Vec<Permit> {
         let permits = self.causes.permits(&self.world);
         if (0..permits.len()).any(|key| self.causes.is_unpredictable(key)) {
@@ -278,7 +326,7 @@ impl Driver {
         permits
     }
 
-    fn context<'a>(
+    pub fn context<'a>(
         &self,
         client: &Client,
         unit: &Unit,
@@ -307,7 +355,7 @@ impl Driver {
     }
 
     /// Checks that a failure has a cause, and tells the observers about the unit.
-    fn note_outcome(&mut self, client: &Client, unit: &Unit, outcome: &Outcome) -> Checked {
+    pub fn note_outcome(&mut self, client: &Client, unit: &Unit, outcome: &Outcome) -> Checked {
         let has = |feature| self.features.has(feature);
         let has_limit = has(Feature::MemoryLimit) || has(Feature::Eviction);
         let (kind, has_cause) = match outcome {
@@ -328,6 +376,10 @@ impl Driver {
         }
 
         self.world.count_success(format!("{:?}: {kind}", unit.form));
+        if let Some(event) = Rare::of_outcome(unit, outcome) {
+            event.count(&self.world);
+        }
+
         // Such a request has no undo data, so any part of it may remain ("Limits" in `transactions.md`).
         if *outcome == Outcome::Unknown && unit.flushes() {
             self.oracle.give_up();
@@ -383,7 +435,7 @@ impl Driver {
             if !may_abort {
                 return Err(format!("{unit} was aborted, but no watched key has changed"));
             }
-            self.world.count_success("watch: aborted".into());
+            Rare::WatchAborted.count(&self.world);
             outcome = Outcome::Refused("nil".into());
         } else {
             self.note_outcome(client, &unit, &outcome)?;
@@ -413,16 +465,18 @@ impl Driver {
         self.observers.expect_events(None, &waking, &self.workload.keys);
 
         let permits = self.permits();
-        let first = (&waking, &woke[0], self.context(client, &waking, &woke[0], span, &permits));
-        let second = (&waiting, &waited[0], self.context(&waiter, &waiting, &waited[0], waiter_span, &permits));
+        let context = self.context(client, &waking, &woke[0], span, &permits);
+        let write = Concurrent { unit: &waking, outcome: &woke[0], context };
+        let context = self.context(&waiter, &waiting, &waited[0], waiter_span, &permits);
+        let wait = Concurrent { unit: &waiting, outcome: &waited[0], context };
 
         // A client that times out well after the write must not have missed it.
         let has_timed_out = waited[0] == Outcome::Replied(Value::Null);
         if has_timed_out && self.causes.incidents.is_empty() && span.end < waiter_span.start + BLOCK_TIMEOUT / 2 {
-            self.oracle.check(first.0, first.1, first.2)?;
-            return self.oracle.check(second.0, second.1, second.2);
+            self.oracle.check(write.unit, write.outcome, write.context)?;
+            return self.oracle.check(wait.unit, wait.outcome, wait.context);
         }
-        self.oracle.check_concurrent([first, second])
+        self.oracle.check_concurrent(&[wait, write])
     }
 
     async fn wait_for_replicas(&mut self, client: &mut Client) -> Checked {
@@ -436,7 +490,7 @@ impl Driver {
             return Ok(());
         }
 
-        self.world.count_success("WAIT: confirmed".into());
+        Rare::WaitConfirmed.count(&self.world);
         self.oracle.confirm(client.id)
     }
 

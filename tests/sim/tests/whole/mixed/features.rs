@@ -61,6 +61,25 @@ features! {
     Isolation: 250,
     LinkCuts: 250,
     PacketLoss: 200,
+
+    // New features go last, so that the others keep their seeds.
+    /// TTLs of hash fields. They are too long to expire during a run, or have passed already.
+    FieldTtls: 400,
+    /// `RESTORE`, `DBSIZE`, `FLUSHALL` and the commands that describe a value.
+    RareCommands: 400,
+    /// `EVAL_RO`, `EVALSHA` and `EVALSHA_RO`.
+    ScriptVariants: 400,
+    /// Bursts of units from several clients at once.
+    Concurrent: 500,
+    /// Requests on the memcached port, if the run has keys for strings or counters.
+    Memcached: 500,
+}
+
+impl Feature {
+    /// Returns the name under which a run counts the uses of this feature.
+    pub fn counter(self) -> String {
+        format!("feature: {self:?}")
+    }
 }
 
 /// A set of features.

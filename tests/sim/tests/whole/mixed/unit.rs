@@ -1,6 +1,7 @@
 //! Units: the requests that a single server runs atomically, and the comparison of their replies.
 
-use dcache_core::command::lookup;
+use super::memcached;
+use dcache_core::command::{lookup, lookup_subcommand};
 use dcache_protocol::resp::value::Value;
 use std::collections::BTreeSet;
 
@@ -18,6 +19,8 @@ pub enum Form {
     Transaction,
     /// A script that returns the replies to its commands as an array.
     Script,
+    /// A command on the memcached port.
+    Memcached,
 }
 
 /// One command, transaction or script.
@@ -47,14 +50,24 @@ pub enum Outcome {
     Unknown,
 }
 
-const NOT_APPLIED: [&str; 7] =
-    ["CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "OOM", "BUSY ", "EXECABORT", "ERR Script stopped"];
+/// A fault can also undo a `SCRIPT LOAD`, or make it fail, which causes `-NOSCRIPT`.
+const NOT_APPLIED: [&str; 8] =
+    ["NOSCRIPT", "CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "OOM", "BUSY ", "EXECABORT", "ERR Script stopped"];
 
 /// The commands whose replies have no defined order.
 const UNORDERED: &str = "SMEMBERS SINTER SUNION SDIFF SPOP SRANDMEMBER HGETALL HKEYS HVALS HRANDFIELD ZRANDMEMBER KEYS";
 
 pub fn args(words: &[&str]) -> Args {
     words.iter().map(ToString::to_string).collect()
+}
+
+/// Returns whether the command table marks a command as read-only.
+pub fn is_read(command: &[String]) -> bool {
+    let mut row = lookup(command[0].as_bytes());
+    if let Some(container) = row.filter(|row| row.is_container) {
+        row = lookup_subcommand(container, command[1].as_bytes());
+    }
+    row.is_some_and(|row| row.is_read())
 }
 
 impl Outcome {
@@ -75,14 +88,20 @@ impl Unit {
         Unit { form: Form::Command, requests: vec![command.clone()], commands: vec![command], keys, watch: None }
     }
 
+    pub fn memcached(command: Args, keys: BTreeSet<KeyId>) -> Unit {
+        Unit { form: Form::Memcached, ..Unit::command(command, keys) }
+    }
+
     pub fn transaction(commands: Vec<Args>, keys: BTreeSet<KeyId>) -> Unit {
         let requests = [&[args(&["MULTI"])], &commands[..], &[args(&["EXEC"])]].concat();
         Unit { form: Form::Transaction, commands, requests, keys, watch: None }
     }
 
     pub fn writes(&self) -> bool {
-        let is_read = |command: &Args| lookup(command[0].as_bytes()).is_some_and(|command| command.is_read());
-        !self.commands.iter().all(is_read)
+        match self.form {
+            Form::Memcached => !memcached::is_read(&self.commands[0]),
+            _ => !self.commands.iter().all(|command| is_read(command)),
+        }
     }
 
     /// Returns whether the unit is no script, and its only writes set, expire or delete whole values.
@@ -96,13 +115,13 @@ impl Unit {
     }
 
     pub fn flushes(&self) -> bool {
-        self.commands.iter().any(|command| command[0] == "FLUSHDB")
+        self.commands.iter().any(|command| matches!(&*command[0], "FLUSHDB" | "FLUSHALL"))
     }
 
     /// Returns each command with its part of `reply`. A transaction or script that has failed as a whole has no parts.
     pub fn parts<'a>(&'a self, reply: &'a mut Value) -> Vec<(&'a Args, &'a mut Value)> {
         match (self.form, reply) {
-            (Form::Command | Form::Blocking, reply) => vec![(&self.commands[0], reply)],
+            (Form::Command | Form::Blocking | Form::Memcached, reply) => vec![(&self.commands[0], reply)],
             (_, Value::Array(replies)) => self.commands.iter().zip(replies).collect(),
             _ => Vec::new(),
         }
@@ -113,6 +132,11 @@ impl Unit {
 pub fn normalize(command: &str, reply: &mut Value) {
     match (command, reply) {
         ("TTL" | "PTTL" | "EXPIRETIME" | "PEXPIRETIME", Value::Integer(time)) => *time = (*time).min(0),
+        ("HTTL" | "HPTTL" | "HEXPIRETIME" | "HPEXPIRETIME", Value::Array(times)) => {
+            for time in times {
+                normalize("TTL", time);
+            }
+        }
         // The subscribers check this count.
         ("PUBLISH", Value::Integer(count)) => *count = 0,
         (_, Value::Array(items) | Value::Set(items)) if UNORDERED.split(' ').any(|name| name == command) => {
@@ -148,7 +172,9 @@ pub fn shorten(text: &str) -> String {
 
 impl std::fmt::Display for Unit {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let words = |command: &Args| command.iter().map(|arg| shorten(arg)).collect::<Vec<_>>().join(" ");
+        let words = |command: &Args| {
+            command.iter().map(|arg| shorten(&arg.escape_debug().to_string())).collect::<Vec<_>>().join(" ")
+        };
         let commands: Vec<String> = self.commands.iter().map(words).collect();
 
         write!(f, "{:?}({})", self.form, commands.join("; "))
