@@ -32,6 +32,8 @@ pub struct Key {
 
 pub struct Workload {
     pub keys: Vec<Key>,
+    /// The TTLs to choose from.
+    pub ttls_ms: &'static [u64],
     features: Features,
     random: Random,
     /// The keys of the unit that is being generated.
@@ -54,8 +56,9 @@ impl Workload {
             Key { name, namespace, family: families[number % families.len()] }
         };
         let keys = (0..KEYS).map(key).collect();
+        let ttls_ms = &[3, 8, 15, 25, 40, 150, 100_000];
 
-        Workload { keys, features, random, used: BTreeSet::new(), recent: 0, values: 0, stream_ids: 0 }
+        Workload { keys, ttls_ms, features, random, used: BTreeSet::new(), recent: 0, values: 0, stream_ids: 0 }
     }
 
     pub fn names(&self) -> Vec<String> {
@@ -211,7 +214,7 @@ impl Workload {
             "$v" => self.value(),
             "$m" => self.random.pick(&["x", "y", "z"]).to_string(),
             "$i" => (self.random.within(0..5) as i64 - 2).to_string(),
-            "$t" => self.random.pick(&[3, 8, 15, 25, 40, 150, 100_000]).to_string(),
+            "$t" => self.random.pick(self.ttls_ms).to_string(),
             "$c" => self.random.pick(&CHANNELS).to_string(),
             "$b" => BLOCK_TIMEOUT.as_secs_f64().to_string(),
             "$B" => BLOCK_TIMEOUT.as_millis().to_string(),
