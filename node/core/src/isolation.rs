@@ -16,6 +16,9 @@ use dcache_protocol::level::EVENTUAL_ANCHORS;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
 
+/// Size of a command above which a node may be unable to make room for its values.
+pub(crate) const LARGE_BYTES: usize = 1 << 20;
+
 /// The result of requesting access to a request's keys.
 pub(crate) enum Admission<'a> {
     Now(KeyGuard<'a>),

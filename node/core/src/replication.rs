@@ -168,6 +168,8 @@ pub struct Replication {
     kinds: [AtomicU8; 256],
     allows_replica_reads: AtomicBool,
     has_strong: AtomicBool,
+    /// Set by [`Replication::stop_writes`].
+    refuses_writes: AtomicBool,
     /// Whether any namespace has keys that must not be evicted.
     has_protected: AtomicBool,
     /// Total size of such keys in the entries that this node has acknowledged but not applied yet.
@@ -386,6 +388,7 @@ impl Replication {
             kinds: [const { AtomicU8::new(0) }; 256],
             allows_replica_reads: AtomicBool::new(false),
             has_strong: AtomicBool::new(false),
+            refuses_writes: AtomicBool::new(false),
             has_protected: AtomicBool::new(false),
             reserved_bytes: AtomicU64::new(0),
             dead_space: dead_space::DeadSpace::new(),

@@ -190,7 +190,7 @@ impl View {
             may_refuse_writes: metadata
                 .namespaces
                 .values()
-                .any(|spec| spec.can_fill_up() || spec.min_in_sync.is_some()),
+                .any(|spec| spec.may_refuse_for_memory() || spec.min_in_sync.is_some()),
             handed_over: BTreeMap::new(),
             last_loss,
             failovers,

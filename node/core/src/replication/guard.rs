@@ -17,7 +17,7 @@
 //! not the primary both before and after it: a former primary discards its unreplicated keys, so a miss would be wrong.
 
 use super::commit_wait::{CommitState, CommitWait};
-use super::{ANY_REPLICA, CONFIRM, MINORITY, Replication, Replicator, STRONG};
+use super::{ANY_REPLICA, CONFIRM, MINORITY, Partition, Replication, Replicator, STRONG, is_settled};
 use crate::command::{self, Command};
 use crate::lease::Lease;
 use crate::view::{Published, View};
@@ -28,6 +28,7 @@ use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A command's keys in strong namespaces, with the terms in which their partitions were served when it started.
@@ -73,6 +74,21 @@ pub(crate) struct GuardedRequest<'a> {
     pub database: u16,
     /// The database, slot and hash of the request's first key.
     pub place: Option<KeyPlace>,
+}
+
+impl Replication {
+    /// Permanently refuses writes and strong reads in replicated partitions, because this node is about to be marked
+    /// down and its replicas are then promoted. Returns `true` once they have all earlier writes.
+    pub fn stop_writes(&self) -> bool {
+        self.pacing.hurry();
+
+        // A command that has passed the check may not have logged its changes yet, so the first call reports nothing.
+        let had_stopped = self.refuses_writes.swap(true, Relaxed);
+        let is_replicated = |partition: &Partition| {
+            partition.serving.load(Relaxed) == 0 || partition.state.lock().replica.as_ref().is_none_or(is_settled)
+        };
+        had_stopped && self.partitions.get().is_none_or(|all| all.list.iter().all(is_replicated))
+    }
 }
 
 impl<'a> Replicator<'a> {
@@ -159,7 +175,7 @@ impl GuardedRequest<'_> {
             return Err(WireError::NoLease);
         }
         let term = self.replication.serving(partition);
-        if term == 0 || self.replication.has_inherited(partition) {
+        if term == 0 || self.replication.has_inherited(partition) || self.replication.refuses_writes.load(Relaxed) {
             return Err(WireError::NotServing);
         }
 

@@ -15,7 +15,7 @@ use crate::command::{self, Command, Gateway, InternalFlags, keys_of};
 use crate::commit::Cut;
 use crate::commit::message::{Locking, Response, Status, Timing};
 use crate::intent::Holder;
-use crate::isolation::{Spread, Writes};
+use crate::isolation::{LARGE_BYTES, Spread, Writes};
 use crate::job::{Job, JobState};
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
@@ -29,9 +29,6 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Size of a command above which a node may be unable to make room for its values.
-const LARGE_BYTES: usize = 1 << 20;
 
 /// Size from which one node's replies count as buffers while they wait for those of other nodes.
 const CHARGED_REPLY_BYTES: usize = 64 << 10;
@@ -90,9 +87,9 @@ impl Survey {
 
         self.written.add(cx.node, cx.view, command, args, database);
 
-        let can_fill_up = |key| cx.view.namespace(cx.view.namespace_of(database, key)).can_fill_up();
+        let may_refuse = |key| cx.view.namespace(cx.view.namespace_of(database, key)).may_refuse_for_memory();
         self.may_not_fit |=
-            command.may_allocate() && (request.len() > LARGE_BYTES || keys_of(command, args).any(can_fill_up));
+            command.may_allocate() && (request.len() > LARGE_BYTES || keys_of(command, args).any(may_refuse));
         self.writes |= command.is_write();
         self.flushes |= command.internal_flags.has(InternalFlags::FLUSHES);
         self.plan.add(cx.view, database, command, args, request).map_err(|error| match error {

@@ -352,6 +352,10 @@ impl Participant {
             // The command ran in part, which the undo will reverse.
             Err(WireError::TryAgain { .. }) if timing == Timing::Tentative => Err(WireError::NotServing),
             _ if self.is_undo_full() => Err(WireError::NotServing),
+            // By itself, this error would mean that the whole request has had no effect.
+            Err(error) if timing == Timing::Irreversible && is_refusal(&error) => {
+                Err(WireError::Other(format!("{error} Part of the request may have run.")))
+            }
             result => result,
         }
     }

@@ -16,6 +16,7 @@ use crate::command::{Gateway, keys_of};
 use crate::commit::Cut;
 use crate::commit::message::{Locking, Timing};
 use crate::intent::{Denial, Grant, Intent, OnConflict};
+use crate::isolation::LARGE_BYTES;
 use crate::job::{Job, JobState};
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
@@ -74,7 +75,8 @@ impl Attempt {
         let is_pinned = job.request().context.database & PINNED != 0 && on_conflict == OnConflict::Queue;
         let is_contained = job.script.as_ref().is_some_and(|script| script.is_straight || is_pinned);
         let is_spread = held.len() < job.slots.len() || (cx.view.has_replicas() && spans_partitions(cx, &held));
-        let needs_undo = !is_contained || is_spread || job.spread.strong.is_some() || cx.view.may_refuse_writes();
+        let may_be_refused = cx.view.may_refuse_writes() || job.request().bytes.len() > LARGE_BYTES;
+        let needs_undo = !is_contained || is_spread || job.spread.strong.is_some() || may_be_refused;
 
         let history = History { anchor: job.spread.strong, ..History::default() };
         let timing = if needs_undo { Timing::Tentative } else { Timing::Irreversible };

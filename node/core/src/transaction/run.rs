@@ -11,7 +11,7 @@
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
 use crate::command::{Command, Gateway, keys_of, written_keys};
-use crate::isolation::is_refusal;
+use crate::isolation::{LARGE_BYTES, is_refusal};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
@@ -118,7 +118,8 @@ impl LocalTransaction<'_> {
 
     /// Runs the requests, with undo data if the node may refuse one or if that data `is_logged`.
     fn run_whole(&self, is_logged: bool, out: &mut ReplyBuffer, run_one: &mut RunOne<'_>) -> Result<(), WireError> {
-        if !is_logged && !self.view.may_refuse_writes() {
+        let may_not_fit = self.requests.iter().any(|request| request.len() > LARGE_BYTES);
+        if !is_logged && !may_not_fit && !self.view.may_refuse_writes() {
             return self.run_requests(false, out, run_one);
         }
 

@@ -67,6 +67,12 @@ impl NamespaceSpec {
     pub fn can_fill_up(&self) -> bool {
         self.eviction == Eviction::None || self.evict == EvictionScope::Expiring
     }
+
+    /// Returns whether a write of an ordinary size can fail for lack of memory. Under a small limit, there may be too
+    /// little to evict.
+    pub fn may_refuse_for_memory(&self) -> bool {
+        self.can_fill_up() || self.memory_max_bytes.is_some()
+    }
 }
 
 #[cfg(test)]

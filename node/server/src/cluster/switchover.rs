@@ -27,6 +27,9 @@ const MAX_CONCURRENT: usize = 64;
 /// Interval between progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Time for which a stopping primary waits until its replicas, which may be stopping too, have its last writes.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// Time in which clients can finish a last request on a stopping node.
 const SHEDDING_TIME: Duration = Duration::from_secs(1);
 
@@ -94,11 +97,12 @@ impl Cluster {
             self.shed_clients(stopping).await;
             self.until_voters_are_whole().await;
             self.end_rounds().await;
+            self.stop_writes().await;
 
             // Partitions that only this node holds would be dropped once it is marked down. Keep them so that they can
             // be saved to disk.
             self.shared.core.keep_lost();
-            // From here on, the node neither serves requests nor renews its lease.
+            // From here on, the node no longer renews its lease.
             self.is_leaving.store(true, Ordering::Release);
             let expire = Command::Expire { node: me.node, incarnation: me.incarnation };
             if let Ok(epoch) = propose(expire).await.map_err(|error| error.message)? {
@@ -117,6 +121,14 @@ impl Cluster {
     /// Ends the rounds on this node's keys. Call it before the node is marked down and can apply no more outcomes.
     pub(crate) async fn end_rounds(&self) {
         while !self.shared.core.end_rounds() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stops writing to the partitions that had no successor, and lets their replicas catch up.
+    async fn stop_writes(&self) {
+        let until = Instant::now() + CATCH_UP_TIMEOUT;
+        while !self.shared.core.replication().stop_writes() && Instant::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -35,6 +35,15 @@ use dcache_protocol::Consistency;
 const INVALIDATIONS: restarts::Invalidations = restarts::Invalidations { tags: true, prefixes: true, keys: true };
 
 #[test]
+fn mixed_features_behave_like_one_server() {
+    for seed in 1..=4 {
+        let mixed = Some(mixed::features::Features::from_seed(seed));
+        let outcome = world::run(seed, world::Setting { mixed, ..world::Setting::default() });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn one_seed_is_linearizable() {
     let outcome = world::run(1, world::Setting::default());
     assert_eq!(outcome.violation, None);

@@ -79,7 +79,7 @@ pub async fn stop(world: &Rc<World>, index: usize) {
     let Some(process) = world.process(index) else { return };
     world.note(&format!("node {index} stops"));
     // Without a quorum, the node stops without a switchover.
-    let _ = timeout(MS * 700, leave(&process, world)).await;
+    let _ = timeout(MS * 900, leave(&process, world)).await;
     end_rounds(&process).await;
     world.crash(index);
     if let Some(store) = &process.store {
@@ -105,6 +105,11 @@ async fn leave(process: &Rc<Process>, world: &Rc<World>) {
         sleep(MS * 10).await;
     }
     end_rounds(process).await;
+    let until = now() + MS * 200;
+    while !process.with(|core| core.replication().stop_writes()) && now() < until {
+        sleep(MS * 5).await;
+    }
+
     process.core.keep_lost();
     process.is_leaving.set(true);
     process.propose(world, Command::Expire { node, incarnation }).await;

@@ -63,6 +63,9 @@ impl Driver {
             }
         }
         self.oracle.check_concurrent(&concurrent)?;
+        if !self.causes.has_fault() {
+            self.oracle.forget_orders();
+        }
 
         let read = self.read_keys_of(&units, reader).await;
         read.map_err(|violation| format!("concurrent units left wrong data: {violation}"))

@@ -367,8 +367,8 @@ impl Driver {
                 ("EXECABORT", has_limit || self.causes.is_interrupted())
             }
             Outcome::Refused(_) => ("refused", self.causes.is_interrupted()),
-            // A script that flushes runs without undo data, so the time limit leaves its outcome open.
-            Outcome::Unknown if has(Feature::ScriptTimeLimit) && unit.flushes() => ("unknown", true),
+            // A script that flushes runs without undo data, so a limit leaves its outcome open.
+            Outcome::Unknown if (has_limit || has(Feature::ScriptTimeLimit)) && unit.flushes() => ("unknown", true),
             Outcome::Unknown => ("unknown", self.causes.is_interrupted()),
         };
         if !has_cause {

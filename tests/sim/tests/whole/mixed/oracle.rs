@@ -14,6 +14,9 @@ use std::time::Duration;
 /// The number of states beyond which the oracle gives up until the next audit.
 const STATES_MAX: usize = 600;
 
+/// The same for the states after concurrent units, which later reads often cannot tell apart.
+const ORDERS_MAX: usize = 24;
+
 /// The most concurrent units: those of a burst, each of which may run twice.
 const CONCURRENT_MAX: usize = 8;
 
@@ -126,7 +129,18 @@ impl Oracle {
         self.events = None;
 
         self.states = searched?;
+        if self.states.len() > ORDERS_MAX {
+            self.give_up();
+        }
         Ok(())
+    }
+
+    /// Merges the states that differ only in the order of concurrent changes, which no failure will undo.
+    pub fn forget_orders(&mut self) {
+        for change in self.states.iter_mut().flat_map(|state| &mut state.changes) {
+            change.is_concurrent = false;
+        }
+        dedup(&mut self.states);
     }
 
     /// Records that `WAIT` has confirmed all writes of a connection.
@@ -153,6 +167,7 @@ impl Oracle {
         for entries in &mut self.replaced {
             entries.retain(|(at, _)| *at + HISTORY > now);
         }
+        self.forget_orders();
     }
 
     /// Accepts every reply until the next call of [`Oracle::adopt`].
@@ -346,15 +361,16 @@ fn is_same_reply(unit: &Unit, expected: &Value, actual: &Value) -> bool {
 
 /// Keeps the first of the states with the same entries and the same order of concurrent changes.
 fn dedup(states: &mut Vec<State>) {
-    let mut distinct: Vec<State> = Vec::new();
-    for state in states.drain(..) {
-        let is_same =
-            |known: &State| known.entries == state.entries && known.concurrent_order() == state.concurrent_order();
-        if !distinct.iter().any(is_same) {
-            distinct.push(state);
+    let mut orders = Vec::new();
+    for state in std::mem::take(states) {
+        let order = state.concurrent_order();
+        let mut known = states.iter().zip(&orders);
+
+        if !known.any(|(other, its_order)| *its_order == order && other.entries == state.entries) {
+            states.push(state);
+            orders.push(order);
         }
     }
-    *states = distinct;
 }
 
 #[cfg(test)]

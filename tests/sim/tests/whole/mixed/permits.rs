@@ -88,7 +88,9 @@ impl Causes {
         let is_reloaded = is_lost && is_persisted && is_eventual;
 
         let is_evictable = spec.memory_max_bytes.is_some() && spec.eviction != Eviction::None;
-        let lacks_replica = spec.replicas == Some(0) && has_new_primary && self.is_interrupted();
+        // Only a move transfers unreplicated keys ("planned changes" in `guarantees.md`).
+        let has_switchover = self.incidents.iter().any(|incident| matches!(incident, Incident::Switchover(_)));
+        let lacks_replica = spec.replicas == Some(0) && has_new_primary && (self.is_interrupted() || has_switchover);
 
         Permit {
             may_vanish: (is_evictable && self.has_evicted) || lacks_replica || (is_lost && !is_reloaded),

@@ -184,6 +184,7 @@ impl Reference {
                 args(&["XRANGE", name, "-", "+"]),
                 args(&["XINFO", "GROUPS", name]),
                 args(&["XPENDING", name, "g"]),
+                args(&["XINFO", "STREAM", name]),
             ],
         };
 
@@ -196,6 +197,9 @@ impl Reference {
             && let Some(cached_count) = bytes.get_mut(8..16)
         {
             cached_count.fill(0);
+        }
+        if let Some(info) = contents.get_mut(3) {
+            *info = last_id(info);
         }
         // The error for a missing group names the key.
         contents.retain(|reply| !matches!(reply, Value::Error(_)));
@@ -252,4 +256,15 @@ impl Reference {
             self.finish(again, out);
         }
     }
+}
+
+/// Returns the last ID in the reply to `XINFO STREAM`, whose other fields depend on the representation.
+fn last_id(info: &Value) -> Value {
+    let fields: Vec<&Value> = match info {
+        Value::Map(pairs) => pairs.iter().flat_map(|(name, value)| [name, value]).collect(),
+        other => other.as_slice().into_iter().flatten().collect(),
+    };
+
+    let mut rest = fields.into_iter().skip_while(|field| field.as_bytes() != Some(b"last-generated-id"));
+    rest.nth(1).expect("a stream has a last ID").clone()
 }

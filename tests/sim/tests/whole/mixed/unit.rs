@@ -54,6 +54,9 @@ pub enum Outcome {
 const NOT_APPLIED: [&str; 8] =
     ["NOSCRIPT", "CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "OOM", "BUSY ", "EXECABORT", "ERR Script stopped"];
 
+/// The words with which such an error says that part of a flush, or of a request that contains one, has run.
+const RAN_IN_PART: [&str; 2] = ["ran on all other nodes", "Part of the request may have run"];
+
 /// The commands whose replies have no defined order.
 const UNORDERED: &str = "SMEMBERS SINTER SUNION SDIFF SPOP SRANDMEMBER HGETALL HKEYS HVALS HRANDFIELD ZRANDMEMBER KEYS";
 
@@ -75,6 +78,7 @@ impl Outcome {
         match reply {
             None => Outcome::Unknown,
             Some(Value::Error(text)) if text.starts_with("TIMEOUT") => Outcome::Unknown,
+            Some(Value::Error(text)) if RAN_IN_PART.iter().any(|words| text.contains(words)) => Outcome::Unknown,
             Some(Value::Error(text)) if NOT_APPLIED.iter().any(|code| text.starts_with(code)) => {
                 Outcome::Refused(text.clone())
             }
