@@ -230,9 +230,11 @@ impl Replica {
 
     /// Creates the primary of a partition that had no replicas until now. Its existing store is authoritative, and it
     /// continues to serve without interruption.
-    pub fn alone(me: Member, replicas: &Configuration) -> Replica {
+    ///
+    /// `last_seq` is the end of any earlier log of this term. Its positions must not be used again.
+    pub fn alone(me: Member, replicas: &Configuration, last_seq: u64) -> Replica {
         let mut replica = Replica::new(me, replicas.clone(), 1);
-        let start = Position { term: replicas.term, seq: 1 };
+        let start = Position { term: replicas.term, seq: last_seq + 1 };
 
         replica.configuration = replicas.clone();
         replica.data = ReplicaData::All;

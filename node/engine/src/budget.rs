@@ -558,6 +558,11 @@ impl Engine {
         if reclaimed.is_stuck {
             reclaimed = self.reclaim_anywhere(victim, now_ms, urgency);
         }
+        if reclaimed.is_stuck {
+            let mut stripes = self.stripes.iter();
+            reclaimed.is_stuck =
+                stripes.all(|stripe| stripe.lock().reclaim_held(victim, now_ms, STEP_ENTRIES, urgency).is_stuck);
+        }
 
         if reclaimed.is_stuck {
             if is_own || !self.budget.is_evictable(victim) {
@@ -618,6 +623,14 @@ impl Engine {
         if is_busy {
             // The thread that holds the lock may be waiting for a CPU.
             std::thread::yield_now();
+            return true;
+        }
+
+        let mut others = self.stripes.iter().enumerate().filter(|(other, _)| *other != stripe);
+        let evicts_held = |stripe: &mut Stripe| !stripe.reclaim_held(victim, now_ms, STEP_ENTRIES, urgency).is_stuck;
+        if others.any(|(_, other)| other.try_lock().is_some_and(|mut other| evicts_held(&mut other)))
+            || evicts_held(locked)
+        {
             return true;
         }
 

@@ -551,7 +551,9 @@ impl<'a> Guard<'a> {
             if word.is_some() {
                 break;
             }
-            if self.stripe.reclaim(namespace, now_ms, 64, urgency).is_stuck {
+            if self.stripe.reclaim(namespace, now_ms, 64, urgency).is_stuck
+                && self.stripe.reclaim_held(namespace, now_ms, 64, urgency).is_stuck
+            {
                 break;
             }
             word = self.stripe.append(namespace, target, (self.slot, hash), draft, Need::Reclaim, &mut run);

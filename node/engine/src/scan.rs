@@ -106,10 +106,9 @@ impl<'a> Visit<'a> {
     }
 
     /// Returns whether key listings include the entry: it is live, or within its stale-while-revalidate window. A
-    /// client that deletes the keys in a listing must not miss a value that reads can still return. Keys that a
-    /// running script holds expire by its clock.
-    fn is_listed(&self, stripe: &Stripe, slot: u16, now_ms: u64) -> bool {
-        if !self.is_over(now_ms) || !self.is_over(stripe.expiry_time(slot, now_ms)) {
+    /// client that deletes the keys in a listing must not miss a value that reads can still return.
+    fn is_listed(&self, stripe: &Stripe, now_ms: u64) -> bool {
+        if !self.is_over(now_ms) {
             return true;
         }
         let grace_ms = stripe.leases.refresh_of(self.namespace).grace_ms;
@@ -259,7 +258,7 @@ impl Engine {
 
                         budget = budget.saturating_sub(1);
                         let is_of_database = database.is_none_or(|database| seen.database == database);
-                        if is_of_database && seen.is_listed(&stripe, slot, now_ms) {
+                        if is_of_database && seen.is_listed(&stripe, now_ms) {
                             visits = visits.saturating_sub(1);
                             visit(seen);
                         }
@@ -446,7 +445,7 @@ impl Engine {
         let mut keys = Vec::new();
         stripe.each(slot, |word| {
             let seen = Visit::of(&stripe, slot, word);
-            if keys.len() < max && seen.database == database && seen.is_listed(&stripe, slot, now_ms) {
+            if keys.len() < max && seen.database == database && seen.is_listed(&stripe, now_ms) {
                 keys.push(seen.key.to_vec());
             }
         });

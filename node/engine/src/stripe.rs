@@ -158,6 +158,8 @@ struct Space {
     passed: u64,
     /// Number of skipped held entries that other candidates have not made up for (`held.rs`).
     spared: u64,
+    /// Set during [`Stripe::reclaim_held`].
+    evicts_held: bool,
     /// The source of the positions that are sampled for the policy.
     sampled: EvenSequence,
     stats: NamespaceCounters,
@@ -417,6 +419,7 @@ impl Stripe {
                 kept: 0,
                 passed: 0,
                 spared: 0,
+                evicts_held: false,
                 sampled: EvenSequence::default(),
                 kept_max: KEPT_MAX,
                 stats: NamespaceCounters::default(),

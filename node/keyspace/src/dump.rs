@@ -183,6 +183,9 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
         (ttl, false) => Some(context.now_ms.saturating_add(ttl)),
     };
 
+    // A value that is carried between nodes was alive by its source's clock, so it must outlive the request.
+    let requested_ms = requested_ms.map(|at| if context.is_quiet { at.max(context.now_ms + 1) } else { at });
+
     match value.filter(|_| requested_ms.is_none_or(|at| at > context.now_ms)) {
         None => context.delete_for_nothing(key)?,
         Some(Value::String(text)) => {

@@ -843,7 +843,7 @@ fn on_its_way(version: u64, primary: u64, in_sync: &[u64]) -> Configuration {
 fn move_transfers_unreplicated_keys_before_switchover() {
     let mut pair = Pair::new(&[2]);
     let alone = Configuration { replicas: vec![NodeId(1)], ..configuration(1, 1, 1, Some(1), &[1]) };
-    let mut primary = Replica::alone(member(1), &alone);
+    let mut primary = Replica::alone(member(1), &alone, 0);
     primary.renew(ms(1000));
     assert!(primary.serves(ms(0)), "serving continues without interruption");
     // The store already contains two effects.

@@ -10,14 +10,15 @@
 
 use super::{CommandContext, dispatch};
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::Gateway;
-use crate::command::{Command, InternalFlags, Run};
+use crate::command::{Command, Gateway, InternalFlags, Run, written_keys};
 use crate::handlers::ClientState;
+use crate::isolation::is_refusal;
 use crate::node::Node;
 use crate::replication::disk_writes::Until;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
+use dcache_keyspace::events::hold_back;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
@@ -116,13 +117,8 @@ impl<'a> Invocation<'a> {
             node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
         }
 
-        let result = match self.needs_guard() {
-            true if self.command.gateway == Gateway::Single && self.command.name != "move" => {
-                self.run_guarded(client, out)
-            }
-            true => self.run_grouped(client, out),
-            false => self.call_handler(client, out),
-        };
+        let writes_one_entry = self.command.gateway == Gateway::Single && self.command.name != "move";
+        let result = if writes_one_entry { self.run_checked(client, out) } else { self.run_whole(client, out) };
 
         node.blocking.queue_wakeups(self.command, self.args, &mut client.ready);
         result
@@ -139,18 +135,46 @@ impl<'a> Invocation<'a> {
         self.command.internal_flags.has(InternalFlags::FLUSHES)
     }
 
-    /// Runs a command that may write several keys, or one key in two databases. A transaction or script has a group of its own.
-    #[inline(never)]
-    fn run_grouped(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
-        let CallSite { node, view, .. } = self.site;
-        let is_grouped = self.mode == RunMode::Standalone && self.command.is_write();
+    #[inline]
+    fn run_checked(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        if self.needs_guard() { self.run_guarded(client, out) } else { self.call_handler(client, out) }
+    }
 
-        match self.place.filter(|_| is_grouped) {
-            Some(place) => {
-                node.replicator().as_group(view.partition_of(place.slot), out, |out| self.run_guarded(client, out))
-            }
-            None => self.run_guarded(client, out),
+    /// Runs a command that may write several entries, so that neither a failover nor a refusal keeps only some of them.
+    /// A transaction or script does that for all of its commands.
+    #[inline(never)]
+    fn run_whole(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        let CallSite { node, view, .. } = self.site;
+        let Some(place) = self.place.filter(|_| self.mode == RunMode::Standalone && self.command.is_write()) else {
+            return self.run_checked(client, out);
+        };
+
+        let may_be_refused = view.may_refuse_writes()
+            && self.command.may_allocate()
+            && written_keys(self.command, self.args).nth(1).is_some();
+        let mut run = |out: &mut ReplyBuffer| match may_be_refused {
+            true => self.run_with_undo(client, out),
+            false => self.run_checked(client, out),
+        };
+
+        match view.has_replicas() {
+            true => node.replicator().as_group(view.partition_of(place.slot), out, run),
+            false => run(out),
         }
+    }
+
+    fn run_with_undo(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        let CallSite { node, view, .. } = self.site;
+        let is_strong = node.spread_of(view, self.command, self.args, self.database).strong.is_some();
+
+        let mut events = Vec::new();
+        let run = |out: &mut ReplyBuffer| self.run_checked(client, out);
+        let result = hold_back(&mut events, || node.replicator().all_or_nothing(is_strong, out, run));
+
+        if !result.as_ref().is_err_and(is_refusal) {
+            node.notifier().publish_held_events(events.into_iter());
+        }
+        result
     }
 
     fn run_guarded(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {

@@ -165,7 +165,8 @@ impl Replicator<'_> {
                 let mut replica = if is_alone {
                     // The local data is authoritative, so continue serving without interruption.
                     partition.serving.store(if config.primary.is_some() { config.term } else { 0 }, Release);
-                    Replica::alone(me, config)
+                    let (term, last_seq) = state.ended;
+                    Replica::alone(me, config, if term == config.term { last_seq } else { 0 })
                 } else {
                     partition.serving.store(0, Release);
                     Replica::new(me, config.clone(), 1)

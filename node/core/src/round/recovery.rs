@@ -133,6 +133,11 @@ impl Task for Watch {
             _ => {}
         }
 
+        // A coordinator that has been marked down may still reply, but its view is too old to ever learn the outcome.
+        if cx.view.process_of(self.id.chain.node).is_none() {
+            ballot.promise();
+        }
+
         if ballot.vote == Vote::Promised {
             if !held.is_ready || is_broken(Rule::ParticipantsAskDeciders) {
                 chain.abandon_participant(cx);

@@ -28,6 +28,10 @@ const MEMORY_BYTES: std::ops::RangeInclusive<u64> = (16 << 20)..=(256 << 20);
 /// Maximum number of keys that a request may read through patterns.
 const KEYS_MAX: usize = 100_000;
 
+/// Time by which expiry is postponed on the scratch node. The owners have found the values alive by their rounds'
+/// frozen clocks, so none may expire here.
+const POSTPONEMENT_MS: i64 = 365 * 24 * 3600 * 1000;
+
 /// The result of running a request on the scratch node.
 pub(super) enum ScratchOutcome {
     /// The request also reads these keys, which must be fetched first.
@@ -73,7 +77,11 @@ impl Dumped {
 
     /// Returns the request that stores the value at `key`. `wrapper` precedes its arguments.
     pub fn restore(&self, wrapper: &[&[u8]], key: &[u8], options: &[&[u8]]) -> Vec<u8> {
-        let expiry = self.1.to_string();
+        self.restore_later(0, wrapper, key, options)
+    }
+
+    fn restore_later(&self, delay_ms: i64, wrapper: &[&[u8]], key: &[u8], options: &[&[u8]]) -> Vec<u8> {
+        let expiry = if self.1 == 0 { 0 } else { self.1.saturating_add(delay_ms) }.to_string();
         let restore: &[&[u8]] = &[b"RESTORE", key, expiry.as_bytes(), &self.0, b"ABSTTL"];
         encoded(&[wrapper, restore, options].concat())
     }
@@ -105,7 +113,9 @@ impl ScratchNode {
     ) -> Result<ScratchOutcome, WireError> {
         let scratch = self.0.lock();
         let scratch = Cleared(&scratch);
-        for request in values.iter().filter_map(|(key, value)| Some(value.as_ref()?.restore(&[], key, &[]))) {
+        for request in
+            values.iter().filter_map(|(key, value)| Some(value.as_ref()?.restore_later(POSTPONEMENT_MS, &[], key, &[])))
+        {
             scratch.request(&request).map_err(|why| {
                 WireError::Other(format!(
                     "{why} (this command gathers values from several nodes on one node): nothing ran; use one hash tag \
@@ -142,7 +152,7 @@ impl ScratchNode {
             let of_key = events.iter().filter(|event| *event.key == *key && event.class != EventClass::MISS);
             let names: Vec<&'static str> = of_key.map(|event| event.name).collect();
 
-            // Storing an equal value is a change too. A value that has expired only here changes without an event.
+            // Storing an equal value is a change too. A hash whose fields have expired only here changes without an event.
             if !names.is_empty() || values.get(key) != Some(&value) {
                 changes.push(Change { key: key.to_vec(), value, events: names });
             }
@@ -167,7 +177,9 @@ impl Cleared<'_> {
 
     fn dump(&self, key: &[u8]) -> Result<Option<Dumped>, WireError> {
         let replies = Dumped::requests(&[], key).into_iter().map(|request| self.request(&request));
-        Ok(Dumped::pop(&mut replies.collect::<Result<_, _>>()?))
+        let dumped = Dumped::pop(&mut replies.collect::<Result<_, _>>()?);
+
+        Ok(dumped.map(|Dumped(payload, expiry)| Dumped(payload, (expiry - POSTPONEMENT_MS).max(0))))
     }
 
     /// Runs a request, and returns its reply and its keyspace events of all classes.

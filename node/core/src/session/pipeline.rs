@@ -25,6 +25,7 @@ use dcache_protocol::NodeId;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -168,7 +169,8 @@ impl Session {
                     return Pipelined::Stop(Step::Close);
                 }
                 Forwarded::Unknown(node) => {
-                    let error = gateway::explain(common.view, Some(*node), ForwardError::LinkLost, true, false);
+                    let may_write = parsed.command.is_none_or(Command::may_write);
+                    let error = gateway::explain(common.view, Some(*node), ForwardError::LinkLost, may_write, false);
                     Reply::new(out, self.state.context.version).error(&error);
                 }
                 Forwarded::NotRun => break,
@@ -310,13 +312,17 @@ impl Session {
             stats.time(command.id.into(), &stages, count);
         };
 
+        let last_writes = self.last_unknown_writes(sent, input);
         let mut alike: Option<(&Command, u64)> = None;
         let mut repeated_writes = Vec::new();
         for (offset, (result, (parsed, args, _))) in
             sent.results.iter_mut().zip(self.batch.remaining(input)).enumerate()
         {
             let (Some(command), Some(place)) = (parsed.command, parsed.place) else { continue };
-            let is_repeatable = || route::may_repeat(node.replication(), view, command, args, place.database);
+            // A repeated read could see a write that the client sent after it.
+            let is_overtaken = || command.is_read() && last_writes.get(&place.hash).is_some_and(|last| *last > offset);
+            let is_repeatable =
+                || route::may_repeat(node.replication(), view, command, args, place.database) && !is_overtaken();
             if matches!(result, Forwarded::Unknown(_)) && is_repeatable() {
                 *result = Forwarded::NotRun;
                 repeated_writes.extend(command.may_write().then_some(offset));
@@ -354,6 +360,23 @@ impl Session {
         // The request at the cut runs alone, and queues for its keys.
         self.batch.forwards_from = sent.first + (complete + 1).min(count);
         self.pipelining.adapt_limits(complete, count, sent.writes);
+    }
+
+    /// Returns the offset of the last write to each key, by its hash, that may have run but has no reply.
+    fn last_unknown_writes(&self, sent: &Sent, input: &[u8]) -> BTreeMap<u64, usize> {
+        let mut last_writes = BTreeMap::new();
+        if !sent.writes || !sent.results.iter().any(|result| matches!(result, Forwarded::Unknown(_))) {
+            return last_writes;
+        }
+
+        for (offset, (result, (parsed, ..))) in sent.results.iter().zip(self.batch.remaining(input)).enumerate() {
+            if let (Forwarded::Unknown(_), Some(command), Some(place)) = (result, parsed.command, parsed.place)
+                && command.may_write()
+            {
+                last_writes.insert(place.hash, offset);
+            }
+        }
+        last_writes
     }
 
     /// Reports a completed request to the error counters, the large-request log and the sampler.

@@ -4,11 +4,11 @@
 //! under the stripe lock, so they see the hold of every request that has already read an entry.
 //!
 //! Neither protection is unlimited, because a slot can be held all the time. An entry expires once it is also due by
-//! the holders' clocks, and held entries are evicted if there are too few others.
+//! the holders' clocks, and held entries are evicted if no stripe has enough others.
 
 use super::*;
 
-/// Maximum number of consecutive held entries that eviction skips.
+/// Number of consecutive held entries after which eviction turns to another stripe.
 const SPARED_MAX: u64 = 1024;
 
 /// Number of skips that each other candidate makes up for. This bounds the average cost of an eviction.
@@ -30,18 +30,44 @@ impl Stripe {
     /// Returns whether eviction skips a candidate because its slot is held.
     #[inline]
     pub(super) fn spares(&mut self, namespace: NamespaceId, slot: u16) -> bool {
-        let is_held = self.is_held(slot);
+        let is_spared = self.is_held(slot) && !self.space(namespace).evicts_held;
         let space = self.space(namespace);
-        if !is_held {
+        if !is_spared {
             space.spared = space.spared.saturating_sub(SPARED_PER_CANDIDATE);
             return false;
         }
-        if space.spared >= SPARED_MAX {
-            return false;
-        }
 
-        space.spared += 1;
+        space.spared = (space.spared + 1).min(spared_max(space.stats.items));
         space.passed += 1;
         true
     }
+
+    /// Returns whether nearly all recent candidates for eviction were held.
+    pub(super) fn has_only_held(&mut self, namespace: NamespaceId) -> bool {
+        let space = self.space(namespace);
+        space.spared >= spared_max(space.stats.items)
+    }
+
+    /// Like [`Stripe::reclaim`], but also evicts held entries. This is the last resort before a write is refused.
+    pub fn reclaim_held(
+        &mut self,
+        namespace: NamespaceId,
+        now_ms: u64,
+        max: usize,
+        urgency: ReclaimUrgency,
+    ) -> Reclaimed {
+        if urgency == ReclaimUrgency::DeadSpace || !self.has_only_held(namespace) {
+            return Reclaimed { is_stuck: true, ..Reclaimed::default() };
+        }
+
+        self.space(namespace).evicts_held = true;
+        let reclaimed = self.reclaim(namespace, now_ms, max, urgency);
+        self.space(namespace).evicts_held = false;
+        reclaimed
+    }
+}
+
+/// Returns the number of skips after which a stripe with `items` entries counts as held.
+fn spared_max(items: u64) -> u64 {
+    SPARED_MAX.min(2 * items + 1)
 }

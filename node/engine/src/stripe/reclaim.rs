@@ -83,6 +83,7 @@ impl Stripe {
             }
         }
 
+        done.is_stuck = !keeps_all && !self.space(namespace).evicts_held && self.has_only_held(namespace);
         done
     }
 

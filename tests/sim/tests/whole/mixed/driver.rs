@@ -283,8 +283,22 @@ impl Driver {
 
         let permits = self.permits();
 
+        // Such a script closes the connection if it is stopped, so the whole pipeline has no replies.
+        let may_hang_up = self.features.has(Feature::ScriptTimeLimit) && units.iter().any(Unit::flushes);
+        if may_hang_up && client.connection.is_closed() {
+            self.oracle.give_up();
+            self.is_in_doubt = true;
+            for unit in units {
+                self.observers.expect_messages(client.id, unit, &Outcome::Unknown, false)?;
+                self.observers.expect_events(None, unit, &self.workload.keys);
+            }
+            self.excuse_watches();
+            return Ok(outcomes);
+        }
+
         for (unit, outcome) in units.iter().zip(&outcomes) {
             self.note_outcome(client, unit, outcome)?;
+            self.excuse_listing(unit);
             self.oracle.check(unit, outcome, self.context(client, unit, outcome, span, &permits))?;
             self.observers.expect_events(self.oracle.events.take(), unit, &self.workload.keys);
         }
@@ -316,6 +330,15 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// Gives up on a unit that lists keys beside other commands while keys expire. `KEYS` is not isolated, and other
+    /// nodes run it by their own clocks ("Atomicity and cost" in `transactions.md`).
+    fn excuse_listing(&mut self, unit: &Unit) {
+        let lists = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "DBSIZE"));
+        if lists && unit.commands.len() > 1 && self.features.has(Feature::Expiry) && self.world.layout.nodes > 1 {
+            self.oracle.give_up();
+        }
     }
 
     pub fn permits(&mut self) -> Vec<Permit> {
@@ -363,6 +386,12 @@ impl Driver {
             Outcome::Refused(text) if text.contains("part of") => return Err(format!("{unit} was torn: {text}")),
             Outcome::Refused(text) if text.contains("OOM") => ("OOM", has_limit),
             Outcome::Refused(text) if text.contains("Script stopped") => ("time limit", unit.form == Form::Script),
+            // A replica can leave the in-sync set just after the fault that delayed it has ended.
+            Outcome::Refused(text) if text.contains("NOREPLICAS") => {
+                let metadata = self.world.metadata();
+                let lacks_replica = metadata.table.iter().any(|it| it.in_sync.len() < it.replicas.len());
+                ("refused", lacks_replica || self.causes.is_interrupted())
+            }
             Outcome::Refused(text) if text.starts_with("EXECABORT") => {
                 ("EXECABORT", has_limit || self.causes.is_interrupted())
             }
