@@ -430,9 +430,6 @@ impl Fanout {
             }
         }
 
-        if origin.is_memcached && out.get(start) == Some(&b'-') {
-            origin.translate_refusal(out, start);
-        }
         if origin.may_have_run {
             origin.keep_outcome_unknown(out, start);
         }
@@ -594,19 +591,6 @@ impl Origin {
         } else {
             Reply::new(out, self.context.version).error(error);
         }
-    }
-
-    /// Rewrites the RESP error at `out[start..]` for a memcached client. An owner replies in RESP if it refuses a
-    /// request before the handler runs.
-    #[cold]
-    fn translate_refusal(&self, out: &mut ReplyBuffer, start: usize) {
-        let error = match String::from_utf8_lossy(out[start + 1..].trim_ascii_end()) {
-            text if text.starts_with("OOM ") => WireError::OutOfMemory,
-            text => WireError::Other(text.into()),
-        };
-
-        out.truncate(start);
-        self.write_error(&error, out);
     }
 
     /// Converts the reply at `out[start..]` to a binary memcached response if the client expects one. Returns its format.

@@ -10,6 +10,7 @@
 use crate::Keyspace;
 use crate::events::WatchReason;
 use parking_lot::Mutex;
+use std::cell::RefCell;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -24,6 +25,11 @@ const WAYS: usize = 15;
 /// Counting stops after this long without a `WATCH`. A transaction that stays open longer is validated by the contents
 /// of its keys.
 const COUNTS_FOR: Duration = Duration::from_secs(600);
+
+thread_local! {
+    /// The hashes of the keys whose counters this thread has incremented during [`Changes::record`].
+    static RECORDED: RefCell<Option<Vec<u64>>> = const { RefCell::new(None) };
+}
 
 /// A table of modification counters, allocated on the first `WATCH`.
 #[derive(Debug, Default)]
@@ -51,20 +57,44 @@ impl Changes {
 
     /// Records a modification of `key`, if it has been watched recently.
     pub fn count(&self, keyspace: &Keyspace, database: u16, key: &[u8]) {
-        if let Some((bucket, tag)) = self.locate(keyspace, database, key) {
-            bucket.lock().increment(tag);
+        if self.buckets.get().is_none() {
+            return;
         }
+
+        let hash = keyspace.engine.hash(database, key);
+        if self.add(hash, 1) {
+            RECORDED.with_borrow_mut(|recorded| recorded.as_mut().map(|hashes| hashes.push(hash)));
+        }
+    }
+
+    /// Runs modifications that may be undone, and appends to `counted` what [`Changes::undo`] needs for that.
+    pub fn record<T>(counted: &mut Vec<u64>, run: impl FnOnce() -> T) -> T {
+        RECORDED.set(Some(std::mem::take(counted)));
+        let result = run();
+        *counted = RECORDED.take().unwrap_or_default();
+        result
+    }
+
+    /// Takes back modifications that were undone, so that they abort no transaction.
+    pub fn undo(&self, counted: impl Iterator<Item = u64>) {
+        for hash in counted {
+            self.add(hash, -1);
+        }
+    }
+
+    /// Returns `false` if the key has no counter.
+    fn add(&self, hash: u64, amount: i32) -> bool {
+        self.locate(hash).is_some_and(|(bucket, tag)| bucket.lock().add(tag, amount))
     }
 
     /// Returns the modification counter of `key`, and counts its modifications from now on.
     pub fn of(&self, keyspace: &Keyspace, database: u16, key: &[u8]) -> u32 {
-        self.locate(keyspace, database, key).map_or(0, |(bucket, tag)| bucket.lock().track(tag))
+        self.locate(keyspace.engine.hash(database, key)).map_or(0, |(bucket, tag)| bucket.lock().track(tag))
     }
 
     /// Returns the key's bucket, and the other hash bits that identify it there.
-    fn locate(&self, keyspace: &Keyspace, database: u16, key: &[u8]) -> Option<(&Mutex<Bucket>, u32)> {
+    fn locate(&self, hash: u64) -> Option<(&Mutex<Bucket>, u32)> {
         let buckets = self.buckets.get()?;
-        let hash = keyspace.engine.hash(database, key);
         Some((&buckets[hash as usize % BUCKETS], (hash >> 32) as u32))
     }
 }
@@ -74,10 +104,11 @@ impl Changes {
 struct Bucket([(u32, u32); WAYS]);
 
 impl Bucket {
-    fn increment(&mut self, tag: u32) {
-        if let Some((_, count)) = self.0.iter_mut().find(|(other, _)| *other == tag) {
-            *count = count.wrapping_add(1);
-        }
+    fn add(&mut self, tag: u32, amount: i32) -> bool {
+        let Some((_, count)) = self.0.iter_mut().find(|(other, _)| *other == tag) else { return false };
+
+        *count = count.wrapping_add_signed(amount);
+        true
     }
 
     fn track(&mut self, tag: u32) -> u32 {
@@ -98,9 +129,9 @@ mod tests {
         let mut bucket = Bucket::default();
         for tag in 1..=WAYS as u32 {
             bucket.track(tag);
-            bucket.increment(tag);
+            bucket.add(tag, 1);
         }
-        bucket.increment(100);
+        bucket.add(100, 1);
         assert_eq!([1, 100, 3, 1, 2].map(|tag| bucket.track(tag)), [1, 0, 1, 1, 0]);
     }
 }

@@ -146,6 +146,10 @@ impl CompletedFanout<'_> {
             None if is_old && !replies.is_empty() => return self.retry_all(all, out),
             None => {}
         }
+        if let Some(reason) = all.unreached {
+            return Err(WireError::ClusterDown { reason });
+        }
+
         let responses: Vec<Vec<u8>> = all.here.into_iter().chain(replies.into_iter().flatten()).collect();
         if self.origin.is_memcached {
             if let Some(error) = responses.iter().find(|reply| reply.starts_with(b"-")) {
@@ -155,10 +159,7 @@ impl CompletedFanout<'_> {
         } else {
             merge::gathered(self.node, all.gather, &responses, self.origin.context.version, out)?;
         }
-        match all.unreached {
-            Some(reason) => Err(WireError::ClusterDown { reason }),
-            None => Ok(None),
-        }
+        Ok(None)
     }
 
     /// Returns whether a retry could succeed, on the same node or on a promoted replica. Repeating a flush is harmless

@@ -179,9 +179,17 @@ fn run_handler(
             if !route::is_all_mine(view, command, args, database) {
                 return None;
             }
-            CallSite::for_peer(node, view, worker)
-                .invocation(command, args, database, RunMode::Standalone)
-                .run(state, out)
+
+            let invocation =
+                CallSite::for_peer(node, view, worker).invocation(command, args, database, RunMode::Standalone);
+            match invocation.run(state, out) {
+                // The gateway passes the reply on as it is, so it must be in the client's protocol.
+                Err(error) if !matches!(error, WireError::NotServing | WireError::NoLease) => {
+                    out.extend_from_slice(memcached::error_line(&error).as_bytes());
+                    Ok(())
+                }
+                result => result,
+            }
         }
         Some(PeerCommand::Memcached) | None => match command::resolve(args) {
             Ok(command) if !route::is_all_mine(view, command, args, database) => return None,

@@ -17,6 +17,7 @@ use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::undo::{Ending, UndoLog};
 use crate::transaction::number_of;
 use crate::view::View;
+use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::{KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
@@ -38,6 +39,8 @@ pub(crate) struct Participant {
     /// The events of the tentative changes, and the changed keys on which clients are blocked.
     pub events: Vec<KeyEvent>,
     ready: Vec<WaitedKey>,
+    /// The tentative changes that have been counted for `WATCH`.
+    counted: Vec<u64>,
     /// The time that all tentative calls see.
     now_ms: Option<u64>,
     /// The log entries on which the results so far depend.
@@ -56,6 +59,7 @@ impl Participant {
             group: None,
             events: Vec::new(),
             ready: Vec::new(),
+            counted: Vec::new(),
             now_ms: None,
             commit_waits: Vec::new(),
         }
@@ -337,7 +341,8 @@ impl Participant {
         let mut run = || ReplyBuffer::with_parts(out, &mut self.commit_waits, |out| invocation.run(state, out));
         let result = match timing == Timing::Tentative && command.is_write() {
             true if node.keyspace.events.has_subscribers() => {
-                hold_back(&mut self.events, || UndoLog::record(node.clients().memory(), &mut self.undo, run))
+                let run = || UndoLog::record(node.clients().memory(), &mut self.undo, run);
+                hold_back(&mut self.events, || Changes::record(&mut self.counted, run))
             }
             true => UndoLog::record(node.clients().memory(), &mut self.undo, run),
             // A `keymiss` must not overtake the events of earlier writes, or be repeated by the next attempt.
@@ -390,7 +395,9 @@ impl Participant {
 
         self.close_group(node);
 
-        if cut != Cut::ABORT {
+        if cut == Cut::ABORT {
+            node.keyspace.changes.undo(self.counted.drain(..));
+        } else {
             let mut waits = std::mem::take(&mut self.commit_waits);
             ReplyBuffer::with_parts(out, &mut waits, |out| self.run_deferred(cx, cut, out));
             self.commit_waits = waits;

@@ -249,3 +249,15 @@ fn requests_do_not_depend_on_the_metadata_level() {
     assert_eq!(client.request(&format!("MSETEX 2 {a} 1 {c} 2")), ":1|");
     assert_eq!(client.request(&format!("SET {c} 1 TAGS 1 t")), "+OK|");
 }
+
+#[test]
+fn flush_beside_a_down_node_has_one_reply() {
+    let cluster = Cluster::new(2);
+    let mut metadata = fixture::metadata(2);
+    metadata.nodes.get_mut(&id(1)).expect("a member").state = dcache_protocol::NodeState::Down;
+    metadata.epoch.0 += 1;
+    cluster.publish(&metadata);
+
+    let reply = cluster.client(0, Gateway).request("FLUSHDB");
+    assert!(reply.starts_with("-CLUSTERDOWN") && reply.matches('|').count() == 1, "{reply}");
+}

@@ -57,3 +57,32 @@ fn refused_rename_keeps_its_source() {
     assert!(reply.starts_with("-OOM"), "{reply}");
     assert_eq!(client.call(&["STRLEN", &source]), ":102400\r\n");
 }
+
+#[test]
+fn refused_mset_on_one_node_sets_no_key() {
+    let cluster = cluster_without_eviction();
+    let first = key_of(0, NODES, 0);
+    let second = key_of(0, NODES, 1);
+    let mut client = cluster.client(0, Gateway);
+
+    let reply = client.call(&["MSET", &first, "small", &second, &"x".repeat(512 << 10)]);
+    assert!(reply.starts_with("-OOM"), "{reply}");
+    assert_eq!(client.call(&["EXISTS", &first]), ":0\r\n");
+}
+
+#[test]
+fn undone_write_aborts_no_transaction() {
+    let cluster = cluster_without_eviction();
+    let counter = key_of(0, NODES, 0);
+    let other = key_of(1, NODES, 0);
+    let mut watcher = cluster.client(0, Gateway);
+    watcher.call(&["WATCH", &counter]);
+
+    let script = "redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], ARGV[1])";
+    let reply = cluster.client(0, Gateway).call(&["EVAL", script, "2", &counter, &other, &"x".repeat(512 << 10)]);
+    assert!(reply.starts_with("-OOM"), "{reply}");
+
+    watcher.call(&["MULTI"]);
+    watcher.call(&["INCR", &counter]);
+    assert_eq!(watcher.call(&["EXEC"]), "*1\r\n:1\r\n");
+}

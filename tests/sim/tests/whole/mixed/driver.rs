@@ -198,6 +198,9 @@ impl Driver {
             sleep(Duration::from_secs(2)).await;
         }
 
+        // The audit has assumed that all writes are replicated.
+        sleep(MS * 30).await;
+
         self.causes.incidents.extend(incidents);
         let world = self.world.clone();
         let start = |incident: &Incident| {
