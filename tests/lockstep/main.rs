@@ -32,6 +32,9 @@ mod features;
 #[path = "../sim/tests/whole/mixed/layout.rs"]
 mod layout;
 #[allow(dead_code)]
+#[path = "../sim/tests/whole/mixed/memcached.rs"]
+mod memcached;
+#[allow(dead_code)]
 #[path = "../sim/tests/whole/mixed/unit.rs"]
 mod unit;
 #[allow(dead_code)]

@@ -237,9 +237,13 @@ impl View {
 
     /// Returns `true` if this node has lost a partition since `epoch`, which a request for all of its slots has named.
     ///
-    /// Such a request must not run: the new owner may already have run it without the partition.
+    /// Such a request must not run: the new owner may already have run it without the partition. A process that has not
+    /// registered yet has lost the keys of its predecessor.
     pub(crate) fn has_lost_since(&self, epoch: u64) -> bool {
-        epoch != 0 && self.last_loss.0 > epoch
+        let has_restarted =
+            || self.metadata.nodes.get(&self.me).is_some_and(|record| record.incarnation != self.member.incarnation);
+
+        epoch != 0 && (self.last_loss.0 > epoch || has_restarted())
     }
 
     /// Returns `true` if this node switched `slot` over to another node within the last second.

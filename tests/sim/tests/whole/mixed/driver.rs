@@ -413,7 +413,9 @@ impl Driver {
         }
 
         // Such a request has no undo data, so any part of it may remain ("Limits" in `transactions.md`).
-        if *outcome == Outcome::Unknown && unit.flushes() {
+        let is_refused = |reply: &Value| matches!(reply, Value::Error(text) if text.starts_with("OOM") || text.starts_with("NOREPLICAS"));
+        let has_refusal = matches!(outcome, Outcome::Replied(Value::Array(replies)) if replies.iter().any(is_refused));
+        if unit.flushes() && (*outcome == Outcome::Unknown || has_refusal) {
             self.oracle.give_up();
         }
         self.is_in_doubt |= *outcome == Outcome::Unknown && unit.writes();

@@ -159,7 +159,10 @@ async fn cut(world: &World, is_cut: impl Fn(usize, usize) -> bool, lasts: Durati
 async fn start_after(world: &Rc<World>, nodes: &[usize], downtime: Duration) {
     sleep(downtime).await;
     for node in nodes {
-        world.start(*node).await;
+        // A concurrent join may have started it.
+        if world.process(*node).is_none() {
+            world.start(*node).await;
+        }
     }
 }
 

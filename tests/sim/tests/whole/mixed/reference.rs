@@ -268,3 +268,36 @@ fn last_id(info: &Value) -> Value {
     let mut rest = fields.into_iter().skip_while(|field| field.as_bytes() != Some(b"last-generated-id"));
     rest.nth(1).expect("a stream has a last ID").clone()
 }
+
+#[cfg(test)]
+mod memcached_tests {
+    use super::*;
+    use crate::mixed::memcached::{cas_id, parse};
+    use crate::mixed::unit::Outcome;
+
+    #[test]
+    fn cas_id_survives_reloading_the_reference() {
+        let mut reference = Reference::new(vec!["k".into()], Version::Resp2);
+        let span = Span { start: Duration::ZERO, end: Duration::ZERO };
+        let mut entries = vec![None];
+        let mut run = |words: &[&str]| {
+            let mut evaluation = reference.run(&entries, &Unit::memcached(args(words), [0].into()), span);
+            entries[0] = evaluation.after.remove(0).1;
+            evaluation.reply
+        };
+
+        assert_eq!(run(&["set", "k", "0", "0", "old"]), parse(b"STORED\r\n"));
+        let id = cas_id(&run(&["gets", "k"])).expect("the key exists");
+        assert_eq!(run(&["cas", "k", "0", "0", &id, "new"]), parse(b"STORED\r\n"));
+        assert_eq!(run(&["cas", "k", "0", "0", &id, "newer"]), parse(b"EXISTS\r\n"));
+    }
+
+    #[test]
+    fn server_errors_keep_their_meaning() {
+        let outcome = |response: &str| Outcome::new(Some(&parse(response.as_bytes())));
+
+        assert_eq!(outcome("SERVER_ERROR TIMEOUT the write is not confirmed\r\n"), Outcome::Unknown);
+        assert!(matches!(outcome("SERVER_ERROR out of memory storing object\r\n"), Outcome::Refused(_)));
+        assert!(matches!(outcome("VALUE k 0 1\r\nx\r\nSERVER_ERROR TRYAGAIN later\r\nEND\r\n"), Outcome::Refused(_)));
+    }
+}

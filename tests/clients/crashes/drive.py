@@ -1,0 +1,158 @@
+"""Kills one random node after the other while clients move money and list elements, and while BullMQ runs jobs.
+
+A failover may lose the latest requests whole, so the test checks totals, not acknowledgements."""
+
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections import Counter
+from pathlib import Path
+
+from wire import Error, Wire
+
+NAME = "crashes"
+BALANCE = 1000
+ELEMENTS = 20
+SCRIPT = "redis.call('DECRBY', KEYS[1], 2) redis.call('INCR', KEYS[2]) redis.call('INCR', KEYS[3])"
+
+# The keys of the first set are spread over the cluster. Those of each other set share a hash tag.
+PREFIXES = ["", "{a}", "{b}", "{c}"]
+ACCOUNTS = {prefix: [f"{prefix}account:{number}" for number in range(30)] for prefix in PREFIXES}
+LISTS = {prefix: [f"{prefix}list:{number}" for number in range(10)] for prefix in PREFIXES}
+
+
+def cli(*words):
+    result = subprocess.run([sys.argv[1], *words, "-o", "json"], capture_output=True, text=True, check=False)
+    if result.returncode != 0:
+        raise ConnectionError(result.stderr)
+    return json.loads(result.stdout)
+
+
+def wait_until(what, check):
+    deadline = time.monotonic() + 120
+    while time.monotonic() < deadline:
+        try:
+            if result := check():
+                return result
+        except (OSError, EOFError):
+            pass
+        time.sleep(0.1)
+    sys.exit(f"timed out until {what}")
+
+
+def start_cluster():
+    """Starts the nodes that are not running. Returns the process ID of each node."""
+    nodes = cli("cluster", "init", "--local", "3", "--name", NAME, "--detach")["nodes"]
+
+    def is_healthy():
+        statuses = [cli("cluster", "status", "--endpoint", f"127.0.0.1:{node['ports']['control']}") for node in nodes]
+        return not any(status["findings"] for status in statuses) and len({status["epoch"] for status in statuses}) == 1
+
+    wait_until("all replicas are in sync", is_healthy)
+    return [node["pid"] for node in nodes]
+
+
+def transfer(wire, dice):
+    """Sends one random transfer, and returns its kind and its reply."""
+    prefix = dice.choice(["", *PREFIXES])
+    kind = dice.choice(["MULTI", "script", "LMOVE"])
+    source, first, second = dice.sample(ACCOUNTS[prefix], 3)
+
+    if kind == "MULTI":
+        return kind, wire.pipeline(["MULTI"], ["DECRBY", source, 2], ["INCR", first], ["INCR", second], ["EXEC"])[-1]
+    if kind == "script":
+        return kind, wire("EVAL", SCRIPT, 3, source, first, second)
+    return kind, wire("LMOVE", *dice.sample(LISTS[prefix], 2), "LEFT", "RIGHT")
+
+
+def run_client(seed, gateway, counts):
+    dice = random.Random(seed)
+    while True:
+        try:
+            wire = Wire(gateway, timeout=30)
+            while True:
+                kind, reply = transfer(wire, dice)
+                counts[reply.split()[0] if isinstance(reply, Error) else kind] += 1
+        except (OSError, EOFError):
+            time.sleep(0.1)
+
+
+def read_at_once(gateway, requests):
+    def read():
+        reply = Wire(gateway).pipeline(["MULTI"], *requests, ["EXEC"])[-1]
+        return reply if isinstance(reply, list) else None
+
+    return wait_until("the keys can be read", read)
+
+
+def check_totals(gateway):
+    for prefix in PREFIXES:
+        balances = read_at_once(gateway, [["GET", key] for key in ACCOUNTS[prefix]])
+        total = sum(map(int, balances))
+        assert total == BALANCE * len(balances), f"the accounts {prefix}account:* hold {total}"
+
+        lists = read_at_once(gateway, [["LRANGE", key, 0, -1] for key in LISTS[prefix]])
+        elements = sorted(int(element) for elements in lists for element in elements)
+        assert elements == list(range(ELEMENTS * len(lists))), f"the lists {prefix}list:* hold {elements}"
+
+
+def check_queue(gateway):
+    """Returns the number of jobs."""
+    lists = [["LRANGE", f"bull:mail:{name}", 0, -1] for name in ("wait", "active")]
+    sets = [["ZRANGE", f"bull:mail:{name}", 0, -1] for name in ("completed", "failed")]
+    *listed, failed = read_at_once(gateway, lists + sets)
+
+    wire = Wire(gateway)
+    reasons = [wire("HGET", f"bull:mail:{job}", "failedReason") for job in failed]
+    assert not reasons, f"successful jobs are marked as failed: {Counter(reasons)}"
+
+    jobs = {key.removeprefix("bull:mail:") for key in wire("KEYS", "bull:mail:[0-9]*") if not key.endswith(":lock")}
+    mismatched = jobs ^ {job for ids in listed for job in ids}
+    assert jobs and not mismatched, f"these of {len(jobs)} jobs lack their hash or are in no list: {mismatched}"
+    return len(jobs)
+
+
+def fill(gateway):
+    wire = Wire(gateway)
+    for prefix in PREFIXES:
+        for key in ACCOUNTS[prefix]:
+            assert wire("SET", key, BALANCE) == "OK"
+        for number, key in enumerate(LISTS[prefix]):
+            assert wire("RPUSH", key, *range(number * ELEMENTS, (number + 1) * ELEMENTS)) == ELEMENTS
+
+    assert wire("WAIT", 1, 10_000) == 1
+
+
+def main():
+    pids = start_cluster()
+    gateways = [node["addresses"]["gateway"] for node in cli("-c", NAME, "cluster", "status")["nodes"]]
+    fill(gateways[0])
+
+    counts = Counter()
+    for seed in range(9):
+        threading.Thread(target=run_client, args=(seed, gateways[seed % 3], counts), daemon=True).start()
+
+    dice = random.Random(0)
+    crashes = int(sys.argv[2])
+    with subprocess.Popen(["node", Path(__file__).with_name("bullmq.cjs"), gateways[0]], stdin=subprocess.PIPE):
+        for _ in range(crashes):
+            target = counts.total() + 500
+            wait_until("the clients make progress", lambda target=target: counts.total() > target)
+
+            victim = dice.randrange(3)
+            os.kill(pids[victim], signal.SIGKILL)
+            check_totals(gateways[victim - 1])
+            pids = start_cluster()
+
+    check_totals(gateways[0])
+    jobs = check_queue(gateways[0])
+    print(f"{crashes} crashes tore no transfer and damaged none of {jobs} jobs; replies: {dict(counts)}")
+
+
+if __name__ == "__main__":
+    main()
