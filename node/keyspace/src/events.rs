@@ -249,11 +249,12 @@ thread_local! {
     static HELD: RefCell<Option<Vec<KeyEvent>>> = const { RefCell::new(None) };
 }
 
-/// Runs commands that may be undone later, and appends their events to `held` instead of queuing them.
+/// Runs commands that may be undone later, and appends their events to `held` instead of queuing them. Calls may
+/// be nested.
 pub fn hold_back<T>(held: &mut Vec<KeyEvent>, run: impl FnOnce() -> T) -> T {
-    HELD.set(Some(std::mem::take(held)));
+    let outer = HELD.replace(Some(std::mem::take(held)));
     let result = run();
-    *held = HELD.take().unwrap_or_default();
+    *held = HELD.replace(outer).unwrap_or_default();
     result
 }
 

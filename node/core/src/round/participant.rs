@@ -340,7 +340,7 @@ impl Participant {
         let Invocation { site: CallSite { node, .. }, command, .. } = *invocation;
         let mut run = || ReplyBuffer::with_parts(out, &mut self.commit_waits, |out| invocation.run(state, out));
         let result = match timing == Timing::Tentative && command.is_write() {
-            true if node.keyspace.events.has_subscribers() => {
+            true if node.keyspace.events.are_watched() => {
                 let run = || UndoLog::record(node.clients().memory(), &mut self.undo, run);
                 hold_back(&mut self.events, || Changes::record(&mut self.counted, run))
             }

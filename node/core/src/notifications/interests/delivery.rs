@@ -227,7 +227,7 @@ impl Notifier<'_> {
     pub(crate) fn publish_held_events(&self, events: impl ExactSizeIterator<Item = KeyEvent>) {
         let count = events.len();
         for (event, number) in events.zip(1..) {
-            self.keyspace.events.note(event);
+            self.keyspace.events.note_command(event);
             if number == count || self.keyspace.events.are_many() {
                 self.publish_key_events();
             }
