@@ -21,6 +21,9 @@ pub struct Config {
     pub clients_max: usize,
     /// Seed for non-cryptographic randomness. Any value is valid.
     pub seed: u64,
+    /// A fixed seed for the hash tables, which makes simulations reproducible. A server must not set it, because a
+    /// client that knows the seed can choose colliding keys.
+    pub hash_seed: Option<u64>,
     /// Fills a buffer with cryptographically secure random bytes.
     pub fill_secret: fn(&mut [u8]),
     /// The operating system's process id, for `INFO`.

@@ -135,12 +135,17 @@ impl std::fmt::Debug for ScratchNode {
 impl Node {
     /// Creates a node with `metadata` as its initial view.
     pub fn new(config: Config, metadata: Arc<Metadata>) -> Node {
-        let engine = Engine::new(dcache_engine::EngineConfig {
+        let engine_config = dcache_engine::EngineConfig {
             memory_bytes: config.memory_bytes,
             slots: SLOTS,
             threads: config.workers,
             slot_of: |database, key| dcache_protocol::slot_in(database, key).number(),
-        });
+        };
+        let engine = match config.hash_seed {
+            Some(seed) => Engine::with_seed(engine_config, seed),
+            None => Engine::new(engine_config),
+        };
+
         let started = (config.clock.monotonic)();
         let threads = config.workers.max(1) + script::THREADS_MAX;
 

@@ -325,6 +325,7 @@ fn new_core(
             clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
             clients_max,
             seed: process::random_u64().context("cannot generate a random seed")?,
+            hash_seed: None,
             fill_secret: |bytes| rand::RngCore::fill_bytes(&mut rand::thread_rng(), bytes),
             process_id: std::process::id(),
         },

@@ -24,6 +24,7 @@ pub fn node() -> &'static Arc<Node> {
             clock,
             clients_max: 16,
             seed: 7,
+            hash_seed: Some(1),
             fill_secret: |bytes| bytes.fill(7),
             process_id: 1,
         };

@@ -16,6 +16,7 @@ pub fn start(memory_bytes: u64, clock: Clock) -> (Arc<Node>, Session) {
         clock,
         clients_max: 10,
         seed: 1,
+        hash_seed: None,
         fill_secret: |bytes| bytes.fill(7),
         process_id: 1,
     };

@@ -22,6 +22,7 @@ impl Node {
             clock: CLOCK,
             clients_max: 1,
             seed: 1,
+            hash_seed: None,
             fill_secret: |bytes| bytes.fill(0),
             process_id: 0,
         };

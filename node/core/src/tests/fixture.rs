@@ -112,6 +112,7 @@ pub fn config(number: usize) -> Config {
         clock: clock(),
         clients_max: 100,
         seed: number as u64,
+        hash_seed: None,
         fill_secret,
         process_id: 4242,
     }

@@ -142,6 +142,7 @@ mod tests {
             clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
             clients_max: 10,
             seed: 1,
+            hash_seed: None,
             fill_secret: |bytes| bytes.fill(7),
             process_id: 1,
         };

@@ -19,6 +19,7 @@ mod persistence;
 mod process;
 mod requests;
 mod restarts;
+mod runs;
 mod script_threads;
 mod staleness;
 #[cfg(feature = "sweeps")]
@@ -33,15 +34,6 @@ use dcache_protocol::Consistency;
 
 /// The kinds of invalidation that the restart scenario uses by default.
 const INVALIDATIONS: restarts::Invalidations = restarts::Invalidations { tags: true, prefixes: true, keys: true };
-
-#[test]
-fn mixed_features_behave_like_one_server() {
-    for seed in 1..=4 {
-        let mixed = Some(mixed::features::Features::from_seed(seed));
-        let outcome = world::run(seed, world::Setting { mixed, ..world::Setting::default() });
-        assert_eq!(outcome.violation, None, "seed {seed}");
-    }
-}
 
 #[test]
 fn one_seed_is_linearizable() {

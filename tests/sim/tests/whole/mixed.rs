@@ -15,7 +15,6 @@
 mod audit;
 mod burst;
 mod commands;
-#[cfg(feature = "sweeps")]
 mod coverage;
 mod driver;
 pub mod features;
@@ -29,7 +28,6 @@ mod permits;
 pub mod rare;
 mod reference;
 mod scans;
-#[cfg(feature = "sweeps")]
 mod sweep;
 mod unit;
 mod workload;

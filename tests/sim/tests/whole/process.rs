@@ -133,6 +133,7 @@ impl Process {
             clock: Clock { monotonic: net::monotonic, unix_ms: net::unix_ms },
             clients_max: 1000,
             seed: record.incarnation.0,
+            hash_seed: Some(world.seed ^ record.incarnation.0),
             fill_secret: |bytes| bytes.fill(7),
             process_id: 1,
         };

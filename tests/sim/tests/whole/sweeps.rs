@@ -5,12 +5,12 @@
 //! invalidations of the restart scenario, such as `tags,prefixes,keys` or `none`.
 
 use crate::INVALIDATIONS;
+use crate::mixed::features::Features;
 use crate::restarts::{DiskFault, Episode, Invalidations, Outage, Plan};
+use crate::runs::{first_panic, number};
 use crate::transfers::{CHECKED_TO_THE_END, READERS, WRITERS};
 use crate::world::{self, Outcome, Setting};
 use dcache_protocol::Consistency;
-use std::cell::RefCell;
-use std::sync::Once;
 
 const STOP: Plan = Plan {
     outage: Outage::StopInTurn,
@@ -24,28 +24,6 @@ const STOP: Plan = Plan {
 
 /// One node keeps old files of partitions that are emptied before the other nodes are killed during their shutdown.
 const EMPTIED: Plan = Plan { outage: Outage::InterruptedStop, is_victim_behind: true, deletes: true, ..STOP };
-
-pub fn number(name: &str, otherwise: u64) -> u64 {
-    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(otherwise)
-}
-
-/// Returns the message of the first panic in `run`. The runtime replaces that of a task with one of its own.
-pub fn first_panic<T>(run: impl FnOnce() -> T + std::panic::UnwindSafe) -> Option<String> {
-    thread_local!(static FIRST: RefCell<Option<String>> = const { RefCell::new(None) });
-    static HOOK: Once = Once::new();
-
-    HOOK.call_once(|| {
-        let report = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |info| {
-            FIRST.with_borrow_mut(|first| _ = first.get_or_insert_with(|| info.to_string()));
-            report(info);
-        }));
-    });
-
-    FIRST.set(None);
-    std::panic::catch_unwind(run).err()?;
-    FIRST.take()
-}
 
 #[test]
 fn writes_are_durable_and_linearizable_under_faults() {
@@ -295,7 +273,10 @@ fn same_seed_produces_the_same_trace() {
         panic!("RUSTFLAGS overrides the flags in .cargo/config.toml; add `--cfg tokio_unstable` to it");
     }
     let settings = [Setting::default(), transfers(Consistency::Eventual), transfers(Consistency::Strong)];
-    for (seed, setting) in (1..=3).flat_map(|seed| settings.map(|setting| (seed, setting))) {
+    let separate = (1..=3).flat_map(|seed| settings.map(|setting| (seed, setting)));
+    let mixed = (1..=30).map(|seed| (seed, Setting { mixed: Some(Features::from_seed(seed)), ..Setting::default() }));
+
+    for (seed, setting) in separate.chain(mixed) {
         // Use a new thread for each run, because some random state is thread-local.
         let [one, other] = [(); 2].map(|()| std::thread::spawn(move || world::run(seed, setting).trace));
         assert_eq!(one.join().expect("runs"), other.join().expect("runs"), "seed {seed}");

@@ -80,6 +80,7 @@ impl Reference {
             clock: Clock { monotonic: || Duration::from_secs(1), unix_ms: || 1_700_000_000_000 },
             clients_max: 10,
             seed: 1,
+            hash_seed: Some(1),
             fill_secret: |bytes| bytes.fill(7),
             process_id: 1,
         };

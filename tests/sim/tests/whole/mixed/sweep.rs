@@ -5,12 +5,14 @@
 
 use super::coverage::Coverage;
 use super::features::Features;
-use crate::sweeps::{first_panic, number};
+use crate::runs::{first_panic, number};
 use crate::world::{self, Outcome, Setting};
 use parking_lot::Mutex;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+
+const DEFAULT_SEEDS: u64 = if cfg!(feature = "sweeps") { 200 } else { 4 };
 
 /// The number of seeds from which a sweep must reach every rare event and every pair of features.
 const COVERING_SEEDS: u64 = 2000;
@@ -89,7 +91,7 @@ impl Sweep {
 #[test]
 fn cluster_behaves_like_one_server() {
     let first = number("DCACHE_SIM_FIRST", 1);
-    let seeds = number("DCACHE_SIM_SEEDS", 40);
+    let seeds = number("DCACHE_SIM_SEEDS", DEFAULT_SEEDS);
     let sweep = Sweep {
         is_traced: std::env::var("DCACHE_SIM_TRACE").is_ok(),
         shrinks: number("DCACHE_SIM_SHRINK", 3),
@@ -117,4 +119,21 @@ fn cluster_behaves_like_one_server() {
 
     let gaps = coverage.gaps();
     assert!(seeds < COVERING_SEEDS || gaps.is_empty(), "{seeds} seeds never reached {gaps:?}");
+}
+
+#[cfg(feature = "sweeps")]
+#[test]
+fn failovers_catch_a_split_group() {
+    use dcache_cluster::mutant::{Rule, break_rule};
+
+    let features = Features::parse("Replicas,HashTags,Pinning,Scripts,Transactions,Crashes");
+    let setting = Setting { mixed: Some(features), ..Setting::default() };
+
+    break_rule(Some(Rule::GroupsAreWhole));
+    let caught = (1..=2000).find_map(|seed| Some((seed, world::run(seed, setting).violation?)));
+    eprintln!("{caught:?}");
+    let (seed, _) = caught.expect("a violation");
+
+    break_rule(None);
+    assert_eq!(world::run(seed, setting).violation, None, "seed {seed} fails without the mutant");
 }
