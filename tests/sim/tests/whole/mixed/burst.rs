@@ -107,7 +107,7 @@ impl Driver {
             let is_eventual = unit.keys.iter().any(|key| self.causes.spec(*key).consistency == Consistency::Eventual);
 
             unit.commands.iter().all(|command| match &*command[0] {
-                "KEYS" | "DBSIZE" | "FLUSHDB" | "FLUSHALL" => false,
+                "KEYS" | "SCAN" | "DBSIZE" | "FLUSHDB" | "FLUSHALL" => false,
                 "XREAD" => !is_split,
                 // "memcached requests are ordered only per key" ("order" in `guarantees.md`).
                 "get" => !is_split,

@@ -64,6 +64,9 @@ pub const EXPIRING: &[&str] = &["PEXPIRE $K $t", "PEXPIRE $K $t NX|XX", "EXPIRE 
 
 pub const PUBLISH: &str = "PUBLISH $c $v";
 
+/// A `SCAN` whose first page is also its last, even beside the keys of other databases.
+pub const WHOLE_SCAN: &str = "SCAN 0 MATCH k*|* COUNT 10000";
+
 pub const FLUSH: &str = "FLUSHDB";
 
 /// The memcached commands, in the form that `memcached::encode` takes. The first is not sent if memory can run out: it
@@ -278,7 +281,7 @@ const PLACES: &[&str] = &[
 
 /// The commands that the request forms, the observers and the driver send.
 const SENT_WITHOUT_TEMPLATE: &str = "eval eval_ro evalsha evalsha_ro script|load multi exec watch wait hello select \
-    scan hscan sscan zscan subscribe psubscribe client|tracking";
+    hscan sscan zscan subscribe psubscribe client|id client|tracking";
 
 /// The commands that are never sent, and the reason. A container stands for its subcommands that are not sent.
 const EXCLUDED: &[(&str, &str)] = &[
@@ -295,7 +298,7 @@ const EXCLUDED: &[(&str, &str)] = &[
     ("unsubscribe punsubscribe pubsub", "the observers stay subscribed, and the reference does not have them"),
     ("tag stale lease invalidate", "a single Redis server has no equivalent"),
     ("ping echo auth quit reset client discard unwatch", "they concern only the connection"),
-    ("cluster readonly readwrite asking", "the clients do not use the cluster port"),
+    ("cluster readonly readwrite asking", "only the subscriber uses the cluster port"),
     ("acl config", "the users and settings of a run are fixed"),
     ("info time role lastsave slowlog commandlog latency monitor", "they report on the server instead of its data"),
     ("command lolwut module object|help xgroup|help xinfo|help", "their replies are constant"),
@@ -324,7 +327,8 @@ fn rows_of(template: &str) -> Vec<String> {
 fn every_command_is_generated_or_excluded() {
     let of_families =
         FAMILIES.iter().flat_map(|it| [it.writes(), it.expiring(), it.blocking(), it.rare(), it.others()]);
-    let templates = of_families.chain([GENERIC, FIELD_TTLS, &[PUBLISH, FLUSH, FLUSH_ALL, COUNT_KEYS]]).flatten();
+    let templates =
+        of_families.chain([GENERIC, FIELD_TTLS, &[PUBLISH, WHOLE_SCAN, FLUSH, FLUSH_ALL, COUNT_KEYS]]).flatten();
 
     let mut sent: BTreeSet<String> = templates.flat_map(|template| rows_of(template)).collect();
     sent.extend(SENT_WITHOUT_TEMPLATE.split(' ').map(String::from));

@@ -1,7 +1,7 @@
 //! Runs the clients, one request at a time, and starts the incidents.
 
 use super::features::{Feature, Features};
-use super::incidents::Incident;
+use super::incidents::{Incident, until_mid_request};
 use super::layout::PREFIXES;
 use super::memcached;
 use super::model::{Permit, Span};
@@ -72,7 +72,17 @@ pub struct Driver {
 impl Client {
     /// Connects to the gateway port of a random running node that is not `avoided`.
     pub async fn connect(world: &Rc<World>, avoided: &[usize], version: Version) -> Option<Client> {
-        let mut client = Client::open(world, avoided, ListenerKind::Gateway)?;
+        Client::connect_to(world, avoided, version, ListenerKind::Gateway).await
+    }
+
+    /// Like [`Client::connect`], for any port that speaks RESP.
+    pub async fn connect_to(
+        world: &Rc<World>,
+        avoided: &[usize],
+        version: Version,
+        port: ListenerKind,
+    ) -> Option<Client> {
+        let mut client = Client::open(world, avoided, port)?;
         let hello = client.send(world, &[args(&["HELLO", &version.number().to_string()])]).await?;
         (!matches!(hello[0], Value::Error(_))).then_some(client)
     }
@@ -205,10 +215,14 @@ impl Driver {
         let world = self.world.clone();
         let start = |incident: &Incident| {
             let delay = MS * world.random(0..40) as u32;
+            let request = self.features.has(Feature::MidRequest).then(|| until_mid_request(world.clone()));
             let incident = incident.run(world.clone());
             world.count_fault();
             tokio::task::spawn_local(async move {
                 sleep(delay).await;
+                if let Some(request) = request {
+                    request.await;
+                }
                 incident.await;
             })
         };
@@ -254,6 +268,7 @@ impl Driver {
         let has = |feature| self.features.has(feature);
         match self.world.random(0..100) {
             0..35 if client.watch.is_some() => self.run_watched(&mut client).await?,
+            35..60 if client.watch.is_some() && has(Feature::Reverts) => self.revert_watched(&mut client).await?,
             _ if client.watch.is_some() => {}
             0..15 if has(Feature::Pipelines) => {
                 let units: Vec<Unit> = (0..self.world.random(2..6)).map(|_| self.workload.unit()).collect();
@@ -261,7 +276,7 @@ impl Driver {
             }
             15..22 if has(Feature::Watches) => self.watch(&mut client).await,
             22..29 if has(Feature::Blocking) => self.block(&mut client).await?,
-            29..39 if has(Feature::Tracking) => self.fill_cache().await?,
+            29..39 if has(Feature::Tracking) => self.fill_cache(&mut client).await?,
             39..49 if has(Feature::Scans) => self.continue_scans().await?,
             49..55 if has(Feature::MemoryLimit) || has(Feature::Eviction) => self.change_ballast(&mut client).await,
             55..70 if has(Feature::Wait) => self.wait_for_replicas(&mut client).await?,
@@ -338,7 +353,7 @@ impl Driver {
     /// Gives up on a unit that lists keys beside other commands while keys expire. `KEYS` is not isolated, and other
     /// nodes run it by their own clocks ("Atomicity and cost" in `transactions.md`).
     fn excuse_listing(&mut self, unit: &Unit) {
-        let lists = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "DBSIZE"));
+        let lists = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "SCAN" | "DBSIZE"));
         if lists && unit.commands.len() > 1 && self.features.has(Feature::Expiry) && self.world.layout.nodes > 1 {
             self.oracle.give_up();
         }
@@ -364,7 +379,7 @@ impl Driver {
         let strong = specs().filter(|spec| spec.consistency == Consistency::Strong).count();
 
         // Only a unit that has run to its end is sure to have used its strong key.
-        let has_all_keys = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "FLUSHDB"));
+        let has_all_keys = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "SCAN" | "FLUSHDB"));
         let has_used_all = matches!(unit.form, Form::Transaction | Form::Script)
             && matches!(outcome, Outcome::Replied(Value::Array(_)))
             && !has_all_keys;
@@ -418,6 +433,9 @@ impl Driver {
         if unit.flushes() && (*outcome == Outcome::Unknown || has_refusal) {
             self.oracle.give_up();
         }
+        if unit.has_unfinished_scan(outcome) {
+            self.oracle.give_up();
+        }
         self.is_in_doubt |= *outcome == Outcome::Unknown && unit.writes();
         self.observers.expect_messages(client.id, unit, outcome, !self.causes.is_interrupted())?;
 
@@ -443,6 +461,16 @@ impl Driver {
             }
             _ => client.connection.close(),
         }
+    }
+
+    /// Changes a watched key and restores its value, which must still abort the transaction.
+    async fn revert_watched(&mut self, client: &mut Client) -> Checked {
+        let (watch, _, may_abort) = client.watch.as_mut().expect("the client watches keys");
+        let units = self.workload.revert_pair(*watch.keys.first().expect("a watch has a key"));
+
+        *may_abort = true;
+        self.run_units(client, &units).await?;
+        Ok(())
     }
 
     /// Lets every open watch abort its transaction. `EXEC` may do so after a primary has changed.
@@ -485,15 +513,27 @@ impl Driver {
         let Some((waiting, waking)) = self.workload.blocking_pair() else { return Ok(()) };
         let Some(mut waiter) = Client::connect(&self.world, &self.avoided, self.version).await else { return Ok(()) };
 
+        let delay = MS * self.world.random(0..15) as u32;
+        self.block_and_wake((&mut waiter, waiting), (client, waking), delay).await?;
+        Ok(())
+    }
+
+    /// Sends a blocking command, and a write after `delay`. Returns whether the command has returned data only then.
+    pub async fn block_and_wake(
+        &mut self,
+        (waiter, waiting): (&mut Client, Unit),
+        (client, waking): (&mut Client, Unit),
+        delay: Duration,
+    ) -> Checked<bool> {
         let world = self.world.clone();
         let wake = async {
-            sleep(MS * world.random(0..15) as u32).await;
+            sleep(delay).await;
             client.run(&world, std::slice::from_ref(&waking)).await
         };
         let ((waited, waiter_span), (woke, span)) =
             tokio::join!(waiter.run(&world, std::slice::from_ref(&waiting)), wake);
 
-        self.note_outcome(&waiter, &waiting, &waited[0])?;
+        self.note_outcome(waiter, &waiting, &waited[0])?;
         self.note_outcome(client, &waking, &woke[0])?;
         self.observers.expect_events(None, &waiting, &self.workload.keys);
         self.observers.expect_events(None, &waking, &self.workload.keys);
@@ -501,16 +541,20 @@ impl Driver {
         let permits = self.permits();
         let context = self.context(client, &waking, &woke[0], span, &permits);
         let write = Concurrent { unit: &waking, outcome: &woke[0], context };
-        let context = self.context(&waiter, &waiting, &waited[0], waiter_span, &permits);
+        let context = self.context(waiter, &waiting, &waited[0], waiter_span, &permits);
         let wait = Concurrent { unit: &waiting, outcome: &waited[0], context };
 
         // A client that times out well after the write must not have missed it.
         let has_timed_out = waited[0] == Outcome::Replied(Value::Null);
         if has_timed_out && self.causes.incidents.is_empty() && span.end < waiter_span.start + BLOCK_TIMEOUT / 2 {
             self.oracle.check(write.unit, write.outcome, write.context)?;
-            return self.oracle.check(wait.unit, wait.outcome, wait.context);
+            self.oracle.check(wait.unit, wait.outcome, wait.context)?;
+            return Ok(false);
         }
-        self.oracle.check_concurrent(&[wait, write])
+        self.oracle.check_concurrent(&[wait, write])?;
+
+        let has_data = matches!(waited[0], Outcome::Replied(Value::Array(_) | Value::Map(_)));
+        Ok(has_data && waiter_span.end >= span.start)
     }
 
     async fn wait_for_replicas(&mut self, client: &mut Client) -> Checked {

@@ -73,6 +73,18 @@ features! {
     Concurrent: 500,
     /// Requests on the memcached port, if the run has keys for strings or counters.
     Memcached: 500,
+    /// The subscriber connects to a cluster port.
+    ClusterSubscriber: 400,
+    /// The tracking client receives its invalidations on a second connection, to any gateway.
+    Redirects: 400,
+    /// The tracking client also caches reads other than `DUMP`, including blocking ones.
+    TrackedReads: 600,
+    /// A complete `SCAN` in one call, wherever `KEYS` may appear.
+    WholeScans: 400,
+    /// Pairs of writes that return a watched key to its earlier value.
+    Reverts: 500,
+    /// Incidents wait for an atomic request that is in progress.
+    MidRequest: 500,
 }
 
 impl Feature {

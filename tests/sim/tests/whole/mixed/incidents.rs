@@ -145,6 +145,17 @@ impl Incident {
     }
 }
 
+/// Waits for up to 100 ms until a node holds intents, and then for a random part of that request.
+pub async fn until_mid_request(world: Rc<World>) {
+    let deadline = now() + MS * 100;
+    let has_intents = || world.nodes().filter_map(|node| world.process(node)).any(|process| process.core.has_intents());
+
+    while !has_intents() && now() < deadline {
+        sleep(MS).await;
+    }
+    sleep(MS * world.random(0..8) as u32).await;
+}
+
 async fn cut(world: &World, is_cut: impl Fn(usize, usize) -> bool, lasts: Duration) {
     if lasts.is_zero() {
         return;

@@ -9,6 +9,7 @@ use super::reference::{EVENT_PATTERN, Event, event_in, parse_all, text};
 use super::unit::{Args, KeyId, Outcome, Unit, args, shorten, show};
 use super::workload::{CHANNELS, Key};
 use crate::net::{MS, now};
+use dcache_core::ListenerKind;
 use dcache_protocol::namespace::Reads;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::Value;
@@ -18,6 +19,9 @@ use tokio::time::sleep;
 
 /// The time in which a push message must arrive in a healthy cluster.
 const DELIVERY_TIMEOUT: Duration = Duration::from_millis(1500);
+
+/// The time after which a blocking command in a healthy cluster has either returned or blocked.
+const BLOCKED_AFTER: Duration = Duration::from_millis(60);
 
 #[derive(Default)]
 pub struct Observers {
@@ -33,6 +37,8 @@ pub struct Observers {
     unclear: BTreeSet<String>,
 
     tracker: Option<Client>,
+    /// The connection to which the tracking client redirects its invalidations, if it does.
+    target: Option<Client>,
     /// The contents of the keys that the tracking client has read and that have not been invalidated.
     cache: BTreeMap<KeyId, Value>,
 }
@@ -125,23 +131,39 @@ impl Observers {
     }
 
     fn apply_invalidations(&mut self, keys: &[Key]) {
-        for push in take_pushes(&mut self.tracker) {
-            match push.as_slice().and_then(|push| push.get(1)?.as_slice()) {
-                Some(names) => self.cache.retain(|key, _| names.iter().all(|name| text(name) != keys[*key].name)),
-                None => self.cache.clear(),
+        let is_redirected = self.target.is_some();
+        let pushes = [take_pushes(&mut self.tracker), take_pushes(&mut self.target)].concat();
+        let mut is_broken = self.tracker.is_none() || (is_redirected && self.target.is_none());
+
+        for push in &pushes {
+            match push.as_slice() {
+                Some([kind, _]) if text(kind) == "tracking-redir-broken" => is_broken = true,
+                Some([_, Value::Array(names)]) => {
+                    self.cache.retain(|key, _| names.iter().all(|name| text(name) != keys[*key].name));
+                }
+                _ => self.cache.clear(),
             }
         }
-        if self.tracker.is_none() {
+
+        if is_broken {
+            self.tracker = None;
+            self.target = None;
             self.cache.clear();
         }
     }
 }
 
 impl Driver {
-    /// Reads a key through the tracking client, and caches it.
-    pub async fn fill_cache(&mut self) -> Checked {
+    /// Reads through the tracking client, and caches the keys. `writer` wakes a read that blocks.
+    pub async fn fill_cache(&mut self, writer: &mut Client) -> Checked {
         self.observers.apply_invalidations(&self.workload.keys);
         let Some(mut tracker) = self.observers.tracker.take() else { return Ok(()) };
+
+        // The reference must speak the tracker's protocol, and only a calm cluster is sure to serve current values.
+        let is_comparable = self.version == self.tracker_version() && self.causes.incidents.is_empty();
+        if self.features.has(Feature::TrackedReads) && is_comparable && self.world.random(0..3) > 0 {
+            return self.cache_any_read(tracker, writer).await;
+        }
 
         let key = self.workload.any_key();
         let unit = Unit::command(args(&["DUMP", &self.workload.keys[key].name]), [key].into());
@@ -154,6 +176,37 @@ impl Driver {
             self.observers.cache.insert(key, self.oracle.reference.normalized(&unit, reply.clone()));
         }
         Ok(())
+    }
+
+    /// Sends a random read. The cache records the contents of its keys, because any change must invalidate the reply.
+    async fn cache_any_read(&mut self, mut tracker: Client, writer: &mut Client) -> Checked {
+        let blocking = if self.features.has(Feature::Blocking) { self.workload.blocking_pair() } else { None };
+
+        let (keys, is_cached) = if let Some((read, write)) = blocking.filter(|(waiting, _)| !waiting.writes()) {
+            let keys = read.keys.clone();
+            let is_woken = self.block_and_wake((&mut tracker, read), (writer, write), BLOCKED_AFTER).await?;
+
+            // A blocked client receives push messages, so the invalidation by the write precedes the reply.
+            self.observers.tracker = Some(tracker);
+            self.observers.apply_invalidations(&self.workload.keys);
+            (keys, is_woken)
+        } else {
+            let read = self.workload.read();
+            let outcomes = self.run_units(&mut tracker, std::slice::from_ref(&read)).await?;
+
+            self.observers.tracker = Some(tracker);
+            (read.keys, matches!(&outcomes[0], Outcome::Replied(reply) if !matches!(reply, Value::Error(_))))
+        };
+
+        if is_cached && keys.iter().all(|key| self.causes.spec(*key).reads == Reads::Primary) {
+            self.observers.cache.extend(keys.into_iter().filter_map(|key| Some((key, self.oracle.contents(key)?))));
+        }
+        Ok(())
+    }
+
+    /// Returns the protocol of the tracking client. RESP2 has no push messages, so it needs a redirect.
+    fn tracker_version(&self) -> Version {
+        if self.features.has(Feature::Redirects) { self.version } else { Version::Resp3 }
     }
 
     /// Checks that the cache holds only current values within `timeout`.
@@ -187,30 +240,59 @@ impl Driver {
             take_pushes(&mut self.observers.listener);
         }
 
-        let Observers { subscriber, listener, tracker, cache, .. } = std::mem::take(&mut self.observers);
-        self.observers = Observers {
-            subscriber: self
-                .connected(subscriber, Feature::Subscribers, args(&["SUBSCRIBE", CHANNELS[0], CHANNELS[1]]))
-                .await?,
-            listener: self.connected(listener, Feature::KeyEvents, args(&["PSUBSCRIBE", EVENT_PATTERN])).await?,
-            tracker: self.connected(tracker, Feature::Tracking, args(&["CLIENT", "TRACKING", "ON"])).await?,
-            cache,
-            ..Observers::default()
-        };
+        self.observers.apply_invalidations(&self.workload.keys);
+        let Observers { subscriber, listener, tracker, target, cache, .. } = std::mem::take(&mut self.observers);
+        self.observers = Observers { subscriber, listener, tracker, target, cache, ..Observers::default() };
+        self.connect_observers().await
+    }
+
+    async fn connect_observers(&mut self) -> Checked {
+        let features = self.features;
+
+        if features.has(Feature::Subscribers) && self.observers.subscriber.is_none() {
+            let port =
+                if features.has(Feature::ClusterSubscriber) { ListenerKind::Cluster } else { ListenerKind::Gateway };
+            let request = args(&["SUBSCRIBE", CHANNELS[0], CHANNELS[1]]);
+            self.observers.subscriber = Some(self.observer(port, Version::Resp3, request).await?.0);
+        }
+
+        if features.has(Feature::KeyEvents) && self.observers.listener.is_none() {
+            let request = args(&["PSUBSCRIBE", EVENT_PATTERN]);
+            self.observers.listener = Some(self.observer(ListenerKind::Gateway, Version::Resp3, request).await?.0);
+        }
+
+        if features.has(Feature::Tracking) && self.observers.tracker.is_none() {
+            self.connect_tracker().await?;
+        }
         Ok(())
     }
 
-    async fn connected(&self, observer: Option<Client>, feature: Feature, request: Args) -> Checked<Option<Client>> {
-        if observer.is_some() || !self.features.has(feature) {
-            return Ok(observer);
+    async fn connect_tracker(&mut self) -> Checked {
+        let mut request = args(&["CLIENT", "TRACKING", "ON"]);
+        if self.features.has(Feature::Redirects) {
+            let (target, id) = self.observer(ListenerKind::Gateway, Version::Resp3, args(&["CLIENT", "ID"])).await?;
+            let id = id.as_ref().and_then(Value::as_integer).ok_or("a healthy node does not reply to CLIENT ID")?;
+
+            request.extend(["REDIRECT".into(), id.to_string()]);
+            self.observers.target = Some(target);
         }
 
-        let mut client = Client::connect(&self.world, &[], Version::Resp3).await.ok_or("no node accepts a client")?;
-        client.send(&self.world, std::slice::from_ref(&request)).await;
+        let (tracker, reply) = self.observer(ListenerKind::Gateway, self.tracker_version(), request).await?;
+        if let Some(Value::Error(error)) = reply {
+            return Err(format!("a healthy cluster refuses CLIENT TRACKING: {error}"));
+        }
+        self.observers.tracker = Some(tracker);
+        Ok(())
+    }
+
+    /// Connects to a random node and sends `request`. Returns the client and the reply.
+    async fn observer(&self, port: ListenerKind, version: Version, request: Args) -> Checked<(Client, Option<Value>)> {
+        let mut client = Client::connect_to(&self.world, &[], version, port).await.ok_or("no node accepts a client")?;
+        let replies = client.send(&self.world, std::slice::from_ref(&request)).await;
         client.connection.take_pushes();
 
-        self.world.note(&format!("client {} at node {}: {request:?}", client.id, client.node()));
-        Ok(Some(client))
+        self.world.note(&format!("client {} at node {}, {port:?} port: {request:?}", client.id, client.node()));
+        Ok((client, replies.and_then(|mut replies| replies.pop())))
     }
 
     async fn until_no_problem(

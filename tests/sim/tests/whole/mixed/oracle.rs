@@ -80,6 +80,14 @@ impl Oracle {
         self.states.is_empty() || self.states.iter().any(holds)
     }
 
+    /// Returns the contents of `key`, or `None` if the states disagree about them.
+    pub fn contents(&self, key: KeyId) -> Option<Value> {
+        let of = |state: &State| state.entries[key].as_ref().map_or(Value::Null, |entry| entry.contents.clone());
+        let first = of(self.states.first()?);
+
+        self.states.iter().all(|state| of(state) == first).then_some(first)
+    }
+
     /// Returns whether one of the watched keys may have been written, or may have expired.
     pub fn may_have_changed(&self, keys: impl Iterator<Item = KeyId> + Clone, since: Duration) -> bool {
         let has_ttl =

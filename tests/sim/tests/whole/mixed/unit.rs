@@ -122,6 +122,16 @@ impl Unit {
         self.commands.iter().any(|command| matches!(&*command[0], "FLUSHDB" | "FLUSHALL"))
     }
 
+    /// Returns whether a `SCAN` in the unit has returned a cursor other than 0, as it does before an unreachable node.
+    pub fn has_unfinished_scan(&self, outcome: &Outcome) -> bool {
+        let Outcome::Replied(reply) = outcome else { return false };
+        let is_scan = |command: &Args| command[0] == "SCAN";
+        let is_unfinished = |page: &Value| matches!(page.as_slice(), Some([Value::Bulk(cursor), _]) if cursor != b"0");
+
+        self.commands.iter().any(is_scan)
+            && self.parts(&mut reply.clone()).iter().any(|(command, page)| is_scan(command) && is_unfinished(page))
+    }
+
     /// Returns each command with its part of `reply`. A transaction or script that has failed as a whole has no parts.
     pub fn parts<'a>(&'a self, reply: &'a mut Value) -> Vec<(&'a Args, &'a mut Value)> {
         match (self.form, reply) {
@@ -145,6 +155,13 @@ pub fn normalize(command: &str, reply: &mut Value) {
         ("PUBLISH", Value::Integer(count)) => *count = 0,
         (_, Value::Array(items) | Value::Set(items)) if UNORDERED.split(' ').any(|name| name == command) => {
             items.sort_by_cached_key(|item| format!("{item:?}"));
+        }
+        // A scan may return a key twice.
+        ("SCAN", Value::Array(page)) => {
+            if let [_, Value::Array(keys)] = &mut page[..] {
+                keys.sort_by_cached_key(|key| format!("{key:?}"));
+                keys.dedup();
+            }
         }
         ("HGETALL", Value::Map(pairs)) => pairs.sort_by_cached_key(|pair| format!("{pair:?}")),
         _ => {}

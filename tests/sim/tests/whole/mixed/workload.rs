@@ -106,6 +106,32 @@ impl Workload {
         Some((waiter, waker))
     }
 
+    /// Returns a single command that only reads the keys which it names.
+    pub fn read(&mut self) -> Unit {
+        loop {
+            let unit = self.single_command();
+            if !unit.writes() && (1..KEYS).contains(&unit.keys.len()) {
+                return unit;
+            }
+        }
+    }
+
+    /// Returns a write to `key`, and another that usually restores its value.
+    pub fn revert_pair(&mut self, key: KeyId) -> [Unit; 2] {
+        let value = self.value();
+        let name = self.keys[key].name.as_str();
+
+        let (write, revert) = match self.keys[key].family {
+            Family::Counters => (args(&["INCR", name]), args(&["DECR", name])),
+            Family::Lists => (args(&["LPUSH", name, &value]), args(&["LPOP", name])),
+            Family::Hashes => (args(&["HSET", name, &value, "1"]), args(&["HDEL", name, &value])),
+            Family::Sets => (args(&["SADD", name, &value]), args(&["SREM", name, &value])),
+            Family::SortedSets => (args(&["ZADD", name, "1", &value]), args(&["ZREM", name, &value])),
+            _ => (args(&["SETNX", name, &value]), args(&["DELIFEQ", name, &value])),
+        };
+        [write, revert].map(|command| Unit::command(command, [key].into()))
+    }
+
     /// Returns a memcached command, or `None` if no key is meant for strings.
     pub fn memcached(&mut self) -> Option<Unit> {
         let holds_string = |key: &KeyId| matches!(self.keys[*key].family, Family::Strings | Family::Counters);
@@ -211,11 +237,12 @@ impl Workload {
             46..75 => family.others(),
             75..85 if self.features.has(Feature::FieldTtls) && family == Family::Hashes => commands::FIELD_TTLS,
             85..89 if self.features.has(Feature::RareCommands) => family.rare(),
+            89..92 if self.features.has(Feature::WholeScans) => &[commands::WHOLE_SCAN],
             _ => family.writes(),
         };
 
         let command = self.expand_one(templates, family);
-        if matches!(&*command[0], "KEYS" | "FLUSHDB") {
+        if matches!(&*command[0], "KEYS" | "SCAN" | "FLUSHDB") {
             self.used.extend(0..KEYS);
         }
         command
