@@ -75,6 +75,24 @@ impl Driver {
         Ok(())
     }
 
+    /// Adds the consistency, the partition and the primary of each key to the trace.
+    pub fn note_keys(&self) {
+        let Some(process) = self.world.nodes().find_map(|node| self.world.process(node)) else { return };
+        let view = process.core.view();
+
+        for (number, key) in self.workload.keys.iter().enumerate() {
+            let slot = view.slot_in(0, key.name.as_bytes());
+            let primary = view.metadata.of_slot(slot).primary.and_then(|primary| self.world.index_of(primary.node));
+            let consistency = self.causes.spec(number).consistency;
+
+            self.world.note(&format!(
+                "key {} is {consistency:?}, in {:?} at node {primary:?}",
+                key.name,
+                view.partition_of(slot)
+            ));
+        }
+    }
+
     /// Checks that the nodes which still reach each other serve their keys, and that the others' caches do not go stale.
     pub async fn work_around(&mut self, incidents: &[Incident], victims: [usize; 2], began: Duration) -> Checked {
         sleep((began + WORKED_AROUND_AFTER).saturating_sub(now())).await;

@@ -211,6 +211,7 @@ impl Driver {
         // The audit has assumed that all writes are replicated.
         sleep(MS * 30).await;
 
+        self.note_keys();
         self.causes.incidents.extend(incidents);
         let world = self.world.clone();
         let start = |incident: &Incident| {

@@ -198,6 +198,13 @@ impl std::fmt::Display for Unit {
         };
         let commands: Vec<String> = self.commands.iter().map(words).collect();
 
-        write!(f, "{:?}({})", self.form, commands.join("; "))
+        write!(f, "{:?}({})", self.form, commands.join("; "))?;
+
+        if self.form == Form::Script
+            && let Some([_, _, count, rest @ ..]) = self.requests.last().map(Vec::as_slice)
+        {
+            write!(f, " declaring [{}]", rest[..count.parse().expect("a number of keys")].join(" "))?;
+        }
+        Ok(())
     }
 }
