@@ -45,6 +45,11 @@ pub(crate) fn is_refusal(error: &WireError) -> bool {
     matches!(error, WireError::OutOfMemory | WireError::TooFewReplicas)
 }
 
+/// Qualifies an error which by itself would mean that the whole request has had no effect.
+pub(crate) fn after_partial_run(error: &WireError) -> WireError {
+    WireError::Other(format!("{error} Part of the request may have run."))
+}
+
 /// The partitions in which a request has keys.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Spread {

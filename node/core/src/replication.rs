@@ -62,6 +62,8 @@ pub(crate) mod written;
 
 pub use replicator::Replicator;
 
+pub use wire::decode as decode_frame;
+
 use crate::clients::Wake;
 use crate::intent::Intents;
 use crate::time::Clock;

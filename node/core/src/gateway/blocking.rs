@@ -120,6 +120,28 @@ pub(crate) fn begin(
     Ok(next)
 }
 
+/// Runs `LMPOP` or `ZMPOP` on keys of several nodes, as a `BLMPOP` or `BZMPOP` that never blocks.
+#[cold]
+pub(crate) fn pop_from_each_owner(
+    node: &Node,
+    view: &View,
+    origin: Origin,
+    args: Args<'_>,
+    out: &mut ReplyBuffer,
+) -> Result<Option<Fanout>, WireError> {
+    let name: &[u8] = if origin.command.name == "lmpop" { b"BLMPOP" } else { b"BZMPOP" };
+    let argv: Vec<&[u8]> = [name, b"0"].into_iter().chain(args.iter().skip(1)).collect();
+    let mut request = Vec::new();
+    encode_request(&argv, &mut request);
+
+    let begun =
+        with_request(&request, |command, args| begin(node, view, Origin { command, ..origin }, None, args, out));
+    match begun.unwrap_or(Err(WireError::Syntax))? {
+        NextAttempt::Forward(fanout) => Ok(Some(fanout)),
+        NextAttempt::Wait(_) | NextAttempt::Done => Ok(None),
+    }
+}
+
 /// Retries the command of a blocked client.
 pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let origin = Origin { started: node.now(), queue: Duration::ZERO, ..blocked.origin };

@@ -9,11 +9,11 @@ use super::admit::admit_and_serve;
 use super::serve::Served;
 use super::split::Split;
 use super::{
-    Fanout, FanoutPlan, ForwardError, Fragment, FragmentReply, Origin, RETRY_INTERVAL, SubRequest, merge, own_request,
-    scripts,
+    Fanout, FanoutPlan, ForwardError, Fragment, FragmentReply, Origin, RETRY_INTERVAL, SubRequest, blocking, merge,
+    own_request, scripts,
 };
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::Merge;
+use crate::command::{Flags, Merge};
 use crate::job::EncodedRequest;
 use crate::node::Node;
 use crate::replication::commit_wait::NOT_CONFIRMED_READ;
@@ -74,6 +74,10 @@ impl CompletedFanout<'_> {
             Route::Remote(to) => {
                 let takes_long = !self.sub_requests[0].extra_timeout.is_zero();
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
+            }
+            // The keys no longer have one owner.
+            Route::Sequential if !command.flags.has(Flags::BLOCKING) => {
+                blocking::pop_from_each_owner(self.node, self.view, origin, args, out)
             }
             _ => {
                 let cx = RoundContext::new(self.node, self.view, worker);

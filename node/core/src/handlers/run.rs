@@ -149,9 +149,10 @@ impl<'a> Invocation<'a> {
             return self.run_checked(client, out);
         };
 
-        let may_be_refused = view.may_refuse_writes()
-            && self.command.may_allocate()
-            && written_keys(self.command, self.args).nth(1).is_some();
+        // Redis never refuses `SMOVE`, but a namespace at its limit may have no room for the member.
+        let needs_memory = || self.command.may_allocate() || self.command.name == "smove";
+        let may_be_refused =
+            view.may_refuse_writes() && needs_memory() && written_keys(self.command, self.args).nth(1).is_some();
         let mut run = |out: &mut ReplyBuffer| match may_be_refused {
             true => self.run_with_undo(client, out),
             false => self.run_checked(client, out),

@@ -319,6 +319,10 @@ impl Comparing {
     ) {
         let is_behind = |learner| replica.lag(learner).is_some_and(|lag| lag.sync_state != SyncState::InSync);
         self.comparisons.retain(|comparison| is_behind(comparison.learner));
+
+        // The inventory still lists the entries that were evicted, so every differential chunk would be ignored.
+        self.inventory.take_if(|inventory| inventory.written.is_none() && replica.is_lossy());
+
         let Some(inventory) = &mut self.inventory else { return };
         for output in out {
             if let ReplicaOutput::Send(primary, Message { body: Body::Behind { attempt, .. }, .. }) = output {

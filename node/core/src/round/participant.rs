@@ -9,7 +9,7 @@ use crate::commit::{Anchor, Cut, RoundId};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
-use crate::isolation::is_refusal;
+use crate::isolation::{after_partial_run, is_refusal};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::groups::Group;
@@ -357,10 +357,7 @@ impl Participant {
             // The command ran in part, which the undo will reverse.
             Err(WireError::TryAgain { .. }) if timing == Timing::Tentative => Err(WireError::NotServing),
             _ if self.is_undo_full() => Err(WireError::NotServing),
-            // By itself, this error would mean that the whole request has had no effect.
-            Err(error) if timing == Timing::Irreversible && is_refusal(&error) => {
-                Err(WireError::Other(format!("{error} Part of the request may have run.")))
-            }
+            Err(error) if timing == Timing::Irreversible && is_refusal(&error) => Err(after_partial_run(&error)),
             result => result,
         }
     }

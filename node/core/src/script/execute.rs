@@ -13,7 +13,7 @@ use crate::commit::message::{Locking, Timing};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::intent::{Denial, Grant, Intent, OnConflict};
-use crate::isolation::{Spread, is_refusal, may_anchor};
+use crate::isolation::{Spread, after_partial_run, is_refusal, may_anchor};
 use crate::job::{AbortReason, Job};
 use crate::round::compose::Composed;
 use crate::round::plan::{Plan, owner_of};
@@ -80,6 +80,11 @@ impl<'a> Execution<'a> {
         let is_contained =
             || self.attempt.timing == Timing::Irreversible && route::implied_slot(command, database).is_some();
         if flushes && !self.attempt.history.is_exclusive && self.attempt.can_undo(self.job) && !is_contained() {
+            // Without undo data, it would be too late to find out that a node is down.
+            if let Route::Everywhere(_) = target.route {
+                let planned = Plan::default().add(self.view, database, command, args, &[]);
+                planned.map_err(|error| self.stop_if_down(error))?;
+            }
             return self.fail(AbortCause::CannotUndo);
         }
 
@@ -122,11 +127,15 @@ impl<'a> Execution<'a> {
 
     /// Stops the attempt if `error` reports an unavailable key, so that the job does not commit without that key.
     pub fn stop_if_down(&mut self, error: WireError) -> WireError {
-        if matches!(error, WireError::ClusterDown { .. }) && self.attempt.can_undo(self.job) {
-            self.attempt.round.abort_cause.get_or_insert(AbortCause::Failed(error));
-            return WireError::NotServing;
+        if !matches!(error, WireError::ClusterDown { .. }) {
+            return error;
         }
-        error
+        if !self.attempt.can_undo(self.job) {
+            return after_partial_run(&error);
+        }
+
+        self.attempt.round.abort_cause.get_or_insert(AbortCause::Failed(error));
+        WireError::NotServing
     }
 
     /// Routes and runs a command outside a script.

@@ -12,10 +12,8 @@ use crate::handlers::run::RunMode;
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::Route;
-use crate::transaction::with_request;
 use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
-use dcache_protocol::resp::value::encode_request;
 
 /// Returns whether `command` can block its client on keys.
 pub(super) fn may_wait(command: &Command) -> bool {
@@ -45,27 +43,6 @@ impl Request<'_> {
                 self.fail(&error, state, out);
                 Executed::Replied { command, outcome: CommandOutcome::Failed }
             }
-        }
-    }
-
-    /// Runs `LMPOP` or `ZMPOP` on keys of several nodes, as a `BLMPOP` or `BZMPOP` that never blocks.
-    #[cold]
-    pub(super) fn pop_from_each_owner(
-        &self,
-        command: &'static Command,
-        state: &ClientState,
-        out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
-        let name: &[u8] = if command.name == "lmpop" { b"BLMPOP" } else { b"BZMPOP" };
-        let argv: Vec<&[u8]> = [name, b"0"].into_iter().chain(self.args.iter().skip(1)).collect();
-        let mut request = Vec::new();
-        encode_request(&argv, &mut request);
-        let begun = with_request(&request, |waiting, args| {
-            begin(self.node, self.view, self.origin(waiting, state), None, args, out)
-        });
-        match begun.unwrap_or(Err(WireError::Syntax))? {
-            NextAttempt::Forward(fanout) => Ok(Some(fanout)),
-            NextAttempt::Wait(_) | NextAttempt::Done => Ok(None),
         }
     }
 

@@ -237,7 +237,13 @@ impl Request<'_> {
                     _ => Some(self.job(command, state)),
                 })
             }
-            Route::Sequential => self.pop_from_each_owner(command, state, out),
+            Route::Sequential => gateway::blocking::pop_from_each_owner(
+                self.node,
+                self.view,
+                self.origin(command, state),
+                self.args,
+                out,
+            ),
         }
     }
 

@@ -19,7 +19,9 @@ use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm}
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::repair::{Repair, Task};
+use dcache_cluster::replication::Body;
 use dcache_core::clients::Wake;
+use dcache_core::replication::decode_frame;
 use dcache_core::script::LuaVm;
 use dcache_core::{Clock, Config, Node};
 use dcache_node_io::persist::Store;
@@ -322,9 +324,25 @@ impl Process {
         self.control.borrow_mut().step(input, &mut out);
         for output in out {
             if let ControlOutput::Publish { metadata, leader } = output {
+                self.trace_changes(&metadata);
                 self.with(|core| core.publish(metadata.clone(), leader));
                 self.beat(Input::Committed(metadata));
                 self.flush();
+            }
+        }
+    }
+
+    fn trace_changes(&self, next: &Metadata) {
+        let Some(world) = self.world.upgrade().filter(|world| world.setting.is_traced) else { return };
+        let index = |member: &Member| world.index_of(member.node);
+
+        let view = self.core.view();
+        for (number, (old, new)) in view.metadata.table.iter().zip(&next.table).enumerate() {
+            if old != new {
+                let primary = new.primary.as_ref().and_then(index);
+                let in_sync: Vec<usize> = new.in_sync.iter().filter_map(index).collect();
+                let tenure = format!("generation {} term {}", new.generation, new.term);
+                eprintln!("{:?} view {}: partition {number}: {tenure}, {primary:?} of {in_sync:?}", now(), self.index);
             }
         }
     }
@@ -557,6 +575,9 @@ async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize)
                 break;
             }
             for frame in frames(&bytes) {
+                if world.setting.is_traced {
+                    trace_frame(&process, to, frame);
+                }
                 there.with(|core| {
                     assert!(
                         core.replicator().receive_replication_frames(process.member(), &[frame]),
@@ -568,6 +589,19 @@ async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize)
             there.schedule_flush();
         }
     }
+}
+
+fn trace_frame(from: &Process, to: usize, frame: &[u8]) {
+    let Some((partition, message)) = decode_frame(from.member(), frame) else { return };
+    let body = match &message.body {
+        Body::Append { previous, entries, commit, .. } => {
+            format!("Append {} after {previous:?}, commit {commit}", entries.len())
+        }
+        Body::Chunk { attempt, index, start, end, .. } => format!("Chunk {index} of {attempt}, {start:?} to {end:?}"),
+        body => format!("{body:?}"),
+    };
+
+    eprintln!("{:?} frame {} > {to}: {partition:?} term {}: {body}", now(), from.index, message.term);
 }
 
 /// Splits `bytes` into length-prefixed frames.

@@ -317,7 +317,6 @@ impl Driver {
 
         for (unit, outcome) in units.iter().zip(&outcomes) {
             self.note_outcome(client, unit, outcome)?;
-            self.excuse_listing(unit);
             self.oracle.check(unit, outcome, self.context(client, unit, outcome, span, &permits))?;
             self.observers.expect_events(self.oracle.events.take(), unit, &self.workload.keys);
         }
@@ -437,6 +436,8 @@ impl Driver {
         if unit.has_unfinished_scan(outcome) {
             self.oracle.give_up();
         }
+        self.excuse_listing(unit);
+
         self.is_in_doubt |= *outcome == Outcome::Unknown && unit.writes();
         self.observers.expect_messages(client.id, unit, outcome, !self.causes.is_interrupted())?;
 

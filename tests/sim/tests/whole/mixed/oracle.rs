@@ -73,10 +73,12 @@ impl Oracle {
         (0..self.states.len()).filter(is_first).count()
     }
 
-    /// Returns whether `key` may hold `contents` now.
+    /// Returns whether a client-side cache may hold `contents` for `key` now.
     pub fn may_hold(&self, key: KeyId, contents: &Value) -> bool {
-        let holds =
-            |state: &State| state.entries[key].as_ref().map_or(&Value::Null, |entry| &entry.contents) == contents;
+        let holds = |state: &State| {
+            let current = state.entries[key].as_ref().map_or(&Value::Null, |entry| &entry.contents);
+            tracked_part(current) == tracked_part(contents)
+        };
         self.states.is_empty() || self.states.iter().any(holds)
     }
 
@@ -351,6 +353,14 @@ impl Oracle {
             });
         }
         state
+    }
+}
+
+/// Returns the type and the data in a key's contents. As in Redis, a change of a stream's groups invalidates nothing.
+fn tracked_part(contents: &Value) -> &[Value] {
+    match contents.as_slice() {
+        Some(parts @ [Value::Simple(kind), ..]) if kind == "stream" => &parts[..2],
+        parts => parts.unwrap_or_default(),
     }
 }
 

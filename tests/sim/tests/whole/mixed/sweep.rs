@@ -137,3 +137,16 @@ fn failovers_catch_a_split_group() {
     break_rule(None);
     assert_eq!(world::run(seed, setting).violation, None, "seed {seed} fails without the mutant");
 }
+
+/// Seeds that have found rare faults. A change to the generator or to the nodes can alter what they do.
+#[cfg(feature = "sweeps")]
+#[test]
+fn regression_seeds_pass() {
+    for (seed, fault) in [
+        (10116, "a restarted replica evicts keys of its file, and never completes a sync"),
+        (11047, "SMOVE into a full namespace loses the member"),
+        (11758, "LMPOP is retried after one of its keys has moved"),
+    ] {
+        assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
+    }
+}

@@ -55,7 +55,8 @@ const NOT_APPLIED: [&str; 8] =
     ["NOSCRIPT", "CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "OOM", "BUSY ", "EXECABORT", "ERR Script stopped"];
 
 /// The words with which such an error says that part of a flush, or of a request that contains one, has run.
-const RAN_IN_PART: [&str; 2] = ["ran on all other nodes", "Part of the request may have run"];
+const RAN_IN_PART: [&str; 3] =
+    ["may have run on other nodes", "ran on all other nodes", "Part of the request may have run"];
 
 /// The commands whose replies have no defined order.
 const UNORDERED: &str = "SMEMBERS SINTER SUNION SDIFF SPOP SRANDMEMBER HGETALL HKEYS HVALS HRANDFIELD ZRANDMEMBER KEYS";
