@@ -317,7 +317,7 @@ impl<'a> Guard<'a> {
         };
 
         if stored.is_err() && is_journaled {
-            self.roll_back(database, key, hash, namespace);
+            self.journal_entry(database, key, hash, namespace);
         }
         Ok(stored?)
     }
@@ -453,7 +453,7 @@ impl<'a> Guard<'a> {
 
         let Some(word) = self.stripe.adopt(target, hash, gap, staged) else {
             if is_journaled {
-                self.roll_back(database, &key, hash, namespace);
+                self.journal_entry(database, &key, hash, namespace);
             }
             return Err(OutOfMemory.into());
         };
@@ -517,7 +517,7 @@ impl<'a> Guard<'a> {
                     self.stripe.replace(&found, word);
                     self.stripe.try_write(namespace, hash, word);
                 }
-                None => self.stripe.enter(self.slot, hash, word),
+                None => self.enter_after_eviction((database, key, hash), word, namespace),
             }
         } else {
             let target = self.stripe.target(namespace, hash, draft.len(), now);
@@ -527,6 +527,16 @@ impl<'a> Guard<'a> {
 
         self.stripe.stats_of(namespace).sets += self.counts();
         Ok(())
+    }
+
+    /// Inserts the new version of an entry whose old version was evicted to make space for it. The journal has recorded
+    /// that removal after the change, so it needs the entry again.
+    #[cold]
+    fn enter_after_eviction(&mut self, (database, key, hash): (u16, &[u8], u64), word: Word, namespace: NamespaceId) {
+        self.stripe.enter(self.slot, hash, word);
+        if self.stripe.begin_change(self.slot) {
+            self.journal_entry(database, key, hash, namespace);
+        }
     }
 
     /// Returns 1 if a change counts in this node's stats, or 0 on a replica, because the primary has counted it.
@@ -687,7 +697,7 @@ impl<'a> Guard<'a> {
 
         match (word, found) {
             (Ok(word), Some(found)) => self.stripe.move_word(&found, word),
-            (Ok(word), None) => self.stripe.enter(self.slot, hash, word),
+            (Ok(word), None) => self.enter_after_eviction((database, key, hash), word, namespace),
             // A header without an expiry is shorter, so `PERSIST` needs no memory.
             (Err(OutOfMemory), Some(found))
                 if handle.is_none() && self.stripe.overwrite(self.slot, &mut { found }, &draft, namespace) => {}

@@ -150,7 +150,7 @@ impl Guard<'_> {
         let large =
             self.stripe.take_large(handle, namespace, self.slot).expect("nothing else holds the collection's handle");
         if is_journaled {
-            self.roll_back(database, key, hash, namespace);
+            self.journal_entry(database, key, hash, namespace);
         }
         Err((why.into(), large))
     }
@@ -273,7 +273,7 @@ impl Guard<'_> {
                 unreachable!("a large collection stays large")
             };
             if edit_is_changed {
-                self.stripe.stamp(&mut large);
+                large.1 = large.1.wrapping_add(1);
             }
             let heap_after = large.heap_bytes() as u64;
             self.stripe.return_large(handle, large);
@@ -343,8 +343,15 @@ impl Guard<'_> {
     }
 
     /// Like [`Guard::repeat`], for operations that undo an edit. Reserves no memory, so that it works on a full node.
+    /// The collection gets its earlier [`ValueRef::stamp`] back.
     pub fn revert(&mut self, database: u16, key: &[u8], ops: &[u8], now_ms: u64) -> Result<(), Refused> {
-        self.apply_ops((database, key), ops, 0, now_ms)
+        self.apply_ops((database, key), ops, 0, now_ms)?;
+
+        let found = self.stripe.find(self.slot, self.hash(database, key), database, key);
+        if let Some(handle) = found.and_then(|found| self.stripe.handle_at(&found)) {
+            self.stripe.rewind_stamp(handle);
+        }
+        Ok(())
     }
 
     fn apply_ops(
@@ -397,9 +404,9 @@ impl Guard<'_> {
         Ok(Some((value, expires_at_ms)))
     }
 
-    /// Journals the key's actual state after a change was journaled but could not be applied.
+    /// Journals the key's actual state, which the changes journaled so far may not lead to.
     #[cold]
-    pub(super) fn roll_back(&mut self, database: u16, key: &[u8], hash: u64, namespace: NamespaceId) {
+    pub(super) fn journal_entry(&mut self, database: u16, key: &[u8], hash: u64, namespace: NamespaceId) {
         let found = self.stripe.find(self.slot, hash, database, key);
         let original = found.and_then(|found| self.decompressed(&found));
         let change = match found {

@@ -104,7 +104,10 @@ impl Stripe {
 
     /// Stores a collection and returns its handle. Its memory must already be reserved.
     pub fn add_large(&mut self, mut large: Box<Large>, namespace: NamespaceId, slot: u16) -> u32 {
-        self.stamp(&mut large);
+        // The lower half of a stamp counts the edits.
+        self.stamps += 1;
+        large.1 = self.stamps << 32;
+
         self.heap_changed(namespace, Some(slot), 0, large.heap_bytes() as u64);
         match self.free_larges.pop() {
             Some(handle) => {
@@ -118,10 +121,11 @@ impl Stripe {
         }
     }
 
-    /// Gives a collection a new version stamp that is unique within this stripe.
-    pub fn stamp(&mut self, large: &mut Large) {
-        self.stamps += 1;
-        large.1 = self.stamps;
+    /// Takes back the last two edits of a collection's stamp: one that was undone, and its undo.
+    pub fn rewind_stamp(&mut self, handle: u32) {
+        if let Some(large) = &mut self.larges[handle as usize] {
+            large.1 = large.1.wrapping_sub(2);
+        }
     }
 
     /// Takes a collection out temporarily. Its handle stays allocated until `return_large` puts it back.

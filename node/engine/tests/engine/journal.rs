@@ -286,3 +286,23 @@ fn copy_visits_all_entries_in_bounded_steps() {
     let twice = stays.iter().filter(|id| seen.get(&id.1).is_some_and(|times| *times > 1)).count();
     assert!(twice < stays.len() / 20, "{twice} were sent twice");
 }
+
+/// Making space for the new version of an entry can evict the old one, after the change has been journaled.
+#[test]
+fn entry_that_displaces_itself_stays_on_the_replica() {
+    let persisted = (0, vec![0]);
+    let (engine, replica) = new(1 << 20, Policy::Lru);
+    engine.configure(&[Some(NamespaceConfig { evicts_only_expiring: true, ..NamespaceConfig::default() })]);
+
+    // The last write that fits leaves no space for a second version of the entry.
+    let value = vec![7; 200 << 10];
+    set(&engine, &persisted, &value, Some(1 << 40), 0).unwrap();
+    for other in 1..=3 {
+        set(&engine, &(0, vec![other, 0]), &value, None, 0).unwrap();
+    }
+    assert_eq!(engine.lock(0).set_expiry(persisted.0, &persisted.1, None, 0), Ok(true));
+
+    let replicated = replica.items.lock().unwrap();
+    assert!(replicated.contains_key(&persisted));
+    assert!(*replicated == held(&engine, SlotRole::Journaled));
+}
