@@ -4,6 +4,7 @@
 //! - Flags can follow Redis arguments and ACL rules, which may themselves start with a hyphen. Otherwise,
 //!   `exec DEL k -c staging` would delete three keys in the wrong cluster.
 
+use crate::help::topics;
 use clap::{Arg, Command};
 use std::ffi::OsString;
 
@@ -62,7 +63,11 @@ impl CommandLine {
 
         let path = path.join(" ");
         if path == "help" {
-            expand_alias(&mut args, at);
+            // Some aliases are also the names of topics.
+            let is_topic = matches!(&args[at..], [word] if topics::names().any(|name| word == name));
+            if !is_topic {
+                expand_alias(&mut args, at);
+            }
         } else if FREE_FORM.contains(&path.as_str()) {
             let mut rest = args.split_off(at).into_iter();
             let mut values = vec!["--".into()];
@@ -125,6 +130,12 @@ mod tests {
 
     fn line(text: &str) -> CommandLine {
         CommandLine::new(&crate::args::Cli::command(), format!("dcache {text}").split(' ').map(Into::into).collect())
+    }
+
+    #[test]
+    fn help_prefers_a_topic_to_an_alias() {
+        assert_eq!(line("help namespaces").args, ["dcache", "help", "namespaces"]);
+        assert_eq!(line("help status").args, ["dcache", "help", "cluster", "status"]);
     }
 
     #[test]
