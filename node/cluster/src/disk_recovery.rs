@@ -217,11 +217,14 @@ impl Evidence<'_> {
         // Pick the newest complete file: in an eventual namespace, even an in-sync replica may lack the last writes.
         let complete_of = |members: &[Member]| {
             let complete = usable.iter().filter(|found| is_final_of(members, **found));
-            let (member, file) = complete.min_by_key(|(_, file)| Reverse((file.term, file.seq, !file.is_empty)))?;
+            let rank =
+                |(member, file): &&Found<'_>| (file.term, file.seq, !file.is_empty, self.was_in_sync(member.node));
+            let (member, file) = complete.min_by_key(|found| Reverse(rank(found)))?;
             Some((Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)), None))
         };
-        if let Some(choice) = complete_of(&self.config.in_sync) {
-            return Some(choice);
+        if complete_of(&self.config.in_sync).is_some() {
+            // A primary that restarts first departs, although its file may be the newest.
+            return complete_of(&[&self.config.in_sync[..], &self.config.departed].concat());
         }
 
         let returned = self.config.in_sync.iter().filter(|member| self.has_responded(member.node)).count();
@@ -430,6 +433,9 @@ mod tests {
         let all = departed(&[1, 2, 3]);
         assert_eq!(decided(&all, 1, &[(1, periodic), (2, last), (3, None)]), Some(Some((NodeId(2), true))));
         assert_eq!(decided(&all, 1, &[(1, last), (2, last), (3, None)]), Some(Some((NodeId(1), true))));
+
+        let later = Some((true, 6));
+        assert_eq!(decided(&all, 1, &[(1, last), (2, later), (3, None)]), Some(Some((NodeId(2), true))));
     }
 
     #[test]

@@ -12,8 +12,6 @@ pub enum Rule {
     ParticipantsAskDeciders,
     /// A new primary undoes the writes of the aborted rounds in its log.
     InheritedRoundsAreUndone,
-    /// The writes of an atomic request in one partition reach a replica together.
-    GroupsAreWhole,
     /// A switchover waits for the intents in its partition.
     SwitchoversDrain,
     /// An unlocked read of several nodes is repeated if a round may have committed during it.
