@@ -541,6 +541,11 @@ impl Session {
         self.client.is_ending()
     }
 
+    /// Returns whether `CLIENT PAUSE` holds the next request.
+    pub fn is_paused(&self) -> bool {
+        self.client.is_paused.load(Relaxed)
+    }
+
     /// Releases the session's queued claim, its place in the queues of intents. Call this if the next request will
     /// not run soon, so that other jobs can proceed.
     pub fn release_claim(&mut self) {

@@ -78,8 +78,8 @@ pub struct View {
     may_refuse_writes: bool,
     /// Partitions that this node recently switched over to another node, with the time of each switchover.
     handed_over: BTreeMap<PartitionId, Duration>,
-    /// The latest epoch at which this node may have lost a partition.
-    last_loss: Epoch,
+    /// The latest epoch at which this node may have gained or lost a partition.
+    last_change: Epoch,
     pub(crate) failovers: Failovers,
     slot_shift: u32,
     owns_everything: bool,
@@ -136,8 +136,8 @@ impl View {
         before: Option<&View>,
     ) -> View {
         let me = member.node;
-        let last_loss = match before {
-            Some(before) if !may_have_lost(me, &before.metadata, &metadata) => before.last_loss,
+        let last_change = match before {
+            Some(before) if !may_have_changed(me, &before.metadata, &metadata) => before.last_change,
             _ => metadata.epoch,
         };
         let failovers = match before {
@@ -192,7 +192,7 @@ impl View {
                 .values()
                 .any(|spec| spec.may_refuse_for_memory() || spec.min_in_sync.is_some()),
             handed_over: BTreeMap::new(),
-            last_loss,
+            last_change,
             failovers,
             replicated,
             leader,
@@ -235,15 +235,15 @@ impl View {
         self.handed_over.extend(lost.map(|index| (PartitionId(index as u16), now)));
     }
 
-    /// Returns `true` if this node has lost a partition since `epoch`, which a request for all of its slots has named.
+    /// Returns `true` if this node's partitions have changed since `epoch`, which a request for all of its slots has named.
     ///
-    /// Such a request must not run: the new owner may already have run it without the partition. A process that has not
+    /// Such a request must not run, because it could miss a partition or cover it on two nodes. A process that has not
     /// registered yet has lost the keys of its predecessor.
-    pub(crate) fn has_lost_since(&self, epoch: u64) -> bool {
+    pub(crate) fn has_changed_since(&self, epoch: u64) -> bool {
         let has_restarted =
             || self.metadata.nodes.get(&self.me).is_some_and(|record| record.incarnation != self.member.incarnation);
 
-        epoch != 0 && (self.last_loss.0 > epoch || has_restarted())
+        epoch != 0 && (self.last_change.0 > epoch || has_restarted())
     }
 
     /// Returns `true` if this node switched `slot` over to another node within the last second.
@@ -558,16 +558,16 @@ impl Published {
     }
 }
 
-/// Returns whether `node` may have lost a partition between two versions of the metadata.
-fn may_have_lost(node: NodeId, before: &Metadata, after: &Metadata) -> bool {
+/// Returns whether `node` may have gained or lost a partition between two versions of the metadata.
+fn may_have_changed(node: NodeId, before: &Metadata, after: &Metadata) -> bool {
     if before.partitions != after.partitions {
         return true;
     }
 
     before.table.iter().zip(after.table.iter()).any(|(old, new)| {
         // The versions need not be consecutive, so the node may have held the partition for a term in between.
-        let may_have_held = old.holder() == Some(node) || new.term > old.term + 1;
-        may_have_held && new.holder() != Some(node)
+        let has_skipped_a_term = new.term > old.term + 1;
+        has_skipped_a_term || (old.holder() == Some(node)) != (new.holder() == Some(node))
     })
 }
 

@@ -87,6 +87,22 @@ fn clients_block_through_any_node_on_any_key() {
 }
 
 #[test]
+fn paused_write_of_a_disconnected_client_is_dropped() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let mut operator = RespClient::connect(&node.gateway);
+    assert_eq!(operator.request(&["CLIENT", "PAUSE", "600000", "WRITE"]), "+OK\r\n");
+
+    let mut gone = RespClient::connect(&node.gateway);
+    gone.send(b"SET never 1\r\n");
+    gone.stream().shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(gone.rest().unwrap(), b"");
+
+    assert_eq!(operator.request(&["CLIENT", "UNPAUSE"]), "+OK\r\n");
+    assert_eq!(operator.request(&["EXISTS", "never"]), ":0\r\n");
+}
+
+#[test]
 fn disconnected_client_pops_nothing() {
     let home = Home::new();
     let nodes = trio(&home);

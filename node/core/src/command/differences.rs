@@ -16,9 +16,9 @@ pub const GENERAL: &[(&str, &str)] = &[
     ),
     (
         "Multi-key commands",
-        "These commands are atomic, as in Redis, wherever their keys are. In an eventual namespace, a failover \
-         can keep a part of one: see dcache help transactions. Keyspace events are in order for each key, but not \
-         between keys of different nodes, which send them separately.",
+        "These commands are atomic, as in Redis, wherever their keys are. A failover can keep a part of one that \
+         only sets or deletes evictable values: see dcache help transactions. Keyspace events are in order for each \
+         key, but not between keys of different nodes, which send them separately.",
     ),
     (
         "Namespaces",
@@ -59,6 +59,7 @@ const MESSAGES: &str = "Receives messages from the whole cluster, whichever node
      delivered once. A subscriber that may have missed one is disconnected.";
 const SHARD: &str = "On the cluster port, a shard channel is served by the owner of its slot. On the gateway port, any node \
      serves it.";
+const MOVES_DATA: &str = "Fails with -OOM, and changes nothing, if the destination does not fit. ";
 const PATTERNS: &str =
     "On the cluster port, BY and GET patterns need a hash tag that maps to the same slot as the sorted key.";
 
@@ -112,8 +113,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "client|pause",
         "Lasts at most 24 hours. Requests already in progress between nodes still finish. Keys still expire, because \
          reads and background work delete them regardless of the pause. If a node does not reply, the others stay \
-         paused and the reply is -TRYAGAIN. On the cluster port, or beside a node of release 0.2.0, it pauses only \
-         the receiving node.",
+         paused and the reply is -TRYAGAIN. A node that starts during the pause is not paused. On the cluster port, or \
+         beside a node of release 0.2.0, it pauses only the receiving node.",
     ),
     (
         "client|tracking",
@@ -207,8 +208,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     (
         "exec",
         "Atomic across nodes. Commands that need other nodes but no keys, such as PUBLISH and INFO, run after the \
-         others. In an eventual namespace, a failover can keep a part of a transaction: see dcache help \
-         transactions.",
+         others, except for PUBLISH beside a script. See dcache help transactions.",
     ),
     ("failover", REPLICAS),
     (
@@ -331,6 +331,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
              that they cannot serve are forwarded.",
     ),
     ("readwrite", "Available only on the cluster port, as in Redis Cluster."),
+    ("rename", MOVES_DATA),
+    ("renamenx", MOVES_DATA),
     ("replconf", "Supports only the options that redis-cli --rdb sends."),
     ("replicaof", REPLICAS),
     (
@@ -373,6 +375,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
          100,000. dcache slowlog merges the logs of all nodes. The duration of a forwarded request includes the round \
          trip to the other node.",
     ),
+    ("smove", MOVES_DATA),
     ("sort", PATTERNS),
     ("sort_ro", PATTERNS),
     ("spublish", SHARD),

@@ -2,7 +2,7 @@
 //!
 //! The replies cover each slot exactly once only if the nodes agree on slot ownership. During a move, a node may not
 //! know yet that it has gained slots. The gateway therefore sends the epoch that it planned with. A node on an earlier
-//! epoch, or one that has lost slots since, runs nothing, and the request is retried on all nodes.
+//! epoch, or one whose slots have changed since, runs nothing, and the request is retried on all nodes.
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, merge, own_request, scan};
 use crate::command::Gather;
@@ -15,8 +15,8 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::value::encode_request;
 use std::time::Duration;
 
-/// Time limit for retrying on all nodes because the epoch changed during the request. If slots move constantly, the
-/// result may double-count their keys.
+/// Time limit for retrying on all nodes because the epoch changed during the request. A node of release 0.2.0 also
+/// counts the keys of slots that it has gained meanwhile.
 const STABLE_EPOCH_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// State of a request that is in progress on all nodes.

@@ -193,7 +193,7 @@ fn run_handler(
         }
         Some(PeerCommand::Memcached) | None => match command::resolve(args) {
             Ok(command) if !route::is_all_mine(view, command, args, database) => return None,
-            Ok(_) if view.has_lost_since(header.epoch) => return None,
+            Ok(_) if view.has_changed_since(header.epoch) => return None,
             Ok(command) => check_forwardable(command).and_then(|()| {
                 CallSite::for_peer(node, view, worker)
                     .invocation(command, args, database, RunMode::Standalone)

@@ -17,6 +17,7 @@ use crate::node::Node;
 use crate::replication::disk_writes::Until;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
+use dcache_engine::Overdraft;
 use dcache_keyspace::KeyPlace;
 use dcache_keyspace::events::hold_back;
 use dcache_protocol::error::WireError;
@@ -118,7 +119,7 @@ impl<'a> Invocation<'a> {
         }
 
         let writes_one_entry = self.command.gateway == Gateway::Single && self.command.name != "move";
-        let result = if writes_one_entry { self.run_checked(client, out) } else { self.run_whole(client, out) };
+        let result = if writes_one_entry { self.run_checked(client, out) } else { self.run_several(client, out) };
 
         node.blocking.queue_wakeups(self.command, self.args, &mut client.ready);
         result
@@ -140,17 +141,25 @@ impl<'a> Invocation<'a> {
         if self.needs_guard() { self.run_guarded(client, out) } else { self.call_handler(client, out) }
     }
 
+    #[inline(never)]
+    fn run_several(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        // As in Redis, consumers can drain a stream on a full node, although their pending entries need memory.
+        if self.command.name == "xreadgroup" {
+            return Overdraft::Small.allow(|| self.run_whole(client, out));
+        }
+        self.run_whole(client, out)
+    }
+
     /// Runs a command that may write several entries, so that neither a failover nor a refusal keeps only some of them.
     /// A transaction or script does that for all of its commands.
-    #[inline(never)]
     fn run_whole(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
         let CallSite { node, view, .. } = self.site;
         let Some(place) = self.place.filter(|_| self.mode == RunMode::Standalone && self.command.is_write()) else {
             return self.run_checked(client, out);
         };
 
-        // Redis never refuses `SMOVE`, but a namespace at its limit may have no room for the member.
-        let needs_memory = || self.command.may_allocate() || self.command.name == "smove";
+        // Redis never refuses the other two.
+        let needs_memory = || self.command.may_allocate() || matches!(self.command.name, "smove" | "xreadgroup");
         let may_be_refused =
             view.may_refuse_writes() && needs_memory() && written_keys(self.command, self.args).nth(1).is_some();
         let mut run = |out: &mut ReplyBuffer| match may_be_refused {

@@ -8,7 +8,6 @@
 
 use super::reply_buffer::ReplyBuffer;
 use super::{Replication, Replicator};
-use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
 
@@ -31,7 +30,7 @@ impl Replication {
         let Some(partition) = self.of(number) else { return Some(group) };
 
         let mut state = partition.state.lock();
-        if let Some(replica) = state.replica.as_mut().filter(|_| !is_broken(Rule::GroupsAreWhole)) {
+        if let Some(replica) = state.replica.as_mut() {
             if replica.held_back() >= HELD_ENTRIES_MAX {
                 return None;
             }

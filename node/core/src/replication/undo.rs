@@ -108,9 +108,12 @@ impl UndoLog {
         self.count == 0
     }
 
-    /// Returns whether a failover would keep some of the changes even if the round aborts.
-    pub fn has_unlogged(&self) -> bool {
-        !self.effects.is_empty()
+    /// Returns the slots in which a failover would keep changes even if the round aborts. They may repeat.
+    pub fn unlogged_slots(&self) -> impl Iterator<Item = Slot> {
+        let mut chunk = &self.effects[..];
+        let effects = std::iter::from_fn(move || take_bytes(&mut chunk));
+
+        effects.filter_map(|effect| Slot::new(effect::decode_tagged(effect)?.1.place()?.1))
     }
 
     /// Logs that the round uses a partition, so that a new primary waits for its outcome.

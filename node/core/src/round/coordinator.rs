@@ -316,7 +316,9 @@ impl Round {
         let has_asked = self.remotes.iter().any(|remote| remote.call.is_some());
         let is_anchored = self.anchor().is_some() && !self.is_alone();
 
-        let mut is_prepared = || self.local.is_intact(cx.node) && (!is_anchored || self.local.enlist(cx).is_ok());
+        let is_current = self.remotes.is_empty() || self.local.is_current(cx);
+        let mut is_prepared =
+            || is_current && self.local.is_intact(cx.node) && (!is_anchored || self.local.enlist(cx).is_ok());
         if self.abort_cause.is_none() && !has_asked && !is_prepared() {
             self.abort_cause = Some(AbortCause::NotServing(cx.view.me));
         }
@@ -446,7 +448,7 @@ impl Round {
         if matches!(self.stage, Stage::Decided(_))
             && self.local.end(cx, cut, self.deciders.is_some(), &mut self.local_replies)
         {
-            self.doubt = self.doubt.or(self.local.has_leaked(cx.node).then_some(cx.view.me));
+            self.doubt = self.doubt.or(self.local.has_leaked(cx).then_some(cx.view.me));
 
             let waits =
                 (self.anchor().is_some() && cut != Cut::ABORT).then(|| std::mem::take(&mut self.local.commit_waits));

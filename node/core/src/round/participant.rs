@@ -128,9 +128,20 @@ impl Participant {
         self.tenures.iter().all(|(partition, _)| node.replication().is_open(*partition))
     }
 
+    /// Returns whether other nodes can rely on what the participant has read. Without a lease, they may have promoted a
+    /// replica and changed the keys.
+    pub fn is_current(&self, cx: &RoundContext<'_>) -> bool {
+        let may_fail_over = || self.tenures.iter().any(|(partition, _)| cx.view.is_replicated(*partition));
+        let serves_minority = || cx.view.namespaces().any(|(_, spec)| spec.minority_writes);
+
+        cx.node.has_lease(cx.now) || !may_fail_over() || serves_minority()
+    }
+
     /// Returns whether a new primary may have kept changes that this participant can no longer undo.
-    pub fn has_leaked(&self, node: &Node) -> bool {
-        self.undo.as_ref().is_some_and(|undo| undo.has_unlogged()) && !self.is_intact(node)
+    pub fn has_leaked(&self, cx: &RoundContext<'_>) -> bool {
+        let is_lost = |slot| !Participant::holds(&self.tenures, cx.node, cx.view.partition_of(slot));
+
+        !self.is_intact(cx.node) && self.undo.as_ref().is_some_and(|undo| undo.unlogged_slots().any(is_lost))
     }
 
     fn holds(tenures: &[(PartitionId, u64)], node: &Node, partition: PartitionId) -> bool {
@@ -205,7 +216,7 @@ impl Participant {
 
         let mut calls = Calls::parse(cx, work.calls).ok_or(WireError::Syntax)?;
         let mut state = state_of(cx, header).ok_or(WireError::NotServing)?;
-        if cx.view.has_lost_since(header.epoch) {
+        if cx.view.has_changed_since(header.epoch) {
             return Err(WireError::NotServing);
         }
 
@@ -235,7 +246,7 @@ impl Participant {
             self.touch(node, cx.view, intent.slot);
         }
         self.stamped.extend(intents.iter().filter(|intent| !intent.is_shared).map(|intent| intent.slot));
-        if !self.is_intact(node) || !self.is_served(node) {
+        if !self.is_intact(node) || !self.is_served(node) || !self.is_current(cx) {
             return Err(WireError::NotServing);
         }
 

@@ -251,7 +251,7 @@ fn requests_do_not_depend_on_the_metadata_level() {
 }
 
 #[test]
-fn flush_beside_a_down_node_has_one_reply() {
+fn flush_beside_a_down_node_changes_nothing() {
     let cluster = Cluster::new(2);
     let mut metadata = fixture::metadata(2);
     metadata.nodes.get_mut(&id(1)).expect("a member").state = dcache_protocol::NodeState::Down;
@@ -260,4 +260,10 @@ fn flush_beside_a_down_node_has_one_reply() {
 
     let reply = cluster.client(0, Gateway).request("FLUSHDB");
     assert!(reply.starts_with("-CLUSTERDOWN") && reply.matches('|').count() == 1, "{reply}");
+
+    let key = fixture::key_of(0, 2, 0);
+    let mut client = cluster.client(0, Gateway);
+    let reply = client.call(&["EVAL", "redis.call('SET', KEYS[1], 1) redis.call('FLUSHDB')", "1", &key]);
+    assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
+    assert_eq!(client.request(&format!("EXISTS {key}")), ":0|");
 }

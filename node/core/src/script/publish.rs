@@ -19,6 +19,7 @@ use dcache_keyspace::events::KeyEvent;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::reply::Reply;
 use std::sync::Arc;
 
 /// Maximum size of the messages that wait for a commit.
@@ -101,13 +102,14 @@ impl Messages {
 }
 
 impl Execution<'_> {
-    /// Publishes a message once the job has committed, and returns the number of subscribers.
+    /// Publishes a message once the job has committed, and replies with the number of subscribers.
     pub(super) fn publish(
         &mut self,
         kind: SubscriptionKind,
         channel: &[u8],
         payload: &[u8],
-    ) -> Result<usize, WireError> {
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
         let host = self.host;
         let notifier = host.node.notifier();
         let can_undo = self.attempt.can_undo(self.job);
@@ -119,13 +121,19 @@ impl Execution<'_> {
 
         if self.attempt.history.is_exclusive || !can_undo {
             notifier.publish_from_script(self.view, kind, channel, payload, &mut self.attempt.messages.receipt);
-            return Ok(count);
+        } else {
+            self.hold_message(kind, channel, payload)?;
         }
 
+        Reply::new(out, self.state.context.version).integer(count as i64);
+        Ok(())
+    }
+
+    fn hold_message(&mut self, kind: SubscriptionKind, channel: &[u8], payload: &[u8]) -> Result<(), WireError> {
         // The events of later writes must be held back too, or they would overtake the message.
         self.attempt.timing = Timing::Tentative;
 
-        let memory = host.node.clients().memory();
+        let memory = self.host.node.clients().memory();
         let charge = self.attempt.messages.charge.get_or_insert_with(|| Charge::new(memory, None));
         if charge.try_grow(channel.len() + payload.len() + MESSAGE_BYTES).is_err() || charge.bytes() > MESSAGE_BYTES_MAX
         {
@@ -139,7 +147,7 @@ impl Execution<'_> {
             payload: payload.to_vec(),
             events,
         });
-        Ok(count)
+        Ok(())
     }
 
     /// Runs a subcommand of `PUBSUB`, and merges the replies of the other nodes into its own.

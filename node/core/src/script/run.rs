@@ -343,6 +343,9 @@ impl LuaVm {
         self.host.execution(job, &mut state_of(request, database), |execution| match command.gateway {
             Gateway::Script if command.internal_flags.has(InternalFlags::BY_DIGEST) => execution.fetch_script(&args[1]),
             Gateway::Script => Ok(()),
+            Gateway::Broadcast if let Some(kind) = command.published_kind() => {
+                execution.publish(kind, &args[1], &args[2], out)
+            }
             _ => execution.run(command, args, out),
         })?;
 

@@ -49,7 +49,7 @@ impl Request<'_> {
         if command.internal_flags.has(InternalFlags::INVALIDATES) {
             return OrderedTarget::AllNodes;
         }
-        if matches!(command.name, "publish" | "spublish") {
+        if command.published_kind().is_some() {
             return OrderedTarget::Subscribers;
         }
         if let Some(place) = self.place(command, state).filter(|_| command.gateway == Gateway::Single) {

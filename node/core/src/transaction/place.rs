@@ -13,10 +13,12 @@ use super::{Transaction, selected_by, with_request};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Gateway, Gather, InternalFlags};
 use crate::handlers::config::needs_consensus;
+use crate::isolation::LARGE_BYTES;
 use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
 use dcache_protocol::resp::parse::Args;
 
 /// The node that runs a transaction's requests with keys: this node, one other node, or several nodes.
@@ -116,6 +118,17 @@ pub(super) fn samples_cluster(view: &View, command: &Command, database: u16) -> 
         && route::is_everywhere(view, command, database)
 }
 
+/// Returns whether a write that follows a message may be refused. The transaction is then undone, which a message that
+/// has been sent cannot be.
+fn may_undo_a_message(view: &View, requests: &[Vec<u8>]) -> bool {
+    if !view.may_refuse_writes() && requests.iter().all(|request| request.len() <= LARGE_BYTES) {
+        return false;
+    }
+
+    let commands = requests.iter().filter_map(|request| with_request(request, |command, _| command));
+    commands.skip_while(|command| command.published_kind().is_none()).any(Command::is_write)
+}
+
 /// Decides where each request of a transaction runs. `is_with_client` is `true` if the atomic part runs in the client's
 /// own session.
 pub(crate) fn place_requests(
@@ -126,6 +139,14 @@ pub(crate) fn place_requests(
     database: u16,
     requests: &[Vec<u8>],
 ) -> Vec<RequestPlace> {
+    // A script's messages are sent at the commit, so the others must be too, or they would be overtaken.
+    let is_script = |request: &Vec<u8>| with_request(request, |command, _| command.gateway == Gateway::Script);
+    let commits_messages = !is_with_client
+        && view.level() >= NUMBERED_NOTIFICATIONS
+        && requests.iter().any(|request| is_script(request) == Some(true));
+
+    let defers_messages = is_with_client && view.nodes().len() == 1 && may_undo_a_message(view, requests);
+
     let mut selected_database = database;
     let mut place_request = |command: &'static Command, args: Args<'_>| {
         let of = selected_database;
@@ -133,6 +154,8 @@ pub(crate) fn place_requests(
 
         match command.gateway {
             _ if samples_cluster(view, command, of) => RequestPlace::Together,
+            _ if commits_messages && command.published_kind().is_some() => RequestPlace::Together,
+            _ if defers_messages && command.published_kind().is_some() => RequestPlace::Apart,
             Gateway::Everywhere(gather)
                 if listener_kind != ListenerKind::Cluster && route::is_everywhere(view, command, of) =>
             {

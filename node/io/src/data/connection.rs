@@ -343,7 +343,7 @@ impl Connection {
             self.write_replies()?;
         }
 
-        if self.is_at_end && (next_wait == NextWait::Read || self.outbox.is_waiting()) {
+        if self.is_at_end && (next_wait == NextWait::Read || self.outbox.is_waiting() || self.session.is_paused()) {
             next_wait = NextWait::Close;
         }
         Ok(next_wait)
@@ -371,8 +371,8 @@ impl Connection {
             return Poll::Ready(Ok(ConnectionEvent::Notified));
         }
 
-        // Keep reading during a blocking command, because the client may disconnect or send more requests.
-        let waits = || self.outbox.is_waiting();
+        // Keep reading during a blocking command or a pause, because the client may disconnect or send more requests.
+        let waits = || self.outbox.is_waiting() || (self.session.is_paused() && self.input.len() < LARGE_BYTES);
         // A client that is not reading may be unable to until it has written its whole pipeline.
         let writes_first = || self.is_waiting && !self.is_far_ahead();
         if (next_wait == NextWait::Read

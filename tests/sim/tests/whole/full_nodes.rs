@@ -139,6 +139,11 @@ async fn request(world: &Rc<World>, args: &[&str]) -> String {
     let process = world.process(node).expect("all nodes are running");
 
     let reply = Connection::open(process).request(world, args, TIMEOUT).await.unwrap_or("-no reply".into());
+    world.note(&format!(
+        "{:?} at node {node} => {reply:?}",
+        args.iter().filter(|arg| arg.len() < 100).collect::<Vec<_>>()
+    ));
+
     if reply.starts_with('-') {
         world.count_error(&reply);
     }

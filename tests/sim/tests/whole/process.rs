@@ -21,7 +21,7 @@ use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::repair::{Repair, Task};
 use dcache_cluster::replication::Body;
 use dcache_core::clients::Wake;
-use dcache_core::replication::decode_frame;
+use dcache_core::replication::{decode_frame, effect};
 use dcache_core::script::LuaVm;
 use dcache_core::{Clock, Config, Node};
 use dcache_node_io::persist::Store;
@@ -595,13 +595,23 @@ fn trace_frame(from: &Process, to: usize, frame: &[u8]) {
     let Some((partition, message)) = decode_frame(from.member(), frame) else { return };
     let body = match &message.body {
         Body::Append { previous, entries, commit, .. } => {
-            format!("Append {} after {previous:?}, commit {commit}", entries.len())
+            let effects: Vec<String> = entries.iter().map(|entry| describe_effect(&entry.effect)).collect();
+            format!("Append {effects:?} after {previous:?}, commit {commit}")
         }
         Body::Chunk { attempt, index, start, end, .. } => format!("Chunk {index} of {attempt}, {start:?} to {end:?}"),
         body => format!("{body:?}"),
     };
 
     eprintln!("{:?} frame {} > {to}: {partition:?} term {}: {body}", now(), from.index, message.term);
+}
+
+/// Returns the kind of an encoded effect, and its key.
+fn describe_effect(bytes: &[u8]) -> String {
+    let Some((_, effect)) = effect::decode_tagged(effect::addressed(bytes).1) else { return "record".into() };
+
+    let kind: String = format!("{effect:?}").chars().take_while(char::is_ascii_alphabetic).collect();
+    let key = effect.place().map_or(&[][..], |(_, _, key)| key);
+    format!("{kind} {}", key.escape_ascii())
 }
 
 /// Splits `bytes` into length-prefixed frames.

@@ -98,10 +98,26 @@ fn flush_is_refused_after_losing_a_partition() {
 }
 
 #[test]
-fn later_epoch_without_lost_partitions_is_accepted() {
+fn count_is_refused_after_gaining_a_partition() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
+
+    // Only the new owner knows of the move, so two nodes would count the moved partitions.
     cluster.nodes[2].publish(Arc::new(moved(2)), None);
+    assert!(client.call(&["DBSIZE"]).starts_with("-TRYAGAIN"));
+
+    cluster.publish(&moved(2));
+    assert_eq!(client.call(&["DBSIZE"]), ":0\r\n");
+}
+
+#[test]
+fn later_epoch_with_the_same_partitions_is_accepted() {
+    let cluster = Cluster::new(3);
+    let mut client = gateway(&cluster);
+
+    let mut metadata = fixture::metadata(3);
+    metadata.epoch.0 += 1;
+    cluster.nodes[2].publish(Arc::new(metadata), None);
 
     assert_eq!(client.call(&["FLUSHALL"]), "+OK\r\n");
 }

@@ -260,6 +260,23 @@ fn script_keeps_messages_and_events_in_order() {
 }
 
 #[test]
+fn transaction_keeps_messages_and_scripts_in_order() {
+    let cluster = cluster(3);
+    let mut subscriber = subscriber(&cluster, 1);
+    let mut client = cluster.client(0, Gateway);
+
+    for owner in 0..3 {
+        client.run("MULTI");
+        client.run("PUBLISH c first");
+        client.call(&["EVAL", "return redis.call('PUBLISH', 'c', 'second')", "1", &key_of(owner, 3, 0)]);
+        client.run("PUBLISH c third");
+
+        assert_eq!(client.request("EXEC"), "*3|:1|:1|:1|", "node {owner}");
+        assert_eq!(subscriber.pushes(), ["first", "second", "third"].map(message).concat(), "node {owner}");
+    }
+}
+
+#[test]
 fn script_waits_for_earlier_messages() {
     let cluster = cluster(2);
     let _subscriber = subscriber(&cluster, 1);

@@ -1,7 +1,6 @@
 //! `redis.call`: checks that a script may run a command, runs it, and counts it.
 
 use super::{Argument, RESTART, RunningScript, ScriptHost, ScriptRules};
-use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{self, Command, Flags, Gateway, InternalFlags};
 use crate::job::AbortReason;
 use crate::monitoring::stages::Stages;
@@ -100,14 +99,8 @@ impl ScriptHost {
         // Time the script's individual commands only if the slow log threshold is low enough that every request is
         // timed. Otherwise only the script as a whole is checked for the slow log.
         let begun = node.slow.bounds().are_exact().then(|| node.now());
-        let mut publish = |kind| {
-            execution
-                .publish(kind, &args[1], &args[2])
-                .map(|count| Reply::new(reply, Version::Resp2).integer(count as i64))
-        };
-        let result = match command.name {
-            "publish" => publish(SubscriptionKind::Channel),
-            "spublish" => publish(SubscriptionKind::Shard),
+        let result = match command.published_kind() {
+            Some(kind) => execution.publish(kind, &args[1], &args[2], reply),
             _ if command.internal_flags.has(InternalFlags::MESSAGES) => {
                 execution.query_subscribers(target, command, args, reply)
             }

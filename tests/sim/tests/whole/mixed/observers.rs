@@ -71,6 +71,9 @@ impl Observers {
             self.sent.push(Message { payload: command[2].clone(), publisher, is_certain: count.is_some() });
 
             let is_subscribed = self.subscriber.as_ref().is_some_and(|client| !client.connection.is_closed());
+            if is_calm && matches!(parts.get(at), Some((_, Value::Error(_)))) {
+                return Err(format!("a message of {unit} failed without a fault"));
+            }
             if is_calm && is_subscribed && count.is_some_and(|count| count != 1) {
                 return Err(format!("{unit} counted {count:?} subscribers instead of 1"));
             }

@@ -121,23 +121,6 @@ fn cluster_behaves_like_one_server() {
     assert!(seeds < COVERING_SEEDS || gaps.is_empty(), "{seeds} seeds never reached {gaps:?}");
 }
 
-#[cfg(feature = "sweeps")]
-#[test]
-fn failovers_catch_a_split_group() {
-    use dcache_cluster::mutant::{Rule, break_rule};
-
-    let features = Features::parse("Replicas,HashTags,Pinning,Scripts,Transactions,Crashes");
-    let setting = Setting { mixed: Some(features), ..Setting::default() };
-
-    break_rule(Some(Rule::GroupsAreWhole));
-    let caught = (1..=2000).find_map(|seed| Some((seed, world::run(seed, setting).violation?)));
-    eprintln!("{caught:?}");
-    let (seed, _) = caught.expect("a violation");
-
-    break_rule(None);
-    assert_eq!(world::run(seed, setting).violation, None, "seed {seed} fails without the mutant");
-}
-
 /// Seeds that have found rare faults. A change to the generator or to the nodes can alter what they do.
 #[cfg(feature = "sweeps")]
 #[test]
@@ -146,6 +129,13 @@ fn regression_seeds_pass() {
         (10116, "a restarted replica evicts keys of its file, and never completes a sync"),
         (11047, "SMOVE into a full namespace loses the member"),
         (11758, "LMPOP is retried after one of its keys has moved"),
+        (20436, "a transaction that is undone has published a message"),
+        (20869, "DBSIZE counts a moving partition twice"),
+        (21708, "an undone edit of a stream aborts a WATCH"),
+        (22722, "a deposed primary confirms that watched keys are unchanged"),
+        (22893, "a refused XREADGROUP creates its consumer"),
+        (23168, "a full stop loses the last writes of the primary that restarts first"),
+        (23521, "a switchover of a partition that a script has not written makes its outcome unknown"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
