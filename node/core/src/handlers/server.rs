@@ -25,16 +25,15 @@ fn has_limits(context: &CommandContext<'_>) -> bool {
     context.client.access.database_limits.is_some()
 }
 
-/// Returns the number of keys in `database` that this node serves. Replica keys are excluded, because their primaries
-/// count them.
+/// Returns the number of keys in `database` that this node serves. Their primaries count the keys of replicas, and
+/// those of partitions that have moved away but are not dropped yet.
 pub(super) fn served_keys(context: &CommandContext<'_>, database: u16) -> u64 {
-    match context.view.has_replicas() {
-        false => context.node.engine().count(database),
-        true => context
-            .node
-            .engine()
-            .count_where(database, &|slot| Slot::new(slot).is_some_and(|slot| context.view.is_mine(slot))),
+    let engine = context.node.engine();
+    if context.view.owns_everything() {
+        return engine.count(database);
     }
+
+    engine.count_where(database, &|slot| Slot::new(slot).is_some_and(|slot| context.view.is_mine(slot)))
 }
 
 pub fn flushdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {

@@ -88,8 +88,9 @@ impl Survey {
         self.written.add(cx.node, cx.view, command, args, database);
 
         let may_refuse = |key| cx.view.namespace(cx.view.namespace_of(database, key)).may_refuse_for_memory();
-        self.may_not_fit |=
-            command.may_allocate() && (request.len() > LARGE_BYTES || keys_of(command, args).any(may_refuse));
+        // Commands such as `RENAME` also need memory, although Redis never refuses them.
+        let needs_memory = command.may_allocate() || (command.is_write() && !command.replaces_values(args));
+        self.may_not_fit |= needs_memory && (request.len() > LARGE_BYTES || keys_of(command, args).any(may_refuse));
         self.writes |= command.is_write();
         self.flushes |= command.internal_flags.has(InternalFlags::FLUSHES);
         self.plan.add(cx.view, database, command, args, request).map_err(|error| match error {

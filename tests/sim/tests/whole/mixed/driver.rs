@@ -433,7 +433,8 @@ impl Driver {
         if unit.flushes() && (*outcome == Outcome::Unknown || has_refusal) {
             self.oracle.give_up();
         }
-        if unit.has_unfinished_scan(outcome) {
+        let may_lose_a_key = unit.commands.len() > 1 && unit.keys.iter().any(|key| self.causes.may_evict_held(*key));
+        if may_lose_a_key || unit.has_unfinished_scan(outcome) {
             self.oracle.give_up();
         }
         self.excuse_listing(unit);

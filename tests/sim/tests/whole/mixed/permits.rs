@@ -5,7 +5,7 @@ use super::model::Permit;
 use super::workload::Key;
 use crate::world::World;
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::namespace::Reads;
+use dcache_protocol::namespace::{Placement, Reads};
 use dcache_protocol::{Consistency, Eviction, NamespaceSpec, PartitionId, Persist};
 use std::sync::Arc;
 
@@ -67,6 +67,13 @@ impl Causes {
         (0..self.specs.len()).map(|key| self.permit(key)).collect()
     }
 
+    /// Returns whether the key may be evicted while a request holds it. All keys of a pinned namespace are in the held
+    /// slot, so there are no others ("Limits" in `transactions.md`).
+    pub fn may_evict_held(&self, key: usize) -> bool {
+        let spec = &self.specs[key];
+        self.has_evicted && is_evictable(spec) && spec.placement == Placement::Pinned
+    }
+
     /// Returns whether the key's partition has returned to a file of which the oracle may know nothing.
     pub fn is_unpredictable(&self, key: usize) -> bool {
         let partition = self.partitions[key].index();
@@ -87,16 +94,19 @@ impl Causes {
         let is_lost = after.generation > before.generation && (self.has_fault() || !is_persisted);
         let is_reloaded = is_lost && is_persisted && is_eventual;
 
-        let is_evictable = spec.memory_max_bytes.is_some() && spec.eviction != Eviction::None;
         // Only a move transfers unreplicated keys ("planned changes" in `guarantees.md`).
         let has_switchover = self.incidents.iter().any(|incident| matches!(incident, Incident::Switchover(_)));
         let lacks_replica = spec.replicas == Some(0) && has_new_primary && (self.is_interrupted() || has_switchover);
 
         Permit {
-            may_vanish: (is_evictable && self.has_evicted) || lacks_replica || (is_lost && !is_reloaded),
+            may_vanish: (is_evictable(spec) && self.has_evicted) || lacks_replica || (is_lost && !is_reloaded),
             may_lose_latest: is_eventual && has_new_primary && self.has_fault(),
             reloaded: is_reloaded.then_some(partition),
             may_be_stale: is_eventual && (spec.reads != Reads::Primary || self.has_fault()),
         }
     }
+}
+
+fn is_evictable(spec: &NamespaceSpec) -> bool {
+    spec.memory_max_bytes.is_some() && spec.eviction != Eviction::None
 }

@@ -136,6 +136,7 @@ fn regression_seeds_pass() {
         (22893, "a refused XREADGROUP creates its consumer"),
         (23168, "a full stop loses the last writes of the primary that restarts first"),
         (23521, "a switchover of a partition that a script has not written makes its outcome unknown"),
+        (24841, "a refused RENAME leaves the rest of its transaction"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
