@@ -159,7 +159,9 @@ impl AtomicRequest {
         }
 
         let anchor = spread.strong.or(written.anchor());
-        let is_tentative = self.may_undo && writes && !flushes && (anchor.is_some() || may_not_fit);
+        // `KEYS` must run when its step has checked the node's partitions. They can change before the commit.
+        let runs_early = (writes && (anchor.is_some() || may_not_fit)) || plan.covers_nodes();
+        let is_tentative = self.may_undo && !flushes && runs_early;
         let timing = if is_tentative { Timing::Tentative } else { Timing::Deferred };
         let (locking, holder) = match self.retries.conflicts {
             0 => (Locking::Try, Holder::Brief),

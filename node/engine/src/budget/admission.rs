@@ -88,7 +88,7 @@ impl Engine {
         bytes: u64,
         now_ms: u64,
     ) -> Result<Reservation<'_>, OutOfMemory> {
-        if self.compresses() && !self.admit(writer, namespace, bytes, now_ms) {
+        if self.compresses() && !self.admit(writer, namespace, bytes, now_ms) && !crate::overdraft::is_allowed() {
             self.budget.of(namespace).refused.fetch_add(1, Relaxed);
             return Err(OutOfMemory);
         }

@@ -43,8 +43,10 @@ impl Driver {
             readings.push(self.read(&mut client, key).await?);
         }
 
-        // The first pass finds out what was lost. The second fails if that has undone a key which was read before.
         let permits = self.permits();
+        self.oracle.admit_late_writes(&permits);
+
+        // The first pass finds out what was lost. The second fails if that has undone a key which was read before.
         let first = permits.iter().map(|permit| Permit { may_be_stale: false, ..*permit });
         let second = permits.iter().map(|permit| Permit { may_vanish: permit.may_vanish, ..Permit::default() });
         for (permits, problem) in [(first.collect::<Vec<_>>(), "wrong data"), (second.collect(), "a torn request")] {

@@ -108,7 +108,7 @@ impl Driver {
 
             unit.commands.iter().all(|command| match &*command[0] {
                 "KEYS" | "SCAN" | "DBSIZE" | "FLUSHDB" | "FLUSHALL" => false,
-                "XREAD" => !is_split,
+                "XREAD" | "LMPOP" | "ZMPOP" => !is_split,
                 // "memcached requests are ordered only per key" ("order" in `guarantees.md`).
                 "get" => !is_split,
                 // They can see the later of two separate writes without the earlier.

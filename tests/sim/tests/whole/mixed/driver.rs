@@ -406,9 +406,7 @@ impl Driver {
             Outcome::Refused(text) if text.contains("Script stopped") => ("time limit", unit.form == Form::Script),
             // A replica can leave the in-sync set just after the fault that delayed it has ended.
             Outcome::Refused(text) if text.contains("NOREPLICAS") => {
-                let metadata = self.world.metadata();
-                let lacks_replica = metadata.table.iter().any(|it| it.in_sync.len() < it.replicas.len().max(2));
-                ("refused", lacks_replica || self.causes.is_interrupted())
+                ("refused", self.causes.has_lacked_a_replica(&self.world) || self.causes.is_interrupted())
             }
             Outcome::Refused(text) if text.starts_with("EXECABORT") => {
                 ("EXECABORT", has_limit || self.causes.is_interrupted())

@@ -49,12 +49,21 @@ impl Concurrent<'_> {
     }
 }
 
+/// The writes with an unknown outcome after which nothing else has been written.
+struct Doubtful {
+    /// The states before the first of them.
+    states: Vec<State>,
+    /// Their contexts have no permits.
+    units: Vec<(Unit, Context<'static>)>,
+}
+
 pub struct Oracle {
     pub reference: Reference,
     /// Empty once the oracle has given up.
     states: Vec<State>,
     /// The recent entries of each key, in any state, with the time at which they were replaced.
     replaced: Vec<Vec<(Duration, Option<Rc<Entry>>)>>,
+    doubtful: Option<Doubtful>,
     /// The number of the latest unit.
     pub units: u64,
     /// The keyspace events of the latest unit, or `None` if the states disagree about them.
@@ -64,7 +73,14 @@ pub struct Oracle {
 impl Oracle {
     pub fn new(reference: Reference, keys: usize) -> Oracle {
         let state = State { entries: vec![None; keys], ..State::default() };
-        Oracle { reference, states: vec![state], replaced: vec![Vec::new(); keys], units: 0, events: None }
+        Oracle {
+            reference,
+            states: vec![state],
+            replaced: vec![Vec::new(); keys],
+            doubtful: None,
+            units: 0,
+            events: None,
+        }
     }
 
     /// Returns the number of possible states that a read can tell apart, or 0 if the oracle has given up.
@@ -108,6 +124,10 @@ impl Oracle {
         if matches!(outcome, Outcome::Refused(_)) || self.states.is_empty() {
             return Ok(());
         }
+        if unit.writes() {
+            self.note_write(unit, outcome, context);
+        }
+
         let Some(variants) = self.variants(unit, context) else {
             self.states.clear();
             return Ok(());
@@ -117,7 +137,11 @@ impl Oracle {
             let context = Context { is_strong: false, ..context };
             for state in variants {
                 let evaluation = self.reference.run(&state.entries, unit, context.span);
-                let state = self.advance(state, evaluation, context);
+                let mut state = self.advance(state, evaluation, context);
+                // A failure can undo later units, and so reveal whether this one has run.
+                for change in state.changes.iter_mut().filter(|change| change.unit == self.units) {
+                    change.is_concurrent = true;
+                }
                 self.states.push(state);
             }
             dedup(&mut self.states);
@@ -137,12 +161,42 @@ impl Oracle {
         let searched = self.search(units, number);
         self.units = number;
         self.events = None;
+        self.doubtful = None;
 
         self.states = searched?;
         if self.states.len() > ORDERS_MAX {
             self.give_up();
         }
         Ok(())
+    }
+
+    /// Adds the states in which the latest unknown writes ran only after the losses that `permits` allow ("may still be"
+    /// applied, in `guarantees.md`).
+    pub fn admit_late_writes(&mut self, permits: &[Permit]) {
+        let Some(Doubtful { states, units }) = self.doubtful.take().filter(|_| !self.states.is_empty()) else { return };
+        let early = std::mem::replace(&mut self.states, states);
+
+        for (unit, context) in &units {
+            let checked = self.check(unit, &Outcome::Unknown, Context { permits, ..*context });
+            debug_assert!(checked.is_ok(), "an unknown outcome contradicts nothing");
+        }
+        self.doubtful = None;
+
+        if !self.states.is_empty() {
+            self.states.splice(..0, early);
+            dedup(&mut self.states);
+        }
+    }
+
+    fn note_write(&mut self, unit: &Unit, outcome: &Outcome, context: Context<'_>) {
+        if *outcome != Outcome::Unknown {
+            self.doubtful = None;
+            return;
+        }
+
+        let Context { span, connection, is_strong, is_divisible, .. } = context;
+        let doubtful = self.doubtful.get_or_insert_with(|| Doubtful { states: self.states.clone(), units: Vec::new() });
+        doubtful.units.push((unit.clone(), Context { span, connection, permits: &[], is_strong, is_divisible }));
     }
 
     /// Merges the states that differ only in the order of concurrent changes, which no failure will undo.

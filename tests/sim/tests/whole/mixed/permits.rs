@@ -48,6 +48,17 @@ impl Causes {
         self.newest.table.iter().any(|partition| partition.generation > 1)
     }
 
+    /// Returns whether a partition lacks a replica, or has been reconfigured since the last audit and may have.
+    pub fn has_lacked_a_replica(&self, world: &World) -> bool {
+        let metadata = world.metadata();
+        let mut partitions = metadata.table.iter().zip(self.audited.table.iter());
+
+        partitions.any(|(now, audited)| {
+            let has_changed_alone = now.version > audited.version && self.incidents.is_empty();
+            now.in_sync.len() < now.replicas.len().max(2) || has_changed_alone
+        })
+    }
+
     /// Starts over after an audit. `ongoing` are the incidents that have not ended.
     pub fn reset(&mut self, ongoing: &[Incident]) {
         self.incidents = ongoing.to_vec();

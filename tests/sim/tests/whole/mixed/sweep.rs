@@ -137,6 +137,8 @@ fn regression_seeds_pass() {
         (23168, "a full stop loses the last writes of the primary that restarts first"),
         (23521, "a switchover of a partition that a script has not written makes its outcome unknown"),
         (24841, "a refused RENAME leaves the rest of its transaction"),
+        (27088, "KEYS in a transaction lists a partition twice"),
+        (27930, "a refused RENAME in a compressed namespace loses its source"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
