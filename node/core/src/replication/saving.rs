@@ -223,8 +223,12 @@ impl Replicator<'_> {
         let config = metadata.table.get(number.index())?;
         let me = self.config.member();
         if !config.is_replicated() {
-            // An unreplicated partition has no log. Its only holder still owns the data while it is marked down.
-            return (config.in_sync == [me]).then_some(Position { term: config.term, seq: 0 });
+            // An unreplicated partition has no log. Its files must not rank below the records from when it had one.
+            let (term, last_seq) = partition.state.lock().ended;
+            let seq = if term == config.term { last_seq } else { 0 };
+
+            // Its only holder still owns the data while it is marked down.
+            return (config.in_sync == [me]).then_some(Position { term: config.term, seq });
         }
 
         let state = partition.state.lock();

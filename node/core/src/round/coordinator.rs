@@ -124,6 +124,8 @@ pub(crate) struct Round {
     remotes: Vec<Remote>,
     stage: Stage,
     probe_timeout: Duration,
+    /// Whether a step has run its calls with undo data.
+    is_tentative: bool,
     /// Additional time for the largest step so far.
     allowance: Duration,
     /// Time at which the round began or, later, was asked to commit.
@@ -144,6 +146,7 @@ impl Round {
             remotes: Vec::new(),
             stage: Stage::Open,
             probe_timeout,
+            is_tentative: false,
             allowance: Duration::ZERO,
             since: now,
             doubt: None,
@@ -205,6 +208,8 @@ impl Round {
         debug_assert!(self.is_open(), "only an open round prepares");
 
         let (locking, timing) = mode;
+        self.is_tentative |= timing == Timing::Tentative;
+
         let me = cx.view.me;
         parts.sort_by_key(|part| (locking != Locking::Ordered && part.node != me, part.node));
 
@@ -398,8 +403,15 @@ impl Round {
     }
 
     fn collect_answers(&mut self) {
+        let is_aborted = matches!(self.stage, Stage::Decided(Cut::ABORT) | Stage::Ending(Cut::ABORT, _));
+
         for remote in &mut self.remotes {
             let Some(answer) = remote.call.as_ref().and_then(|call| call.take()) else { continue };
+            if is_aborted && remote.is_told {
+                remote.call = None;
+                continue;
+            }
+
             let vote = match &answer {
                 Ok(response) => Some(response.status.outcome().map_or(Status::Promised, Status::Decided)),
                 Err(ForwardError::LinkLost | ForwardError::TimedOut) => None,
@@ -432,13 +444,17 @@ impl Round {
 
     /// Sends the outcome, once, to each remote participant that does not know it.
     fn announce_outcome(&mut self, cx: &RoundContext<'_>, cut: Cut) {
+        // `KEYS` and `SCAN` take no intents, so the changes must be undone before the client learns of a final abort.
+        let is_final = matches!(self.abort_cause, Some(AbortCause::Changed | AbortCause::Failed(_)));
+        let is_awaited = cut != Cut::ABORT || (is_final && self.is_tentative);
+
         for remote in self.remotes.iter_mut().filter(|remote| remote.call.is_none() && !remote.is_told) {
             remote.is_told = true;
             let knows = matches!(&remote.answer, Some(Ok(response)) if response.status.outcome().is_some());
             if let Some(id) = self.id.filter(|_| !knows) {
                 // A node that misses this message asks for the outcome.
                 let call = cx.send_as(DataHeader::default(), remote.node, &Message::Finish(id, cut), self.allowance);
-                remote.call = Some(call).filter(|_| cut != Cut::ABORT);
+                remote.call = is_awaited.then_some(call);
             }
         }
     }

@@ -286,7 +286,7 @@ impl ScriptHost {
     }
 }
 
-/// The errors with which the node refuses a script's first write. They tell the client that nothing was applied.
+/// The errors with which the node refuses a script's first write. They mean that nothing was applied.
 const REFUSALS: [&[u8]; 2] = [b"-OOM ", b"-NOREPLICAS "];
 
 pub(super) fn stopped(job: &Job) -> &'static str {

@@ -34,7 +34,7 @@ impl Execution<'_> {
             let Execution { host, job, attempt, state, .. } = &mut *self;
             let result = Execution { host, view, job, attempt, state }.forward(command, args, out);
 
-            // The script must not go on, and commit, without the keys of a node that is down.
+            // The script must not continue, and commit, without the keys of a node that is down.
             let result = match out[start..].strip_prefix(b"-CLUSTERDOWN ") {
                 Some(reason) if result.is_ok() => {
                     Err(WireError::ClusterDown { reason: String::from_utf8_lossy(reason.trim_ascii_end()).into() })

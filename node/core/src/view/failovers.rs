@@ -1,4 +1,4 @@
-//! The order in which this node has learned of failovers, so that `WAIT` can tell whether one followed a write.
+//! The order in which this node has learned of failovers, so that `WAIT` knows whether one followed a write.
 //!
 //! Switchovers and moves lose no write, and are left out. The metadata counts both kinds of term, so a view that skips
 //! versions of it misses no failover.

@@ -331,6 +331,25 @@ mod tests {
         }
     }
 
+    /// A replica wrote the sample while a script had changed `a` from `old` to `new`.
+    #[test]
+    fn stored_file_undoes_its_open_round() {
+        use dcache_core::replication::effect::{Effect, decode_with_undo};
+
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/partition-files/open-round.part");
+        let mut values = Vec::new();
+        let collect = |_: &FileHead, frame: &[u8]| {
+            for (_, effect) in decode_with_undo(frame) {
+                if let Effect::Set { key: b"a", value, .. } = effect {
+                    values.push(value.to_vec());
+                }
+            }
+        };
+
+        read(&path, None, collect).expect("the file is intact");
+        assert_eq!(values, [b"new", b"old"]);
+    }
+
     #[test]
     fn file_round_trips_and_detects_corruption() {
         let dir = tempfile::tempdir().expect("a folder");

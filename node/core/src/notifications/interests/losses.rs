@@ -1,4 +1,4 @@
-//! Tells listeners that they may have missed something: tracked keys are invalidated, and subscribers are disconnected.
+//! Warns listeners that they may have missed something: tracked keys are invalidated, and subscribers are disconnected.
 //!
 //! A `PUBLISH` completes without the acknowledgement of a peer only if that peer will disconnect its subscribers:
 //!

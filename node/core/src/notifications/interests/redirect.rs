@@ -87,7 +87,7 @@ impl Notifier<'_> {
         true
     }
 
-    /// Sends the target `id` an invalidation from node `from`, or tells that node that the target has disconnected.
+    /// Sends the target `id` an invalidation from node `from`, or notifies that node that the target has disconnected.
     pub(super) fn notify_target(&self, from: NodeId, id: u64, stale: Invalidated<'_>) {
         let target = self.interests.targets.lock().0.get(&(from, id)).and_then(Weak::upgrade);
         if let Some(target) = target.filter(|target| !target.is_killed()) {

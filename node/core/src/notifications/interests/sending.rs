@@ -111,7 +111,7 @@ impl Notifier<'_> {
             },
             (Some(Sending::UnnumberedBatch(end)), Ok(_)) => peer.queue.acknowledge(end, &[]),
             (Some(Sending::UnnumberedBatch(_)), Err(_)) => {
-                // The peer could not tell a repetition from a new batch.
+                // The peer could not distinguish a repetition from a new batch.
                 peer.queue.lose(Kind::LostEvents);
                 note_failure(peer, now);
             }

@@ -203,7 +203,7 @@ impl Driver {
 
     /// Sends requests during the incidents, and audits the keys afterwards.
     async fn endure(&mut self, incidents: &[Incident]) -> Checked {
-        // The oracle remembers only so many changes, so the files must not lag behind an earlier incident.
+        // The oracle remembers only recent changes, so the files must not lag behind an earlier incident.
         if matches!(self.world.layout.namespaces[0].persist, Some(Persist::Every(_))) {
             sleep(Duration::from_secs(2)).await;
         }
@@ -395,7 +395,7 @@ impl Driver {
         Context { span, connection: client.id, permits, is_strong, is_divisible }
     }
 
-    /// Checks that a failure has a cause, and tells the observers about the unit.
+    /// Checks that a failure has a cause, and reports the unit to the observers.
     pub fn note_outcome(&mut self, client: &Client, unit: &Unit, outcome: &Outcome) -> Checked {
         let has = |feature| self.features.has(feature);
         let has_limit = has(Feature::MemoryLimit) || has(Feature::Eviction);

@@ -28,7 +28,7 @@ macro_rules! rare_events {
 }
 
 rare_events! {
-    /// A participant was told to abort after it had run a write with undo data.
+    /// A participant received an abort after it had run a write with undo data.
     AbortAfterTentativeWrite: Scripts ScriptTimeLimit,
     /// A primary evicted a key while it was building a replica on a node that is up.
     EvictionDuringFullSync: Replicas Eviction Moves Joins ReplicaChanges,

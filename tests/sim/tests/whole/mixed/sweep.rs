@@ -139,6 +139,8 @@ fn regression_seeds_pass() {
         (24841, "a refused RENAME leaves the rest of its transaction"),
         (27088, "KEYS in a transaction lists a partition twice"),
         (27930, "a refused RENAME in a compressed namespace loses its source"),
+        (30675, "a crash empties a partition whose replicas were removed"),
+        (30943, "SCAN sees the writes of a transaction after its abort"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
