@@ -29,7 +29,6 @@ pub use table::COMMANDS;
 pub use uses::KeyUses;
 pub(crate) use uses::actual_flags;
 
-use crate::clients::subscribed::SubscriptionKind;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use std::ops::Range;
@@ -502,15 +501,6 @@ impl Command {
     /// Returns `true` if the command may allocate memory (the `denyoom` flag).
     pub fn may_allocate(&self) -> bool {
         self.flags.has(Flags::DENYOOM)
-    }
-
-    /// Returns the kind of channel that the command publishes to, if it is `PUBLISH` or `SPUBLISH`.
-    pub(crate) fn published_kind(&self) -> Option<SubscriptionKind> {
-        match self.name {
-            "publish" => Some(SubscriptionKind::Channel),
-            "spublish" => Some(SubscriptionKind::Shard),
-            _ => None,
-        }
     }
 
     /// Returns `true` for write commands and for script commands that are not read-only.

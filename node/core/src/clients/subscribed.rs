@@ -1,6 +1,7 @@
 //! A client's subscriptions. Messages are routed to subscribers in [`crate::notifications::pubsub`].
 
 use crate::clients::memory::Charge;
+use crate::command::Command;
 use std::collections::BTreeSet;
 
 /// The kind of a subscription. The discriminants are part of a hash that nodes exchange, and must not change.
@@ -12,6 +13,15 @@ pub(crate) enum SubscriptionKind {
 }
 
 impl SubscriptionKind {
+    /// Returns the kind of channel that `command` publishes to, if it is `PUBLISH` or `SPUBLISH`.
+    pub(crate) fn published_by(command: &Command) -> Option<SubscriptionKind> {
+        match command.name {
+            "publish" => Some(SubscriptionKind::Channel),
+            "spublish" => Some(SubscriptionKind::Shard),
+            _ => None,
+        }
+    }
+
     pub const ALL: [SubscriptionKind; 3] =
         [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::Shard];
 

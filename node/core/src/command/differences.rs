@@ -59,7 +59,7 @@ const MESSAGES: &str = "Receives messages from the whole cluster, whichever node
      delivered once. A subscriber that may have missed one is disconnected.";
 const SHARD: &str = "On the cluster port, a shard channel is served by the owner of its slot. On the gateway port, any node \
      serves it.";
-const MOVES_DATA: &str = "Fails with -OOM, and changes nothing, if the destination does not fit. ";
+const MOVES_DATA: &str = "Fails with -OOM, and changes nothing, if the destination does not fit.";
 const PATTERNS: &str =
     "On the cluster port, BY and GET patterns need a hash tag that maps to the same slot as the sorted key.";
 

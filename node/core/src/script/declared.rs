@@ -7,7 +7,7 @@
 //! order.
 
 use super::loop_free::{LuaToken, tokens};
-use crate::command::{self, Command, Find};
+use crate::command::{self, Command, Find, InternalFlags};
 
 /// Returns whether the source shows that every call after the first write uses only declared keys.
 pub(super) fn names_its_keys(text: &[u8]) -> bool {
@@ -23,8 +23,10 @@ pub(super) fn names_its_keys(text: &[u8]) -> bool {
             LuaToken::Word(b"call" | b"pcall") => {
                 let Some(args) = arguments(behind) else { return false };
                 let Some(command) = args.first().and_then(|word| command_of(word)) else { return false };
-                if has_written
-                    && (!has_declared_keys(command, &args, &names) || command.is_some_and(counts_subscribers))
+                let needs_other_nodes = |command: &Command| {
+                    counts_subscribers(command) || command.internal_flags.has(InternalFlags::FLUSHES)
+                };
+                if has_written && (!has_declared_keys(command, &args, &names) || command.is_some_and(needs_other_nodes))
                 {
                     return false;
                 }

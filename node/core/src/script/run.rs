@@ -9,6 +9,7 @@ use super::machine::{LuaVm, RunningScript, ScriptRules, ScriptTarget, first_line
 use super::stack::ScriptArgs;
 use crate::access::Access;
 use crate::clients::memory::BufferCharge;
+use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::handlers::ClientState;
 use crate::handlers::config::needs_consensus;
@@ -343,7 +344,7 @@ impl LuaVm {
         self.host.execution(job, &mut state_of(request, database), |execution| match command.gateway {
             Gateway::Script if command.internal_flags.has(InternalFlags::BY_DIGEST) => execution.fetch_script(&args[1]),
             Gateway::Script => Ok(()),
-            Gateway::Broadcast if let Some(kind) = command.published_kind() => {
+            Gateway::Broadcast if let Some(kind) = SubscriptionKind::published_by(command) => {
                 execution.publish(kind, &args[1], &args[2], out)
             }
             _ => execution.run(command, args, out),

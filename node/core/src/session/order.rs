@@ -15,6 +15,7 @@
 
 use super::request::Request;
 use crate::clients::order::{OrderedTarget, RequestOrder};
+use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{Command, Flags, Gateway, InternalFlags};
 use crate::handlers::ClientState;
 use crate::route;
@@ -49,7 +50,7 @@ impl Request<'_> {
         if command.internal_flags.has(InternalFlags::INVALIDATES) {
             return OrderedTarget::AllNodes;
         }
-        if command.published_kind().is_some() {
+        if SubscriptionKind::published_by(command).is_some() {
             return OrderedTarget::Subscribers;
         }
         if let Some(place) = self.place(command, state).filter(|_| command.gateway == Gateway::Single) {

@@ -11,6 +11,7 @@
 
 use super::{Transaction, selected_by, with_request};
 use crate::clients::listener_kind::ListenerKind;
+use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{self, Command, Gateway, Gather, InternalFlags};
 use crate::handlers::config::needs_consensus;
 use crate::isolation::LARGE_BYTES;
@@ -126,7 +127,7 @@ fn may_undo_a_message(view: &View, requests: &[Vec<u8>]) -> bool {
     }
 
     let commands = requests.iter().filter_map(|request| with_request(request, |command, _| command));
-    commands.skip_while(|command| command.published_kind().is_none()).any(Command::is_write)
+    commands.skip_while(|command| SubscriptionKind::published_by(command).is_none()).any(Command::is_write)
 }
 
 /// Decides where each request of a transaction runs. `is_with_client` is `true` if the atomic part runs in the client's
@@ -154,8 +155,8 @@ pub(crate) fn place_requests(
 
         match command.gateway {
             _ if samples_cluster(view, command, of) => RequestPlace::Together,
-            _ if commits_messages && command.published_kind().is_some() => RequestPlace::Together,
-            _ if defers_messages && command.published_kind().is_some() => RequestPlace::Apart,
+            _ if commits_messages && SubscriptionKind::published_by(command).is_some() => RequestPlace::Together,
+            _ if defers_messages && SubscriptionKind::published_by(command).is_some() => RequestPlace::Apart,
             Gateway::Everywhere(gather)
                 if listener_kind != ListenerKind::Cluster && route::is_everywhere(view, command, of) =>
             {

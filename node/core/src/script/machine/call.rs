@@ -1,6 +1,7 @@
 //! `redis.call`: checks that a script may run a command, runs it, and counts it.
 
 use super::{Argument, RESTART, RunningScript, ScriptHost, ScriptRules};
+use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{self, Command, Flags, Gateway, InternalFlags};
 use crate::job::AbortReason;
 use crate::monitoring::stages::Stages;
@@ -99,7 +100,7 @@ impl ScriptHost {
         // Time the script's individual commands only if the slow log threshold is low enough that every request is
         // timed. Otherwise only the script as a whole is checked for the slow log.
         let begun = node.slow.bounds().are_exact().then(|| node.now());
-        let result = match command.published_kind() {
+        let result = match SubscriptionKind::published_by(command) {
             Some(kind) => execution.publish(kind, &args[1], &args[2], reply),
             _ if command.internal_flags.has(InternalFlags::MESSAGES) => {
                 execution.query_subscribers(target, command, args, reply)
