@@ -370,8 +370,11 @@ impl Session {
         }
 
         for (offset, (result, (parsed, ..))) in sent.results.iter().zip(self.batch.remaining(input)).enumerate() {
-            if let (Forwarded::Unknown(_), Some(command), Some(place)) = (result, parsed.command, parsed.place)
-                && command.may_write()
+            let is_unknown = matches!(result, Forwarded::Unknown(_));
+            let may_write = parsed.command.is_some_and(Command::may_write);
+            if is_unknown
+                && may_write
+                && let Some(place) = parsed.place
             {
                 last_writes.insert(place.hash, offset);
             }

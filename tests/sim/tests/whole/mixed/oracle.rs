@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The number of states beyond which the oracle gives up until the next audit.
 const STATES_MAX: usize = 600;
 
-/// The same for the states after concurrent units, which later reads often cannot tell apart.
+/// The limit for the states after concurrent units, which later reads often cannot distinguish.
 const ORDERS_MAX: usize = 24;
 
 /// The most concurrent units: those of a burst, each of which may run twice.
@@ -67,7 +67,7 @@ impl Oracle {
         Oracle { reference, states: vec![state], replaced: vec![Vec::new(); keys], units: 0, events: None }
     }
 
-    /// Returns the number of possible states that a read can tell apart, or 0 if the oracle has given up.
+    /// Returns the number of possible states that a read can distinguish, or 0 if the oracle has given up.
     pub fn uncertainty(&self) -> usize {
         let is_first = |at: &usize| self.states[..*at].iter().all(|known| known.entries != self.states[*at].entries);
         (0..self.states.len()).filter(is_first).count()
