@@ -370,6 +370,10 @@ impl Guard<'_> {
 
         let namespace = self.stripe.namespace_of(found.word);
         let edited = self.edit((database, key), kind, namespace, None, reserve, now_ms, |edit| {
+            // The reservation has evicted this very key. The operations alone would create a part of its value.
+            if edit.is_new {
+                return;
+            }
             for op in crate::ops_in(ops) {
                 edit.repeat(&op);
             }
