@@ -274,6 +274,11 @@ impl View {
         self.may_refuse_writes
     }
 
+    /// Returns `true` if any namespace accepts writes on a node that has no lease.
+    pub(crate) fn allows_minority_writes(&self) -> bool {
+        self.namespaces().any(|(_, spec)| spec.minority_writes)
+    }
+
     /// Returns `true` if `partition` has a replica that could be promoted.
     #[inline]
     pub fn is_replicated(&self, partition: PartitionId) -> bool {
@@ -564,10 +569,13 @@ fn may_have_changed(node: NodeId, before: &Metadata, after: &Metadata) -> bool {
         return true;
     }
 
+    // A holder that is no longer the primary has stopped serving the partition.
+    let role_in = |config: &Configuration| (config.holder() == Some(node)).then_some(config.primary.is_some());
+
     before.table.iter().zip(after.table.iter()).any(|(old, new)| {
         // The versions need not be consecutive, so the node may have held the partition for a term in between.
         let has_skipped_a_term = new.term > old.term + 1;
-        has_skipped_a_term || (old.holder() == Some(node)) != (new.holder() == Some(node))
+        has_skipped_a_term || role_in(old) != role_in(new)
     })
 }
 

@@ -8,7 +8,7 @@
 
 use super::coordinator::{Part, Round, poll_batches};
 use super::plan::Plan;
-use super::retry::{AbortCause, Retries};
+use super::retry::{AbortCause, Retries, check_still_awaited};
 use super::tasks::{RoundContext, Task};
 use crate::clients::memory::BufferCharge;
 use crate::command::{self, Command, Gateway, InternalFlags, keys_of};
@@ -153,6 +153,10 @@ impl AtomicRequest {
             return Ok(None);
         }
 
+        if writes {
+            check_still_awaited(cx, self.job.request())?;
+        }
+
         let is_unlocked = self.may_read_unlocked && !writes && !self.is_transaction && spread.strong.is_none();
         if !is_unlocked && !self.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
             return Ok(None);
@@ -169,11 +173,12 @@ impl AtomicRequest {
         };
 
         let mut round = (!is_unlocked).then(|| Round::new(cx.node, holder, cx.now, self.retries.probe_timeout(cx)));
-        if is_tentative
-            && let Some(round) = &mut round
-            && let Some(partition) = anchor
-        {
-            round.anchor_in(cx, partition);
+        if is_tentative && let Some(round) = &mut round {
+            match anchor {
+                Some(partition) => round.anchor_in(cx, partition),
+                None if writes => round.log_undo(cx),
+                None => {}
+            }
         }
 
         let header = self.job.request().header(cx.view, plan.covers_nodes());

@@ -103,6 +103,12 @@ struct Remote {
     is_told: bool,
 }
 
+impl Remote {
+    fn knows_outcome(&self) -> bool {
+        matches!(&self.answer, Some(Ok(response)) if response.status.outcome().is_some())
+    }
+}
+
 #[derive(Debug)]
 enum Stage {
     Open,
@@ -126,6 +132,8 @@ pub(crate) struct Round {
     probe_timeout: Duration,
     /// Whether a step has run its calls with undo data.
     is_tentative: bool,
+    /// Whether the anchor has no replica, so that the commit record can be lost before every participant has seen it.
+    is_anchor_alone: bool,
     /// Additional time for the largest step so far.
     allowance: Duration,
     /// Time at which the round began or, later, was asked to commit.
@@ -147,6 +155,7 @@ impl Round {
             stage: Stage::Open,
             probe_timeout,
             is_tentative: false,
+            is_anchor_alone: false,
             allowance: Duration::ZERO,
             since: now,
             doubt: None,
@@ -172,12 +181,18 @@ impl Round {
         debug_assert!(self.is_open(), "only an open round takes an anchor");
         debug_assert!(self.deciders.is_none(), "a round chooses its deciders once");
 
-        let id = self.id(cx.node);
-        let term = cx.view.metadata.table[partition.index()].term;
-        let anchor = Anchor { partition, term };
+        let config = &cx.view.metadata.table[partition.index()];
+        let anchor = Anchor { partition, term: config.term };
 
         self.deciders = Some(Deciders::Anchor(anchor));
-        if self.local.log_as(cx, id, Some(anchor)).is_err() {
+        self.is_anchor_alone = config.in_sync.len() < 2;
+        self.log_undo(cx);
+    }
+
+    /// Logs the local participant's undo data, so that a new primary undoes its changes unless the round has committed.
+    pub fn log_undo(&mut self, cx: &RoundContext<'_>) {
+        let id = self.id(cx.node);
+        if self.local.log_as(cx, id, self.anchor()).is_err() {
             self.abort_cause.get_or_insert(AbortCause::NotServing(cx.view.me));
         }
     }
@@ -450,8 +465,7 @@ impl Round {
 
         for remote in self.remotes.iter_mut().filter(|remote| remote.call.is_none() && !remote.is_told) {
             remote.is_told = true;
-            let knows = matches!(&remote.answer, Some(Ok(response)) if response.status.outcome().is_some());
-            if let Some(id) = self.id.filter(|_| !knows) {
+            if let Some(id) = self.id.filter(|_| !remote.knows_outcome()) {
                 // A node that misses this message asks for the outcome.
                 let call = cx.send_as(DataHeader::default(), remote.node, &Message::Finish(id, cut), self.allowance);
                 remote.call = is_awaited.then_some(call);
@@ -498,8 +512,10 @@ impl Round {
     /// Returns whether the replies of tentative calls are final, so that the client need not wait for other nodes.
     pub fn is_committed(&self, node: &Node) -> bool {
         let has_ended = matches!(self.stage, Stage::Ending(Cut::COMMIT, _) | Stage::Closed(Cut::COMMIT));
+        let is_durable = !self.is_anchor_alone || self.remotes.iter().all(Remote::knows_outcome);
+
         // Without deciders, only the end record commits the round, and a former primary has not written it.
-        has_ended && (self.deciders.is_some() || self.local.is_intact(node))
+        has_ended && is_durable && (self.deciders.is_some() || self.local.is_intact(node))
     }
 
     /// Returns whether the client has waited long enough for the outcome.

@@ -132,9 +132,8 @@ impl Participant {
     /// replica and changed the keys.
     pub fn is_current(&self, cx: &RoundContext<'_>) -> bool {
         let may_fail_over = || self.tenures.iter().any(|(partition, _)| cx.view.is_replicated(*partition));
-        let serves_minority = || cx.view.namespaces().any(|(_, spec)| spec.minority_writes);
 
-        cx.node.has_lease(cx.now) || !may_fail_over() || serves_minority()
+        cx.node.has_lease(cx.now) || !may_fail_over() || cx.view.allows_minority_writes()
     }
 
     /// Returns whether a new primary may have kept changes that this participant can no longer undo.

@@ -4,6 +4,7 @@ use super::tasks::RoundContext;
 use super::{PROBE_TIMEOUT, RETRY_INTERVAL};
 use crate::commit::message::{Response, Status};
 use crate::intent::Denial;
+use crate::job::EncodedRequest;
 use crate::sub_request::ForwardError;
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
@@ -43,6 +44,14 @@ impl AbortCause {
             Status::Open | Status::Promised | Status::Decided(_) | Status::Ended(_) => AbortCause::Abandoned,
         })
     }
+}
+
+/// Fails if another node has forwarded `request` and this node may have been marked down since. The gateway may then
+/// have given up on it, so another attempt could overtake the client's later writes.
+pub(crate) fn check_still_awaited(cx: &RoundContext<'_>, request: &EncodedRequest) -> Result<(), WireError> {
+    let may_be_down = || cx.view.has_replicas() && !cx.node.has_lease(cx.now) && !cx.view.allows_minority_writes();
+
+    if request.is_of_peer && may_be_down() { Err(WireError::NotServing) } else { Ok(()) }
 }
 
 /// The history of a request's attempts.

@@ -22,12 +22,13 @@ use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::coordinator::{Part, Round};
 use crate::round::plan::Plan;
-use crate::round::retry::{AbortCause, Retries};
+use crate::round::retry::{AbortCause, Retries, check_still_awaited};
 use crate::round::tasks::{RoundContext, Task};
 use crate::transaction::with_request;
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::EVENTUAL_ANCHORS;
 use dcache_protocol::namespace::PINNED;
+use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -57,13 +58,17 @@ pub(crate) struct Attempt {
     pub(super) history: History,
     pub(super) messages: Messages,
     pub(super) remote_calls: u64,
+    /// The epoch that every node had reached when an exclusive attempt took its slots.
+    pub(super) epoch: Option<u64>,
 }
 
 impl Attempt {
     fn new(cx: &RoundContext<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
         let round = Round::new(cx.node, job.holder(), cx.now, history.retries.probe_timeout(cx));
         let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
-        Box::new(Attempt { round, held, timing, history, messages: Messages::default(), remote_calls: 0 })
+        let epoch = history.is_exclusive.then(|| cx.view.epoch_named());
+
+        Box::new(Attempt { round, held, timing, history, messages: Messages::default(), remote_calls: 0, epoch })
     }
 
     /// Starts the first attempt by asking for the job's declared local slots.
@@ -195,7 +200,7 @@ fn spans_partitions(cx: &RoundContext<'_>, slots: &[u16]) -> bool {
 fn likely_anchor(cx: &RoundContext<'_>, slots: &BTreeSet<u16>) -> Option<PartitionId> {
     let view = cx.view;
     let is_local = slots.iter().all(|slot| is_mine(cx, *slot));
-    if is_local || view.level() < EVENTUAL_ANCHORS || view.namespaces().any(|(_, spec)| spec.minority_writes) {
+    if is_local || view.level() < EVENTUAL_ANCHORS || view.allows_minority_writes() {
         return None;
     }
 
@@ -335,6 +340,10 @@ impl Restart {
     fn begin(&mut self, cx: &RoundContext<'_>) -> Result<(), WireError> {
         let history = &mut self.history;
         let job = &self.job;
+        if job.may_write {
+            check_still_awaited(cx, job.request())?;
+        }
+
         let mut plan = Plan::default();
 
         let mut slots: BTreeSet<u16> = history.slots.iter().chain(&job.slots).copied().collect();
@@ -377,6 +386,7 @@ impl Task for Restart {
 
         let header = self.job.request().header(cx.view, false);
         let is_done = |(attempt, parts): &mut (Box<Attempt>, Vec<Part>)| {
+            let header = DataHeader { epoch: attempt.epoch.unwrap_or(0), ..header };
             attempt.round.poll_prepare(cx, header, (Locking::Ordered, attempt.timing), parts)
         };
         let Some((attempt, _)) = self.begun.take_if(is_done) else { return false };

@@ -410,6 +410,9 @@ impl<'a> Execution<'a> {
 
         let mut header = job.request().header(self.view, plan.covers_nodes());
         header.context.version = self.state.context.version;
+        // A node would refuse an epoch that it has not reached, and an exclusive attempt cannot be repeated.
+        header.epoch = self.attempt.epoch.unwrap_or(header.epoch);
+
         self.block_on(|attempt, cx| {
             attempt.round.poll_prepare(cx, header, (Locking::Overtake, attempt.timing), &mut plan.parts).then_some(())
         })?;
