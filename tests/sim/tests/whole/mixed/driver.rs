@@ -11,7 +11,7 @@ use super::permits::Causes;
 use super::rare::{Rare, round_retries};
 use super::reference::{Reference, enable_events, parse_all};
 use super::scans::Scans;
-use super::unit::{Args, Form, Outcome, Unit, Watch, args, show};
+use super::unit::{Args, Form, KeyId, Outcome, Unit, Watch, args, show};
 use super::workload::{BLOCK_TIMEOUT, Workload};
 use crate::client::Connection;
 use crate::net::{MS, now};
@@ -34,6 +34,9 @@ const INCIDENT_STEPS_MAX: usize = 60;
 
 /// The time after which a client gives up and closes its connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The time within which a healthy cluster withdraws the registrations of a client that is no longer blocked.
+const WITHDRAWAL: Duration = Duration::from_millis(50);
 
 /// The number of possible states at which the driver reads all keys.
 const UNCERTAINTY_MAX: usize = 8;
@@ -66,6 +69,10 @@ pub struct Driver {
     pub avoided: Vec<usize>,
     /// Whether a request may still take effect. No other is sent until the next audit.
     pub is_in_doubt: bool,
+    /// Whether a write has been refused during the current fault. Nodes that missed its abort have not undone it yet.
+    has_refused_write: bool,
+    /// The time at which a blocking command last ended.
+    unblocked_at: Duration,
     clients: Vec<Option<Client>>,
 }
 
@@ -150,6 +157,8 @@ impl Driver {
             scans: Scans::default(),
             avoided: Vec::new(),
             is_in_doubt: false,
+            has_refused_write: false,
+            unblocked_at: Duration::ZERO,
             clients: (0..CLIENTS).map(|_| None).collect(),
             world,
             features,
@@ -213,6 +222,7 @@ impl Driver {
 
         self.note_keys();
         self.causes.incidents.extend(incidents);
+        self.has_refused_write = false;
         let world = self.world.clone();
         let start = |incident: &Incident| {
             let delay = MS * world.random(0..40) as u32;
@@ -350,11 +360,14 @@ impl Driver {
         Ok(())
     }
 
-    /// Gives up on a unit that lists keys beside other commands while keys expire. `KEYS` is not isolated, and other
-    /// nodes run it by their own clocks ("Atomicity and cost" in `transactions.md`).
+    /// Gives up on a unit that lists keys while they expire, or while a refused write is being undone. `KEYS` is not
+    /// isolated, and other nodes run it by their own clocks ("Atomicity and cost" in `transactions.md`).
     fn excuse_listing(&mut self, unit: &Unit) {
         let lists = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "SCAN" | "DBSIZE"));
-        if lists && unit.commands.len() > 1 && self.features.has(Feature::Expiry) && self.world.layout.nodes > 1 {
+        let has_two_clocks = unit.commands.len() > 1 && self.features.has(Feature::Expiry);
+        let has_open_round = self.has_refused_write && self.causes.has_fault();
+
+        if lists && self.world.layout.nodes > 1 && (has_two_clocks || has_open_round) {
             self.oracle.give_up();
         }
     }
@@ -436,6 +449,15 @@ impl Driver {
             self.oracle.give_up();
         }
         self.excuse_listing(unit);
+        self.has_refused_write |= matches!(outcome, Outcome::Refused(_)) && unit.writes() && self.causes.has_fault();
+
+        // Without replicas, a node that is marked down can return with its part ("Failures" in `transactions.md`).
+        let may_keep_part = self.causes.newest.replica_count() == 0;
+        let is_strong = |key: &KeyId| self.causes.spec(*key).consistency == Consistency::Strong;
+        let is_spread = unit.keys.len() > 1 && !unit.keys.iter().all(is_strong);
+        if may_keep_part && is_spread && unit.writes() && *outcome == Outcome::Unknown {
+            self.oracle.give_up();
+        }
 
         self.is_in_doubt |= *outcome == Outcome::Unknown && unit.writes();
         self.observers.expect_messages(client.id, unit, outcome, !self.causes.is_interrupted())?;
@@ -538,6 +560,13 @@ impl Driver {
         self.note_outcome(client, &waking, &woke[0])?;
         self.observers.expect_events(None, &waiting, &self.workload.keys);
         self.observers.expect_events(None, &waking, &self.workload.keys);
+
+        // A pop skips a key that is still reserved for an earlier client ("BLPOP" in `clients.md`).
+        let may_be_reserved = waiter_span.start < self.unblocked_at + WITHDRAWAL || self.causes.has_fault();
+        if may_be_reserved && waiting.keys.len() > 1 && waiting.writes() {
+            self.oracle.give_up();
+        }
+        self.unblocked_at = waiter_span.end;
 
         let permits = self.permits();
         let context = self.context(client, &waking, &woke[0], span, &permits);

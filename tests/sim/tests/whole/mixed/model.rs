@@ -73,6 +73,10 @@ impl Expiry {
         let error = CLOCK_ERROR + ttl / 100;
         Expiry { earliest: (span.start + ttl).saturating_sub(error), latest: span.end + ttl + error }
     }
+
+    pub fn may_be_due(self, now: Duration) -> bool {
+        self.earliest <= now
+    }
 }
 
 impl PartialEq for Entry {
@@ -104,7 +108,7 @@ impl State {
         let mut variants = Vec::new();
         for state in rolled_back {
             let expiry = state.entries[key].as_ref().and_then(|entry| entry.expiry);
-            let may_expire = expiry.is_some_and(|expiry| expiry.earliest <= span.end);
+            let may_expire = expiry.is_some_and(|expiry| expiry.may_be_due(span.end));
             let vanished =
                 (state.entries[key].is_some() && (may_expire || permit.may_vanish)).then(|| state.without(key, span));
 

@@ -216,7 +216,8 @@ impl Driver {
     pub async fn check_cache(&mut self, timeout: Duration) -> Checked {
         self.until_no_problem(timeout, |driver| {
             driver.observers.apply_invalidations(&driver.workload.keys);
-            let (key, contents) = driver.observers.cache.iter().find(|(key, it)| !driver.oracle.may_hold(**key, it))?;
+            let mut cached = driver.observers.cache.iter();
+            let (key, contents) = cached.find(|(key, contents)| !driver.oracle.may_hold(**key, contents, now()))?;
             Some(format!("a tracking client still caches {} for {}", show(contents), driver.workload.keys[*key].name))
         })
         .await

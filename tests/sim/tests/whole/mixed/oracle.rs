@@ -89,11 +89,14 @@ impl Oracle {
         (0..self.states.len()).filter(is_first).count()
     }
 
-    /// Returns whether a client-side cache may hold `contents` for `key` now.
-    pub fn may_hold(&self, key: KeyId, contents: &Value) -> bool {
+    /// Returns whether a client-side cache may hold `contents` for `key` at `now`.
+    pub fn may_hold(&self, key: KeyId, contents: &Value, now: Duration) -> bool {
         let holds = |state: &State| {
-            let current = state.entries[key].as_ref().map_or(&Value::Null, |entry| &entry.contents);
-            tracked_part(current) == tracked_part(contents)
+            let Some(entry) = &state.entries[key] else { return tracked_part(contents).is_empty() };
+            // A state keeps an expired entry until a reply proves that it is gone.
+            let may_have_expired = entry.expiry.is_some_and(|expiry| expiry.may_be_due(now));
+
+            tracked_part(&entry.contents) == tracked_part(contents) || (may_have_expired && *contents == Value::Null)
         };
         self.states.is_empty() || self.states.iter().any(holds)
     }
@@ -322,7 +325,7 @@ impl Oracle {
         let mut expected = Vec::new();
 
         for state in variants {
-            if is_watch_broken(&state, unit) {
+            if is_watch_broken(&state, unit, context.permits) {
                 expected.push("nil, because a watched key has changed".into());
                 continue;
             }
@@ -418,11 +421,19 @@ fn tracked_part(contents: &Value) -> &[Value] {
     }
 }
 
-fn is_watch_broken(state: &State, unit: &Unit) -> bool {
+/// Returns whether a watched key is certain to have changed.
+fn is_watch_broken(state: &State, unit: &Unit, permits: &[Permit]) -> bool {
     let Some(watch) = &unit.watch else { return false };
-    let mut later = state.changes.iter().filter(|change| change.unit > watch.since);
 
-    later.any(|change| watch.keys.iter().any(|key| change.touches(*key)))
+    // A command that deletes a key changes nothing if the key has already vanished, and `dedup` merges both states.
+    let may_be_void = |key: KeyId, old: &Option<Rc<Entry>>| {
+        let may_vanish = old.as_ref().is_some_and(|old| old.expiry.is_some() || permits[key].may_vanish);
+        may_vanish && state.entries[key].is_none()
+    };
+
+    let later = state.changes.iter().filter(|change| change.unit > watch.since);
+    let mut replaced = later.flat_map(|change| &change.before);
+    replaced.any(|(key, old)| watch.keys.contains(key) && !may_be_void(*key, old))
 }
 
 fn is_same_reply(unit: &Unit, expected: &Value, actual: &Value) -> bool {

@@ -54,7 +54,8 @@ impl Causes {
         let mut partitions = metadata.table.iter().zip(self.audited.table.iter());
 
         partitions.any(|(now, audited)| {
-            let has_changed_alone = now.version > audited.version && self.incidents.is_empty();
+            // A replica that has evicted keys on its own syncs the others again once it is promoted.
+            let has_changed_alone = now.version > audited.version && (self.incidents.is_empty() || self.has_evicted);
             now.in_sync.len() < now.replicas.len().max(2) || has_changed_alone
         })
     }

@@ -141,6 +141,12 @@ fn regression_seeds_pass() {
         (27930, "a refused RENAME in a compressed namespace loses its source"),
         (30675, "a crash empties a partition whose replicas were removed"),
         (30943, "SCAN sees the writes of a transaction after its abort"),
+        (33372, "a failover keeps the coordinator's part of a refused MSET"),
+        (47465, "a script that flushes fails on a node whose metadata lags"),
+        (51154, "the loss of an anchor without replicas undoes an acknowledged write on another node"),
+        (52147, "a replica evicts the collection that it is editing, and keeps the edit"),
+        (52982, "DBSIZE omits the keys of a node that is stopping"),
+        (56553, "a deposed node runs a forwarded request after its gateway has given up"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
