@@ -50,7 +50,8 @@ pub struct Interrupted {
 impl<'a> Driver<'a> {
     /// Empties the cluster and Valkey, and chooses the keys and the features.
     pub fn new(seed: u64, cluster: &Cluster<'_>, valkey: &Valkey, journal: &'a Journal) -> Driver<'a> {
-        let features = Features::from_seed(seed).without(Feature::Subscribers);
+        // States are compared through `DUMP`, and Valkey cannot restore Redis's format for fields with a TTL.
+        let features = Features::from_seed(seed).without(Feature::Subscribers).without(Feature::FieldTtls);
         let version = if features.has(Feature::Resp3) { Version::Resp3 } else { Version::Resp2 };
         let mut workload = Workload::new(seed, features);
         workload.ttls_ms = TTLS_MS;

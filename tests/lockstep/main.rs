@@ -9,7 +9,7 @@
 //! episode starts with new keys and features, sends requests before and during its incident, and compares all keys.
 //!
 //! The seed determines the namespaces, the incidents and the generators, but not the timing: a failure may not recur.
-//! Subscribers, scans, memory limits and keys that expire by the clock are left to the simulator.
+//! Subscribers, scans, memory limits, field TTLs and keys that expire by the clock are left to the simulator.
 
 #![allow(clippy::print_stdout)]
 
