@@ -203,6 +203,11 @@ impl Reference {
                 ("TTL" | "EXPIRETIME", Value::Integer(seconds)) => times_ms.push(*seconds * 1000),
                 ("PTTL" | "PEXPIRETIME", Value::Integer(ms)) => times_ms.push(*ms),
                 ("DUMP", Value::Bulk(payload)) => *part = self.decoder.decode(payload),
+                ("XINFO", Value::Array(groups)) => {
+                    for group in groups {
+                        erase_lag(group);
+                    }
+                }
                 // Places at the same distance have no defined order.
                 (name, Value::Array(places)) if name == "GEOSEARCH" || name.starts_with("GEORADIUS") => {
                     places.sort_by_cached_key(show);
@@ -313,6 +318,19 @@ fn erase_server(reply: &mut Value) {
         Value::Array(items) => {
             for item in items {
                 erase_server(item);
+            }
+        }
+        _ => {}
+    }
+}
+
+/// Removes the lag of a consumer group. Unlike Redis 8, Valkey also counts the entries that have been trimmed.
+fn erase_lag(group: &mut Value) {
+    match group {
+        Value::Map(fields) => fields.retain(|(name, _)| show(name) != "lag"),
+        Value::Array(words) => {
+            if let Some(at) = words.iter().step_by(2).position(|name| show(name) == "lag") {
+                words.drain(2 * at..2 * at + 2);
             }
         }
         _ => {}
