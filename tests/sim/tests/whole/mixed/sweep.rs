@@ -147,6 +147,7 @@ fn regression_seeds_pass() {
         (52147, "a replica evicts the collection that it is editing, and keeps the edit"),
         (52982, "DBSIZE omits the keys of a node that is stopping"),
         (56553, "a deposed node runs a forwarded request after its gateway has given up"),
+        (104331, "FLUSHDB fails halfway while a partition moves"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
