@@ -426,14 +426,16 @@ fn is_watch_broken(state: &State, unit: &Unit, permits: &[Permit]) -> bool {
     let Some(watch) = &unit.watch else { return false };
 
     // A command that deletes a key changes nothing if the key has already vanished, and `dedup` merges both states.
-    let may_be_void = |key: KeyId, old: &Option<Rc<Entry>>| {
-        let may_vanish = old.as_ref().is_some_and(|old| old.expiry.is_some() || permits[key].may_vanish);
+    let may_be_void = |key: KeyId, old: &Option<Rc<Entry>>, at: Duration| {
+        let may_be_due = |old: &Entry| old.expiry.is_some_and(|expiry| expiry.may_be_due(at));
+        let may_vanish = old.as_deref().is_some_and(|old| may_be_due(old) || permits[key].may_vanish);
         may_vanish && state.entries[key].is_none()
     };
 
-    let later = state.changes.iter().filter(|change| change.unit > watch.since);
-    let mut replaced = later.flat_map(|change| &change.before);
-    replaced.any(|(key, old)| watch.keys.contains(key) && !may_be_void(*key, old))
+    let mut later = state.changes.iter().filter(|change| change.unit > watch.since);
+    later.any(|change| {
+        change.before.iter().any(|(key, old)| watch.keys.contains(key) && !may_be_void(*key, old, change.at))
+    })
 }
 
 fn is_same_reply(unit: &Unit, expected: &Value, actual: &Value) -> bool {
