@@ -1,7 +1,8 @@
 //! `CLIENT TRACKING … REDIRECT` to a client of another node.
 //!
 //! The tracking client's node records the keys as usual, and queues each invalidation for the target's node. That node
-//! counts the target as a listener, and sends it an invalidation of all keys if it may have missed one.
+//! counts the target as a listener, and sends it an invalidation of all keys if it may have missed one. It
+//! disconnects the target if the tracking client's node is marked down.
 
 use super::queue::{Entry, Kind};
 use crate::clients::{Client, ID_TAG_SHIFT};
@@ -25,6 +26,12 @@ impl Targets {
             self.0.pop_first();
         }
         !self.0.is_empty()
+    }
+
+    /// Removes and returns the targets of the nodes that are not up in `view`.
+    fn take_orphans(&mut self, view: &View) -> Vec<Arc<Client>> {
+        let orphans = self.0.extract_if(.., |(node, _), _| view.process_of(*node).is_none());
+        orphans.filter_map(|(_, client)| client.upgrade()).collect()
     }
 }
 
@@ -107,6 +114,15 @@ impl Notifier<'_> {
     pub(super) fn on_broken_redirect(&self, at: NodeId, id: u64) {
         let notices = self.interests.tracking.lock().break_redirects(at, id);
         self.post_all(notices);
+    }
+
+    /// Disconnects the targets of the nodes that are down. Such a node may still be running and have tracking clients,
+    /// but this node no longer checks that its invalidations arrive.
+    pub(super) fn disconnect_orphaned_targets(&self, view: &View) {
+        let orphans = self.interests.targets.lock().take_orphans(view);
+        for client in orphans {
+            client.kill();
+        }
     }
 
     /// Sends an invalidation of all keys to the targets of node `of`, or to those of all nodes.

@@ -51,6 +51,8 @@ impl Notifier<'_> {
         let view = self.view();
         let timeout = self.lease.failure_timeout();
         let has_lease = self.has_lease(&view);
+
+        self.disconnect_orphaned_targets(&view);
         let has_targets = self.interests.targets.lock().has_any();
 
         let own = self.interests.own.lock();

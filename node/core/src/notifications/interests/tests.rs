@@ -226,6 +226,20 @@ fn invalidations_are_redirected_to_another_gateway() {
 }
 
 #[test]
+fn redirect_target_is_disconnected_once_tracker_is_down() {
+    let cluster = cluster(3);
+    let target = subscriber(&cluster, 1);
+    let mut reader = cluster.client(0, Gateway);
+    assert_eq!(reader.request(&format!("CLIENT TRACKING ON REDIRECT {}", target.session.id())), "+OK|");
+
+    make_unreachable(&cluster, &[0]);
+    cluster.nodes[1].publish(Arc::new(with_down(3, 0, 1)), None);
+    run_for(&cluster, 100);
+
+    assert!(target.session.is_killed());
+}
+
+#[test]
 fn script_publishes_like_a_client() {
     let cluster = cluster(3);
     let mut subscribers = [Gateway, ListenerKind::Cluster].map(|port| cluster.client(1, port));
