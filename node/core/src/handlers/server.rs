@@ -60,11 +60,14 @@ pub fn flushdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 /// Deletes the keys that this node is primary for, on their replicas too. Keys that this node holds as a replica are
 /// left alone.
 fn clear_own(context: &CommandContext<'_>, database: Option<u16>) -> Result<(), WireError> {
+    // Only this step can be refused, so it comes first.
+    context.node.replicator().clear_replicated(context.view, database)?;
+
     let is_alone =
         |slot: &Slot| context.view.is_mine(*slot) && !context.view.is_replicated(context.view.partition_of(*slot));
     let clears = |slot: u16| Slot::new(slot).is_some_and(|slot| is_alone(&slot));
     context.node.engine().clear_slots_where(database, &clears);
-    context.node.replicator().clear_replicated(context.view, database)
+    Ok(())
 }
 
 pub fn flushall(context: &mut CommandContext<'_>) -> Result<(), WireError> {
