@@ -22,6 +22,8 @@ pub struct NamespaceCounters {
     pub deletes: u64,
     /// Entries evicted to free memory.
     pub evictions: u64,
+    /// The evictions that were the last resort of a write, and may have removed an entry that an open request holds.
+    pub held_evictions: u64,
     /// Entries removed because they expired.
     pub expirations: u64,
     /// Entries removed because a tag or key prefix was invalidated, plus writes that the fill guard dropped as stale.
@@ -75,6 +77,7 @@ impl NamespaceCounters {
         self.sets += other.sets;
         self.deletes += other.deletes;
         self.evictions += other.evictions;
+        self.held_evictions += other.held_evictions;
         self.expirations += other.expirations;
         self.invalidations += other.invalidations;
         self.refused += other.refused;

@@ -27,10 +27,16 @@ impl Stripe {
         now_ms.saturating_sub(lag_ms)
     }
 
-    /// Returns whether eviction skips a candidate because its slot is held.
+    /// Returns whether the entries of `slot` must not be evicted now, because it is held.
+    #[inline]
+    pub(super) fn is_spared(&mut self, namespace: NamespaceId, slot: u16) -> bool {
+        self.is_held(slot) && !self.space(namespace).evicts_held
+    }
+
+    /// Like [`Stripe::is_spared`], and counts the candidate for [`Stripe::has_only_held`].
     #[inline]
     pub(super) fn spares(&mut self, namespace: NamespaceId, slot: u16) -> bool {
-        let is_spared = self.is_held(slot) && !self.space(namespace).evicts_held;
+        let is_spared = self.is_spared(namespace, slot);
         let space = self.space(namespace);
         if !is_spared {
             space.spared = space.spared.saturating_sub(SPARED_PER_CANDIDATE);
@@ -60,9 +66,15 @@ impl Stripe {
             return Reclaimed { is_stuck: true, ..Reclaimed::default() };
         }
 
-        self.space(namespace).evicts_held = true;
+        let space = self.space(namespace);
+        let evictions = space.stats.evictions;
+        space.evicts_held = true;
+
         let reclaimed = self.reclaim(namespace, now_ms, max, urgency);
-        self.space(namespace).evicts_held = false;
+
+        let space = self.space(namespace);
+        space.evicts_held = false;
+        space.stats.held_evictions += space.stats.evictions - evictions;
         reclaimed
     }
 }

@@ -354,7 +354,7 @@ impl Stripe {
         }
 
         // An overdraft may have taken the reserve for copying, and only compaction can repay it.
-        if keeps_all || self.must_keep_entry(word) {
+        if keeps_all || self.must_keep_entry(word) || self.is_spared(namespace, slot) {
             return overdraft::force(|| self.forward(namespace, hash, slot, &found, (queue, uses)));
         }
         if !self.may_evict(slot, hash, word) {

@@ -94,4 +94,5 @@ fn eviction_continues_if_every_slot_is_held() {
     }
 
     assert!(engine.count_in_slot_of_all(0) < 12_000);
+    assert!(engine.stats().iter().any(|stats| stats.held_evictions > 0));
 }
