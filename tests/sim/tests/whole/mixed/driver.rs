@@ -73,6 +73,8 @@ pub struct Driver {
     has_refused_write: bool,
     /// The time at which a blocking command last ended.
     unblocked_at: Duration,
+    /// The time at which the latest incidents began.
+    incident_at: Duration,
     clients: Vec<Option<Client>>,
 }
 
@@ -159,6 +161,7 @@ impl Driver {
             is_in_doubt: false,
             has_refused_write: false,
             unblocked_at: Duration::ZERO,
+            incident_at: Duration::ZERO,
             clients: (0..CLIENTS).map(|_| None).collect(),
             world,
             features,
@@ -223,6 +226,7 @@ impl Driver {
         self.note_keys();
         self.causes.incidents.extend(incidents);
         self.has_refused_write = false;
+        self.incident_at = now();
         let world = self.world.clone();
         let start = |incident: &Incident| {
             let delay = MS * world.random(0..40) as u32;
@@ -562,7 +566,8 @@ impl Driver {
         self.observers.expect_events(None, &waking, &self.workload.keys);
 
         // A pop skips a key that is still reserved for an earlier client ("BLPOP" in `clients.md`).
-        let may_be_reserved = waiter_span.start < self.unblocked_at + WITHDRAWAL || self.causes.has_fault();
+        let healthy_until = if self.causes.has_fault() { self.incident_at } else { waiter_span.start };
+        let may_be_reserved = healthy_until < self.unblocked_at + WITHDRAWAL;
         if may_be_reserved && waiting.keys.len() > 1 && waiting.writes() {
             self.oracle.give_up();
         }

@@ -444,16 +444,21 @@ fn is_same_reply(unit: &Unit, expected: &Value, actual: &Value) -> bool {
     expected == actual || (unit.form == Form::Blocking && has_failed)
 }
 
-/// Keeps the first of the states with the same entries and the same order of concurrent changes.
+/// Keeps one of the states with the same entries and the same order of concurrent changes: the first of those in which
+/// the fewest connections have lost a write.
 fn dedup(states: &mut Vec<State>) {
     let mut orders = Vec::new();
     for state in std::mem::take(states) {
         let order = state.concurrent_order();
-        let mut known = states.iter().zip(&orders);
+        let mut known = states.iter_mut().zip(&orders);
 
-        if !known.any(|(other, its_order)| *its_order == order && other.entries == state.entries) {
-            states.push(state);
-            orders.push(order);
+        match known.find(|(other, its_order)| **its_order == order && other.entries == state.entries) {
+            Some((other, _)) if state.bereft.len() < other.bereft.len() => *other = state,
+            Some(_) => {}
+            None => {
+                states.push(state);
+                orders.push(order);
+            }
         }
     }
 }

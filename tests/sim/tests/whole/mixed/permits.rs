@@ -5,7 +5,7 @@ use super::model::Permit;
 use super::workload::Key;
 use crate::world::World;
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::namespace::{Placement, Reads};
+use dcache_protocol::namespace::Reads;
 use dcache_protocol::{Consistency, Eviction, NamespaceSpec, PartitionId, Persist};
 use std::sync::Arc;
 
@@ -19,6 +19,8 @@ pub struct Causes {
     specs: Vec<NamespaceSpec>,
     /// Whether any node has ever been short of memory.
     has_evicted: bool,
+    /// Whether any node has ever found nothing to evict but held entries.
+    has_evicted_held: bool,
 }
 
 impl Causes {
@@ -28,7 +30,15 @@ impl Causes {
         let specs = keys.iter().map(|key| world.layout.namespaces[key.namespace].clone()).collect();
         let newest = world.metadata();
 
-        Causes { incidents: Vec::new(), audited: newest.clone(), newest, partitions, specs, has_evicted: false }
+        Causes {
+            incidents: Vec::new(),
+            audited: newest.clone(),
+            newest,
+            partitions,
+            specs,
+            has_evicted: false,
+            has_evicted_held: false,
+        }
     }
 
     pub fn has_fault(&self) -> bool {
@@ -54,9 +64,11 @@ impl Causes {
         let mut partitions = metadata.table.iter().zip(self.audited.table.iter());
 
         partitions.any(|(now, audited)| {
-            // A replica that has evicted keys on its own syncs the others again once it is promoted.
-            let has_changed_alone = now.version > audited.version && (self.incidents.is_empty() || self.has_evicted);
-            now.in_sync.len() < now.replicas.len().max(2) || has_changed_alone
+            let has_changed_alone = now.version > audited.version && self.incidents.is_empty();
+            // A replica that has evicted keys syncs the others again once it is promoted (`replication.md`).
+            let may_sync_again = now.term > audited.term && self.has_evicted;
+
+            now.in_sync.len() < now.replicas.len().max(2) || has_changed_alone || may_sync_again
         })
     }
 
@@ -73,17 +85,18 @@ impl Causes {
             if view.metadata.epoch > self.newest.epoch {
                 self.newest = view.metadata.clone();
             }
-            self.has_evicted |= process.core.engine().stats().iter().any(|stats| stats.evictions + stats.refused > 0);
+
+            let stats = process.core.engine().stats();
+            self.has_evicted |= stats.iter().any(|stats| stats.evictions + stats.refused > 0);
+            self.has_evicted_held |= stats.iter().any(|stats| stats.held_evictions > 0);
         }
 
         (0..self.specs.len()).map(|key| self.permit(key)).collect()
     }
 
-    /// Returns whether the key may be evicted while a request holds it. All keys of a pinned namespace are in the held
-    /// slot, so there are no others ("Limits" in `transactions.md`).
+    /// Returns whether the key may be evicted while a request holds it ("Limits" in `transactions.md`).
     pub fn may_evict_held(&self, key: usize) -> bool {
-        let spec = &self.specs[key];
-        self.has_evicted && is_evictable(spec) && spec.placement == Placement::Pinned
+        self.has_evicted_held && is_evictable(&self.specs[key])
     }
 
     /// Returns whether the key's partition has returned to a file of which the oracle may know nothing.
