@@ -714,7 +714,11 @@ impl Engine {
         let mut reclaim = |id, urgency| {
             let from = self.budget.richest(id);
             let reclaimed = self.stripes[from].lock().reclaim(id, now_ms, max.clamp(1, STEP_ENTRIES), urgency);
-            visited += reclaimed.visited;
+
+            // A stuck step, such as one that only skips held entries, is no reason to call again.
+            if !reclaimed.is_stuck {
+                visited += reclaimed.visited;
+            }
             (visited < max, reclaimed.is_stuck)
         };
 

@@ -96,3 +96,22 @@ fn eviction_continues_if_every_slot_is_held() {
     assert!(engine.count_in_slot_of_all(0) < 12_000);
     assert!(engine.stats().iter().any(|stats| stats.held_evictions > 0));
 }
+
+#[test]
+fn trimming_waits_for_held_entries() {
+    let (engine, journal) = engine(Policy::Lru, SLOTS);
+    for number in 0..500 {
+        set(&engine, 0, number, None);
+    }
+    let lowered =
+        NamespaceConfig { policy: Policy::Lru, memory_max_bytes: Some(128 << 10), ..NamespaceConfig::default() };
+    engine.configure(&[Some(lowered)]);
+
+    let comes_to_rest = || (0..1000).any(|_| engine.trim_step(24, 0) == 0);
+    assert!(comes_to_rest());
+    assert_eq!(engine.count_in_slot_of_all(0), 500);
+
+    journal.0.store(0, Relaxed);
+    assert!(comes_to_rest());
+    assert!(engine.count_in_slot_of_all(0) < 128);
+}
