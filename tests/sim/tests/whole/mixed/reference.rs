@@ -186,6 +186,7 @@ impl Reference {
                 args(&["XINFO", "GROUPS", name]),
                 args(&["XPENDING", name, "g"]),
                 args(&["XINFO", "STREAM", name]),
+                args(&["XINFO", "CONSUMERS", name, "g"]),
             ],
         };
 
@@ -199,8 +200,12 @@ impl Reference {
         {
             cached_count.fill(0);
         }
+        // The other fields depend on the representation or on the time.
         if let Some(info) = contents.get_mut(3) {
-            *info = last_id(info);
+            *info = field(info, "last-generated-id");
+        }
+        if let Some(Value::Array(consumers)) = contents.get_mut(4) {
+            *consumers = consumers.iter().map(|info| field(info, "name")).collect();
         }
         // The error for a missing group names the key.
         contents.retain(|reply| !matches!(reply, Value::Error(_)));
@@ -259,15 +264,15 @@ impl Reference {
     }
 }
 
-/// Returns the last ID in the reply to `XINFO STREAM`, whose other fields depend on the representation.
-fn last_id(info: &Value) -> Value {
+/// Returns a field of a reply to `XINFO`.
+fn field(info: &Value, name: &str) -> Value {
     let fields: Vec<&Value> = match info {
         Value::Map(pairs) => pairs.iter().flat_map(|(name, value)| [name, value]).collect(),
         other => other.as_slice().into_iter().flatten().collect(),
     };
 
-    let mut rest = fields.into_iter().skip_while(|field| field.as_bytes() != Some(b"last-generated-id"));
-    rest.nth(1).expect("a stream has a last ID").clone()
+    let mut rest = fields.into_iter().skip_while(|field| field.as_bytes() != Some(name.as_bytes()));
+    rest.nth(1).expect("the reply has the field").clone()
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::world::{self, Outcome, Setting};
 use parking_lot::Mutex;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 const DEFAULT_SEEDS: u64 = if cfg!(feature = "sweeps") { 200 } else { 4 };
@@ -19,6 +20,9 @@ const COVERING_SEEDS: u64 = 2000;
 
 /// The real time above which a seed is reported as slow.
 const SLOW_SEED: Duration = Duration::from_secs(5);
+
+/// The real time after which a seed fails. A node that loops without yielding stops the simulated clock.
+const SEED_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The state that the threads of a sweep share.
 struct Sweep {
@@ -33,7 +37,7 @@ fn features_from(variable: &str) -> Option<Features> {
     std::env::var(variable).ok().map(|list| Features::parse(&list))
 }
 
-/// Runs one seed. A panic counts as a violation.
+/// Runs one seed. A panic or an endless loop counts as a violation.
 fn run(seed: u64, features: Features, is_traced: bool) -> Outcome {
     let simulate = move || {
         let mut outcome = Outcome::default();
@@ -46,7 +50,11 @@ fn run(seed: u64, features: Features, is_traced: bool) -> Outcome {
     };
 
     // The nodes have thread-local state, which a run that panics could pass on to the next one.
-    std::thread::spawn(simulate).join().expect("the panics of a run are caught")
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || sender.send(simulate()).is_ok());
+
+    let timed_out = |_| Outcome { violation: Some("the run never ends".into()), ..Outcome::default() };
+    receiver.recv_timeout(SEED_TIMEOUT).unwrap_or_else(timed_out)
 }
 
 /// Returns the first word of a violation after its time.
