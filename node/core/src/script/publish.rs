@@ -120,6 +120,8 @@ impl Execution<'_> {
         let count = self.count_remote_subscribers(kind, channel)? + notifier.count_receivers(kind, channel);
 
         if self.attempt.history.is_exclusive || !can_undo {
+            // A restart would send the message again.
+            self.job.set_written(true);
             notifier.publish_from_script(self.view, kind, channel, payload, &mut self.attempt.messages.receipt);
         } else {
             self.hold_message(kind, channel, payload)?;

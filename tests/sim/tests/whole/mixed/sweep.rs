@@ -157,6 +157,7 @@ fn regression_seeds_pass() {
         (56553, "a deposed node runs a forwarded request after its gateway has given up"),
         (104331, "FLUSHDB fails halfway while a partition moves"),
         (112744, "a redirect target misses the invalidations of a node that is marked down"),
+        (132471, "a script without undo data restarts after it has published"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
