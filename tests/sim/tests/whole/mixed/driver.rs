@@ -194,6 +194,10 @@ impl Driver {
     }
 
     async fn set_up(&mut self) -> Checked {
+        for spec in &self.world.layout.namespaces {
+            self.world.note(&format!("{spec:?}"));
+        }
+
         let mut changes = Vec::new();
         if self.features.has(Feature::KeyEvents) {
             changes.push(enable_events());

@@ -5,6 +5,7 @@ use super::model::Permit;
 use super::workload::Key;
 use crate::world::World;
 use dcache_cluster::metadata::Metadata;
+use dcache_core::Node;
 use dcache_protocol::namespace::Reads;
 use dcache_protocol::{Consistency, Eviction, NamespaceSpec, PartitionId, Persist};
 use std::sync::Arc;
@@ -17,6 +18,8 @@ pub struct Causes {
     pub newest: Arc<Metadata>,
     partitions: Vec<PartitionId>,
     specs: Vec<NamespaceSpec>,
+    /// The nodes that were running at the last call of [`Causes::permits`].
+    cores: Vec<Arc<Node>>,
     /// Whether any node has ever been short of memory.
     has_evicted: bool,
     /// Whether any node has ever found nothing to evict but held entries.
@@ -36,6 +39,7 @@ impl Causes {
             newest,
             partitions,
             specs,
+            cores: Vec::new(),
             has_evicted: false,
             has_evicted_held: false,
         }
@@ -80,13 +84,20 @@ impl Causes {
 
     /// Returns the permit of each key.
     pub fn permits(&mut self, world: &World) -> Vec<Permit> {
-        for process in world.nodes().filter_map(|node| world.process(node)) {
-            let view = process.core.view();
+        let running = world.nodes().filter_map(|node| world.process(node)).map(|process| process.core.clone());
+        let earlier = std::mem::replace(&mut self.cores, running.collect());
+
+        for core in &self.cores {
+            let view = core.view();
             if view.metadata.epoch > self.newest.epoch {
                 self.newest = view.metadata.clone();
             }
+        }
 
-            let stats = process.core.engine().stats();
+        // A node may have evicted keys just before it stopped.
+        let has_stopped = |core: &&Arc<Node>| !self.cores.iter().any(|running| Arc::ptr_eq(running, core));
+        for core in earlier.iter().filter(has_stopped).chain(&self.cores) {
+            let stats = core.engine().stats();
             self.has_evicted |= stats.iter().any(|stats| stats.evictions + stats.refused > 0);
             self.has_evicted_held |= stats.iter().any(|stats| stats.held_evictions > 0);
         }
