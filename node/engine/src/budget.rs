@@ -639,7 +639,7 @@ impl Engine {
     }
 
     fn reclaim_anywhere(&self, victim: NamespaceId, now_ms: u64, urgency: ReclaimUrgency) -> crate::stripe::Reclaimed {
-        let mut last = crate::stripe::Reclaimed { is_stuck: true, ..Default::default() };
+        let mut last = crate::stripe::Reclaimed::STUCK;
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             if stripe.run_bytes(victim) > 0 {
@@ -715,11 +715,11 @@ impl Engine {
             let from = self.budget.richest(id);
             let reclaimed = self.stripes[from].lock().reclaim(id, now_ms, max.clamp(1, STEP_ENTRIES), urgency);
 
-            // A stuck step, such as one that only skips held entries, is no reason to call again.
-            if !reclaimed.is_stuck {
+            // A futile step, such as one that only skips held entries, is no reason to call again.
+            if !reclaimed.is_futile() {
                 visited += reclaimed.visited;
             }
-            (visited < max, reclaimed.is_stuck)
+            (visited < max, reclaimed.is_futile())
         };
 
         for id in self.budget.ids().filter(|id| self.budget.is_evictable(*id)) {

@@ -63,7 +63,7 @@ impl Stripe {
         urgency: ReclaimUrgency,
     ) -> Reclaimed {
         if urgency == ReclaimUrgency::DeadSpace || !self.has_only_held(namespace) {
-            return Reclaimed { is_stuck: true, ..Reclaimed::default() };
+            return Reclaimed::STUCK;
         }
 
         let space = self.space(namespace);

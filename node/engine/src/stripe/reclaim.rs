@@ -35,6 +35,19 @@ pub struct Reclaimed {
     pub bytes: u64,
     /// Whether nothing more of the namespace can be reclaimed in this stripe.
     pub is_stuck: bool,
+    has_evicted: bool,
+    /// Whether the journal has rejected an eviction, as it does while a partition changes its primary.
+    was_rejected: bool,
+}
+
+impl Reclaimed {
+    pub const STUCK: Reclaimed =
+        Reclaimed { visited: 0, bytes: 0, is_stuck: true, has_evicted: false, was_rejected: false };
+
+    /// Returns whether another step right away would probably free nothing.
+    pub fn is_futile(&self) -> bool {
+        self.is_stuck || (self.was_rejected && !self.has_evicted)
+    }
 }
 
 impl Stripe {
@@ -325,12 +338,16 @@ impl Stripe {
                     let space = self.space(namespace);
                     space.kept = 0;
                     space.passed = 0;
+                    done.has_evicted = true;
                     done.bytes += (length + heap) as u64;
                     self.count_gone(slot, hash, word, Cause::Evicted);
                     self.remove(slot, &found);
                     return true;
                 }
-                _ => (queue, word.uses()),
+                _ => {
+                    done.was_rejected = true;
+                    (queue, word.uses())
+                }
             }
         };
 

@@ -158,6 +158,7 @@ fn regression_seeds_pass() {
         (104331, "FLUSHDB fails halfway while a partition moves"),
         (112744, "a redirect target misses the invalidations of a node that is marked down"),
         (132471, "a script without undo data restarts after it has published"),
+        (143152, "trimming spins while a switchover rejects its evictions"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
