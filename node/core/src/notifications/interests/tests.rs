@@ -228,14 +228,17 @@ fn invalidations_are_redirected_to_another_gateway() {
 #[test]
 fn redirect_target_is_disconnected_once_tracker_is_down() {
     let cluster = cluster(3);
-    let target = subscriber(&cluster, 1);
+    // A subscriber could be disconnected for another reason.
+    let target = cluster.client(1, Gateway);
     let mut reader = cluster.client(0, Gateway);
     assert_eq!(reader.request(&format!("CLIENT TRACKING ON REDIRECT {}", target.session.id())), "+OK|");
 
     make_unreachable(&cluster, &[0]);
+    run_for(&cluster, 100);
+    assert!(!target.session.is_killed());
+
     cluster.nodes[1].publish(Arc::new(with_down(3, 0, 1)), None);
     run_for(&cluster, 100);
-
     assert!(target.session.is_killed());
 }
 
