@@ -705,7 +705,8 @@ impl Engine {
         }
     }
 
-    /// Evicts entries to get back under the limits, visiting about `max` entries. Returns the number visited.
+    /// Evicts entries to get back under the limits, visiting about `max` entries. Returns the number visited, except
+    /// in steps that could make no progress.
     ///
     /// A limit can only be exceeded after it was lowered or entries were reclassified. Namespaces above their maximum
     /// are trimmed first, then those with the largest surplus. Namespaces that never evict are left alone.
