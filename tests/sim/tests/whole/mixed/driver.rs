@@ -427,7 +427,7 @@ impl Driver {
             Outcome::Refused(text) if text.contains("Script stopped") => ("time limit", unit.form == Form::Script),
             // A replica can leave the in-sync set just after the fault that delayed it has ended.
             Outcome::Refused(text) if text.contains("NOREPLICAS") => {
-                ("refused", self.causes.has_lacked_a_replica(&self.world) || self.causes.is_interrupted())
+                ("refused", self.causes.is_interrupted() || self.causes.has_lacked_a_replica(&self.world))
             }
             Outcome::Refused(text) if text.starts_with("EXECABORT") => {
                 ("EXECABORT", has_limit || self.causes.is_interrupted())
