@@ -729,6 +729,24 @@ fn new_term_or_primary_abort_ends_a_sync() {
 // Lossy replicas.
 
 #[test]
+fn lossy_primary_saves_at_a_unique_position() {
+    let mut pair = Pair::new(&[1, 2]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
+    pair.write(1, 7);
+    let last = pair.of(2).last();
+    assert_eq!(pair.of(2).final_position(), Some(last));
+
+    pair.of(2).note_lossy();
+    assert_eq!(pair.of(2).final_position(), None, "after a restart, the replica would resume from the log");
+
+    pair.configure(&configuration(1, 2, 2, Some(2), &[2, 1]), &[]);
+    assert_eq!(pair.of(2).final_position(), Some(Position { term: 2, seq: last.seq + 1 }));
+
+    pair.of(2).note_incomplete();
+    assert_eq!(pair.of(2).final_position(), None);
+}
+
+#[test]
 fn lossy_primary_serves_only_once_alone_in_sync() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2, 3]), &[]);

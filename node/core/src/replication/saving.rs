@@ -197,6 +197,18 @@ impl Replication {
 impl Replicator<'_> {
     /// Returns the partitions for which this node has complete data, as either primary or replica.
     pub fn savable(&self) -> Vec<Savable> {
+        self.list_savable(|metadata, number| self.position_of(metadata, number, false))
+    }
+
+    /// Returns the partitions to save after this node has stopped serving. These include the partitions in which it is a
+    /// lossy primary.
+    pub fn savable_at_shutdown(&self) -> Vec<Savable> {
+        self.list_savable(|metadata, number| {
+            self.position_of(metadata, number, false).or_else(|| self.position_of(metadata, number, true))
+        })
+    }
+
+    fn list_savable(&self, position_of: impl Fn(&Metadata, PartitionId) -> Option<Position>) -> Vec<Savable> {
         let view = self.view();
         let mut held = vec![(0, 0); usize::from(view.metadata.partitions)];
         for (slot, items, bytes) in self.engine.slot_stats() {
@@ -204,7 +216,7 @@ impl Replicator<'_> {
             held[number] = (held[number].0 + items, held[number].1 + bytes);
         }
         let savable = |(number, (items, bytes))| {
-            let position = self.position_of(&view.metadata, PartitionId(number), false)?;
+            let position = position_of(&view.metadata, PartitionId(number))?;
             Some(Savable { partition: PartitionId(number), position, items, bytes })
         };
         (0..).zip(held).filter_map(savable).collect()
@@ -232,9 +244,12 @@ impl Replicator<'_> {
         }
 
         let state = partition.state.lock();
-        let replica = state.replica.as_ref().filter(|replica| replica.has_data() && !replica.is_lossy())?;
-        let position = || if is_final { replica.last() } else { replica.applied() };
-        (replica.configuration().generation == config.generation).then(position)
+        let replica =
+            state.replica.as_ref().filter(|replica| replica.configuration().generation == config.generation)?;
+        if is_final {
+            return replica.final_position();
+        }
+        (replica.has_data() && !replica.is_lossy()).then(|| replica.applied())
     }
 
     /// Starts saving a partition. `is_final` means that this node has stopped serving and nothing else is running.

@@ -376,7 +376,7 @@ impl Store {
         let Some(rules) = self.rules(metadata).filter(|_| !timeout.is_zero()) else { return self.dir.sweep() };
 
         let begun = Instant::now();
-        let mut all = self.core.replicator().savable();
+        let mut all = self.core.replicator().savable_at_shutdown();
         let next = AtomicUsize::new(0);
         if !metadata.is_formed() {
             // A partition that is listed as unserved must keep its file, even if its recovery has just committed.
