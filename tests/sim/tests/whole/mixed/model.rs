@@ -120,6 +120,24 @@ impl State {
         variants
     }
 
+    /// Returns the states that lack some of the changes from index `first` on. Leaves the keys whose primary has failed
+    /// to [`State::variants`].
+    pub fn with_parts_undone(&self, first: usize, permits: &[Permit]) -> Vec<State> {
+        let mut states = Vec::new();
+
+        // Going backwards keeps the remaining indices valid.
+        for (index, change) in self.changes.iter().enumerate().skip(first).rev() {
+            if change.before.iter().all(|(key, _)| permits[*key].may_lose_latest) {
+                continue;
+            }
+
+            let known = states.iter().chain([self]);
+            let undone: Vec<State> = known.filter_map(|state| state.undo(index, |_| true, false)).collect();
+            states.extend(undone);
+        }
+        states
+    }
+
     /// Returns the order in which concurrent units have changed each key, as the key, the number and the connection.
     /// Two orders can lead to the same entries, but differ in what a failure leaves of them.
     pub fn concurrent_order(&self) -> Vec<(KeyId, u64, Option<u64>)> {

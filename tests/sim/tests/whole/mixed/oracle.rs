@@ -138,12 +138,19 @@ impl Oracle {
 
         let Outcome::Replied(reply) = outcome else {
             let context = Context { is_strong: false, ..context };
+            let has_failed_over = unit.keys.iter().any(|key| context.permits[*key].may_lose_latest);
             for state in variants {
+                let earlier_changes = state.changes.len();
                 let evaluation = self.reference.run(&state.entries, unit, context.span);
                 let mut state = self.advance(state, evaluation, context);
                 // A failure can undo later units, and so reveal whether this one has run.
                 for change in state.changes.iter_mut().filter(|change| change.unit == self.units) {
                     change.is_concurrent = true;
+                }
+
+                // A coordinator that loses a participant undoes the other parts, although that one may have been seen.
+                if context.is_divisible && has_failed_over {
+                    self.states.extend(state.with_parts_undone(earlier_changes, context.permits));
                 }
                 self.states.push(state);
             }
