@@ -10,6 +10,9 @@
 //! nodes that were in sync and then picks the newest file of any node. It prefers the final file of a departed member
 //! ([`Configuration::departed`]), which is complete too, but may lack the last writes of eventual namespaces.
 //!
+//! The complete file of a lossy replica lacks keys that may be evicted, and has no log position. It is used only if no
+//! other in-sync node turns out to have a better one.
+//!
 //! A missing or damaged file says nothing about the other nodes' files. Only a recorded flush rules out the files that
 //! are older than it. A file that cannot be read at the moment is waited for without a time limit, and so is an absent
 //! node if no other node has a file. The operator ends such a wait by discarding the files or forgetting the node.
@@ -215,19 +218,22 @@ impl Evidence<'_> {
         }
 
         // Pick the newest complete file: in an eventual namespace, even an in-sync replica may lack the last writes.
-        let complete_of = |members: &[Member]| {
-            let complete = usable.iter().filter(|found| is_final_of(members, **found));
-            let rank =
-                |(member, file): &&Found<'_>| (file.term, file.seq, !file.is_empty, self.was_in_sync(member.node));
-            let (member, file) = complete.min_by_key(|found| Reverse(rank(found)))?;
-            Some((Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)), None))
-        };
-        if complete_of(&self.config.in_sync).is_some() {
-            // A primary that restarts first departs, although its file may be the newest.
-            return complete_of(&[&self.config.in_sync[..], &self.config.departed].concat());
-        }
+        // A primary that restarts first departs, although its file may be the newest.
+        let rank = |(member, file): &&Found<'_>| (file.term, file.seq, !file.is_empty, self.was_in_sync(member.node));
+        let complete = usable.iter().filter(|found| self.is_complete(**found)).min_by_key(|found| Reverse(rank(found)));
+        let complete = complete
+            .map(|(member, file)| (Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)), None));
 
         let returned = self.config.in_sync.iter().filter(|member| self.has_responded(member.node)).count();
+        let may_be_lossy = |file: &StoredPartition| file.seq == 0 && !file.is_empty;
+        let is_decisive = |found: &Found<'_>| {
+            is_final_of(&self.config.in_sync, *found)
+                && (!may_be_lossy(found.1) || returned == self.config.in_sync.len())
+        };
+        if usable.iter().any(is_decisive) {
+            return complete;
+        }
+
         let is_slow = |node: &NodeId| self.registry.alive(*node).is_some() && !self.has_responded(*node);
         let is_absent = |member: &Member| !self.has_responded(member.node);
         let is_early = self.config.up_to_date().any(is_absent) || self.config.replicas.iter().any(is_slow);
@@ -237,8 +243,8 @@ impl Evidence<'_> {
             return None;
         }
 
-        if let Some(choice) = complete_of(&self.config.departed) {
-            return Some(choice);
+        if complete.is_some() {
+            return complete;
         }
 
         // Until one of them has restarted, the in-sync nodes may only be unreachable and still have all the data in
@@ -418,6 +424,20 @@ mod tests {
         for lost in [None, Some((FileState::Damaged, 0))] {
             assert_eq!(source(&metadata, 1, &[(1, lost), (2, lost), (3, intact)]), Some(Some(NodeId(3))));
         }
+    }
+
+    #[test]
+    fn lossy_file_is_the_last_complete_choice() {
+        let (lossy, full) = (Some((true, 0)), Some((true, 5)));
+        let from = |node| Some(Some((NodeId(node), true)));
+
+        let one_absent = killed(&[1, 3]);
+        assert_eq!(decided(&one_absent, 1, &[(1, lossy), (3, None)]), None);
+        assert_eq!(decided(&one_absent, 60, &[(1, lossy), (3, None)]), from(1));
+
+        let all = killed(&[1, 2, 3]);
+        assert_eq!(decided(&all, 1, &[(1, lossy), (2, full), (3, None)]), from(2));
+        assert_eq!(decided(&all, 1, &[(1, lossy), (2, None), (3, full)]), from(1));
     }
 
     #[test]

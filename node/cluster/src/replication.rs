@@ -290,6 +290,20 @@ impl Replica {
         self.log.last()
     }
 
+    /// Returns the position to record in the file that this replica writes at shutdown, or `None` if it lacks keys that
+    /// must not be evicted.
+    ///
+    /// A lossy replica may be the last in-sync member without knowing it, so it writes a file too. That file has the
+    /// sequence number 0, as if there were no log: other files rank above it, and no replica resumes from it.
+    pub fn final_position(&self) -> Option<Position> {
+        if !self.has_data() || self.is_incomplete {
+            return None;
+        }
+
+        let last = self.log.last();
+        Some(if self.is_lossy { Position { seq: 0, ..last } } else { last })
+    }
+
     /// Returns the position after which the log starts. Earlier entries exist only in the store.
     pub fn base(&self) -> Position {
         self.log.base()

@@ -109,9 +109,8 @@ impl Replica {
             return;
         }
 
-        let restart = self.restart_position();
-        let seq = restart.seq;
-        self.log.begin(restart);
+        let seq = self.log.last().seq + 1;
+        self.log.begin(Position { term: self.configuration.term, seq });
         self.applied = seq;
         self.commit = seq;
         self.term_start = seq;
@@ -121,30 +120,5 @@ impl Replica {
         for peer in &mut self.peers {
             peer.lose();
         }
-    }
-
-    /// Returns the position to record in the file that this replica writes at shutdown, or `None` if it must not write
-    /// one.
-    ///
-    /// A lossy primary may have removed the other members from the in-sync set without having seen that change commit.
-    /// Its file is then the only complete one. It gets the position at which the log would have restarted, so that no
-    /// replica mistakes the file for a copy of its own store.
-    pub fn final_position(&self) -> Option<Position> {
-        if !self.has_data() {
-            return None;
-        }
-        if !self.is_lossy {
-            return Some(self.log.last());
-        }
-
-        let may_be_alone = self.is_primary() && !self.is_incomplete;
-        may_be_alone.then(|| self.restart_position())
-    }
-
-    /// Returns a position that no other replica has.
-    fn restart_position(&self) -> Position {
-        debug_assert!(self.is_primary(), "only the primary creates positions in its term");
-
-        Position { term: self.configuration.term, seq: self.log.last().seq + 1 }
     }
 }

@@ -729,7 +729,7 @@ fn new_term_or_primary_abort_ends_a_sync() {
 // Lossy replicas.
 
 #[test]
-fn lossy_primary_saves_at_a_unique_position() {
+fn lossy_replica_saves_without_a_log_position() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     pair.write(1, 7);
@@ -737,10 +737,7 @@ fn lossy_primary_saves_at_a_unique_position() {
     assert_eq!(pair.of(2).final_position(), Some(last));
 
     pair.of(2).note_lossy();
-    assert_eq!(pair.of(2).final_position(), None, "after a restart, the replica would resume from the log");
-
-    pair.configure(&configuration(1, 2, 2, Some(2), &[2, 1]), &[]);
-    assert_eq!(pair.of(2).final_position(), Some(Position { term: 2, seq: last.seq + 1 }));
+    assert_eq!(pair.of(2).final_position(), Some(Position { term: 1, seq: 0 }));
 
     pair.of(2).note_incomplete();
     assert_eq!(pair.of(2).final_position(), None);

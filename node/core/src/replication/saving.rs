@@ -38,6 +38,9 @@ const TAPPED_BYTES: usize = size_of::<Bytes>() + 32;
 /// The ID of the next save. IDs are never reused, so an abandoned save cannot take another one's changes.
 static NEXT_SAVE: AtomicU64 = AtomicU64::new(0);
 
+/// A function that selects a position of a replica's log, or returns `None` if the replica's data does not qualify.
+type PositionOf = fn(&Replica) -> Option<Position>;
+
 /// The buffers of a partition's saves in progress, by the ID of the save.
 #[derive(Debug, Default)]
 pub(super) struct Tap(BTreeMap<u64, TapBuffer>);
@@ -93,7 +96,8 @@ pub enum SavingStep {
     /// The save is waiting for open requests. Take the next step in about a millisecond, and do nothing slow until then:
     /// other requests may be queued behind the save, but only if this step has appended nothing.
     Waiting,
-    /// The save is complete up to this log position. The sequence number is 0 if the partition has no log.
+    /// The save is complete up to this log position. The sequence number is 0 if the partition has no log, or if
+    /// the replica is lossy.
     All(Position),
     /// The save was abandoned, because the partition was dropped, cleared or locked for too long, or the file was
     /// written too slowly.
@@ -197,18 +201,15 @@ impl Replication {
 impl Replicator<'_> {
     /// Returns the partitions for which this node has complete data, as either primary or replica.
     pub fn savable(&self) -> Vec<Savable> {
-        self.list_savable(|metadata, number| self.position_of(metadata, number, false))
+        self.list_savable(applied_if_complete)
     }
 
-    /// Returns the partitions to save after this node has stopped serving. These include the partitions in which it is a
-    /// lossy primary.
+    /// Returns the partitions to save after this node has stopped serving. These include its lossy replicas.
     pub fn savable_at_shutdown(&self) -> Vec<Savable> {
-        self.list_savable(|metadata, number| {
-            self.position_of(metadata, number, false).or_else(|| self.position_of(metadata, number, true))
-        })
+        self.list_savable(|replica| replica.final_position().map(|_| replica.applied()))
     }
 
-    fn list_savable(&self, position_of: impl Fn(&Metadata, PartitionId) -> Option<Position>) -> Vec<Savable> {
+    fn list_savable(&self, of_replica: PositionOf) -> Vec<Savable> {
         let view = self.view();
         let mut held = vec![(0, 0); usize::from(view.metadata.partitions)];
         for (slot, items, bytes) in self.engine.slot_stats() {
@@ -216,21 +217,29 @@ impl Replicator<'_> {
             held[number] = (held[number].0 + items, held[number].1 + bytes);
         }
         let savable = |(number, (items, bytes))| {
-            let position = position_of(&view.metadata, PartitionId(number))?;
+            let position = self.position_of(&view.metadata, PartitionId(number), of_replica)?;
             Some(Savable { partition: PartitionId(number), position, items, bytes })
         };
         (0..).zip(held).filter_map(savable).collect()
     }
 
-    /// Returns the last position of a partition's log, for use after this node has stopped serving. Returns `None` if
-    /// this node's data is incomplete.
+    /// Returns the last position of a partition's log, or `None` if this node's data is incomplete.
     pub fn last_position(&self, number: PartitionId) -> Option<Position> {
-        self.position_of(&self.view().metadata, number, true)
+        self.position_of(&self.view().metadata, number, |replica| applied_if_complete(replica).map(|_| replica.last()))
     }
 
-    /// Returns the last applied log position, or the last logged one if `is_final`, because unapplied entries may have
-    /// been acknowledged. Returns `None` if this node's data is incomplete.
-    fn position_of(&self, metadata: &Metadata, number: PartitionId, is_final: bool) -> Option<Position> {
+    /// Returns the position of the file that this node writes at shutdown, or `None` if it cannot write one. The file
+    /// includes the unapplied log entries, because they may have been acknowledged.
+    pub fn final_position(&self, number: PartitionId) -> Option<Position> {
+        self.position_of(&self.view().metadata, number, Replica::final_position)
+    }
+
+    fn saved_position(&self, metadata: &Metadata, number: PartitionId, is_final: bool) -> Option<Position> {
+        self.position_of(metadata, number, if is_final { Replica::final_position } else { applied_if_complete })
+    }
+
+    /// Returns the position of a partition that this node holds. `of_replica` chooses it if the partition has a log.
+    fn position_of(&self, metadata: &Metadata, number: PartitionId, of_replica: PositionOf) -> Option<Position> {
         let partition = self.replication.of(number)?;
         let config = metadata.table.get(number.index())?;
         let me = self.config.member();
@@ -246,10 +255,7 @@ impl Replicator<'_> {
         let state = partition.state.lock();
         let replica =
             state.replica.as_ref().filter(|replica| replica.configuration().generation == config.generation)?;
-        if is_final {
-            return replica.final_position();
-        }
-        (replica.has_data() && !replica.is_lossy()).then(|| replica.applied())
+        of_replica(replica)
     }
 
     /// Starts saving a partition. `is_final` means that this node has stopped serving and nothing else is running.
@@ -284,7 +290,7 @@ impl Replicator<'_> {
 
     fn begin_save(&self, number: PartitionId, is_final: bool, wanted: Option<u8>) -> Option<Saving> {
         let view = self.view();
-        self.position_of(&view.metadata, number, is_final)?;
+        self.saved_position(&view.metadata, number, is_final)?;
         let partition = self.replication.of(number)?;
         let id = NEXT_SAVE.fetch_add(1, Relaxed);
         if !is_final {
@@ -362,7 +368,7 @@ impl Replicator<'_> {
         // Holding the `order` lock ensures that the buffered changes have been applied to the store, so no chunk that is
         // read later is older than them.
         let _order = partition.order.lock();
-        let position = self.position_of(metadata, saving.number, saving.is_final)?;
+        let position = self.saved_position(metadata, saving.number, saving.is_final)?;
         let mut state = partition.state.lock();
 
         // The client may already have the reply to a flush that is acknowledged but not yet applied, so its keys must
@@ -397,4 +403,9 @@ impl Replicator<'_> {
             partition.close_tap(self.engine, Some(saving.id));
         }
     }
+}
+
+/// Returns the last applied position of a replica that has every key.
+fn applied_if_complete(replica: &Replica) -> Option<Position> {
+    (replica.has_data() && !replica.is_lossy()).then(|| replica.applied())
 }

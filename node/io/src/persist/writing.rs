@@ -345,7 +345,7 @@ impl Store {
         for (partition, config) in (0..).map(PartitionId).zip(metadata.table.iter()) {
             let is_last_holder = config.in_sync == [me];
             if is_last_holder
-                && self.core.replicator().last_position(partition).is_none()
+                && self.core.replicator().final_position(partition).is_none()
                 && self.core.replicator().has_entries(partition)
             {
                 let message = format!("partition {} is incomplete in memory and keeps its previous file", partition.0);
@@ -403,7 +403,7 @@ impl Store {
                 all.get(next.fetch_add(1, Relaxed))
             {
                 let known = files.get(partition);
-                let position = self.core.replicator().last_position(*partition);
+                let position = self.core.replicator().final_position(*partition);
                 let config = &metadata.table[partition.index()];
                 let generation = config.generation;
                 let is_same = |known: &FileSummary| {
