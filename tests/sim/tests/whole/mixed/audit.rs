@@ -17,7 +17,7 @@ use tokio::time::sleep;
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The time after which a request that was lost in the network can no longer arrive.
-const LATE_ARRIVAL: Duration = Duration::from_millis(700);
+pub const LATE_ARRIVAL: Duration = Duration::from_millis(700);
 
 /// The time into a lasting fault from which the majority must serve its keys.
 const WORKED_AROUND_AFTER: Duration = Duration::from_secs(11);
@@ -35,6 +35,7 @@ impl Driver {
         if self.is_in_doubt {
             sleep(LATE_ARRIVAL).await;
         }
+        let began = now();
 
         let mut client =
             Client::connect(&self.world, &self.avoided, self.version).await.ok_or("no node accepts a client")?;
@@ -44,7 +45,7 @@ impl Driver {
         }
 
         let permits = self.permits();
-        self.oracle.admit_late_writes(&permits);
+        self.oracle.admit_late_writes(&permits, began);
 
         // The first pass finds out what was lost. The second fails if that has undone a key which was read before.
         let first = permits.iter().map(|permit| Permit { may_be_stale: false, ..*permit });

@@ -3,6 +3,7 @@
 //! The oracle searches for the serial orders that explain the replies. A read of the units' keys then rules out those
 //! that do not explain the data.
 
+use super::audit::LATE_ARRIVAL;
 use super::driver::{Checked, Client, Driver};
 use super::features::Feature;
 use super::oracle::Concurrent;
@@ -54,7 +55,10 @@ impl Driver {
             self.note_outcome(client, unit, outcome)?;
             self.observers.expect_events(None, unit, &self.workload.keys);
 
-            let context = self.context(client, unit, outcome, *span, &permits);
+            let mut context = self.context(client, unit, outcome, *span, &permits);
+            if *outcome == Outcome::Unknown {
+                context.span.end += LATE_ARRIVAL;
+            }
             if !self.may_see_a_part(unit, &units) {
                 concurrent.push(Concurrent { unit, outcome, context });
             }

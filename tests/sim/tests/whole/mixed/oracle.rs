@@ -180,14 +180,15 @@ impl Oracle {
         Ok(())
     }
 
-    /// Adds the states in which the latest unknown writes ran only after the losses that `permits` allow ("may still be"
-    /// applied, in `guarantees.md`).
-    pub fn admit_late_writes(&mut self, permits: &[Permit]) {
+    /// Adds the states in which the latest unknown writes ran at any time up to `until`, after the losses that
+    /// `permits` allow ("may still be" applied, in `guarantees.md`).
+    pub fn admit_late_writes(&mut self, permits: &[Permit], until: Duration) {
         let Some(Doubtful { states, units }) = self.doubtful.take().filter(|_| !self.states.is_empty()) else { return };
         let early = std::mem::replace(&mut self.states, states);
 
         for (unit, context) in &units {
-            let checked = self.check(unit, &Outcome::Unknown, Context { permits, ..*context });
+            let span = Span { end: until, ..context.span };
+            let checked = self.check(unit, &Outcome::Unknown, Context { span, permits, ..*context });
             debug_assert!(checked.is_ok(), "an unknown outcome contradicts nothing");
         }
         self.doubtful = None;
