@@ -29,6 +29,7 @@ fn classic_commands_reply_like_memcached() {
             ("prepend a 0 0 1|_|", "STORED|"),
             ("append c 0 0 1|x|", "NOT_STORED|"),
             ("get a b c|", "VALUE a 5 5|_abcd|VALUE b 0 1|x|END|"),
+            ("get b c b|", "VALUE b 0 1|x|VALUE b 0 1|x|END|"),
             ("set n 0 0 2|10|", "STORED|"),
             ("incr n 5|", "15|"),
             ("decr n 100|", "0|"),

@@ -113,7 +113,7 @@ impl Driver {
             unit.commands.iter().all(|command| match &*command[0] {
                 "KEYS" | "SCAN" | "DBSIZE" | "FLUSHDB" | "FLUSHALL" => false,
                 "XREAD" | "LMPOP" | "ZMPOP" => !is_split,
-                // A `get` sends one request per key, and the simulated network reorders them even for the same key.
+                // A `get` looks up each key separately.
                 "get" => command.len() == 2,
                 // They can see the later of two separate writes without the earlier.
                 "MGET" | "EXISTS" | "TOUCH" => !(is_split && is_eventual && writers > 1),

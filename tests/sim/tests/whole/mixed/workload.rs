@@ -144,7 +144,13 @@ impl Workload {
         }
 
         let templates = &commands::MEMCACHED[usize::from(self.has_limit())..];
-        let command = self.expand_one(templates, self.keys[self.recent].family);
+        let mut command = self.expand_one(templates, self.keys[self.recent].family);
+
+        // As in memcached, a key that a `get` repeats can expire between its lookups.
+        if command[0] == "get" {
+            let mut seen = BTreeSet::new();
+            command.retain(|word| seen.insert(word.clone()));
+        }
         Some(Unit::memcached(command, std::mem::take(&mut self.used)))
     }
 
