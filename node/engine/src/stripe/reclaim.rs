@@ -85,7 +85,9 @@ impl Stripe {
                     None => {
                         self.release_spare(namespace);
                         self.report_protected(namespace);
-                        done.is_stuck = true;
+
+                        // The last entry may have just been evicted, or its collection may still have to be freed.
+                        done.is_stuck = done.bytes == 0 && self.garbage.is_empty();
                         return done;
                     }
                 },
