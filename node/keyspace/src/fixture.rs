@@ -5,7 +5,7 @@
 use crate::changes::Changes;
 use crate::namespaces::Namespaces;
 use crate::{Context, Keyspace, Slots, SplitMix, dump, stream};
-use dcache_engine::{Engine, EngineConfig};
+use dcache_engine::{Engine, EngineConfig, NamespaceConfig, Policy};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -51,6 +51,15 @@ impl Keys {
             monotonic: || Duration::ZERO,
         };
         Keys { keyspace, namespaces: Namespaces::new(&BTreeMap::new(), &BTreeMap::new()) }
+    }
+
+    /// Returns a keyspace that evicts keys to stay within `bytes`.
+    pub fn with_limit(bytes: u64) -> Keys {
+        let keys = Keys::new();
+        let config = NamespaceConfig { policy: Policy::Lru, memory_max_bytes: Some(bytes), ..Default::default() };
+
+        keys.keyspace.engine.configure(&[Some(config)]);
+        keys
     }
 
     /// Runs an inline request and returns the raw reply.
@@ -105,11 +114,15 @@ fn command_of(name: &[u8], subcommand: Option<&[u8]>) -> Run {
     match (name, subcommand) {
         (b"DUMP", _) => dump::dump,
         (b"RESTORE", _) => dump::restore,
+        (b"XADD", _) => stream::xadd,
+        (b"XCLAIM", _) => stream::groups::xclaim,
+        (b"XGROUP", Some(b"CREATE")) => stream::groups::xgroup_create,
         (b"XINFO", Some(b"GROUPS")) => stream::info::xinfo_groups,
         (b"XINFO", Some(b"STREAM")) => stream::info::xinfo_stream,
         (b"XLEN", _) => stream::xlen,
         (b"XPENDING", _) => stream::groups::xpending,
         (b"XRANGE", _) => stream::xrange,
+        (b"XREADGROUP", _) => stream::read::xreadgroup,
         (b"XREVRANGE", _) => stream::xrevrange,
         _ => panic!("add {} to the fixture's command table", String::from_utf8_lossy(name)),
     }

@@ -243,6 +243,12 @@ fn append(edit: &mut Edit, requested: NewId, now_ms: u64, fields: &[(&[u8], &[u8
     Ok(id)
 }
 
+/// Returns whether a stream that existed before `edit` began was evicted to make room for that edit. Call it before
+/// the first change.
+fn is_evicted(edit: &Edit) -> bool {
+    edit.is_empty()
+}
+
 /// Implements `XADD`, which appends an entry and optionally trims the stream.
 pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
@@ -266,15 +272,26 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
 
-    let events = |(_, trimmed): &(StreamId, u64)| if *trimmed > 0 { &["xadd", "xtrim"][..] } else { &["xadd"] };
+    let events = |added: &Option<(StreamId, u64)>| match added {
+        None => &[][..],
+        Some((_, 0)) => &["xadd"],
+        Some(_) => &["xadd", "xtrim"],
+    };
     // Clients interpret IDs as timestamps, so generate them from Unix time.
     let now_ms = context.keyspace.unix.at(context.now_ms);
-    let (id, _) = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
+    let added = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
+        if options.only_if_there && is_evicted(edit) {
+            return Ok(None);
+        }
+
         let id = append(edit, options.id, now_ms, &fields)?;
-        Ok((id, options.trim(edit)))
+        Ok(Some((id, options.trim(edit))))
     })?;
 
-    context.reply.bulk_display(&id);
+    match added {
+        Some((id, _)) => context.reply.bulk_display(&id),
+        None => context.reply.null(),
+    }
     Ok(())
 }
 
@@ -412,4 +429,52 @@ pub fn xrange(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn xrevrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let ids = parse_start(context.arg(3))?..=parse_end(context.arg(2))?;
     reply_range(context, ids, true)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fixture::Keys;
+
+    /// Returns a keyspace in which the stream `s`, with the group `g`, takes most of the memory.
+    fn filled_by_one_stream() -> Keys {
+        let keys = Keys::with_limit(1 << 20);
+        assert_eq!(keys.run_line("XGROUP CREATE s g 0 MKSTREAM"), "+OK\r\n");
+
+        for _ in 0..176 {
+            keys.request(&[b"XADD", b"s", b"*", b"field", &[b'e'; 4 << 10]]);
+        }
+        assert_eq!(keys.run_line("XLEN s"), ":176\r\n");
+        keys
+    }
+
+    #[test]
+    fn write_that_evicts_the_last_key_succeeds() {
+        for (key, bytes) in [("s", 128 << 10), ("other", 400 << 10)] {
+            let keys = filled_by_one_stream();
+
+            let reply = keys.request(&[b"XADD", key.as_bytes(), b"9999999999999-0", b"field", &vec![b'x'; bytes]]);
+            assert_eq!(String::from_utf8_lossy(&reply), "$15\r\n9999999999999-0\r\n", "{key}");
+            assert_eq!(keys.run_line(&format!("XLEN {key}")), ":1\r\n");
+        }
+    }
+
+    #[test]
+    fn command_that_evicts_its_stream_finds_it_missing() {
+        let name = "n".repeat(4 << 10);
+        let large = "x".repeat(128 << 10);
+        let ids = (1..=40).map(|id| format!("{id}-0")).collect::<Vec<_>>().join(" ");
+
+        for (command, expected) in [
+            (format!("XADD s NOMKSTREAM * field {large}"), "$-1"),
+            (format!("XREADGROUP GROUP g {large} COUNT 1 STREAMS s >"), "-NOGROUP"),
+            (format!("XCLAIM s g {name} 0 {ids} FORCE"), "-NOGROUP"),
+        ] {
+            let keys = filled_by_one_stream();
+
+            let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+            let reply = String::from_utf8(keys.request(&args)).expect("the reply is text");
+            assert!(reply.starts_with(expected), "{command:.20}: {reply:.40}");
+            assert_eq!(keys.run_line("XLEN s"), ":0\r\n", "{command:.20}");
+        }
+    }
 }

@@ -3,7 +3,7 @@
 //! `XREADGROUP` is in `read`.
 
 use super::read::PENDING_OVERHEAD;
-use super::{parse_bound, parse_count, parse_end, parse_id, parse_start, put_all, put_entry};
+use super::{is_evicted, parse_bound, parse_count, parse_end, parse_id, parse_start, put_all, put_entry};
 use crate::collection::{EventNames, error, is, when};
 use crate::help;
 use crate::number::parse_integer;
@@ -33,6 +33,14 @@ pub(super) fn no_group_of(key: &[u8], group: &[u8]) -> WireError {
     let key = text(key, SHOWN);
     let group = text(group, SHOWN);
     WireError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
+}
+
+/// Returns the error of `XGROUP` for a missing key.
+fn no_stream() -> WireError {
+    error(
+        "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option \
+         to create an empty stream automatically.",
+    )
 }
 
 /// Parses the `ENTRIESREAD` argument. Returns `None` for -1, which means unknown.
@@ -78,17 +86,17 @@ impl Context<'_> {
         let group = self.arg(3);
 
         let mut guard = if reserve > 0 { self.lock_for(key, self.namespace_of(key), reserve)? } else { self.lock(key) };
-        let stream = self.stream_unread(&mut guard, key)?.ok_or_else(|| {
-            error(
-                "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM \
-                 option to create an empty stream automatically.",
-            )
-        })?;
+        let stream = self.stream_unread(&mut guard, key)?.ok_or_else(no_stream)?;
         if needs_group && stream.group(group).is_none() {
             return Err(no_group_of(key, group));
         }
 
-        self.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| change(edit, group))
+        self.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
+            if is_evicted(edit) {
+                return Err(no_stream());
+            }
+            change(edit, group)
+        })
     }
 }
 
@@ -477,6 +485,10 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut bytes = Vec::new();
     let events = |(is_new, _): &(bool, usize)| when(*is_new, &["xgroup-createconsumer"]);
     let (_, taken) = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
+        if is_evicted(edit) {
+            return Err(no_group(key, group, ""));
+        }
+
         let read = edit.stream().group(group).map(|of| (of.last_delivered(), of.entries_read()));
         if let Some((_, read)) = read.filter(|(last, _)| last_id > *last) {
             edit.put_group(group, last_id, read);
@@ -534,6 +546,10 @@ pub fn xautoclaim(context: &mut Context<'_>) -> Result<(), WireError> {
         reserve,
         |is_new| when(*is_new, &["xgroup-createconsumer"]),
         |edit| {
+            if is_evicted(edit) {
+                return Err(no_group(key, group, ""));
+            }
+
             let is_new = claim.begin(edit);
             let mut reply = Reply::new(&mut bytes, claim.version);
 

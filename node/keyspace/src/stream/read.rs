@@ -5,7 +5,7 @@
 //! are in `groups`.
 
 use super::groups::no_group;
-use super::{parse_count, parse_id, put_entries, put_entry, put_id_and_fields};
+use super::{is_evicted, parse_count, parse_id, put_entries, put_entry, put_id_and_fields};
 use crate::collection::{error, is, when};
 use crate::number::parse_integer;
 use crate::{Context, WaitsFor};
@@ -17,6 +17,9 @@ use dcache_protocol::resp::value::encode_request;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
+
+/// The end of the `NOGROUP` error of `XREADGROUP`.
+const IN_XREADGROUP: &str = " in XREADGROUP with GROUP option";
 
 /// Bytes reserved per pending entry, covering both the group's tree and the consumer's.
 pub(super) const PENDING_OVERHEAD: usize = 192;
@@ -135,7 +138,7 @@ impl<'a> ReadOptions<'a> {
             if let Some((group, _)) = self.group
                 && stream.is_none_or(|stream| stream.group(group).is_none())
             {
-                return Err(no_group(key, group, " in XREADGROUP with GROUP option"));
+                return Err(no_group(key, group, IN_XREADGROUP));
             }
 
             froms.push(match *id {
@@ -309,10 +312,15 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
     let Some((group, consumer)) = options.group else { return Err(WireError::Syntax) };
 
     let mut found = Vec::new();
+    let mut missing = None;
     for (key, from) in options.keys.iter().zip(&froms) {
         let mut guard = context.lock(key);
-        let Some(stream) = context.stream(&mut guard, key)? else { continue };
-        let Some(of) = stream.group(group) else { continue };
+        let Some((stream, of)) =
+            context.stream(&mut guard, key)?.and_then(|stream| Some((stream, stream.group(group)?)))
+        else {
+            missing = Some(*key);
+            continue;
+        };
         let last = of.last_delivered();
         let is_new = of.consumer(consumer).is_none();
 
@@ -330,18 +338,31 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
         let now_ms = context.now_ms;
         let ReadOptions { count, no_ack, min_idle_ms, .. } = options;
         let reading = Reading { group, consumer, count, no_ack, min_idle_ms, now_ms, version };
-        let events = |_: &Option<Vec<u8>>| when(is_new, &["xgroup-createconsumer"]);
-        let entries = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
+        let events = |read: &Option<_>| when(is_new && read.is_some(), &["xgroup-createconsumer"]);
+        let read = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
+            if is_evicted(edit) {
+                return Ok(None);
+            }
+
             if is_new {
                 edit.put_consumer(group, consumer, now_ms, None);
             }
             edit.note_consumer(group, consumer, now_ms);
-            Ok(match from {
+            Ok(Some(match from {
                 From::New => reading.give_new(edit),
                 From::Behind(id) => Some(reading.give_pending(edit, *id)),
-            })
+            }))
         })?;
-        found.extend(entries.map(|entries| (*key, entries)));
+
+        match read {
+            Some(entries) => found.extend(entries.map(|entries| (*key, entries))),
+            None => missing = Some(*key),
+        }
+    }
+
+    // An error would hide the entries that were delivered from other streams. The next read reports it instead.
+    if let Some(key) = missing.filter(|_| found.is_empty()) {
+        return Err(no_group(key, group, IN_XREADGROUP));
     }
 
     write_reply(context, &options, &froms, &found);

@@ -161,6 +161,7 @@ fn regression_seeds_pass() {
         (143152, "trimming spins while a switchover rejects its evictions"),
         (162101, "a lossy primary removes the other replicas during a full stop, and saves nothing"),
         (165575, "the last in-sync replica is lossy, is marked down during a full stop, and saves nothing"),
+        (188227, "XGROUP CREATECONSUMER evicts its own stream, and reports that the consumer exists"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
