@@ -18,7 +18,7 @@ pub const GENERAL: &[(&str, &str)] = &[
         "Multi-key commands",
         "These commands are atomic, as in Redis, wherever their keys are. A failover can keep a part of one that \
          only sets or deletes evictable values: see dcache help transactions. Keyspace events are in order for each \
-         key, but not between keys of different nodes, which send them separately.",
+         node, but not between nodes, which send them separately.",
     ),
     (
         "Namespaces",

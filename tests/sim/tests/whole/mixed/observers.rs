@@ -5,6 +5,7 @@
 use super::driver::{Checked, Client, Driver};
 use super::features::Feature;
 use super::incidents::Incident;
+use super::permits::Causes;
 use super::reference::{EVENT_PATTERN, Event, event_in, parse_all, text};
 use super::unit::{Args, KeyId, Outcome, Unit, args, shorten, show};
 use super::workload::{CHANNELS, Key};
@@ -114,17 +115,23 @@ impl Observers {
         Some(format!("a connected subscriber did not receive message {}", shorten(&lost.payload)))
     }
 
-    fn event_problem(&mut self, keys: &[Key]) -> Option<String> {
+    fn event_problem(&mut self, keys: &[Key], causes: &Causes) -> Option<String> {
         self.received_events.extend(take_pushes(&mut self.listener).iter().filter_map(event_in));
         self.listener.as_ref()?;
 
-        keys.iter().filter(|key| !self.unclear.contains(&key.name)).find_map(|key| {
+        keys.iter().enumerate().filter(|(_, key)| !self.unclear.contains(&key.name)).find_map(|(id, key)| {
             let names = |events: &[Event]| -> Vec<String> {
                 let own = events.iter().filter(|(name, _)| *name == key.name).map(|(_, event)| event.clone());
                 own.filter(|event| event != "expired" && event != "evicted").collect()
             };
-            let expected = names(&self.expected_events);
-            let received = names(&self.received_events);
+            let mut expected = names(&self.expected_events);
+            let mut received = names(&self.received_events);
+
+            // The new primary's events can overtake the last ones of the old primary ("Limits" in `transactions.md`).
+            if causes.has_new_primary(id) {
+                expected.sort();
+                received.sort();
+            }
 
             let same = expected.iter().zip(&received).take_while(|(one, other)| one == other).count();
             let (expected, received) = (&expected[same..], &received[same..]);
@@ -235,7 +242,10 @@ impl Driver {
         if self.causes.is_interrupted() {
             self.observers.listener = None;
         }
-        self.until_no_problem(DELIVERY_TIMEOUT, |driver| driver.observers.event_problem(&driver.workload.keys)).await?;
+        self.until_no_problem(DELIVERY_TIMEOUT, |driver| {
+            driver.observers.event_problem(&driver.workload.keys, &driver.causes)
+        })
+        .await?;
 
         // Messages and events that may or may not come must not be taken for later ones.
         if self.observers.sent.iter().any(|message| !message.is_certain) || !self.observers.unclear.is_empty() {

@@ -105,6 +105,12 @@ impl Causes {
         (0..self.specs.len()).map(|key| self.permit(key)).collect()
     }
 
+    /// Returns whether the key's partition has changed its primary since the last audit.
+    pub fn has_new_primary(&self, key: usize) -> bool {
+        let partition = self.partitions[key].index();
+        self.newest.table[partition].term > self.audited.table[partition].term
+    }
+
     /// Returns whether the key may be evicted while a request holds it ("Limits" in `transactions.md`).
     pub fn may_evict_held(&self, key: usize) -> bool {
         self.has_evicted_held && is_evictable(&self.specs[key])
@@ -126,7 +132,7 @@ impl Causes {
 
         let is_eventual = spec.consistency == Consistency::Eventual;
         let is_persisted = self.newest.persists();
-        let has_new_primary = after.term > before.term;
+        let has_new_primary = self.has_new_primary(key);
         let is_lost = after.generation > before.generation && (self.has_fault() || !is_persisted);
         let is_reloaded = is_lost && is_persisted && is_eventual;
 

@@ -146,7 +146,7 @@ impl Workload {
         let templates = &commands::MEMCACHED[usize::from(self.has_limit())..];
         let mut command = self.expand_one(templates, self.keys[self.recent].family);
 
-        // As in memcached, a key that a `get` repeats can expire between its lookups.
+        // A repeated key can expire between its lookups, as in memcached.
         if command[0] == "get" {
             let mut seen = BTreeSet::new();
             command.retain(|word| seen.insert(word.clone()));
