@@ -24,6 +24,8 @@ pub struct Causes {
     has_evicted: bool,
     /// Whether any node has ever found nothing to evict but held entries.
     has_evicted_held: bool,
+    /// Whether any node has reported a failed save, after which it saves nothing for a while.
+    has_failed_save: bool,
 }
 
 impl Causes {
@@ -42,6 +44,7 @@ impl Causes {
             cores: Vec::new(),
             has_evicted: false,
             has_evicted_held: false,
+            has_failed_save: false,
         }
     }
 
@@ -102,6 +105,11 @@ impl Causes {
             self.has_evicted_held |= stats.iter().any(|stats| stats.held_evictions > 0);
         }
 
+        for process in world.nodes().filter_map(|node| world.process(node)) {
+            self.has_failed_save |=
+                process.store.as_ref().is_some_and(|store| process.with(|_| store.stats().errors > 0));
+        }
+
         (0..self.specs.len()).map(|key| self.permit(key)).collect()
     }
 
@@ -120,8 +128,9 @@ impl Causes {
     pub fn is_unpredictable(&self, key: usize) -> bool {
         let partition = self.partitions[key].index();
         let is_reloaded = self.newest.table[partition].generation > self.audited.table[partition].generation;
+        let may_be_old = self.has_failed_save || self.newest.persist_of(&self.specs[key]) == Persist::Stop;
 
-        is_reloaded && self.has_fault() && self.newest.persist_of(&self.specs[key]) == Persist::Stop
+        is_reloaded && self.has_fault() && may_be_old
     }
 
     fn permit(&self, key: usize) -> Permit {
