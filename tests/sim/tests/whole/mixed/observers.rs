@@ -196,9 +196,12 @@ impl Driver {
             let keys = read.keys.clone();
             let is_woken = self.block_and_wake((&mut tracker, read), (writer, write), BLOCKED_AFTER).await?;
 
-            // A blocked client receives push messages, so the invalidation by the write precedes the reply.
+            // A blocked client receives push messages, so the invalidation by the write precedes the reply. A redirect
+            // target has no order with the reply, so Redis requires clients to apply its invalidations afterwards.
             self.observers.tracker = Some(tracker);
-            self.observers.apply_invalidations(&self.workload.keys);
+            if self.observers.target.is_none() {
+                self.observers.apply_invalidations(&self.workload.keys);
+            }
             (keys, is_woken)
         } else {
             let read = self.workload.read();
