@@ -732,9 +732,9 @@ fn new_term_or_primary_abort_ends_a_sync() {
 fn lossy_replica_saves_without_a_log_position() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
-    pair.write(1, 7);
-    let last = pair.of(2).last();
-    assert_eq!(pair.of(2).final_position(), Some(last));
+    let seq = pair.write(1, 7);
+    pair.tick(1, ms(100));
+    assert_eq!(pair.of(2).final_position(), Some(Position { term: 1, seq }));
 
     pair.of(2).note_lossy();
     assert_eq!(pair.of(2).final_position(), Some(Position { term: 1, seq: 0 }));
