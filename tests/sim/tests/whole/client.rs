@@ -39,6 +39,8 @@ pub struct Connection {
     session: Session,
     woken: Signal,
     is_closed: bool,
+    /// The encoded push messages that preceded the reply of a blocked request.
+    pub early_pushes: Vec<u8>,
 }
 
 impl Connection {
@@ -46,7 +48,7 @@ impl Connection {
     pub fn open(process: Rc<Process>) -> Connection {
         let woken = Signal::default();
         let session = process.with(|core| Session::of_node(core, 0, woken.waker()));
-        Connection { process, session, woken, is_closed: false }
+        Connection { process, session, woken, is_closed: false, early_pushes: Vec::new() }
     }
 
     /// Opens a connection to one of the ports for clients.
@@ -54,7 +56,7 @@ impl Connection {
         let woken = Signal::default();
         let session =
             process.with(|core| Session::new(core, kind, 0, "client:1".into(), "node:1".into(), woken.waker()));
-        Connection { process, session, woken, is_closed: false }
+        Connection { process, session, woken, is_closed: false, early_pushes: Vec::new() }
     }
 
     /// Sends a request. Returns `None` if no reply arrived, after which the connection is unusable.
@@ -98,7 +100,7 @@ impl Connection {
             return None;
         }
 
-        let respond = self.process.respond(world, &mut self.session, &self.woken, input);
+        let respond = self.process.respond(world, &mut self.session, &self.woken, input, &mut self.early_pushes);
         let output = timeout(time_limit, self.process.while_alive(respond)).await.ok().flatten().flatten();
         self.is_closed = output.is_none();
         output
@@ -106,12 +108,8 @@ impl Connection {
 
     /// Returns the encoded push messages that have arrived since the last call.
     pub fn take_pushes(&mut self) -> Vec<u8> {
-        let mut out = Vec::new();
-        self.process.with(|core| {
-            while self.session.has_pushes(core) {
-                self.session.write_pushes(core, &mut out);
-            }
-        });
+        let mut out = std::mem::take(&mut self.early_pushes);
+        out.extend(self.process.take_pushes(&mut self.session));
         out
     }
 

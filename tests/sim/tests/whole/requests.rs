@@ -57,12 +57,15 @@ pub async fn drive_rounds(process: Rc<Process>, world: Rc<World>) {
 impl Process {
     /// Executes a client's requests on this node and returns the replies, or `None` if it closes the connection.
     /// `woken` receives the session's wake-ups.
+    ///
+    /// Adds the push messages that precede the reply of a blocked request to `early_pushes`.
     pub async fn respond(
         &self,
         world: &Rc<World>,
         session: &mut Session,
         woken: &Signal,
         input: &[u8],
+        early_pushes: &mut Vec<u8>,
     ) -> Option<Vec<u8>> {
         let (mut consumed, mut out, mut commit_waits) = (0, Vec::new(), Vec::new());
         loop {
@@ -73,15 +76,20 @@ impl Process {
             consumed += advance.consumed;
             commit_waits.extend(advance.commit_waits);
             self.schedule_flush();
+
+            let mut on_wake = || early_pushes.extend(self.take_pushes(session));
             match advance.step {
                 Step::Pause => sleep(PAUSE).await,
                 Step::Waiting => woken.wait().await,
                 Step::OutputFull => {}
                 Step::Forward(fanout) => {
-                    commit_waits.extend(self.complete(world, Pending::Forwarded(*fanout), woken, &mut out).await?);
+                    commit_waits.extend(
+                        self.complete(world, Pending::Forwarded(*fanout), woken, &mut on_wake, &mut out).await?,
+                    );
                 }
                 Step::Wait(blocked) => {
-                    commit_waits.extend(self.complete(world, Pending::Blocked(blocked), woken, &mut out).await?);
+                    commit_waits
+                        .extend(self.complete(world, Pending::Blocked(blocked), woken, &mut on_wake, &mut out).await?);
                 }
                 Step::SendFile => return None,
                 Step::NeedInput { .. } | Step::Close => {
@@ -90,6 +98,17 @@ impl Process {
                 }
             }
         }
+    }
+
+    /// Returns the encoded push messages that are queued for `session`.
+    pub fn take_pushes(&self, session: &mut Session) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.with(|core| {
+            while session.has_pushes(core) {
+                session.write_pushes(core, &mut out);
+            }
+        });
+        out
     }
 
     /// Sends a request to another node on behalf of the client `line`, and waits for the reply.
@@ -125,11 +144,13 @@ impl Process {
     }
 
     /// Appends the reply to a request that is forwarded or blocked. Returns `None` if the connection must close.
+    /// Calls `on_wake` where a real connection writes the push messages of a blocked client.
     async fn complete(
         &self,
         world: &Rc<World>,
         mut pending: Pending,
         woken: &Signal,
+        on_wake: &mut impl FnMut(),
         out: &mut Vec<u8>,
     ) -> Option<Vec<CommitWait>> {
         loop {
@@ -142,10 +163,14 @@ impl Process {
                 },
                 Pending::Blocked(blocked) => match self.with(|core| blocked.poll(core)) {
                     Waited::Done(ReplyBuffer { bytes, commit_waits }) => {
+                        on_wake();
                         out.extend(self.settle(world, bytes, commit_waits).await?);
                         return Some(Vec::new());
                     }
-                    Waited::Forward(fanout) => Pending::Forwarded(fanout),
+                    Waited::Forward(fanout) => {
+                        on_wake();
+                        Pending::Forwarded(fanout)
+                    }
                     Waited::Pending(blocked) => {
                         let left = blocked.deadline().map(|at| at.saturating_sub(self.with(|_| net::monotonic())));
                         // The request is polled again either way.

@@ -143,9 +143,13 @@ impl Observers {
     fn apply_invalidations(&mut self, keys: &[Key]) {
         let is_redirected = self.target.is_some();
         let pushes = [take_pushes(&mut self.tracker), take_pushes(&mut self.target)].concat();
-        let mut is_broken = self.tracker.is_none() || (is_redirected && self.target.is_none());
+        let is_broken = self.tracker.is_none() || (is_redirected && self.target.is_none());
 
-        for push in &pushes {
+        self.apply_pushes(&pushes, is_broken, keys);
+    }
+
+    fn apply_pushes(&mut self, pushes: &[Value], mut is_broken: bool, keys: &[Key]) {
+        for push in pushes {
             match push.as_slice() {
                 Some([kind, _]) if text(kind) == "tracking-redir-broken" => is_broken = true,
                 Some([_, Value::Array(names)]) => {
@@ -196,12 +200,11 @@ impl Driver {
             let keys = read.keys.clone();
             let is_woken = self.block_and_wake((&mut tracker, read), (writer, write), BLOCKED_AFTER).await?;
 
-            // A blocked client receives push messages, so the invalidation by the write precedes the reply. A redirect
-            // target has no order with the reply, so Redis requires clients to apply its invalidations afterwards.
+            // Only the invalidations that precede the reply leave it cached. A redirect target has no order with the
+            // reply, so Redis requires clients to apply all of its invalidations afterwards.
+            let early = parse_all(&std::mem::take(&mut tracker.connection.early_pushes));
             self.observers.tracker = Some(tracker);
-            if self.observers.target.is_none() {
-                self.observers.apply_invalidations(&self.workload.keys);
-            }
+            self.observers.apply_pushes(&early, false, &self.workload.keys);
             (keys, is_woken)
         } else {
             let read = self.workload.read();
