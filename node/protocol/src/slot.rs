@@ -111,7 +111,7 @@ impl fmt::Display for SlotRange {
 /// Returns the slot of `key`. If the key has a non-empty hash tag between its first `{` and the next `}`, only the tag
 /// is hashed.
 pub fn slot_of(key: &[u8]) -> Slot {
-    let bytes = if has_brace(key) { hash_tag(key) } else { key };
+    let bytes = hash_tag(key).unwrap_or(key);
     Slot(crc16(bytes) % SLOTS)
 }
 
@@ -126,27 +126,34 @@ pub fn slot_in(database: u16, key: &[u8]) -> Slot {
     Slot((database % DATABASES) * each + each / 2)
 }
 
-/// Returns `true` if `key` contains a `{`, which is rare.
-///
-/// Scans eight bytes at a time. XOR turns each `{` into a zero byte, which is detected because subtracting one from it
-/// borrows.
-fn has_brace(key: &[u8]) -> bool {
-    const ONES: u64 = u64::MAX / 0xff;
-    let (words, rest) = key.as_chunks::<8>();
-    let borrowed = words.iter().fold(0, |borrowed, word| {
-        let differing = u64::from_le_bytes(*word) ^ (ONES * b'{' as u64);
-        borrowed | (differing.wrapping_sub(ONES) & !differing)
-    });
-    borrowed & (ONES << 7) != 0 || rest.contains(&b'{')
+#[inline]
+fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+    let open = position_of(b'{', key)?;
+    let rest = &key[open + 1..];
+    let length = position_of(b'}', rest)?;
+
+    (length > 0).then(|| &rest[..length])
 }
 
-fn hash_tag(key: &[u8]) -> &[u8] {
-    let Some(open) = key.iter().position(|&b| b == b'{') else { return key };
-    let rest = &key[open + 1..];
-    match rest.iter().position(|&b| b == b'}') {
-        Some(length) if length > 0 => &rest[..length],
-        _ => key,
+/// Returns the index of the first `wanted` in `bytes`. Keys are too short to repay the set-up of `memchr`.
+///
+/// Scans eight bytes at a time. XOR turns each match into a zero byte, which is detected because subtracting one from
+/// it borrows. The borrow may flag later bytes too, but never an earlier one.
+#[inline]
+fn position_of(wanted: u8, bytes: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::MAX / 0xff;
+
+    let (words, rest) = bytes.as_chunks::<8>();
+    for (index, word) in words.iter().enumerate() {
+        let differing = u64::from_le_bytes(*word) ^ (ONES * u64::from(wanted));
+        let matches = differing.wrapping_sub(ONES) & !differing & (ONES << 7);
+        if matches != 0 {
+            return Some(index * 8 + matches.trailing_zeros() as usize / 8);
+        }
     }
+
+    let in_rest = rest.iter().position(|&byte| byte == wanted)?;
+    Some(words.len() * 8 + in_rest)
 }
 
 /// Computes the CRC16 with slicing-by-8. The eight table lookups of a step are independent, so the CPU runs them in
@@ -229,6 +236,19 @@ mod tests {
         assert_ne!(slot_of(b"foo{}{bar}"), slot_of(b"bar"));
         assert_ne!(slot_of(b"foo{}{bar}"), slot_of(b""));
         assert_eq!(slot_of(b"foo{bar").number(), crc16(b"foo{bar") % SLOTS);
+    }
+
+    #[test]
+    fn position_is_exact_beside_every_other_byte() {
+        for filler in (0..=u8::MAX).filter(|&byte| byte != b'{') {
+            let mut bytes = [filler; 21];
+            assert_eq!(position_of(b'{', &bytes), None);
+
+            for index in (0..bytes.len()).rev() {
+                bytes[index] = b'{';
+                assert_eq!(position_of(b'{', &bytes), Some(index), "filler {filler}");
+            }
+        }
     }
 
     #[test]
