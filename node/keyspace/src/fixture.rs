@@ -113,6 +113,8 @@ type Run = fn(&mut Context<'_>) -> Result<(), WireError>;
 fn command_of(name: &[u8], subcommand: Option<&[u8]>) -> Run {
     match (name, subcommand) {
         (b"DUMP", _) => dump::dump,
+        (b"PFADD", _) => crate::hyperloglog::pfadd,
+        (b"PFCOUNT", _) => crate::hyperloglog::pfcount,
         (b"RESTORE", _) => dump::restore,
         (b"XADD", _) => stream::xadd,
         (b"XCLAIM", _) => stream::groups::xclaim,
