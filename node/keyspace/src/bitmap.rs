@@ -184,13 +184,30 @@ pub fn bitcount(context: &mut Context<'_>) -> Result<(), WireError> {
     let bits = if is_nothing { 0..0 } else { range.bits(bytes.len()) };
     let first = (bits.start / 8) as usize;
     let end = bits.end.div_ceil(8) as usize;
-    let mut count: u64 = bytes[first..end.max(first)].iter().map(|byte| u64::from(byte.count_ones())).sum();
+    let mut count = count_ones(&bytes[first..end.max(first)]);
     // Subtract the bits of the first and last byte that lie outside the range.
     let outside = (bits.start / 8 * 8..bits.start).chain(bits.end..bits.end.next_multiple_of(8));
     count -= outside.filter(|offset| bit_at(bytes, *offset)).count() as u64;
 
     context.reply.integer(if bits.is_empty() { 0 } else { count as i64 });
     Ok(())
+}
+
+fn count_ones(bytes: &[u8]) -> u64 {
+    let (words, rest) = bytes.as_chunks::<8>();
+    let in_words: u64 = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum();
+    let in_rest: u64 = rest.iter().map(|byte| u64::from(byte.count_ones())).sum();
+    in_words + in_rest
+}
+
+/// Returns the number of leading `bytes` that equal `filler`.
+fn count_leading(filler: u8, bytes: &[u8]) -> usize {
+    const BLOCK: usize = 128;
+
+    // A block is compared without an early exit, so that the compiler uses vector instructions.
+    let is_filled = |block: &&[u8; BLOCK]| block.iter().fold(0, |differing, byte| differing | (byte ^ filler)) == 0;
+    let in_blocks = bytes.as_chunks().0.iter().take_while(is_filled).count() * BLOCK;
+    in_blocks + bytes[in_blocks..].iter().take_while(|byte| **byte == filler).count()
 }
 
 /// Implements `BITPOS key bit [start [end [BYTE|BIT]]]`.
@@ -216,7 +233,8 @@ pub fn bitpos(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut found = None;
     while offset < bits.end && found.is_none() {
         if offset % 8 == 0 && bytes[(offset / 8) as usize] == passed {
-            offset += 8;
+            let rest = &bytes[(offset / 8) as usize..bits.end.div_ceil(8) as usize];
+            offset += 8 * count_leading(passed, rest) as u64;
             continue;
         }
         found = (bit_at(bytes, offset) == wanted).then_some(offset);
@@ -242,36 +260,24 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(error("BITOP NOT must be called with a single source key."));
     }
 
-    let mut sources: Vec<Vec<u8>> = Vec::new();
+    let mut result = Vec::new();
     let mut kept = SlotLock::new();
-    for key in context.args.iter().skip(3) {
-        sources.push(match context.value(kept.of(context, key), key) {
-            Some(value) => string_of(value)?.to_vec(),
-            None => Vec::new(),
-        });
+    for (index, key) in context.args.iter().skip(3).enumerate() {
+        let source = context.value(kept.of(context, key), key).map_or(Ok(&[][..]), string_of)?;
+        match operation {
+            "not" => result.extend(source.iter().map(|byte| !byte)),
+            _ if index == 0 => result.extend_from_slice(source),
+            "and" => {
+                combine(&mut result, source, |one, other| one & other);
+                result[source.len()..].fill(0);
+            }
+            "or" => combine(&mut result, source, |one, other| one | other),
+            _ => combine(&mut result, source, |one, other| one ^ other),
+        }
     }
     drop(kept);
 
-    let length = sources.iter().map(Vec::len).max().unwrap_or(0);
-    let mut sources = sources.into_iter();
-    let mut result = sources.next().unwrap_or_default();
-    result.resize(length, 0);
-    if operation == "not" {
-        for byte in &mut result {
-            *byte = !*byte;
-        }
-    }
-    for source in sources {
-        let others = source.iter().copied().chain(std::iter::repeat(0));
-        for (byte, other) in result.iter_mut().zip(others) {
-            *byte = match operation {
-                "and" => *byte & other,
-                "or" => *byte | other,
-                _ => *byte ^ other,
-            };
-        }
-    }
-
+    let length = result.len();
     if result.is_empty() {
         context.delete_for_nothing(target)?;
     } else {
@@ -284,6 +290,14 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
 
     context.reply.integer(length as i64);
     Ok(())
+}
+
+/// Applies `operation` to the bytes of `result` that `source` covers. A shorter `result` is padded with zeros first.
+fn combine(result: &mut Vec<u8>, source: &[u8], operation: impl Fn(u8, u8) -> u8) {
+    result.resize(result.len().max(source.len()), 0);
+    for (byte, other) in result.iter_mut().zip(source) {
+        *byte = operation(*byte, *other);
+    }
 }
 
 /// The `OVERFLOW` mode of `BITFIELD`, applied when a value does not fit its field.
@@ -460,4 +474,23 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn wide_loops_see_every_byte() {
+        for length in [1, 7, 8, 9, 127, 128, 129, 300] {
+            assert_eq!(count_leading(0xff, &vec![0xff; length]), length);
+
+            for index in 0..length {
+                let mut bytes = vec![0xff; length];
+                bytes[index] = 0xef;
+                assert_eq!(count_leading(0xff, &bytes), index);
+                assert_eq!(count_ones(&bytes), 8 * length as u64 - 1);
+            }
+        }
+    }
 }
