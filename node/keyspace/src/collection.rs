@@ -18,6 +18,7 @@ use dcache_engine::{
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use std::collections::BTreeSet;
 
 /// Upper limit on the `COUNT` of one scan step. Redis also treats `COUNT` as a hint.
 const COUNT_MAX: usize = 10_000;
@@ -454,8 +455,23 @@ pub(super) fn parse_draws(text: &[u8], are_pairs: bool) -> Result<i64, WireError
     Ok(count.max(-DRAWN_MAX))
 }
 
+/// Returns whether drawing `count` of `length` elements one by one is cheaper than collecting all of them.
+pub(super) fn is_small_sample(count: usize, length: usize) -> bool {
+    count <= length / 3
+}
+
+/// Calls `draw` until it has returned `count` distinct elements. [`is_small_sample`] must hold.
+pub(super) fn draw_distinct<T: Ord + Clone>(count: usize, draw: impl FnMut() -> Option<T>) -> Vec<T> {
+    let mut drawn = BTreeSet::new();
+    std::iter::from_fn(draw).filter(|element| drawn.insert(element.clone())).take(count).collect()
+}
+
 /// Returns up to `count` distinct random numbers less than `below`, in random order.
 pub(super) fn distinct(count: usize, below: usize, rng: &mut dyn FnMut() -> u64) -> Vec<usize> {
+    if is_small_sample(count, below) {
+        return draw_distinct(count, || Some((rng() % below as u64) as usize));
+    }
+
     let mut all: Vec<usize> = (0..below).collect();
     for place in 0..count.min(below) {
         let other = place + (rng() % (below - place) as u64) as usize;

@@ -4,7 +4,9 @@
 //! Every command treats an expired field as missing. `HSET` clears a field's TTL, while `HINCRBY` and `HINCRBYFLOAT`
 //! keep it.
 
-use super::collection::{EventNames, ScanOptions, bytes_needed, distinct, error, is, parse_draws, when};
+use super::collection::{
+    EventNames, ScanOptions, bytes_needed, distinct, draw_distinct, error, is, is_small_sample, parse_draws, when,
+};
 use crate::Context;
 use crate::number::{Extended, TEXT_BYTES_MAX, parse_integer};
 use dcache_engine::{Edit, HashRef, Kind};
@@ -284,7 +286,14 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
 
+    // A draw may hit an expired field, which a replica still has.
+    let has_expired = hash.soonest_ms().is_some_and(|at| at <= context.now_ms);
+    let draws = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let is_small = !has_expired && is_small_sample(draws, hash.len());
+
     let drawn: Vec<(&[u8], &[u8])> = match usize::try_from(count) {
+        Ok(count) if is_small => draw_distinct(count, || hash.draw(&mut rng)),
+        Err(_) if is_small => (0..draws).filter_map(|_| hash.draw(&mut rng)).collect(),
         Ok(count) if count >= hash.len() => all_of(hash),
         Ok(count) => {
             let all = all_of(hash);
@@ -391,30 +400,31 @@ fn expire_fields(
         _ if results.contains(&1) => &["hexpire"],
         _ => &[],
     };
-    let results: Vec<i64> = context.edit(context.arg(1), Kind::Hash, fields.len() * 72, events, |hash| {
-        let set = |field: &&[u8]| {
-            let Some((value, present)) = hash_of(hash).find(field) else { return NO_FIELD };
-            let is_met = match condition {
-                Some("nx") => present.is_none(),
-                Some("xx") => present.is_some(),
-                Some("gt") => present.is_some_and(|present| at_ms > present),
-                Some("lt") => present.is_none_or(|present| at_ms < present),
-                _ => true,
-            };
-            if !is_met {
-                return 0;
-            }
+    let results: Vec<i64> =
+        context.edit(context.arg(1), Kind::Hash, bytes_needed(fields.iter().copied()), events, |hash| {
+            let set = |field: &&[u8]| {
+                let Some((value, present)) = hash_of(hash).find(field) else { return NO_FIELD };
+                let is_met = match condition {
+                    Some("nx") => present.is_none(),
+                    Some("xx") => present.is_some(),
+                    Some("gt") => present.is_some_and(|present| at_ms > present),
+                    Some("lt") => present.is_none_or(|present| at_ms < present),
+                    _ => true,
+                };
+                if !is_met {
+                    return 0;
+                }
 
-            if at_ms <= now_ms {
-                hash.remove_field(field);
-                return 2;
-            }
-            let value = value.to_vec();
-            hash.put_field(field, &value, Some(at_ms));
-            1
-        };
-        Ok(fields.iter().map(set).collect())
-    })?;
+                if at_ms <= now_ms {
+                    hash.remove_field(field);
+                    return 2;
+                }
+                let value = value.to_vec();
+                hash.put_field(field, &value, Some(at_ms));
+                1
+            };
+            Ok(fields.iter().map(set).collect())
+        })?;
 
     context.reply.array(results.len());
     for result in results {
@@ -548,30 +558,31 @@ pub fn hgetex(context: &mut Context<'_>) -> Result<(), WireError> {
 
     let now_ms = context.now_ms;
     let events = |(_, names): &(Vec<Option<Vec<u8>>>, EventNames)| *names;
-    let (values, _) = context.edit(context.arg(1), Kind::Hash, fields.len() * 72, events, |hash| {
-        let mut names: EventNames = &[];
-        let get = |field: &&[u8]| {
-            let (value, present) = hash_of(hash).find(field)?;
-            let value = value.to_vec();
-            match lasting.expires_at_ms {
-                Some(at) if at <= now_ms => {
-                    hash.remove_field(field);
-                    names = &["hdel"];
+    let (values, _) =
+        context.edit(context.arg(1), Kind::Hash, bytes_needed(fields.iter().copied()), events, |hash| {
+            let mut names: EventNames = &[];
+            let get = |field: &&[u8]| {
+                let (value, present) = hash_of(hash).find(field)?;
+                let value = value.to_vec();
+                match lasting.expires_at_ms {
+                    Some(at) if at <= now_ms => {
+                        hash.remove_field(field);
+                        names = &["hdel"];
+                    }
+                    Some(at) => {
+                        hash.put_field(field, &value, Some(at));
+                        names = &["hexpire"];
+                    }
+                    None if lasting.persists && present.is_some() => {
+                        hash.put_field(field, &value, None);
+                        names = &["hpersist"];
+                    }
+                    None => {}
                 }
-                Some(at) => {
-                    hash.put_field(field, &value, Some(at));
-                    names = &["hexpire"];
-                }
-                None if lasting.persists && present.is_some() => {
-                    hash.put_field(field, &value, None);
-                    names = &["hpersist"];
-                }
-                None => {}
-            }
-            Some(value)
-        };
-        Ok((fields.iter().map(get).collect(), names))
-    })?;
+                Some(value)
+            };
+            Ok((fields.iter().map(get).collect(), names))
+        })?;
 
     reply_values(context, values);
     Ok(())

@@ -34,6 +34,7 @@ pub mod hash;
 pub mod help;
 pub mod hyperloglog;
 pub mod internal;
+mod intersection;
 pub mod key;
 pub mod lcs;
 pub mod lease;

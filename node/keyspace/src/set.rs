@@ -1,6 +1,9 @@
 //! Redis commands on sets.
 
-use super::collection::{ScanOptions, SetOperation, SlotLock, bytes_needed, distinct, error, is, when};
+use super::collection::{
+    ScanOptions, SetOperation, SlotLock, bytes_needed, distinct, draw_distinct, error, is, is_small_sample, when,
+};
+use super::intersection::count_common;
 use super::sorted_set::positive;
 use crate::Context;
 use crate::number::parse_integer;
@@ -123,8 +126,7 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     let members: Vec<Vec<u8>> = match usize::try_from(count) {
         Ok(count) if count >= set.len() => all_of(set),
-        // For a small sample, random draws are cheaper than collecting all members.
-        Ok(count) if count * 3 <= set.len() => draw_some(set, count, &mut rng),
+        Ok(count) if is_small_sample(count, set.len()) => draw_distinct(count, || set.draw(&mut rng)),
         Ok(count) => {
             let mut all = all_of(set);
             let places = distinct(count, all.len(), &mut rng);
@@ -138,19 +140,6 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.bulk(member);
     }
     Ok(())
-}
-
-/// Returns `count` distinct random members. The set must be much larger than `count`.
-fn draw_some(set: SetRef<'_>, count: usize, rng: &mut dyn FnMut() -> u64) -> Vec<Vec<u8>> {
-    let mut drawn = BTreeSet::new();
-    let mut members = Vec::with_capacity(count);
-    while members.len() < count {
-        let Some(member) = set.draw(rng) else { break };
-        if drawn.insert(member.clone()) {
-            members.push(member);
-        }
-    }
-    members
 }
 
 /// Implements `SPOP key [count]`.
@@ -168,7 +157,7 @@ pub fn spop(context: &mut Context<'_>) -> Result<(), WireError> {
         let members = match count {
             _ if all.is_empty() => Vec::new(),
             count if count >= all.len() => all_of(all),
-            count if count * 3 <= all.len() => draw_some(all, count, &mut rng),
+            count if is_small_sample(count, all.len()) => draw_distinct(count, || all.draw(&mut rng)),
             count => {
                 let mut members = all_of(all);
                 let places = distinct(count, members.len(), &mut rng);
@@ -250,22 +239,21 @@ fn peeked<'g>(context: &Context<'_>, guard: &'g mut Guard<'_>, key: &[u8]) -> Re
     context.value_unread(guard, key).map(|value| value.as_set().ok_or(WireError::WrongType)).transpose()
 }
 
-/// Applies `operation` to the sets at `keys`, and returns the resulting members. `limit` caps the size of an
-/// intersection.
+/// Returns the size of each set. Counts the reads, and fails if any key holds another type.
+fn sizes_of(context: &Context<'_>, keys: &[&[u8]]) -> Result<Vec<usize>, WireError> {
+    let mut kept = SlotLock::new();
+    keys.iter().map(|key| Ok(context.set(kept.of(context, key), key)?.map_or(0, |set| set.len()))).collect()
+}
+
+/// Applies `operation` to the sets at `keys`, and returns the resulting members.
 fn join<'a>(
     context: &Context<'_>,
     keys: impl Iterator<Item = &'a [u8]>,
     operation: SetOperation,
-    limit: usize,
 ) -> Result<Vec<Vec<u8>>, WireError> {
     let keys: Vec<&[u8]> = keys.collect();
+    let sizes = sizes_of(context, &keys)?;
     let mut kept = SlotLock::new();
-
-    // Check every key's type first, and record the sizes to find the smallest set.
-    let mut sizes: Vec<usize> = Vec::with_capacity(keys.len());
-    for key in &keys {
-        sizes.push(context.set(kept.of(context, key), key)?.map_or(0, |set| set.len()));
-    }
 
     match operation {
         SetOperation::Intersection => {
@@ -279,17 +267,23 @@ fn join<'a>(
                 let set = peeked(context, kept.of(context, key), key)?;
                 members.retain(|member| set.is_some_and(|set| set.contains(member)));
             }
-            members.truncate(limit);
             Ok(members)
         }
         SetOperation::Difference => {
             let Some(set) = peeked(context, kept.of(context, keys[0]), keys[0])? else { return Ok(Vec::new()) };
             let mut members = all_of(set);
+
+            // Smaller sets are collected, so that many of them cost only one pass over the members.
+            let mut excluded = BTreeSet::new();
             for key in &keys[1..] {
-                if let Some(set) = peeked(context, kept.of(context, key), key)? {
-                    members.retain(|member| !set.contains(member));
+                match peeked(context, kept.of(context, key), key)? {
+                    Some(set) if is_small_sample(set.len(), members.len()) => excluded.extend(all_of(set)),
+                    Some(set) => members.retain(|member| !set.contains(member)),
+                    None => {}
                 }
             }
+
+            members.retain(|member| !excluded.contains(member));
             Ok(members)
         }
         SetOperation::Union => {
@@ -313,7 +307,7 @@ fn join<'a>(
 
 /// Implements `SUNION`, `SINTER` and `SDIFF`.
 pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
-    let members = join(context, context.args.iter().skip(1), operation, usize::MAX)?;
+    let members = join(context, context.args.iter().skip(1), operation)?;
 
     context.reply.set(members.len());
     for member in &members {
@@ -324,7 +318,7 @@ pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), 
 
 /// Implements `SUNIONSTORE`, `SINTERSTORE` and `SDIFFSTORE`.
 pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
-    let members = join(context, context.args.iter().skip(2), operation, usize::MAX)?;
+    let members = join(context, context.args.iter().skip(2), operation)?;
     let value = context.build(Kind::Set, |set| {
         for member in &members {
             set.add(member);
@@ -362,7 +356,10 @@ pub fn sintercard(context: &mut Context<'_>) -> Result<(), WireError> {
         };
     }
 
-    let members = join(context, context.args.iter().skip(2).take(count), SetOperation::Intersection, limit)?;
-    context.reply.integer(members.len() as i64);
+    let keys: Vec<&[u8]> = context.args.iter().skip(2).take(count).collect();
+    sizes_of(context, &keys)?;
+
+    let common = count_common(context, &keys, limit);
+    context.reply.integer(common as i64);
     Ok(())
 }

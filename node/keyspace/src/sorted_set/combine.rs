@@ -5,8 +5,9 @@
 use super::{element, elements_header, store};
 use crate::Context;
 use crate::collection::{SetOperation, SlotLock, error, is, parse_double};
+use crate::intersection::{Members, count_common};
 use crate::number::parse_integer;
-use dcache_engine::{Kind, ValueRef};
+use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
 use std::collections::BTreeMap;
 
@@ -106,15 +107,14 @@ impl<'a> Joining<'a> {
     }
 
     /// Applies `operation` and returns the resulting elements, sorted by score and then by member.
-    fn run(&self, context: &Context<'_>, operation: SetOperation) -> Result<Vec<(f64, Vec<u8>)>, WireError> {
+    fn run(&self, context: &Context<'_>, operation: SetOperation) -> Vec<(f64, Vec<u8>)> {
         let mut joined: BTreeMap<Vec<u8>, f64> = BTreeMap::new();
         let mut kept = SlotLock::new();
         let mut order: Vec<(usize, &[u8], f64)> = Vec::with_capacity(self.keys.len());
         for (key, weight) in self.keys.iter().zip(&self.weights) {
-            let value = context.value_unread(kept.of(context, key), key);
-            let sorted = value.and_then(|value| value.as_sorted_set()).map(|set| set.len());
-            let plain = value.and_then(|value| value.as_set()).map(|set| set.len());
-            order.push((sorted.or(plain).unwrap_or(0), key, *weight));
+            // `parse` has already counted the read of this key.
+            let size = Members::at(context, &mut kept, key).map_or(0, Members::len);
+            order.push((size, key, *weight));
         }
 
         // Start with the smallest input, as Redis does. The order of addition matters when scores are infinite.
@@ -124,29 +124,28 @@ impl<'a> Joining<'a> {
 
         for (number, (_, key, weight)) in order.into_iter().enumerate() {
             let weighed = |score: f64| number_or_zero(score * weight);
-            // `parse` has already counted the read of this key.
-            let value = context.value_unread(kept.of(context, key), key);
-            let scored = |visit: &mut dyn FnMut(&[u8], f64)| match value {
-                None => Ok(()),
-                Some(value) => each_scored(value, visit),
+            let Some(input) = Members::at(context, &mut kept, key) else {
+                if operation == SetOperation::Intersection {
+                    return Vec::new();
+                }
+                continue;
             };
 
             match operation {
-                SetOperation::Union => scored(&mut |member, score| match joined.get_mut(member) {
+                SetOperation::Union => input.each(|member, score| match joined.get_mut(member) {
                     Some(sum) => *sum = self.aggregate.of(*sum, weighed(score)),
                     None => _ = joined.insert(member.to_vec(), weighed(score)),
-                })?,
-                _ if number == 0 => scored(&mut |member, score| _ = joined.insert(member.to_vec(), weighed(score)))?,
-                SetOperation::Difference => scored(&mut |member, _| _ = joined.remove(member))?,
-                SetOperation::Intersection => {
-                    let mut both = BTreeMap::new();
-                    scored(&mut |member, score| {
-                        if let Some((member, sum)) = joined.remove_entry(member) {
-                            both.insert(member, self.aggregate.of(sum, score * weight));
-                        }
-                    })?;
-                    joined = both;
+                }),
+                _ if number == 0 => input.each(|member, score| _ = joined.insert(member.to_vec(), weighed(score))),
+                SetOperation::Difference if input.len() < joined.len() => {
+                    input.each(|member, _| _ = joined.remove(member))
                 }
+                SetOperation::Difference => joined.retain(|member, _| input.score(member).is_none()),
+                SetOperation::Intersection => joined.retain(|member, sum| {
+                    let Some(score) = input.score(member) else { return false };
+                    *sum = self.aggregate.of(*sum, score * weight);
+                    true
+                }),
             }
         }
 
@@ -154,27 +153,14 @@ impl<'a> Joining<'a> {
         elements.sort_by(|one, other| {
             one.0.partial_cmp(&other.0).unwrap_or(std::cmp::Ordering::Equal).then_with(|| one.1.cmp(&other.1))
         });
-        Ok(elements)
+        elements
     }
-}
-
-/// Calls `visit` for each element of a sorted set, or for each member of a set with a score of 1.
-fn each_scored(value: ValueRef<'_>, visit: &mut dyn FnMut(&[u8], f64)) -> Result<(), WireError> {
-    if let Some(set) = value.as_sorted_set() {
-        set.each(0..set.len(), |member, score| {
-            visit(member, score);
-            true
-        });
-        return Ok(());
-    }
-    value.as_set().ok_or(WireError::WrongType)?.each(|member| visit(member, 1.0));
-    Ok(())
 }
 
 /// Implements `ZUNION`, `ZINTER` and `ZDIFF`.
 pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let joining = Joining::parse(context, 1, operation, false, false)?;
-    let elements = joining.run(context, operation)?;
+    let elements = joining.run(context, operation);
 
     elements_header(&mut context.reply, elements.len(), joining.has_scores);
     for (score, member) in &elements {
@@ -186,7 +172,7 @@ pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), 
 /// Implements `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`.
 pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let joining = Joining::parse(context, 2, operation, true, false)?;
-    let elements = joining.run(context, operation)?;
+    let elements = joining.run(context, operation);
 
     let count = elements.len();
     let event = match operation {
@@ -203,7 +189,9 @@ pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> 
 /// Implements `ZINTERCARD numkeys key [key ...] [LIMIT limit]`.
 pub fn zintercard(context: &mut Context<'_>) -> Result<(), WireError> {
     let joining = Joining::parse(context, 1, SetOperation::Intersection, false, true)?;
-    let count = joining.run(context, SetOperation::Intersection)?.len();
-    context.reply.integer(if joining.limit > 0 { count.min(joining.limit) } else { count } as i64);
+    let limit = if joining.limit == 0 { usize::MAX } else { joining.limit };
+
+    let count = count_common(context, &joining.keys, limit);
+    context.reply.integer(count as i64);
     Ok(())
 }
