@@ -21,6 +21,7 @@ pub(crate) mod plan;
 mod recovery;
 mod relay;
 pub(crate) mod retry;
+mod samples;
 mod scratch;
 pub(crate) mod serve;
 mod shutdown;

@@ -6,6 +6,7 @@
 //! `dcache_rdb` encodes and decodes the bytes. This module converts between its elements and engine values, with
 //! streams handled in `stream`.
 
+pub mod sample;
 mod stream;
 
 use super::collection::{error, is};

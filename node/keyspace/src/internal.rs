@@ -11,7 +11,7 @@
 
 use crate::events::{EventClass, HELD_MAX};
 use crate::number::parse_integer;
-use crate::{Context, dump, key, list, set};
+use crate::{Context, dump, key, list, set, sorted_set};
 use dcache_protocol::error::WireError;
 
 /// The name of [`peek`].
@@ -112,6 +112,8 @@ fn run_wrapped(context: &mut Context<'_>) -> Result<(), WireError> {
         b"LINDEX" => list::lindex(context),
         b"SCARD" => set::scard(context),
         b"SISMEMBER" => set::sismember(context),
+        b"SAMPLE" => dump::sample::sample(context),
+        b"ZRANGE" => sorted_set::zrange(context),
         b"RESTORE" => dump::restore(context),
         b"DEL" => key::del(context),
         _ => Err(WireError::Syntax),

@@ -6,13 +6,14 @@
 
 use super::collection::{error, is, parse_bound};
 use crate::Context;
+use crate::intersection::Members;
 use crate::number::parse_integer;
-use dcache_engine::Kind;
+use dcache_engine::{Kind, ValueRef};
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use std::cmp::Ordering;
-use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// Implements `SORT key [BY pattern] [LIMIT offset count] [GET pattern ...] [ASC|DESC] [ALPHA] [STORE destination]`.
 pub fn sort(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -95,31 +96,67 @@ fn stays_with(pattern: &[u8], key: &[u8], slot_of: impl Fn(&[u8]) -> Slot) -> bo
     [b"a", b"b"].iter().all(|element| named(pattern, *element).is_none_or(|(named, _)| slot_of(&named) == slot_of(key)))
 }
 
-/// Returns the `BY` and `GET` patterns of a request that reference other keys.
-fn patterns(args: Args<'_>) -> Vec<&[u8]> {
-    let mut found = Vec::new();
-    let mut at = 2;
-    while let Some(arg) = args.get(at) {
-        let is_pattern = is(arg, "by") || is(arg, "get");
-        found.extend(args.get(at + 1).filter(|pattern| is_pattern && pattern.contains(&b'*')));
-        at += if is(arg, "limit") { 3 } else { 1 + usize::from(is_pattern || is(arg, "store")) };
+/// Splits the options of a request into their words, such as `GET pattern`. An incomplete option is left out.
+fn clauses(args: Args<'_>) -> Vec<Vec<&[u8]>> {
+    let mut clauses = Vec::new();
+    let mut words = args.iter().skip(2);
+    while let Some(name) = words.next() {
+        let has_argument = is(name, "by") || is(name, "get") || is(name, "store");
+        let count = if is(name, "limit") { 2 } else { usize::from(has_argument) };
+
+        let clause: Vec<&[u8]> = std::iter::once(name).chain(words.by_ref().take(count)).collect();
+        if clause.len() > count {
+            clauses.push(clause);
+        }
     }
-    found
+    clauses
+}
+
+/// Returns the patterns that follow one of `names` and reference other keys.
+fn patterns<'a>(clauses: &[Vec<&'a [u8]>], names: &[&str]) -> Vec<&'a [u8]> {
+    let named = clauses.iter().filter(|clause| names.iter().any(|name| is(clause[0], name)));
+    named.map(|clause| clause[1]).filter(|pattern| pattern.contains(&b'*')).collect()
 }
 
 /// Returns whether the patterns of a `SORT` request may reference keys outside the slot of the sorted key.
 pub fn reads_other_slots(args: Args<'_>, slot_of: impl Fn(&[u8]) -> Slot) -> bool {
     let key = args.get(1).unwrap_or_default();
-    patterns(args).iter().any(|pattern| !stays_with(pattern, key, &slot_of))
+    patterns(&clauses(args), &["by", "get"]).iter().any(|pattern| !stays_with(pattern, key, &slot_of))
 }
 
-/// Returns the keys that the patterns of a `SORT` request reference if the sorted value contains `elements`.
-pub fn referenced_keys(args: Args<'_>, elements: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
-    let patterns = patterns(args);
-    let keys = |element: &Vec<u8>| {
-        patterns.iter().filter_map(|pattern| named(pattern, element)).map(|(key, _)| key).collect::<Vec<_>>()
+/// Patterns of a `SORT` request that apply to the same elements.
+pub struct Lookup<'a> {
+    /// A request that lists those elements. It needs the keys of the preceding lookup.
+    pub listing: Vec<&'a [u8]>,
+    patterns: Vec<&'a [u8]>,
+}
+
+impl Lookup<'_> {
+    /// Returns the keys that the patterns reference for `element`.
+    pub fn keys_of(&self, element: &[u8]) -> impl Iterator<Item = Vec<u8>> {
+        self.patterns.iter().filter_map(move |pattern| Some(named(pattern, element)?.0))
+    }
+}
+
+/// Returns the lookups of a `SORT` request, in the order in which it makes them.
+pub fn lookups(args: Args<'_>) -> Vec<Lookup<'_>> {
+    let key = args.get(1).unwrap_or_default();
+    let clauses = clauses(args);
+    let all: Vec<&[u8]> = vec![b"SORT_RO", key, b"BY", b"nosort"];
+
+    let mut lookups = if clauses.iter().any(|clause| is(clause[0], "limit")) {
+        let ordering = clauses.iter().filter(|clause| !is(clause[0], "get") && !is(clause[0], "store"));
+        let page = all[..2].iter().chain(ordering.flatten()).copied().collect();
+        vec![
+            Lookup { listing: all, patterns: patterns(&clauses, &["by"]) },
+            Lookup { listing: page, patterns: patterns(&clauses, &["get"]) },
+        ]
+    } else {
+        vec![Lookup { listing: all, patterns: patterns(&clauses, &["by", "get"]) }]
     };
-    elements.iter().flat_map(keys).collect()
+
+    lookups.retain(|lookup| !lookup.patterns.is_empty());
+    lookups
 }
 
 /// Substitutes `element` into `pattern`. Returns the resulting key, and the hash field if the pattern ends in
@@ -149,46 +186,8 @@ fn looked_up(context: &Context<'_>, pattern: &[u8], element: &[u8]) -> Option<Ve
 
 fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> {
     let options = parse(context, may_store)?;
-    let key = context.arg(1);
+    let shown = page_of(context, &options)?;
 
-    let (mut elements, kind): (Vec<Vec<u8>>, Kind) = {
-        let mut guard = context.lock(key);
-        let mut elements = Vec::new();
-        let mut push = |element: &[u8]| {
-            elements.push(element.to_vec());
-            true
-        };
-        let kind = match context.value(&mut guard, key) {
-            None => Kind::List,
-            Some(value) => {
-                if let Some(list) = value.as_list() {
-                    list.each(0..list.len(), &mut push);
-                } else if let Some(set) = value.as_set() {
-                    set.each(|element| _ = push(element));
-                } else if let Some(set) = value.as_sorted_set() {
-                    set.each(0..set.len(), |element, _| push(element));
-                } else {
-                    return Err(WireError::WrongType);
-                }
-                value.kind()
-            }
-        };
-        (elements, kind)
-    };
-
-    let is_sorted = options.by.is_none_or(|by| by.contains(&b'*'));
-    // A set has no defined order, so always sort it. Stored results and scripts then see the same order on every
-    // server.
-    if is_sorted || kind == Kind::Set {
-        let by = options.by.filter(|_| is_sorted);
-        elements = sorted(context, elements, by, options.is_alphabetic || !is_sorted, options.is_descending)?;
-    } else if options.is_descending {
-        elements.reverse();
-    }
-
-    let offset = usize::try_from(options.offset).unwrap_or(0).min(elements.len());
-    let count = options.count.and_then(|count| usize::try_from(count).ok()).unwrap_or(elements.len());
-    let shown: Vec<Vec<u8>> = elements.into_iter().skip(offset).take(count).collect();
     let values: Vec<Option<Vec<u8>>> = match options.gets.is_empty() {
         true => shown.into_iter().map(Some).collect(),
         false => {
@@ -218,6 +217,60 @@ fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> 
         }
     }
     Ok(())
+}
+
+/// Returns the elements that `LIMIT` selects, in their final order.
+fn page_of(context: &Context<'_>, options: &SortOptions<'_>) -> Result<Vec<Vec<u8>>, WireError> {
+    let key = context.arg(1);
+    let is_sorted = options.by.is_none_or(|by| by.contains(&b'*'));
+
+    let mut guard = context.lock(key);
+    let Some(value) = context.value(&mut guard, key) else { return Ok(Vec::new()) };
+    let length = length_of(value).ok_or(WireError::WrongType)?;
+
+    let offset = usize::try_from(options.offset).unwrap_or(0).min(length);
+    let count = options.count.and_then(|count| usize::try_from(count).ok()).unwrap_or(length).min(length - offset);
+
+    // A set has no defined order, so always sort it. Stored results and scripts then see the same order on every
+    // server.
+    if !is_sorted && value.kind() != Kind::Set {
+        let first = if options.is_descending { length - offset - count } else { offset };
+        let mut page = elements_of(value, first..first + count);
+        if options.is_descending {
+            page.reverse();
+        }
+        return Ok(page);
+    }
+
+    let elements = elements_of(value, 0..length);
+    drop(guard);
+
+    let by = options.by.filter(|_| is_sorted);
+    let elements = sorted(context, elements, by, options.is_alphabetic || !is_sorted, options.is_descending)?;
+    Ok(elements.into_iter().skip(offset).take(count).collect())
+}
+
+/// Returns the number of elements, or `None` if the value cannot be sorted.
+fn length_of(value: ValueRef<'_>) -> Option<usize> {
+    value.as_list().map(|list| list.len()).or_else(|| Members::new(value).map(Members::len))
+}
+
+/// Returns a range of a list or a sorted set, or all members of a set.
+fn elements_of(value: ValueRef<'_>, range: Range<usize>) -> Vec<Vec<u8>> {
+    let mut elements = Vec::with_capacity(range.len());
+    let mut push = |element: &[u8]| {
+        elements.push(element.to_vec());
+        true
+    };
+
+    if let Some(list) = value.as_list() {
+        list.each(range, push);
+    } else if let Some(set) = value.as_sorted_set() {
+        set.each(range, |element, _| push(element));
+    } else if let Some(set) = value.as_set() {
+        set.each(|element| _ = push(element));
+    }
+    elements
 }
 
 fn sorted(

@@ -3,17 +3,18 @@
 //! ```text
 //! LMOVE a b LEFT RIGHT    LINDEX a 0 ─► RPUSH b item ─► LPOP a
 //! RENAME a b              DUMP a ─► RESTORE b ─► DEL a
-//! SINTERSTORE d a b       DUMP a, b and d ─► the scratch node runs the command ─► RESTORE d
+//! PFMERGE d a b           DUMP a, b and d ─► the scratch node runs the command ─► RESTORE d
 //! ```
 //!
 //! They run on a script thread, in a round that isolates them like a script. The destination is written first, so that
-//! an error there leaves the source unchanged.
+//! an error there leaves the source unchanged. Large sets and sorted sets are fetched only in part (`samples.rs`).
 //!
 //! Calls whose events or stats would differ from those of the original command are wrapped in the commands of
 //! [`dcache_keyspace::internal`]. While the cluster has nodes that do not know these, the calls are sent unwrapped.
 
 use super::plan::by_owner;
-use super::scratch::{Change, Computed, Dumped, ScratchOutcome};
+use super::samples::Selection;
+use super::scratch::{Change, Computed, Dumped, ScratchOutcome, Values};
 use crate::command::{Command, Gateway, InternalFlags, key, keys_of, read_keys, string};
 use crate::gateway::blocking::{is_probed, join_streams, probe_of, reads_streams, requests_per_owner};
 use crate::node::{Node, ScratchNode};
@@ -24,7 +25,7 @@ use dcache_protocol::level::INTERNAL_COMMANDS;
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Runs encoded requests in a database, in one round trip, and returns their encoded replies.
 pub(crate) type RunBatch<'a> = dyn FnMut(u16, &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError> + 'a;
@@ -66,7 +67,7 @@ impl Composed<'_, '_> {
     }
 
     /// Runs requests and decodes their replies. An error reply becomes the command's error.
-    fn ask(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Value>, WireError> {
+    pub(super) fn ask(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Value>, WireError> {
         (self.run_batch)(database, requests)?.into_iter().map(|reply| decoded(&reply)).collect()
     }
 
@@ -75,7 +76,7 @@ impl Composed<'_, '_> {
     }
 
     /// Like [`Composed::call`], for a read that the original command does not count.
-    fn peek(&mut self, args: &[&[u8]]) -> Result<Value, WireError> {
+    pub(super) fn peek(&mut self, args: &[&[u8]]) -> Result<Value, WireError> {
         let request = wrapped(&self.read_wrapper(false), args);
         Ok(self.ask(self.database, &[request])?.pop().unwrap_or(Value::Null))
     }
@@ -85,7 +86,7 @@ impl Composed<'_, '_> {
     }
 
     /// Returns the arguments that keep a read from counting as a miss, and as a hit unless `counts_hit` is set.
-    fn read_wrapper(&self, counts_hit: bool) -> Vec<&'static [u8]> {
+    pub(super) fn read_wrapper(&self, counts_hit: bool) -> Vec<&'static [u8]> {
         let counts_hit = if counts_hit { "1" } else { "0" };
         if self.has_internal_commands() { vec![PEEK.as_bytes(), counts_hit.as_bytes()] } else { Vec::new() }
     }
@@ -244,16 +245,27 @@ impl Composed<'_, '_> {
         Ok((self.run_batch)(self.database, &[encoded(&set)])?.concat())
     }
 
-    /// Fetches all keys, runs the command on the scratch node, and repeats its effects on the owners.
+    /// Fetches the keys, runs the command on the scratch node, and repeats its effects on the owners.
     fn compute(&mut self) -> Result<Vec<u8>, WireError> {
         let scratch = self.node.scratch.get_or_init(|| ScratchNode::of(self.node));
         let args = self.args;
         let keeps_tags = self.command.internal_flags.has(InternalFlags::KEEPS_TAGS);
         let tags = keeps_tags.then(|| self.call(&[b"TAG", b"DUMP", &args[1]])).transpose()?;
 
+        let computed = match Selection::of(self.command).filter(|_| self.has_internal_commands()) {
+            Some(selection) => self.run_on_samples(scratch, selection)?,
+            None => self.run_on_whole_values(scratch)?,
+        };
+
+        let effects = self.effects_of(&computed, &restore_options(tags.as_ref(), true));
+        self.ask(self.database, &effects).map(|_| computed.reply)
+    }
+
+    fn run_on_whole_values(&mut self, scratch: &ScratchNode) -> Result<Computed, WireError> {
+        let args = self.args;
         let mut wanted: BTreeSet<Vec<u8>> = keys_of(self.command, args).map(<[u8]>::to_vec).collect();
         let sources: BTreeSet<&[u8]> = read_keys(self.command, args).collect();
-        let mut values: BTreeMap<Vec<u8>, Option<Dumped>> = BTreeMap::new();
+        let mut values = Values::new();
 
         loop {
             // Hits are counted here, which saves most read-only commands a round trip. Later passes fetch the keys that
@@ -268,10 +280,7 @@ impl Composed<'_, '_> {
 
             match scratch.run(self.command, args, self.version, &values)? {
                 ScratchOutcome::Wants(keys) => wanted = keys,
-                ScratchOutcome::Computed(computed) => {
-                    let effects = self.effects_of(&computed, &restore_options(tags.as_ref(), true));
-                    return self.ask(self.database, &effects).map(|_| computed.reply);
-                }
+                ScratchOutcome::Computed(computed) => return Ok(computed),
             }
         }
     }

@@ -32,6 +32,9 @@ const KEYS_MAX: usize = 100_000;
 /// frozen clocks, so none may expire here.
 const POSTPONEMENT_MS: i64 = 365 * 24 * 3600 * 1000;
 
+/// The fetched value of each key, or `None` if it does not exist.
+pub(super) type Values = BTreeMap<Vec<u8>, Option<Dumped>>;
+
 /// The result of running a request on the scratch node.
 pub(super) enum ScratchOutcome {
     /// The request also reads these keys, which must be fetched first.
@@ -62,6 +65,14 @@ pub(super) struct Change {
 pub(super) struct Dumped(Vec<u8>, i64);
 
 impl Dumped {
+    pub fn without_ttl(payload: &[u8]) -> Dumped {
+        Dumped(payload.to_vec(), 0)
+    }
+
+    pub fn payload(&self) -> &[u8] {
+        &self.0
+    }
+
     /// Returns the requests that fetch `key`. `wrapper` precedes the arguments of `DUMP`.
     pub fn requests(wrapper: &[&[u8]], key: &[u8]) -> [Vec<u8>; 2] {
         [wrapped(wrapper, &[b"DUMP", key]), encoded(&[b"PEXPIRETIME", key])]
@@ -109,7 +120,7 @@ impl ScratchNode {
         command: &'static Command,
         args: Args<'_>,
         version: Version,
-        values: &BTreeMap<Vec<u8>, Option<Dumped>>,
+        values: &Values,
     ) -> Result<ScratchOutcome, WireError> {
         let scratch = self.0.lock();
         let scratch = Cleared(&scratch);
@@ -125,11 +136,7 @@ impl ScratchNode {
         }
 
         if command.internal_flags.has(InternalFlags::BY_PATTERN) {
-            // If the key has the wrong type, the request itself will report that.
-            let listed = scratch.request(&encoded(&[b"SORT_RO", &args[1], b"BY", b"nosort"])).unwrap_or(Value::Null);
-            let elements = listed.as_slice().unwrap_or_default().iter().filter_map(Value::as_bytes);
-            let mut wanted = sort::referenced_keys(args, &elements.map(<[u8]>::to_vec).collect::<Vec<_>>());
-            wanted.retain(|key| !values.contains_key(key));
+            let wanted = scratch.missing_for_sort(args, values);
             if wanted.len() > KEYS_MAX {
                 let text = format!(
                     "ERR the patterns refer to {} keys across nodes; at most {KEYS_MAX} can be fetched",
@@ -173,6 +180,22 @@ struct Cleared<'a>(&'a Node);
 impl Cleared<'_> {
     fn request(&self, request: &[u8]) -> Result<Value, WireError> {
         decoded(&self.request_as(request, Version::Resp2))
+    }
+
+    /// Returns the keys that a `SORT` needs next: those of `BY` for all elements, and then those of `GET` for its page.
+    fn missing_for_sort(&self, args: Args<'_>, values: &Values) -> BTreeSet<Vec<u8>> {
+        for lookup in sort::lookups(args) {
+            // If the listing fails, the request itself will report that.
+            let listed = self.request(&encoded(&lookup.listing)).unwrap_or(Value::Null);
+            let elements = listed.as_slice().unwrap_or_default().iter().filter_map(Value::as_bytes);
+
+            let keys = elements.flat_map(|element| lookup.keys_of(element));
+            let missing: BTreeSet<Vec<u8>> = keys.filter(|key| !values.contains_key(key)).collect();
+            if !missing.is_empty() {
+                return missing;
+            }
+        }
+        BTreeSet::new()
     }
 
     fn dump(&self, key: &[u8]) -> Result<Option<Dumped>, WireError> {

@@ -25,6 +25,22 @@ const WRITES: &str = "
     RPUSH @a 2 1; SORT @a STORE @b; SORT @a BY weight:* GET name:* LIMIT 0 1 STORE @b; SORT @c STORE @b
     MULTI|SET @a 1|DEL @a|SUNIONSTORE @c @a @b|SADD @b x|RENAME @b @a|EXEC";
 
+/// Like [`WRITES`], on inputs that are fetched only in part. `#n` stands for `n` members, and `%n` for as many with scores.
+const LARGE_INPUTS: &str = "
+    SADD @a 5 999 x; SADD @b #900; SINTER @b @a; SDIFF @a @b; SINTERCARD 2 @a @b LIMIT 0; SDIFFSTORE @c @b @a
+    SADD @a x; SADD @b #900; SADD @c #500; SINTER @a @b; SINTERSTORE @c @a @b; SINTERSTORE @b @a @c
+    SADD @a #200; SADD @b #900; SADD @c #300; SINTERCARD 3 @a @b @c; SINTERCARD 2 @b @c LIMIT 150; SDIFF @a @b @c
+    SADD @a #200; SADD @b #900; SINTERSTORE @b @a @b; SCARD @b; SET @c 1; SUNIONSTORE @c @a @b; SINTERCARD 2 @c @a
+    SADD @a 1; ZADD @b %900; SINTER @a @b; SDIFF @a @b; ZINTER 2 @a @b WITHSCORES; SET @c 1; ZINTER 3 @a @b @c
+    ZADD @a 1 7 2 x; ZADD @b %900; ZDIFF 2 @a @b WITHSCORES; ZINTERSTORE @c 2 @a @b WEIGHTS 2 3; ZSCORE @c 7; ZINTERCARD 2 @a @b
+    ZADD @a 1 1; ZADD @b %900; ZADD @c %800; ZINTER 3 @a @b @c WEIGHTS 1 1e16 -1e16 WITHSCORES
+    ZADD @a 1 1; ZADD @b %800; ZADD @c %900; ZINTER 3 @a @b @c WEIGHTS 1 -1e16 1e15 WITHSCORES
+    ZADD @a 1e16 1; ZADD @b %900; ZADD @c %800; ZINTER 3 @a @b @c WEIGHTS 1 1 -1e16 WITHSCORES
+    ZADD @a %900; ZRANGESTORE @b @a 500 509; ZRANGE @b 0 -1 WITHSCORES; ZRANGESTORE @b @a 5 1; ZRANGESTORE @b @a 0 -1
+    ZADD @a %900; ZRANGESTORE @b @a 800 (3 BYSCORE REV LIMIT 2 3; ZRANGE @b 0 -1; ZRANGESTORE @b @a 0 1 WITHSCORES
+    SADD @a #900; ZRANGESTORE @b @a 0 1; ZRANGESTORE @b @c 0 1
+    RPUSH @a #50; MSET w:3 -1 n:3 three n:1 one; SORT @a BY w:* LIMIT 0 2 GET n:* GET #; SORT @a BY nosort DESC LIMIT 46 9 GET n:*";
+
 /// The visible effects of a request.
 #[derive(Debug, PartialEq, Eq)]
 struct Effects {
@@ -37,6 +53,13 @@ struct Effects {
 /// Replaces the placeholders of keys, and the `|` between pipelined requests.
 fn expanded(line: &str) -> String {
     let [a, b, c] = keys();
+    let listed = |word: &str| match word.split_at_checked(1).map(|(mark, count)| (mark, count.parse::<usize>())) {
+        Some(("#", Ok(count))) => (0..count).map(|number| format!("{number} ")).collect(),
+        Some(("%", Ok(count))) => (0..count).map(|number| format!("{number} {number} ")).collect(),
+        _ => format!("{word} "),
+    };
+
+    let line: String = line.split_whitespace().map(listed).collect();
     line.trim().replace("@a", &a).replace("@b", &b).replace("@c", &c).replace('|', "\r\n")
 }
 
@@ -89,6 +112,41 @@ fn assert_same_effects(script: &str) {
 #[test]
 fn events_and_misses_match_one_node() {
     assert_same_effects(WRITES);
+}
+
+#[test]
+fn results_from_samples_match_one_node() {
+    assert_same_effects(LARGE_INPUTS);
+}
+
+/// The scratch node has 16 MiB, so these commands fail if they fetch all of `@b`.
+#[test]
+fn small_results_do_not_fetch_large_inputs() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, Gateway);
+    let member = |number: usize| format!("{number:04000}");
+    for number in 0..5000 {
+        assert_eq!(client.request(&expanded(&format!("ZADD @b {number} {}", member(number)))), ":1|");
+    }
+    client.request(&expanded(&format!("SADD @c x {}", member(4000))));
+
+    assert!(client.request(&expanded("ZUNIONSTORE @a 2 @b @c")).starts_with("-OOM"));
+    for request in ["ZINTERSTORE @a 2 @b @c", "ZDIFFSTORE @a 2 @c @b", "ZRANGESTORE @a @b 9 9", "ZUNIONSTORE @b 1 @a"] {
+        assert_eq!(client.request(&expanded(request)), ":1|", "{request}");
+    }
+}
+
+#[test]
+fn sort_fetches_only_its_page() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, Gateway);
+    client.request(&expanded("RPUSH @a #100"));
+    for number in 0..100 {
+        client.request(&format!("SET title:{number} t"));
+    }
+
+    assert_eq!(client.request(&expanded("SORT @a LIMIT 10 2 GET title:*")), "*2|$1|t|$1|t|");
+    assert_eq!(stat(&cluster, "keyspace_hits"), 3);
 }
 
 #[test]
