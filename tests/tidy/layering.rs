@@ -4,7 +4,7 @@ use crate::{root, rust_files};
 use std::collections::BTreeSet;
 
 /// The workspace crates that each crate may depend on, without the `dcache-` prefix.
-const CRATES: [(&str, &str); 15] = [
+const CRATES: [(&str, &str); 16] = [
     (".", "app bulk client node protocol tui"),
     ("cli/bulk", "app client node protocol rdb"),
     ("cli/app", "client node protocol"),
@@ -14,7 +14,8 @@ const CRATES: [(&str, &str); 15] = [
     ("node/raft", "timers cluster protocol"),
     ("node/io", "timers core cluster rdb protocol"),
     ("node/timers", ""),
-    ("node/core", "keyspace engine cluster rdb protocol"),
+    ("node/core", "keyspace lua engine cluster rdb protocol"),
+    ("node/lua", ""),
     ("node/keyspace", "engine rdb protocol"),
     ("node/cluster", "protocol"),
     ("node/rdb", "protocol"),

@@ -31,6 +31,7 @@ use crate::job::{AbortReason, Job};
 use crate::node::Node;
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
+use dcache_lua as _;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::state::{GcIncParams, GcMode};

@@ -110,6 +110,20 @@ fn check_error_positions() {
     assert!(refused.starts_with("-ERR Write commands are not allowed from read-only scripts."), "{refused}");
 }
 
+/// With the stock hash, these keys share one chain, which `pairs` visits in an order that ignores their contents.
+#[test]
+fn hash_of_a_string_covers_every_byte() {
+    let script = "local function order(first)
+          local set, found = {}, {}
+          for n = 0, 31 do set['.' .. string.char(first + n) .. string.rep('.', 998)] = n end
+          for _, n in pairs(set) do found[#found + 1] = n end
+          return table.concat(found, ' ')
+        end
+        return order(1) ~= order(100)";
+
+    assert_eq!(eval(&mut Cluster::new(1).client(0, ListenerKind::Gateway), script, &[]), ":1|");
+}
+
 #[test]
 fn tonumber_agrees_with_arithmetic_conversion() {
     let cluster = Cluster::new(1);
