@@ -17,6 +17,7 @@
 //! The Lua runtime is in [`machine`] and its libraries are in [`lualib`]. `gateway/scripts.rs` finds scripts that only
 //! other nodes have cached.
 
+mod ahead;
 pub(crate) mod attempt;
 pub(crate) mod cache;
 pub(crate) mod change;

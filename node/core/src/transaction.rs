@@ -200,7 +200,7 @@ pub(crate) fn try_each<'a>(
 ) -> Result<(), WireError> {
     requests.try_for_each(|bytes| {
         let visited = with_request(bytes, |command, args| {
-            let queued = QueuedRequest { bytes, command, args, database };
+            let queued = QueuedRequest { bytes, command, args, database, following: &[] };
             database = selected_by(view, command, args).unwrap_or(database);
             visit(&queued)
         });

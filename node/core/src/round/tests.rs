@@ -56,6 +56,41 @@ fn requests_take_a_fixed_number_of_round_trips() {
 }
 
 #[test]
+fn plain_commands_beside_a_copy_share_round_trips() {
+    let [_, b, c] = keys();
+    let writes: String = (0..1000).map(|n| format!("INCRBY k{} {n}|", n % 300)).collect();
+    let lines = format!("SET {b} x|MULTI|{writes}COPY {b} {c}|INCR {c}|MGET k1 k2 {c}|SELECT 1|{writes}EXEC");
+
+    let cluster = Cluster::new(3);
+    let replies = pipeline(&mut cluster.client(0, Gateway), &lines);
+
+    assert_eq!(replies, pipeline(&mut Cluster::new(1).client(0, Gateway), &lines));
+    assert!(round_trips(&cluster) < 25, "{}", round_trips(&cluster));
+}
+
+#[test]
+fn scan_loop_in_a_script_fetches_growing_pages() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, Gateway);
+    let writes: String = (0..5000).map(|n| format!("SET k{n} v|")).collect();
+    pipeline(&mut client, &format!("{writes}PING"));
+
+    let script = "local cursor, sizes = '0', {}
+        repeat local page = redis.call('SCAN', cursor, unpack(ARGV)); cursor = page[1]; sizes[#sizes + 1] = #page[2]
+        until cursor == '0'
+        return sizes";
+    let mut page_sizes = |options: &[&str]| -> Vec<usize> {
+        let reply = client.call(&[&["EVAL", script, "0"], options].concat());
+        reply.lines().skip(1).map(|line| line[1..].parse().expect("a number")).collect()
+    };
+
+    let default = page_sizes(&["MATCH", "k*"]);
+    assert_eq!(default.iter().sum::<usize>(), 5000);
+    assert!(default[0] < 20 && default.len() < 20, "{default:?}");
+    assert!(page_sizes(&["COUNT", "100"]).iter().all(|size| *size < 250));
+}
+
+#[test]
 fn concurrent_msets_and_mgets_see_no_mix() {
     let ([a, b, c], cluster) = (keys(), Cluster::new(3));
     let mut clients = [0, 1, 2].map(|node| cluster.client(node, Gateway));

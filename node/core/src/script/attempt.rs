@@ -58,6 +58,8 @@ pub(crate) struct Attempt {
     pub(super) history: History,
     pub(super) messages: Messages,
     pub(super) remote_calls: u64,
+    /// The number of `SCAN` calls without a `COUNT`.
+    pub(super) scans: u32,
     /// The epoch that every node had reached when an exclusive attempt took its slots.
     pub(super) epoch: Option<u64>,
 }
@@ -68,7 +70,16 @@ impl Attempt {
         let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
         let epoch = history.is_exclusive.then(|| cx.view.epoch_named());
 
-        Box::new(Attempt { round, held, timing, history, messages: Messages::default(), remote_calls: 0, epoch })
+        Box::new(Attempt {
+            round,
+            held,
+            timing,
+            history,
+            messages: Messages::default(),
+            remote_calls: 0,
+            scans: 0,
+            epoch,
+        })
     }
 
     /// Starts the first attempt by asking for the job's declared local slots.

@@ -88,18 +88,19 @@ impl<'a> Execution<'a> {
             return self.fail(AbortCause::CannotUndo);
         }
 
+        if !matches!(target.route, Route::Local) {
+            self.check_may_leave()?;
+        }
+
         match target.route {
             Route::Local => self.run_here(target.first_key, command, args, out),
-            _ if self.attempt.held.iter().filter_map(|slot| Slot::new(*slot)).any(|slot| !self.view.is_mine(slot)) => {
-                self.fail(AbortCause::NotServing(self.view.me))
-            }
-            _ if self.host.is_worker() => self.fail(AbortCause::Conflict),
             Route::Together | Route::Sequential => {
                 let view = self.view;
                 let version = self.state.context.version;
                 let run_batch = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
                 Composed { node, view, command, args, database, version, run_batch }.run(out)
             }
+            Route::Everywhere(_) if command.name == "scan" => self.scan(command, args, out),
             Route::Everywhere(_) if !flushes => self.run_unlocked(command, args, out),
             _ => {
                 let replies = self.run_all(database, &[args.encoded()])?;
@@ -109,6 +110,14 @@ impl<'a> Execution<'a> {
                 Ok(())
             }
         }
+    }
+
+    /// Stops the attempt unless it can send a request to another node.
+    pub(super) fn check_may_leave(&mut self) -> Result<(), WireError> {
+        if self.attempt.held.iter().filter_map(|slot| Slot::new(*slot)).any(|slot| !self.view.is_mine(slot)) {
+            return self.fail(AbortCause::NotServing(self.view.me));
+        }
+        if self.host.is_worker() { self.fail(AbortCause::Conflict) } else { Ok(()) }
     }
 
     /// Takes the watched keys of a transaction, and checks that they have not changed.
@@ -351,7 +360,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Runs encoded commands in one round trip. The keys of each must be on one node, unless it can be split.
-    fn run_all(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError> {
+    pub(super) fn run_all(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError> {
         let mut plan = Plan::default();
         let mut replies = Vec::new();
         for request in requests {

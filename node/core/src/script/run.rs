@@ -31,6 +31,7 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -326,10 +327,20 @@ impl LuaVm {
             execution.check_watched(&together.watched)
         })?;
 
+        let mut replies = VecDeque::new();
+        let mut run_one = |queued: &QueuedRequest<'_>, out: &mut ReplyBuffer| {
+            if replies.is_empty() {
+                let state = &mut state_of(request, queued.database);
+                replies = self.host.execution(job, state, |execution| execution.run_ahead(queued))?;
+            }
+
+            let Some(reply) = replies.pop_front() else { return self.run_queued(node, job, queued, out) };
+            out.extend_from_slice(&reply);
+            Ok(())
+        };
+
         // The attempt's local participant collects the commit waits.
-        ReplyBuffer::with_parts(out, &mut Vec::new(), |out| {
-            together.run_requests(true, out, &mut |queued, out| self.run_queued(node, job, queued, out))
-        })
+        ReplyBuffer::with_parts(out, &mut Vec::new(), |out| together.run_requests(true, out, &mut run_one))
     }
 
     fn run_queued(

@@ -8,6 +8,8 @@ use crate::command::Command;
 use crate::gateway::{self, FanoutOutcome, Origin};
 use crate::route::Route;
 use crate::sub_request::{ForwardError, SubRequest};
+use crate::transaction::with_args;
+use dcache_keyspace::scan::COUNT_DEFAULT;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::peer::RequestContext;
@@ -18,7 +20,32 @@ use std::time::Duration;
 /// Delay before retrying a call that did not run because its slot was busy or moving.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
+/// The `COUNT` up to which the pages of a script's scan grow. Lua can `unpack` about 8,000 values.
+const SCAN_COUNT_MAX: usize = 1000;
+
 impl Execution<'_> {
+    /// Forwards a `SCAN`. Each page costs a round trip, so the default `COUNT` doubles with every call of a job.
+    pub(super) fn scan(
+        &mut self,
+        command: &'static Command,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
+        let has_count = args.iter().skip(2).step_by(2).any(|option| option.eq_ignore_ascii_case(b"count"));
+        if has_count || !args.len().is_multiple_of(2) {
+            return self.run_unlocked(command, args, out);
+        }
+
+        let count = COUNT_DEFAULT.saturating_mul(2usize.saturating_pow(self.attempt.scans));
+        let count = count.min(SCAN_COUNT_MAX).to_string();
+        self.attempt.scans = self.attempt.scans.saturating_add(1);
+
+        let words: Vec<&[u8]> = args.iter().chain([b"COUNT", count.as_bytes()]).collect();
+        let mut request = Vec::new();
+        encode_request(&words, &mut request);
+        with_args(&request, |args| self.run_unlocked(command, args, out)).unwrap_or(Err(WireError::Syntax))
+    }
+
     /// Forwards a command. An error means that it did not run, or ran only in part.
     pub(super) fn run_unlocked(
         &mut self,

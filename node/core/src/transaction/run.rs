@@ -49,6 +49,8 @@ pub(crate) struct QueuedRequest<'a> {
     pub command: &'static Command,
     pub args: Args<'a>,
     pub database: u16,
+    /// The transaction's later requests, if it is running.
+    pub following: &'a [&'a [u8]],
 }
 
 /// A callback that runs one request and appends its reply.
@@ -150,9 +152,10 @@ impl LocalTransaction<'_> {
 
         let mut database = self.database;
         let mut may_restart = true;
-        for bytes in &self.requests {
+        for (index, bytes) in self.requests.iter().enumerate() {
+            let following = &self.requests[index + 1..];
             let ran = with_request(bytes, |command, args| {
-                let queued = QueuedRequest { bytes, command, args, database };
+                let queued = QueuedRequest { bytes, command, args, database, following };
                 database = selected_by(self.view, command, args).unwrap_or(database);
                 let ran = self.run_one(&queued, may_restart, out, run_one);
                 may_restart &= can_undo || command.is_read();
