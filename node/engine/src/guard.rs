@@ -6,6 +6,7 @@
 
 mod collections;
 mod fills;
+mod patches;
 mod stale;
 mod tagged;
 mod undo;
@@ -22,7 +23,7 @@ use crate::staged::Staged;
 use crate::stripe::{Found, Frames, GROWTH_PADDING_DIVISOR, Prepared, ReclaimUrgency, Stripe};
 use crate::table::Word;
 use crate::tags::Tags;
-use crate::value::{Kind, ValueRef};
+use crate::value::{Kind, Patch, ValueRef};
 use crate::{Engine, NamespaceId, OutOfMemory, Overdraft, Refused, TABLE_SHARE, overdraft};
 use parking_lot::MutexGuard;
 use stale::LookupPurpose;
@@ -282,15 +283,16 @@ impl<'a> Guard<'a> {
             tags,
         };
 
-        self.set_found(hash, found, value, &draft, namespace, now_ms)
+        self.set_found(hash, found, (value, None), &draft, namespace, now_ms)
     }
 
+    /// Journals and stores `draft`. The journal gets `patch`, if there is one, instead of the whole value.
     #[inline(always)]
     fn set_found(
         &mut self,
         hash: u64,
         found: Option<Found>,
-        value: ValueRef<'_>,
+        (value, patch): (ValueRef<'_>, Option<Patch<'_>>),
         draft: &Draft<'_>,
         namespace: NamespaceId,
         now_ms: u64,
@@ -305,7 +307,10 @@ impl<'a> Guard<'a> {
         if is_journaled {
             let expires_at_ms = Some(draft.expires_at_ms).filter(|at| *at != NEVER);
             let tags = draft.tags;
-            let change = EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace };
+            let change = match patch {
+                Some(patch) => EntryChange::Patch { database, key, hash, patch, namespace },
+                None => EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace },
+            };
             if !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
             }

@@ -7,7 +7,7 @@
 //!
 //! Whatever its role, a slot also remembers whether it has changed; see [`Engine::take_changed`].
 
-use crate::{Engine, NamespaceId, Tags, ValueRef};
+use crate::{Engine, NamespaceId, Patch, Tags, ValueRef};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -74,6 +74,32 @@ pub enum EntryChange<'a> {
         at: u64,
         /// The bytes to write.
         bytes: &'a [u8],
+        /// The entry's namespace.
+        namespace: NamespaceId,
+    },
+    /// Changes part of a packed collection. Its expiry and tags stay.
+    Patch {
+        /// The key's database.
+        database: u16,
+        /// The key.
+        key: &'a [u8],
+        /// The key's [`crate::Engine::hash`].
+        hash: u64,
+        /// The difference from the previous block.
+        patch: Patch<'a>,
+        /// The entry's namespace.
+        namespace: NamespaceId,
+    },
+    /// Shortens a string. Occurs only as undo data.
+    Truncate {
+        /// The key's database.
+        database: u16,
+        /// The key.
+        key: &'a [u8],
+        /// The key's [`crate::Engine::hash`].
+        hash: u64,
+        /// The number of bytes that stay.
+        length: u64,
         /// The entry's namespace.
         namespace: NamespaceId,
     },

@@ -57,6 +57,7 @@
 #![cfg_attr(all(test, not(feature = "volume")), allow(dead_code, reason = "the volume tests use the rest"))]
 
 mod budget;
+mod compact;
 mod compression;
 mod guard;
 mod inspect;
@@ -99,7 +100,7 @@ pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
 pub use tags::{KeyHash, LOGICAL_TIME_END, TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
 pub use value::packed::is_block;
 pub use value::{
-    Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Op, PendingEntry, Precision, Relocation,
+    Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Op, Patch, PendingEntry, Precision, Relocation,
     ScannedElement, SetRef, SortedSetRef, Stream, StreamEntry, StreamId, Value, ValueRef, ops_in,
 };
 
@@ -234,6 +235,8 @@ pub struct Engine {
     budget: Arc<Budget>,
     hasher: Arc<Hasher>,
     limits: value::PackingLimits,
+    /// See [`Engine::use_compact_encodings`].
+    is_compact: AtomicBool,
     compression: compression::Compression,
     /// Location of each slot's hash table, for prefetching, or 0 if it has none. Written under the stripe lock and read
     /// without it.
@@ -336,6 +339,7 @@ impl Engine {
             budget,
             hasher,
             limits: value::PackingLimits::default(),
+            is_compact: AtomicBool::new(false),
             compression: compression::Compression::new(),
             hints,
             shared,
@@ -457,10 +461,14 @@ impl Engine {
         self.limits.get(limit)
     }
 
+    #[inline]
+    fn fits(&self, kind: Kind) -> value::Fits {
+        self.limits.of(kind, self.is_compact())
+    }
+
     /// Builds a collection that is not stored under any key. Returns `None` if `change` leaves it empty.
     pub fn build(&self, kind: Kind, now_ms: u64, change: impl FnOnce(&mut Edit)) -> Option<Value> {
-        let mut edit =
-            Edit::new(value::EditedCollection::empty(kind), &self.hasher, self.limits.of(kind), now_ms, false);
+        let mut edit = Edit::new(value::EditedCollection::empty(kind), &self.hasher, self.fits(kind), now_ms, false);
         edit.is_new = true;
         change(&mut edit);
 

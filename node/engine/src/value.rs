@@ -17,6 +17,7 @@ mod large;
 mod limits;
 mod op;
 pub(crate) mod packed;
+mod patch;
 mod read;
 mod relocate;
 mod sequence;
@@ -29,8 +30,9 @@ pub(crate) use edit::{EditedCollection, JournalNote};
 pub use large::Large;
 pub(crate) use large::PLACE_BITS;
 pub use limits::Limit;
-pub(crate) use limits::PackingLimits;
+pub(crate) use limits::{Fits, PackingLimits};
 pub use op::{Op, ops_in};
+pub use patch::Patch;
 pub use read::{HashRef, ListRef, ScannedElement, SetRef, SortedSetRef};
 pub use relocate::Relocation;
 pub use stream::{Consumer, Group, Keep, PendingEntry, Precision, Stream, StreamEntry, StreamId};
@@ -96,7 +98,7 @@ impl Kind {
     pub(crate) fn of_tag(tag: u8) -> Option<Kind> {
         Some(match tag {
             packed::HASH | packed::HASH_WITH_EXPIRIES => Kind::Hash,
-            packed::LIST => Kind::List,
+            packed::LIST | packed::INTEGER_LIST => Kind::List,
             packed::SET | packed::INTEGERS => Kind::Set,
             packed::SORTED_SET => Kind::SortedSet,
             STREAM => Kind::Stream,

@@ -438,7 +438,7 @@ pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -
         };
         let list = value.as_list().ok_or(WireError::WrongType)?;
         let index = if from == ListEnd::Left { 0 } else { list.len() - 1 };
-        list.get(index).map_or(0, <[u8]>::len)
+        list.get(index).map_or(0, |item| item.len())
     };
 
     let reserve = longest + 64;

@@ -118,6 +118,9 @@ pub const EVENTUAL_ANCHORS: u16 = 10;
 /// The first level at which a node queries a round's decider for another node.
 pub const RELAYED_QUERIES: u16 = 10;
 
+/// The first level at which logs and files may contain patches, truncations and packed lists of integers.
+pub const COMPACT_ENCODINGS: u16 = 10;
+
 /// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {
     1

@@ -14,7 +14,9 @@ use bytes::Bytes;
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Replica, ReplicaOutput};
-use dcache_engine::{Engine, OutOfMemory, Overdraft, Spliced, Tags, ValueRef, Writer, charge};
+use dcache_engine::{
+    Engine, Guard, NamespaceId, OutOfMemory, Overdraft, Refused, Spliced, Tags, ValueRef, Writer, charge,
+};
 use dcache_protocol::{NodeId, PartitionId};
 use effect::Effect;
 use parking_lot::MutexGuard;
@@ -133,6 +135,14 @@ impl Applier<'_> {
                 self.stagings.splice(database, key, at, bytes);
                 self.splice((database, slot, key), at, bytes)
             }
+            Effect::Patch { database, slot, key, patch } => {
+                self.rewrite((database, slot, key), patch.block_len(), |guard, _| {
+                    guard.patch(database, key, patch, now_ms)
+                })
+            }
+            Effect::Truncate { database, slot, key, length } => {
+                self.rewrite((database, slot, key), length, |guard, _| guard.truncate(database, key, length, now_ms))
+            }
             Effect::Tags { database, slot, key, tags } => {
                 // The key may be missing, because an effect can be replayed on data that already reflects later
                 // changes.
@@ -165,16 +175,28 @@ impl Applier<'_> {
         expires_at_ms: Option<u64>,
         tags: Tags<'_>,
     ) -> bool {
-        let Applier { engine, view, now_ms, .. } = *self;
-        let namespace = view.namespace_of(database, key);
-        let bytes = charge(key.len() + tags.bytes().len(), value.bytes());
-        let stored = engine.reserve_as(Writer::Replica, slot, namespace, bytes, now_ms).is_ok_and(|mut guard| {
+        self.rewrite((database, slot, key), tags.bytes().len() as u64 + value.bytes(), |guard, namespace| {
             match is_broken(Rule::LogicalTimesMatch) && tags != Tags::NONE {
                 true => guard.tag(tags.hashes()),
                 false => guard.tag_as_received(database, key, tags),
             }
-            guard.set(database, key, value, expires_at_ms, namespace, now_ms).is_ok()
-        });
+            guard.set(database, key, value, expires_at_ms, namespace, self.now_ms)
+        })
+    }
+
+    /// Reserves memory for a value of `bytes`, and calls `write`. Returns `false` if either fails.
+    #[inline]
+    fn rewrite(
+        &self,
+        (database, slot, key): (u16, u16, &[u8]),
+        bytes: u64,
+        write: impl FnOnce(&mut Guard<'_>, NamespaceId) -> Result<(), Refused>,
+    ) -> bool {
+        let Applier { engine, view, now_ms, .. } = *self;
+        let namespace = view.namespace_of(database, key);
+        let guard = engine.reserve_as(Writer::Replica, slot, namespace, charge(key.len(), bytes), now_ms);
+
+        let stored = guard.is_ok_and(|mut guard| write(&mut guard, namespace).is_ok());
         if !stored {
             // The write failed, so remove the outdated value.
             let _ = engine.lock(slot).remove(database, key, now_ms);

@@ -77,7 +77,11 @@ pub(super) fn protected_namespace(view: &View, effect: &Effect<'_>) -> Option<Na
         | Effect::Elements { expires_at_ms, .. }
         | Effect::Part { expires_at_ms, .. } => expires_at_ms.is_some(),
         // These do not carry the key's TTL.
-        Effect::Edit { .. } | Effect::Splice { .. } | Effect::Tags { .. } => false,
+        Effect::Edit { .. }
+        | Effect::Splice { .. }
+        | Effect::Patch { .. }
+        | Effect::Truncate { .. }
+        | Effect::Tags { .. } => false,
         Effect::Remove { .. } | Effect::Expiry { .. } | Effect::Clear { .. } => return None,
     };
 

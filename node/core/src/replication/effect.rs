@@ -14,6 +14,8 @@
 //!  tagged  11 │ length u16 │ tags │ an effect that writes a value
 //!  tags    12 │ database u16 │ slot u16 │ key length u32 │ key │ tags
 //!  undo    14 │ any other effect
+//!  patch   15 │ database u16 │ slot u16 │ key length u32 │ key │ patch
+//!  truncate 16 │ database u16 │ slot u16 │ length u64 │ key
 //! ```
 //!
 //! Integers are little-endian. The key's slot is included so that the receiver need not recompute it. The namespace is
@@ -25,6 +27,8 @@
 //! - `edit` applies engine operations (`dcache_engine::Op`) to an existing collection.
 //! - `splice` writes bytes into a string, at an offset within the string or at its end. If there is no such string, a
 //!   later effect carries the whole value.
+//! - `patch` changes part of a packed collection (`dcache_engine::Patch`), and `truncate` undoes the growth of a string.
+//!   Both need protocol level 10.
 //! - `tagged` and `tags` carry tags in the engine's format, which includes the invalidation time. A value written
 //!   without `tagged` has no tags. A value sent in parts gets the tags of its last part.
 //! - `for` addresses an effect, which may be tagged, to one node; all other nodes ignore it. It carries the entries of
@@ -34,7 +38,7 @@
 
 use crate::commit::message::take_bytes;
 use bytes::BufMut;
-use dcache_engine::{Kind, Tags, ValueRef};
+use dcache_engine::{Kind, Patch, Tags, ValueRef};
 use dcache_protocol::NodeId;
 
 /// The database number that encodes "all databases" in [`Effect::Clear`].
@@ -114,6 +118,28 @@ pub enum Effect<'a> {
         at: u64,
         /// The bytes to write.
         bytes: &'a [u8],
+    },
+    /// Changes part of a packed collection.
+    Patch {
+        /// The key's database.
+        database: u16,
+        /// The key's hash slot.
+        slot: u16,
+        /// The key.
+        key: &'a [u8],
+        /// The difference from the previous block.
+        patch: Patch<'a>,
+    },
+    /// Shortens a string.
+    Truncate {
+        /// The key's database.
+        database: u16,
+        /// The key's hash slot.
+        slot: u16,
+        /// The key.
+        key: &'a [u8],
+        /// The number of bytes that stay.
+        length: u64,
     },
     /// Replaces an entry's tags.
     Tags {
@@ -198,6 +224,8 @@ impl<'a> Effect<'a> {
             | Effect::Elements { database, slot, key, .. }
             | Effect::Edit { database, slot, key, .. }
             | Effect::Splice { database, slot, key, .. }
+            | Effect::Patch { database, slot, key, .. }
+            | Effect::Truncate { database, slot, key, .. }
             | Effect::Tags { database, slot, key, .. }
             | Effect::Remove { database, slot, key }
             | Effect::Expiry { database, slot, key, .. }
@@ -225,7 +253,8 @@ impl<'a> Effect<'a> {
             Effect::Edit { key, ops, .. } => 9 + key.len() + ops.len(),
             Effect::Splice { key, bytes, .. } => 17 + key.len() + bytes.len(),
             Effect::Tags { key, tags, .. } => 9 + key.len() + tags.bytes().len(),
-            Effect::Remove { key, .. } | Effect::Expiry { key, .. } => 13 + key.len(),
+            Effect::Patch { key, patch, .. } => 9 + key.len() + patch.encoded_len(),
+            Effect::Remove { key, .. } | Effect::Expiry { key, .. } | Effect::Truncate { key, .. } => 13 + key.len(),
             Effect::Clear { .. } => 3,
             Effect::Part { key, bytes, .. } => 33 + key.len() + bytes.len(),
         }
@@ -281,6 +310,21 @@ impl<'a> Effect<'a> {
                 out.put_u32_le(key.len() as u32);
                 out.put_slice(key);
                 out.put_slice(bytes);
+            }
+            Effect::Patch { database, slot, key, patch } => {
+                out.put_u8(15);
+                out.put_u16_le(*database);
+                out.put_u16_le(*slot);
+                out.put_u32_le(key.len() as u32);
+                out.put_slice(key);
+                patch.encode(|part| out.put_slice(part));
+            }
+            Effect::Truncate { database, slot, key, length } => {
+                out.put_u8(16);
+                out.put_u16_le(*database);
+                out.put_u16_le(*slot);
+                out.put_u64_le(*length);
+                out.put_slice(key);
             }
             Effect::Tags { database, slot, key, tags } => {
                 out.put_u8(12);
@@ -392,6 +436,16 @@ impl<'a> Effect<'a> {
                 let (slot, rest) = slot_of(rest)?;
                 let (key, tags) = key_of(rest)?;
                 Some(Effect::Tags { database, slot, key, tags: Tags::decode(tags)? })
+            }
+            15 => {
+                let (slot, rest) = slot_of(rest)?;
+                let (key, patch) = key_of(rest)?;
+                Some(Effect::Patch { database, slot, key, patch: Patch::decode(patch)? })
+            }
+            16 => {
+                let (slot, rest) = slot_of(rest)?;
+                let (length, key) = rest.split_first_chunk::<8>()?;
+                Some(Effect::Truncate { database, slot, key, length: u64::from_le_bytes(*length) })
             }
             _ => None,
         }
@@ -509,13 +563,15 @@ pub fn decode_with_undo(mut chunk: &[u8]) -> impl Iterator<Item = (Tags<'_>, Eff
 mod tests {
     use super::*;
 
-    fn some() -> [Effect<'static>; 16] {
+    fn some() -> [Effect<'static>; 18] {
         [
             Effect::Set { database: 0, slot: 1, key: b"k", value: b"", expires_at_ms: None },
             Effect::Set { database: 15, slot: 16383, key: b"", value: b"value", expires_at_ms: Some(u64::MAX) },
             Effect::Remove { database: 3, slot: 0, key: b"k" },
             Effect::Expiry { database: 1, slot: 700, key: b"key", expires_at_ms: Some(1) },
             Effect::Expiry { database: 1, slot: 700, key: b"key", expires_at_ms: None },
+            Effect::Patch { database: 1, slot: 2, key: b"k", patch: Patch::decode(&[7; 25]).expect("complete") },
+            Effect::Truncate { database: 1, slot: 2, key: b"k", length: 1 << 40 },
             Effect::Clear { database: None },
             Effect::Clear { database: Some(2) },
             part(7, 3, b"mid"),

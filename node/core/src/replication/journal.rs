@@ -92,6 +92,12 @@ impl Replication {
             EntryChange::Splice { database, key, hash, at, bytes, namespace } => {
                 (namespace, hash, Effect::Splice { database, slot, key, at, bytes })
             }
+            EntryChange::Patch { database, key, hash, patch, namespace } => {
+                (namespace, hash, Effect::Patch { database, slot, key, patch })
+            }
+            EntryChange::Truncate { database, key, hash, length, namespace } => {
+                (namespace, hash, Effect::Truncate { database, slot, key, length })
+            }
             EntryChange::Expiry { database, key, hash, expires_at_ms, namespace } => {
                 (namespace, hash, Effect::Expiry { database, slot, key, expires_at_ms })
             }

@@ -102,6 +102,8 @@ impl Stagings {
             | Effect::Part { .. }
             | Effect::Elements { .. }
             | Effect::Edit { .. }
+            | Effect::Patch { .. }
+            | Effect::Truncate { .. }
             | Effect::Splice { .. } => {}
         }
     }

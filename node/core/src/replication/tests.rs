@@ -221,6 +221,40 @@ fn abandoned_staging_is_dropped_after_two_terms() {
     assert!(target.partition.stagings.lock().is_empty());
 }
 
+/// The sample has a list of 100 integers, a patch that appends -7, and a string whose growth is undone.
+#[test]
+fn stored_chunk_with_compact_encodings_loads() {
+    let chunk = include_bytes!("../../../../tests/fixtures/partition-files/compact.chunk");
+    let target = Target::new(16 << 20);
+    for (_, effect) in super::effect::decode_with_undo(chunk) {
+        assert!(target.apply(effect));
+    }
+
+    let mut ids = vec![Kind::List.number()];
+    for number in (0..100).chain([-7]) {
+        Op::Add { member: number.to_string().as_bytes() }.encode(&mut ids);
+    }
+    assert_eq!(target.get(b"ids").map(|item| item.0), Some(ids));
+    assert_eq!(target.get(b"log").map(|item| item.0), Some(b"committed".to_vec()));
+}
+
+#[test]
+fn edit_of_packed_value_logs_only_the_change() {
+    let source = Source::new(1);
+    let target = Target::new(16 << 20);
+    for number in 0..100u64 {
+        let mut guard = source.engine.lock(slot_of(0, KEY));
+        let put = |edit: &mut Edit| edit.put_field(&(number * 7 % 60).to_be_bytes(), &value(20, number), None);
+        guard.edit((0, KEY), Kind::Hash, NS, None, 100, 0, put).expect("room");
+    }
+
+    for bytes in source.log.0.lock().iter() {
+        assert!(bytes.len() < 250, "{}", bytes.len());
+        assert!(target.apply(decode_tagged(bytes).expect("an effect").1));
+    }
+    assert_eq!(target.get(KEY).map(|item| item.0), items(&source.engine).pop_first().map(|(_, item)| item.0));
+}
+
 /// Records all of the source's changes, like a partition's log.
 #[derive(Debug, Default)]
 struct Log(Mutex<Vec<Vec<u8>>>);
@@ -249,6 +283,8 @@ impl Journal for Log {
             EntryChange::Tags { database, key, tags, .. } => Effect::Tags { database, slot, key, tags },
             EntryChange::Edit { database, key, ops, .. } => Effect::Edit { database, slot, key, ops },
             EntryChange::Splice { database, key, at, bytes, .. } => Effect::Splice { database, slot, key, at, bytes },
+            EntryChange::Patch { database, key, patch, .. } => Effect::Patch { database, slot, key, patch },
+            EntryChange::Truncate { .. } => unreachable!("only undo data truncates"),
             EntryChange::Expiry { database, key, expires_at_ms, .. } => {
                 Effect::Expiry { database, slot, key, expires_at_ms }
             }
@@ -327,6 +363,7 @@ impl Source {
     /// Creates a source with so little memory that large values cause evictions.
     fn new(seed: u64) -> Source {
         let engine = engine(1 << 20);
+        engine.use_compact_encodings(true, 0);
         let log = Arc::new(Log::default());
         engine.set_journal(Arc::clone(&log) as Arc<dyn Journal>);
         (0..SLOTS).for_each(|slot| engine.set_role(slot, SlotRole::Journaled));

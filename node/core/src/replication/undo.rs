@@ -104,6 +104,11 @@ impl UndoLog {
         }
     }
 
+    #[cfg(test)]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
@@ -368,6 +373,7 @@ impl Replicator<'_> {
             Effect::Edit { ops, .. } => engine.lock(slot).revert(database, key, ops, now_ms).is_ok(),
             Effect::Set { value, expires_at_ms, .. } => overwrite(ValueRef::String(value), expires_at_ms),
             Effect::Block { block, expires_at_ms, .. } => overwrite(ValueRef::Packed(block), expires_at_ms),
+            Effect::Truncate { length, .. } => engine.lock(slot).truncate(database, key, length, now_ms).is_ok(),
             _ => false,
         };
 

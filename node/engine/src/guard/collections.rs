@@ -224,7 +224,7 @@ impl Guard<'_> {
         }
 
         let heap_before = if let EditedCollection::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
-        let mut edit = Edit::new(body, self.engine.hasher(), self.engine.limits.of(kind), now_ms, is_journaled);
+        let mut edit = Edit::new(body, self.engine.hasher(), self.engine.fits(kind), now_ms, is_journaled);
         edit.is_new = found.is_none();
         let result = change(&mut edit);
 
@@ -326,7 +326,9 @@ impl Guard<'_> {
                     used,
                     tags,
                 };
-                self.set_found(hash, found, ValueRef::Packed(&block), &draft, namespace, now_ms)
+                let journaled = found.filter(|_| self.stripe.role(self.slot) == SlotRole::Journaled);
+                let patch = journaled.and_then(|found| self.patch_for(found, &draft, namespace));
+                self.set_found(hash, found, (ValueRef::Packed(&block), patch), &draft, namespace, now_ms)
             }
             EditedCollection::Large(large) => {
                 let expires_at_ms = Some(expires_at_ms).filter(|at| *at != NEVER);
@@ -468,7 +470,7 @@ impl Guard<'_> {
         };
         let heap_before = if let EditedCollection::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
 
-        let fits = self.engine.limits.of(Kind::Hash);
+        let fits = self.engine.fits(Kind::Hash);
         let mut edit = Edit::new(body, self.engine.hasher(), fits, now_ms, is_journaled);
         edit.remove_expired();
 

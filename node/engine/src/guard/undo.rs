@@ -9,7 +9,8 @@ use crate::value::{Edit, ValueRef};
 use crate::{NamespaceId, Refused};
 use std::cell::Cell;
 
-/// If a new expiry is closer than this, the entry may be gone by the time of the undo, so all of it is saved.
+/// If an expiry is brought forward to within this time, the entry may be gone by the time of the undo, so all of it is
+/// saved. One that is postponed needs no such care, because the entry would have expired anyway.
 const NEAR_EXPIRY_MS: u64 = 60_000;
 
 thread_local! {
@@ -59,17 +60,21 @@ impl Guard<'_> {
         next: Option<u64>,
         now_ms: u64,
     ) -> Result<(), Refused> {
-        if !saves_undo() || next.is_some_and(|at| at < now_ms + NEAR_EXPIRY_MS) {
-            return self.save_entry(place, found);
+        if !saves_undo() {
+            return Ok(());
         }
 
         let expires_at_ms = self.entry(*found).expires_at_ms();
+        let is_sooner = |at: u64| expires_at_ms.is_none_or(|previous| at < previous);
+        if next.is_some_and(|at| at < now_ms + NEAR_EXPIRY_MS && is_sooner(at)) {
+            return self.save_entry(place, found);
+        }
+
         let namespace = self.stripe.namespace_of(found.word);
         self.save(EntryChange::Expiry { database, key, hash, expires_at_ms, namespace })
     }
 
-    /// Saves the `length` bytes of a string that start at `at`. No change can shorten a string, so one that is about to
-    /// grow is saved whole.
+    /// Saves the `length` bytes of a string that start at `at`. If it is about to grow, also saves its length.
     pub(super) fn save_range(
         &self,
         place @ (database, key, hash): HashedKey<'_>,
@@ -82,9 +87,18 @@ impl Guard<'_> {
         }
 
         let namespace = self.stripe.namespace_of(found.word);
-        match self.entry(*found).value.beside_key().get(at..at + length) {
-            Some(bytes) => self.save(EntryChange::Splice { database, key, hash, at: at as u64, bytes, namespace }),
-            None => self.save_entry(place, found),
+        let text = self.entry(*found).value.beside_key();
+        let grows = at + length > text.len();
+        if self.is_compressed(found) || (grows && !self.engine.is_compact()) {
+            return self.save_entry(place, found);
+        }
+
+        if grows {
+            self.save(EntryChange::Truncate { database, key, hash, length: text.len() as u64, namespace })?;
+        }
+        match &text[at..text.len().min(at + length)] {
+            [] => Ok(()),
+            bytes => self.save(EntryChange::Splice { database, key, hash, at: at as u64, bytes, namespace }),
         }
     }
 

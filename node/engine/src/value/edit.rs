@@ -6,7 +6,7 @@
 
 use super::large::{Collection, ListItems};
 use super::limits::Fits;
-use super::packed::{self, Digits, item_at, put_item, put_score, score_at, splice};
+use super::packed::{self, item_at, put_item, put_score, score_at, splice};
 use super::read::scored_before;
 use super::stream::Node;
 use super::{Kind, Large, Op, ValueRef};
@@ -39,7 +39,7 @@ impl EditedCollection {
     pub fn is_empty(&self) -> bool {
         match self {
             EditedCollection::Packed(block) => {
-                block.len() <= if block[0] == packed::INTEGERS { 2 } else { packed::HEAD }
+                block.len() <= if packed::has_integers(block) { 2 } else { packed::HEAD }
             }
             EditedCollection::Large(large) => large.is_empty(),
         }
@@ -289,30 +289,11 @@ impl Edit {
 
     /// Removes the expired fields of a hash and returns their number.
     pub fn remove_expired(&mut self) -> usize {
-        let is_due = |hash: super::HashRef<'_>| hash.soonest_ms().is_some_and(|at| at <= self.now_ms);
-        let mut due: Vec<Vec<u8>> = Vec::new();
-        let mut soonest_ms = u64::MAX;
-        if let Some(hash) = self.value().as_hash(0).filter(|hash| is_due(*hash)) {
-            hash.each_whole(|field, _, expires_at_ms| match expires_at_ms {
-                Some(at) if at <= self.now_ms => due.push(field.to_vec()),
-                Some(at) => soonest_ms = soonest_ms.min(at),
-                None => {}
-            });
-        } else {
-            return 0;
-        }
-
-        let count = due.len();
+        let due = self.value().as_hash(self.now_ms).map(|hash| hash.expired_fields()).unwrap_or_default();
         for field in &due {
             self.remove_field(field);
         }
-
-        if let EditedCollection::Large(large) = &mut self.body
-            && let Collection::Hash(fields) = &mut large.0
-        {
-            fields.soonest_ms = soonest_ms;
-        }
-        count
+        due.len()
     }
 
     fn remove_element(&mut self, found: Option<Range<usize>>) -> bool {
@@ -342,7 +323,7 @@ impl Edit {
                         packed::add_integer(block, index, number);
                         return true;
                     }
-                    None if count < self.fits.elements => *block = members_of_integers(block),
+                    None if count < self.fits.elements => *block = packed::spell_integers(block, packed::SET),
                     _ => {}
                 }
             }
@@ -371,7 +352,7 @@ impl Edit {
             if block[0] == packed::INTEGERS {
                 let found = packed::integer_of(member).and_then(|number| packed::find_integer(block, number).ok());
                 if let Some(index) = found {
-                    packed::remove_integer(block, index);
+                    packed::remove_integers(block, index..index + 1);
                 }
                 self.is_changed |= found.is_some();
                 return found.is_some();
@@ -490,6 +471,9 @@ impl Edit {
     /// Inserts a list item at `index`, which may equal the list's length.
     pub fn insert(&mut self, index: usize, item: &[u8]) {
         self.is_changed = true;
+        if self.splice_integer(index..index, item) {
+            return;
+        }
 
         if let EditedCollection::Packed(block) = &mut self.body {
             let length = packed::length_bytes(item.len()) + item.len();
@@ -536,6 +520,9 @@ impl Edit {
     /// Replaces the list item at `index`.
     pub fn set_item(&mut self, index: usize, item: &[u8]) {
         self.is_changed = true;
+        if self.splice_integer(index..index + 1, item) {
+            return;
+        }
 
         if let EditedCollection::Packed(block) = &mut self.body {
             let at = (0..index).fold(packed::HEAD, |at, _| item_at(block, at).end);
@@ -562,6 +549,47 @@ impl Edit {
             Op::At { number, item }.encode(&mut self.ops);
             self.undo.push(Undo::Op(undo));
         }
+    }
+
+    /// Converts a packed list of integers to an encoding that stores them as text.
+    pub(crate) fn spell_integers(&mut self) {
+        let EditedCollection::Packed(block) = &mut self.body else { return };
+        if block[0] != packed::INTEGER_LIST {
+            return;
+        }
+
+        self.is_changed = true;
+        *block = packed::spell_integers(block, packed::LIST);
+        if block.len() > self.fits.block_bytes {
+            self.grow();
+        }
+    }
+
+    /// Replaces a range of a list of integers, or of an empty list, with `item`.
+    ///
+    /// Returns `false` if the result would not be a packed list of integers. The list then has another encoding.
+    fn splice_integer(&mut self, replaced: Range<usize>, item: &[u8]) -> bool {
+        let EditedCollection::Packed(block) = &mut self.body else { return false };
+        let is_empty = block[0] == packed::LIST && packed::count(block) == 0;
+        if is_empty && self.fits.integers > 0 && packed::integer_of(item).is_some() {
+            *block = packed::empty(packed::INTEGER_LIST);
+        }
+        if block[0] != packed::INTEGER_LIST {
+            return false;
+        }
+
+        let count = packed::integer_count(block) - replaced.len() + 1;
+        let fits = |number: &i64| {
+            count <= self.fits.elements && packed::integer_bytes_with(block, count, *number) <= self.fits.block_bytes
+        };
+        let Some(number) = packed::integer_of(item).filter(fits) else {
+            *block = packed::spell_integers(block, packed::LIST);
+            return false;
+        };
+
+        packed::remove_integers(block, replaced.clone());
+        packed::add_integer(block, replaced.start, number);
+        true
     }
 
     /// Removes the list items at `indexes`, which must be ascending.
@@ -623,6 +651,13 @@ impl Edit {
 
         self.is_changed = true;
         if let EditedCollection::Packed(block) = &mut self.body {
+            if block[0] == packed::INTEGER_LIST {
+                for index in range.clone() {
+                    removed(packed::digits_at(block, index).as_bytes());
+                }
+                return packed::remove_integers(block, range);
+            }
+
             let start = (0..range.start).fold(packed::HEAD, |at, _| item_at(block, at).end);
             let mut end = start;
             for _ in range.clone() {
@@ -701,15 +736,5 @@ fn with_expiries(block: &[u8]) -> Vec<u8> {
         new.extend_from_slice(&block[place]);
         new.extend_from_slice(&[0; 8]);
     }
-    new
-}
-
-fn members_of_integers(block: &[u8]) -> Vec<u8> {
-    let mut new = packed::empty(packed::SET);
-    let count = packed::integer_count(block);
-    for index in 0..count {
-        put_item(Digits::of(packed::integer_at(block, index)).as_bytes(), &mut new);
-    }
-    packed::set_count(&mut new, count);
     new
 }

@@ -4,7 +4,8 @@
 //! (`stream`).
 //!
 //! ```text
-//!   hash         field ─► │ 1 if it expires │ expiry in ms u64, if so │ value │
+//!   hash         field ─► │ 1 if it expires │ expiry in ms u64, if so │ value │,
+//!                plus a sorted sequence of │ expiry u64 │ field │ for the fields that expire
 //!   set          member ─► nothing
 //!   sorted set   member ─► score, plus a sorted sequence of │ score, 8 bytes │ member │
 //!   list         a sequence of items, numbered consecutively from `first`
@@ -42,10 +43,8 @@ pub(super) enum Collection {
 #[derive(Clone, Debug)]
 pub(super) struct HashFields {
     pub table: Buckets,
-    /// Number of fields with an expiry.
-    pub expiring: usize,
-    /// Lower bound on the fields' expiry times, or `u64::MAX` if none expires.
-    pub soonest_ms: u64,
+    /// The fields that expire, soonest first.
+    expiries: Sequence,
 }
 
 #[derive(Clone, Debug)]
@@ -68,6 +67,11 @@ pub(super) fn field_parts(stored: &[u8]) -> (&[u8], Option<u64>) {
     }
 }
 
+/// Splits an item of a hash's sequence into its expiry and field.
+fn expiry_parts(item: &[u8]) -> (u64, &[u8]) {
+    (word(item), &item[8..])
+}
+
 /// Splits an item of a sorted set's sequence into its score and member.
 pub(super) fn scored_parts(item: &[u8]) -> (f64, &[u8]) {
     (f64::from_bits(word(item)), &item[8..])
@@ -80,26 +84,59 @@ pub(super) fn compare(one: (f64, &[u8]), other: (f64, &[u8])) -> Ordering {
 
 impl HashFields {
     pub fn put(&mut self, field: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> bool {
-        if self.expiring > 0 {
-            self.expiring -= usize::from(self.table.get(field).is_some_and(|stored| stored[0] != 0));
-        }
+        self.reschedule(field, expires_at_ms);
 
         let mut stored = Vec::with_capacity(9 + value.len());
         stored.push(u8::from(expires_at_ms.is_some()));
         if let Some(at_ms) = expires_at_ms {
             stored.extend_from_slice(&at_ms.to_le_bytes());
-            self.expiring += 1;
-            self.soonest_ms = self.soonest_ms.min(at_ms);
         }
         stored.extend_from_slice(value);
         self.table.put(field, &stored)
     }
 
     pub fn remove(&mut self, field: &[u8]) -> bool {
-        if self.expiring > 0 {
-            self.expiring -= usize::from(self.table.get(field).is_some_and(|stored| stored[0] != 0));
-        }
+        self.reschedule(field, None);
         self.table.remove(field)
+    }
+
+    /// Returns the earliest expiry of any field.
+    pub fn soonest_ms(&self) -> Option<u64> {
+        (self.expiries.len() > 0).then(|| expiry_parts(self.expiries.get(0)).0)
+    }
+
+    /// Returns the number of fields that have expired by `now_ms`.
+    pub fn count_due(&self, now_ms: u64) -> usize {
+        self.expiries.partition_point(|item| expiry_parts(item).0 <= now_ms)
+    }
+
+    /// Returns the fields that have expired by `now_ms`.
+    pub fn due(&self, now_ms: u64) -> Vec<Vec<u8>> {
+        let mut fields = Vec::new();
+        self.expiries.each(0..self.count_due(now_ms), |item| {
+            fields.push(expiry_parts(item).1.to_vec());
+            true
+        });
+        fields
+    }
+
+    /// Moves a field to its place in `expiries`. The table must still have its previous expiry.
+    fn reschedule(&mut self, field: &[u8], next_ms: Option<u64>) {
+        let stored = if self.expiries.len() > 0 { self.table.get(field) } else { None };
+        let previous_ms = stored.and_then(|stored| field_parts(stored).1);
+        if previous_ms == next_ms {
+            return;
+        }
+
+        if let Some(at_ms) = previous_ms {
+            let index = self.expiries.partition_point(|item| expiry_parts(item) < (at_ms, field));
+            debug_assert_eq!(expiry_parts(self.expiries.get(index)), (at_ms, field));
+            self.expiries.remove(index..index + 1, &mut |_| {});
+        }
+        if let Some(at_ms) = next_ms {
+            let index = self.expiries.partition_point(|item| expiry_parts(item) < (at_ms, field));
+            self.expiries.insert(index, &[&at_ms.to_le_bytes()[..], field].concat());
+        }
     }
 }
 
@@ -141,7 +178,7 @@ impl Large {
     pub(crate) fn empty(kind: Kind, hasher: &Hasher) -> Large {
         let shape = match kind {
             Kind::Hash => {
-                Collection::Hash(HashFields { table: Buckets::new(hasher, true), expiring: 0, soonest_ms: u64::MAX })
+                Collection::Hash(HashFields { table: Buckets::new(hasher, true), expiries: Sequence::default() })
             }
             Kind::SortedSet => {
                 Collection::SortedSet(Scored { scores: Buckets::new(hasher, true), order: Sequence::default() })
@@ -201,7 +238,7 @@ impl Large {
     pub fn heap_bytes(&self) -> usize {
         allocated(size_of::<Large>())
             + match &self.0 {
-                Collection::Hash(fields) => fields.table.heap_bytes(),
+                Collection::Hash(fields) => fields.table.heap_bytes() + fields.expiries.heap_bytes(),
                 Collection::Set(members) => members.heap_bytes(),
                 Collection::SortedSet(scored) => scored.scores.heap_bytes() + scored.order.heap_bytes(),
                 Collection::List(window) => window.items.heap_bytes(),
@@ -231,11 +268,11 @@ impl Large {
     /// unusable afterwards.
     pub(crate) fn free_step(&mut self, max: usize) -> Option<usize> {
         match &mut self.0 {
-            Collection::Hash(HashFields { table, .. }) | Collection::Set(table) => table.free_step(max),
-            Collection::SortedSet(scored) => match scored.scores.free_step(max) {
-                Some(freed) => Some(freed),
-                None => scored.order.free_step(max),
-            },
+            Collection::Set(table) => table.free_step(max),
+            Collection::Hash(HashFields { table, expiries: order })
+            | Collection::SortedSet(Scored { scores: table, order }) => {
+                table.free_step(max).or_else(|| order.free_step(max))
+            }
             Collection::List(window) => window.items.free_step(max),
             Collection::Stream(stream) => stream.free_step(max),
         }
@@ -243,7 +280,7 @@ impl Large {
 
     /// Relocates a bounded number of blocks. Returns the next position, or `None` at the end.
     pub(crate) fn relocate(self: &mut Box<Large>, relocation: &mut Relocation) -> Option<usize> {
-        /// The position at which a sorted set's sequence starts.
+        /// The position at which the sequence of a hash or a sorted set starts.
         const ORDER: usize = usize::MAX / 2;
         let position = relocation.position;
         if position == 0 && relocation.covers::<Large>(&**self) {
@@ -252,10 +289,11 @@ impl Large {
         }
 
         match &mut self.0 {
-            Collection::Hash(HashFields { table, .. }) | Collection::Set(table) => table.relocate(position, relocation),
-            Collection::SortedSet(scored) => match position.checked_sub(ORDER) {
-                None => scored.scores.relocate(position, relocation).or(Some(ORDER)),
-                Some(index) => scored.order.relocate(index, relocation).map(|index| ORDER + index),
+            Collection::Set(table) => table.relocate(position, relocation),
+            Collection::Hash(HashFields { table, expiries: order })
+            | Collection::SortedSet(Scored { scores: table, order }) => match position.checked_sub(ORDER) {
+                None => table.relocate(position, relocation).or((order.len() > 0).then_some(ORDER)),
+                Some(index) => order.relocate(index, relocation).map(|index| ORDER + index),
             },
             Collection::List(window) => window.items.relocate(position, relocation),
             Collection::Stream(stream) => stream.relocate(position, relocation),
@@ -390,9 +428,15 @@ impl ValueRef<'_> {
                         visit(Op::At { number, item: &block[packed::item_at(block, place.start)] });
                     }
                 }
+                packed::INTEGER_LIST => {
+                    for index in 0..packed::integer_count(block) {
+                        let digits = packed::digits_at(block, index);
+                        visit(Op::At { number: index as i64, item: digits.as_bytes() });
+                    }
+                }
                 packed::INTEGERS => {
                     for index in 0..packed::integer_count(block) {
-                        visit(Op::Add { member: packed::Digits::of(packed::integer_at(block, index)).as_bytes() });
+                        visit(Op::Add { member: packed::digits_at(block, index).as_bytes() });
                     }
                 }
                 _ => {

@@ -74,19 +74,26 @@ impl PackingLimits {
         self.0[limit as usize].store(value as i32, Relaxed);
     }
 
-    pub fn of(&self, kind: Kind) -> Fits {
+    /// Returns the limits for one type. Lists of integers have their own encoding only if `is_compact` is set.
+    pub fn of(&self, kind: Kind, is_compact: bool) -> Fits {
         let get = |limit| self.get(limit) as usize;
         let (elements, element_bytes, integers) = match kind {
             Kind::Hash => (get(Limit::HashElements), get(Limit::HashBytes), 0),
             Kind::Set => (get(Limit::SetElements), get(Limit::SetBytes), get(Limit::SetIntegers)),
             Kind::SortedSet => (get(Limit::SortedSetElements), get(Limit::SortedSetBytes), 0),
-            Kind::List => match self.get(Limit::List) {
-                bytes @ ..0 => {
-                    return Fits { elements: usize::from(u16::MAX), block_bytes: 2048 << -bytes, ..Fits::NONE };
-                }
-                // Redis treats 0 as 1.
-                items => return Fits { elements: items.max(1) as usize, block_bytes: 8 << 10, ..Fits::NONE },
-            },
+            Kind::List => {
+                let (elements, block_bytes) = match self.get(Limit::List) {
+                    bytes @ ..0 => (usize::from(u16::MAX), 2048 << -bytes),
+                    // Redis treats 0 as 1.
+                    items => (items.max(1) as usize, 8 << 10),
+                };
+                return Fits {
+                    elements,
+                    element_bytes: 0,
+                    integers: if is_compact { elements } else { 0 },
+                    block_bytes,
+                };
+            }
             Kind::Stream => (get(Limit::NodeEntries), 0, 0),
             Kind::String => (0, 0, 0),
         };
@@ -101,8 +108,4 @@ pub(crate) struct Fits {
     pub element_bytes: usize,
     pub integers: usize,
     pub block_bytes: usize,
-}
-
-impl Fits {
-    const NONE: Fits = Fits { elements: 0, element_bytes: 0, integers: 0, block_bytes: 0 };
 }

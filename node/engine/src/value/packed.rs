@@ -7,6 +7,7 @@
 //!            list, set: one item
 //!            sorted set: a score, then an item;  score │ code │ i8, i16, i32 or f64 │
 //!   set of integers only:  │ tag │ width 2, 4 or 8 │ the integers, ascending │
+//!   list of integers only: the same, in the order of the list
 //! ```
 //!
 //! A lookup scans the preceding elements, typically a few hundred at most, and a change shifts the following ones.
@@ -21,6 +22,7 @@ pub const LIST: u8 = 3;
 pub const SET: u8 = 4;
 pub const INTEGERS: u8 = 5;
 pub const SORTED_SET: u8 = 6;
+pub const INTEGER_LIST: u8 = 8;
 
 /// Offset of the first element.
 pub const HEAD: usize = 3;
@@ -31,12 +33,18 @@ const LONG: u8 = 0xff;
 /// Returns an empty block.
 pub fn empty(tag: u8) -> Vec<u8> {
     match tag {
-        INTEGERS => vec![INTEGERS, 2],
+        INTEGERS | INTEGER_LIST => vec![tag, 2],
         _ => vec![tag, 0, 0],
     }
 }
 
-/// Returns the number of elements in a block that is not an integer set.
+/// Returns whether a block is a set or a list of integers.
+#[inline]
+pub fn has_integers(block: &[u8]) -> bool {
+    matches!(block.first(), Some(&(INTEGERS | INTEGER_LIST)))
+}
+
+/// Returns the number of elements in a block for which [`has_integers`] is false.
 #[inline]
 pub fn count(block: &[u8]) -> usize {
     usize::from(u16::from_le_bytes([block[1], block[2]]))
@@ -223,11 +231,12 @@ pub fn is_block(bytes: &[u8]) -> bool {
 }
 
 fn checked(bytes: &[u8]) -> Option<()> {
-    if *bytes.first()? == INTEGERS {
+    if has_integers(bytes) {
         let width = usize::from(*bytes.get(1)?);
         let is_whole = matches!(width, 2 | 4 | 8) && (bytes.len() - 2).is_multiple_of(width);
         let numbers = || (0..integer_count(bytes)).map(|index| integer_at(bytes, index));
-        return (is_whole && numbers().zip(numbers().skip(1)).all(|(one, next)| one < next)).then_some(());
+        let is_ascending = || numbers().zip(numbers().skip(1)).all(|(one, next)| one < next);
+        return (is_whole && (bytes[0] == INTEGER_LIST || is_ascending())).then_some(());
     }
 
     let mut rest = bytes.get(HEAD..)?;
@@ -260,7 +269,7 @@ fn checked(bytes: &[u8]) -> Option<()> {
     rest.is_empty().then_some(())
 }
 
-/// Returns the number of integers in an integer set.
+/// Returns the number of integers in a set or a list of them.
 pub fn integer_count(block: &[u8]) -> usize {
     (block.len() - 2) / usize::from(block[1])
 }
@@ -274,6 +283,22 @@ pub fn integer_at(block: &[u8], index: usize) -> i64 {
         [a, b, c, d] => i64::from(i32::from_le_bytes([a, b, c, d])),
         _ => word(part) as i64,
     }
+}
+
+/// Returns the integer at `index` as text.
+pub fn digits_at(block: &[u8], index: usize) -> Digits {
+    Digits::of(integer_at(block, index))
+}
+
+/// Converts a block of integers to one with `tag`, whose items are text.
+pub fn spell_integers(block: &[u8], tag: u8) -> Vec<u8> {
+    let mut new = empty(tag);
+    let count = integer_count(block);
+    for index in 0..count {
+        put_item(digits_at(block, index).as_bytes(), &mut new);
+    }
+    set_count(&mut new, count);
+    new
 }
 
 /// Binary-searches an integer set. Returns the integer's index, or else the index at which to insert it.
@@ -291,6 +316,11 @@ pub fn find_integer(block: &[u8], number: i64) -> Result<usize, usize> {
     Err(low)
 }
 
+/// Returns the size of a block of integers once it has `count` of them, including `number`.
+pub fn integer_bytes_with(block: &[u8], count: usize, number: i64) -> usize {
+    2 + count * width_of(number).max(usize::from(block[1]))
+}
+
 fn width_of(number: i64) -> usize {
     match number {
         -0x8000..=0x7fff => 2,
@@ -299,11 +329,11 @@ fn width_of(number: i64) -> usize {
     }
 }
 
-/// Inserts an integer at `index`, widening the block if necessary. The integer must not be present.
+/// Inserts an integer at `index`, widening the block if necessary. A set must not contain it yet.
 pub fn add_integer(block: &mut Vec<u8>, index: usize, number: i64) {
     let wanted = width_of(number);
     if wanted > usize::from(block[1]) {
-        let mut wider = vec![INTEGERS, wanted as u8];
+        let mut wider = vec![block[0], wanted as u8];
         for index in 0..integer_count(block) {
             let bytes = integer_at(block, index).to_le_bytes();
             wider.extend_from_slice(&bytes[..wanted]);
@@ -316,10 +346,9 @@ pub fn add_integer(block: &mut Vec<u8>, index: usize, number: i64) {
     splice(block, at..at, &number.to_le_bytes()[..width]);
 }
 
-pub fn remove_integer(block: &mut Vec<u8>, index: usize) {
+pub fn remove_integers(block: &mut Vec<u8>, indexes: Range<usize>) {
     let width = usize::from(block[1]);
-    let at = 2 + index * width;
-    splice(block, at..at + width, &[]);
+    splice(block, 2 + indexes.start * width..2 + indexes.end * width, &[]);
 }
 
 /// Parses a member as an integer, but only if it is in canonical decimal form.

@@ -7,9 +7,10 @@
 
 use super::buckets::{Buckets, POSITION_BITS};
 use super::large::{Collection, field_parts, scored_parts};
-use super::packed::{self, Digits, item_at, score_at, word};
+use super::packed::{self, item_at, score_at, word};
 use super::{Large, ValueRef};
 use crate::Position;
+use std::borrow::Cow;
 use std::ops::Range;
 
 /// An element returned by a cursor scan.
@@ -98,16 +99,14 @@ impl<'a> HashRef<'a> {
         expires_at_ms.is_none_or(|at| at > self.now_ms)
     }
 
-    /// Returns the earliest expiry of any field, which may be in the past. For a large hash, this is a lower bound.
+    /// Returns the earliest expiry of any field, which may be in the past.
     pub fn soonest_ms(&self) -> Option<u64> {
         match self.of {
             StoredValue::Packed(block) if block[0] == packed::HASH_WITH_EXPIRIES => {
                 fields(block).filter_map(|found| found.2).min()
             }
             StoredValue::Packed(_) => None,
-            StoredValue::Large(Large(Collection::Hash(fields), _)) => {
-                Some(fields.soonest_ms).filter(|_| fields.expiring > 0)
-            }
+            StoredValue::Large(Large(Collection::Hash(fields), _)) => fields.soonest_ms(),
             StoredValue::Large(_) => None,
         }
     }
@@ -121,9 +120,22 @@ impl<'a> HashRef<'a> {
         if self.soonest_ms().is_none_or(|at| at > self.now_ms) {
             return all;
         }
-        let mut living = 0;
-        self.each(|_, _| living += 1);
-        living
+
+        match self.of {
+            StoredValue::Large(Large(Collection::Hash(fields), _)) => all - fields.count_due(self.now_ms),
+            _ => all - self.expired_fields().len(),
+        }
+    }
+
+    /// Returns the fields that this view omits.
+    pub(super) fn expired_fields(&self) -> Vec<Vec<u8>> {
+        match self.of {
+            StoredValue::Packed(block) if block[0] == packed::HASH_WITH_EXPIRIES => {
+                fields(block).filter(|found| !self.lives(found.2)).map(|found| found.0.to_vec()).collect()
+            }
+            StoredValue::Large(Large(Collection::Hash(fields), _)) => fields.due(self.now_ms),
+            _ => Vec::new(),
+        }
     }
 
     /// Returns whether the hash has no unexpired fields.
@@ -227,6 +239,7 @@ impl<'a> ListRef<'a> {
     /// Returns the number of items.
     pub fn len(&self) -> usize {
         match self.0 {
+            StoredValue::Packed(block) if block[0] == packed::INTEGER_LIST => packed::integer_count(block),
             StoredValue::Packed(block) => packed::count(block),
             StoredValue::Large(large) => large.len(),
         }
@@ -238,16 +251,19 @@ impl<'a> ListRef<'a> {
     }
 
     /// Returns the item at `index`, or `None` if it is out of range.
-    pub fn get(&self, index: usize) -> Option<&'a [u8]> {
+    pub fn get(&self, index: usize) -> Option<Cow<'a, [u8]>> {
         if index >= self.len() {
             return None;
         }
         match self.0 {
+            StoredValue::Packed(block) if block[0] == packed::INTEGER_LIST => {
+                Some(packed::digits_at(block, index).as_bytes().to_vec().into())
+            }
             StoredValue::Packed(block) => {
                 let at = (0..index).fold(packed::HEAD, |at, _| item_at(block, at).end);
-                Some(&block[item_at(block, at)])
+                Some(block[item_at(block, at)].into())
             }
-            StoredValue::Large(Large(Collection::List(window), _)) => Some(window.items.get(index)),
+            StoredValue::Large(Large(Collection::List(window), _)) => Some(window.items.get(index).into()),
             StoredValue::Large(_) => None,
         }
     }
@@ -255,6 +271,9 @@ impl<'a> ListRef<'a> {
     /// Calls `visit` for each item in `range`, until it returns `false`.
     pub fn each(&self, range: Range<usize>, mut visit: impl FnMut(&[u8]) -> bool) {
         match self.0 {
+            StoredValue::Packed(block) if block[0] == packed::INTEGER_LIST => {
+                range.into_iter().all(|index| visit(packed::digits_at(block, index).as_bytes()));
+            }
             StoredValue::Packed(block) => {
                 let mut at = (0..range.start).fold(packed::HEAD, |at, _| item_at(block, at).end);
                 range.into_iter().all(|_| {
@@ -271,6 +290,9 @@ impl<'a> ListRef<'a> {
     /// Calls `visit` for each item in `range` in reverse order, until it returns `false`.
     pub fn each_back(&self, range: Range<usize>, mut visit: impl FnMut(&[u8]) -> bool) {
         match self.0 {
+            StoredValue::Packed(block) if block[0] == packed::INTEGER_LIST => {
+                range.rev().all(|index| visit(packed::digits_at(block, index).as_bytes()));
+            }
             StoredValue::Packed(block) => {
                 let places: Vec<Range<usize>> = packed::elements(block).skip(range.start).take(range.len()).collect();
                 places.into_iter().rev().all(|place| visit(&block[item_at(block, place.start)]));
@@ -323,7 +345,7 @@ impl<'a> SetRef<'a> {
         match self.0 {
             StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
                 for index in 0..packed::integer_count(block) {
-                    visit(Digits::of(packed::integer_at(block, index)).as_bytes());
+                    visit(packed::digits_at(block, index).as_bytes());
                 }
             }
             StoredValue::Packed(block) => {
@@ -356,7 +378,7 @@ impl<'a> SetRef<'a> {
             _ if self.is_empty() => None,
             StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
                 let index = place(packed::integer_count(block), rng);
-                Some(Digits::of(packed::integer_at(block, index)).as_bytes().to_vec())
+                Some(packed::digits_at(block, index).as_bytes().to_vec())
             }
             StoredValue::Packed(block) => {
                 let element = packed::elements(block).nth(place(packed::count(block), rng))?;

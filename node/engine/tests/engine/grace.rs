@@ -31,7 +31,10 @@ impl Journal for Recorder {
             EntryChange::Expiry { key, .. } => self.note("expiry", key),
             EntryChange::Remove { key, cause, .. } => self.note(&format!("remove {cause:?}"), key),
             EntryChange::Tags { key, .. } => self.note("tags", key),
-            EntryChange::Edit { key, .. } | EntryChange::Splice { key, .. } => self.note("edit", key),
+            EntryChange::Edit { key, .. }
+            | EntryChange::Patch { key, .. }
+            | EntryChange::Truncate { key, .. }
+            | EntryChange::Splice { key, .. } => self.note("edit", key),
         }
         true
     }

@@ -55,7 +55,8 @@ impl Journal for Replica {
                 value.resize(value.len().max(at + bytes.len()), 0);
                 value[at..at + bytes.len()].copy_from_slice(bytes);
             }
-            EntryChange::Edit { .. } => panic!("this test uses no collections"),
+            EntryChange::Edit { .. } | EntryChange::Patch { .. } => panic!("this test uses no collections"),
+            EntryChange::Truncate { .. } => unreachable!("only undo data truncates"),
             EntryChange::Tags { .. } => unreachable!("this test uses no tags"),
             EntryChange::Remove { database, key, .. } => assert!(items.remove(&(database, key.to_vec())).is_some()),
         }

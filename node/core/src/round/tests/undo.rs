@@ -4,6 +4,7 @@ use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::command::{self, Flags};
 use crate::commit::message::{Call, Locking, Status, Timing, Work};
 use crate::intent::Holder;
+use crate::replication::undo::UndoLog;
 use crate::round::participant::Participant;
 use crate::round::tasks::RoundContext;
 use crate::tests::fixture::{Caller, Cluster};
@@ -39,7 +40,7 @@ const WRITES: &str = "APPEND a x;BITFIELD a SET u8 0 1;BITOP XOR a a b;BLMOVE a 
     LPOP a 9999;LPUSH a x y;LPUSHX a x;LREM a 0 2;LSET a 1 x;LTRIM a 1 -2;MOVE a 1;MSET a 1 c 2;MSETNX c 1;PERSIST a;\
     PEXPIRE a 5;PEXPIREAT a 1800000000000;PFADD a x y z;PFMERGE c a b;PSETEX a 5 x;RENAME a b;RENAMENX a c;\
     RESTORE a 0 DUMP REPLACE;RPOP a;RPOPLPUSH a c;RPUSH a x y;RPUSHX a x;SADD a x;SDIFFSTORE a a b;SET a x;\
-    SETBIT a 100000 1;SETEX a 5 x;SETNX a x;SETRANGE a 1 x;SINTERSTORE a a b;SMOVE a c 1;SORT a ALPHA STORE b;SPOP a 2;\
+    SETBIT a 100000 1;SETEX a 5 x;SETNX a x;SETRANGE a 1 x;SETRANGE a 30 overlaps-the-end;SINTERSTORE a a b;SMOVE a c 1;SORT a ALPHA STORE b;SPOP a 2;\
     SPOP a 9999;SREM a 1;SUNIONSTORE a a b;TAG ADD a new;TAG REMOVE a old;UNLINK a;XACK a g 1-1;\
     XADD a MAXLEN 2 9999-1 f v;XADD a * f v;XAUTOCLAIM a g other 0 0;XCLAIM a g other 0 1-1;XDEL a 2-1;\
     XGROUP CREATE a h 0;XGROUP CREATECONSUMER a g other;XGROUP DELCONSUMER a g me;XGROUP DESTROY a g;XGROUP SETID a g 0;\
@@ -95,6 +96,20 @@ fn run_and_undo(client: &mut Caller<'_>, lines: &[&str], dump: &[u8]) -> bool {
     let has_changes = participant.has_changes();
     participant.abort(&cx);
     has_changes
+}
+
+#[test]
+fn undo_data_follows_the_change() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, Gateway);
+    client.run("SETRANGE a 1000000 x\r\nEXPIRE a 20");
+
+    let memory = cluster.nodes[0].clients().memory();
+    for (request, is_whole) in [("APPEND a x", false), ("EXPIRE a 30", false), ("EXPIRE a 10", true)] {
+        let mut log = None;
+        UndoLog::record(memory, &mut log, || client.run(request));
+        assert_eq!(log.expect("a log").bytes() > 1000, is_whole, "{request}");
+    }
 }
 
 #[test]

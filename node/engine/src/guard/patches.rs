@@ -1,0 +1,56 @@
+//! Guard operations that make and apply changes relative to an entry's previous value: patches and truncations.
+
+use super::{Guard, Tagging};
+use crate::item::Draft;
+use crate::stripe::Found;
+use crate::{NamespaceId, Patch, Refused, ValueRef};
+
+impl Guard<'_> {
+    /// Applies a patch from another node or a file. Does nothing unless the key has the block that it was made from.
+    pub fn patch(&mut self, database: u16, key: &[u8], patch: Patch<'_>, now_ms: u64) -> Result<(), Refused> {
+        let Some(found) = self.stripe.find(self.slot, self.hash(database, key), database, key) else { return Ok(()) };
+        let ValueRef::Packed(old) = self.entry(found).value else { return Ok(()) };
+        let Some(new) = patch.apply(old) else { return Ok(()) };
+
+        self.replace_value((database, key), found, ValueRef::Packed(&new), now_ms)
+    }
+
+    /// Shortens a string to `length` bytes by copying them. Does nothing unless the key has a longer string.
+    pub fn truncate(&mut self, database: u16, key: &[u8], length: u64, now_ms: u64) -> Result<(), Refused> {
+        let Some(found) = self.stripe.find(self.slot, self.hash(database, key), database, key) else { return Ok(()) };
+        let value = self.entry(found).value;
+        if !matches!(value, ValueRef::String(_) | ValueRef::Compressed(_)) || value.bytes() <= length {
+            return Ok(());
+        }
+
+        let mut text = self.stripe.copy_string(&found);
+        text.truncate(length as usize);
+        self.replace_value((database, key), found, ValueRef::String(&text), now_ms)
+    }
+
+    /// Returns the patch that turns the entry `found` into `draft`, if the journal can use one.
+    pub(super) fn patch_for<'d>(&self, found: Found, draft: &Draft<'d>, namespace: NamespaceId) -> Option<Patch<'d>> {
+        let entry = self.entry(found);
+        let ValueRef::Packed(old) = entry.value else { return None };
+
+        let is_same_entry = self.stripe.namespace_of(found.word) == namespace && entry.tags() == draft.tags;
+        if is_same_entry && self.engine.is_compact() { Patch::between(old, draft.value) } else { None }
+    }
+
+    /// Stores `value` with the expiry, namespace, tags and invalidation time of `found`.
+    fn replace_value(
+        &mut self,
+        (database, key): (u16, &[u8]),
+        found: Found,
+        value: ValueRef<'_>,
+        now_ms: u64,
+    ) -> Result<(), Refused> {
+        let entry = self.entry(found);
+        let expires_at_ms = entry.expires_at_ms();
+        let tags = entry.tags().bytes().to_vec();
+        let namespace = self.stripe.namespace_of(found.word);
+
+        self.tagging = if tags.is_empty() { Tagging::Untimed } else { Tagging::As(tags) };
+        self.set(database, key, value, expires_at_ms, namespace, now_ms)
+    }
+}
