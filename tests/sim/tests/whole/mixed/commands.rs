@@ -5,6 +5,7 @@
 //! | `$K`, `$k` | a key of the template's family; any key |
 //! | `$v` | a new value |
 //! | `$m`, `$n`, `$i` | one of a few members; a small positive number; a small index |
+//! | `$I`, `$P` | many integers; as many pairs of an integer and itself |
 //! | `$t`, `$e`, `$c` | a TTL in milliseconds; a new stream ID; a channel |
 //! | `$x` | the expiry of a memcached item, in seconds |
 //! | `$b` | the timeout of a blocking command, in seconds. `$B` is the same in milliseconds |
@@ -152,6 +153,18 @@ impl Family {
             Family::Hashes => &["RESTORE $K 0 \x04\x01\x01x\x0233\x0a\x00\x0f\x05\x13>\x0aiMU REPLACE|"],
             Family::Streams => &["XINFO GROUPS $K"],
             Family::Bitmaps | Family::HyperLogLogs | Family::SortedSets | Family::Places => &["OBJECT REFCOUNT $k"],
+        }
+    }
+
+    /// Returns the commands of `Feature::LargeValues`.
+    pub fn large(self) -> &'static [&'static str] {
+        match self {
+            Family::Lists => &["RPUSH|LPUSH $K $I", "RPUSH|LPUSH $K $n", "LREM $K $i $n", "LSET $K $i $n"],
+            Family::Hashes => &["HSET $K $P", "HSET $K $n $v", "HDEL $K $n"],
+            Family::Sets => &["SADD $K $I", "SADD|SREM $K $n", "SINTERCARD 2 $K $K LIMIT $n"],
+            Family::SortedSets => &["ZADD $K $P", "ZINCRBY $K $n $n", "ZRANGESTORE $K $K $n 9"],
+            Family::HyperLogLogs => &["PFADD $K $I"],
+            _ => self.writes(),
         }
     }
 
@@ -326,7 +339,7 @@ fn rows_of(template: &str) -> Vec<String> {
 #[test]
 fn every_command_is_generated_or_excluded() {
     let of_families =
-        FAMILIES.iter().flat_map(|it| [it.writes(), it.expiring(), it.blocking(), it.rare(), it.others()]);
+        FAMILIES.iter().flat_map(|it| [it.writes(), it.expiring(), it.blocking(), it.rare(), it.large(), it.others()]);
     let templates =
         of_families.chain([GENERIC, FIELD_TTLS, &[PUBLISH, WHOLE_SCAN, FLUSH, FLUSH_ALL, COUNT_KEYS]]).flatten();
 

@@ -85,6 +85,8 @@ features! {
     Reverts: 500,
     /// Incidents wait for an atomic request that is in progress.
     MidRequest: 500,
+    /// Collections with up to hundreds of elements, which are replicated and fetched in part.
+    LargeValues: 300,
 }
 
 impl Feature {

@@ -244,6 +244,7 @@ impl Workload {
             75..85 if self.features.has(Feature::FieldTtls) && family == Family::Hashes => commands::FIELD_TTLS,
             85..89 if self.features.has(Feature::RareCommands) => family.rare(),
             89..92 if self.features.has(Feature::WholeScans) => &[commands::WHOLE_SCAN],
+            92..100 if self.features.has(Feature::LargeValues) => family.large(),
             _ => family.writes(),
         };
 
@@ -282,6 +283,10 @@ impl Workload {
             for word in self.random.pick(&choices).split_terminator(',') {
                 let arg = match word {
                     "$K" | "$k" => self.key((word == "$K").then_some(family), std::mem::take(&mut is_first_key)),
+                    "$I" | "$P" => {
+                        command.extend(self.many_integers(family, word == "$P"));
+                        continue;
+                    }
                     _ => self.operand(word),
                 };
                 command.push(arg);
@@ -323,6 +328,15 @@ impl Workload {
             _ if word.contains("$n") => word.replace("$n", &self.random.within(1..6).to_string()),
             _ => word.into(),
         }
+    }
+
+    /// Returns enough integers for a packed value that is patched, or for a large or dense one.
+    fn many_integers(&mut self, family: Family, are_pairs: bool) -> impl Iterator<Item = String> + use<> {
+        let counts: &[u64] = if family == Family::HyperLogLogs { &[200, 2000] } else { &[70, 70, 140, 300] };
+        let first = self.random.within(0..4) * 2;
+        let numbers = first..first + self.random.pick(counts);
+
+        numbers.flat_map(move |number| std::iter::repeat_n(number.to_string(), 1 + usize::from(are_pairs)))
     }
 
     fn has_limit(&self) -> bool {
