@@ -239,7 +239,6 @@ pub(crate) fn number_of(node: &Node, view: &View, database: u16, key: &[u8]) -> 
     let value = value_number(node, view, database, key);
     let term = view.metadata.of_slot(view.slot_in(database, key)).term;
 
-    let mix = |hash: u64, part: u64| (hash.rotate_left(29) ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     [node.config.incarnation.0, term, changes, value].into_iter().fold(0, mix)
 }
 
@@ -247,16 +246,16 @@ pub(crate) fn number_of(node: &Node, view: &View, database: u16, key: &[u8]) -> 
 fn value_number(node: &Node, view: &View, database: u16, key: &[u8]) -> u64 {
     let mut guard = node.engine().lock(view.slot_in(database, key).number());
     let Some(entry) = guard.peek(database, key, node.unix_ms()) else { return 0 };
-    let expiry = entry.expires_at_ms().unwrap_or(u64::MAX).to_le_bytes();
     let value = entry.value();
-    let stamp = value.stamp().unwrap_or(0).to_le_bytes();
 
-    let tail = [value.kind() as u8].into_iter().chain(stamp).chain(expiry);
-    let hash = |seed: u64| {
-        let bytes = value.beside_key().iter().copied().chain(tail);
-        bytes.fold(seed, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
-    };
-    hash(0xcbf2_9ce4_8422_2325) | 1
+    let contents = node.engine().hash(database, value.beside_key());
+    let expiry = entry.expires_at_ms().unwrap_or(u64::MAX);
+    let stamp = value.stamp().unwrap_or(0);
+    [contents, value.kind() as u64, stamp, expiry].into_iter().fold(0, mix) | 1
+}
+
+fn mix(hash: u64, part: u64) -> u64 {
+    (hash.rotate_left(29) ^ part).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
 #[cfg(test)]

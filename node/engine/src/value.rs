@@ -50,8 +50,6 @@ pub enum Value {
 }
 
 /// The data type of a value.
-///
-/// The discriminants are part of the `WATCH` digest that nodes exchange, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {

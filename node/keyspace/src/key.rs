@@ -475,6 +475,16 @@ pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     check_other_database(context, database, target)?;
 
+    // Copying a large source would be wasted if the destination stays.
+    let exists = |database: u16, key: &[u8]| {
+        let slot = context.namespaces.pins.slot_in(database, key).number();
+        context.keyspace.engine.lock(slot).peek(database, key, context.now_ms).is_some()
+    };
+    if !replaces && exists(context.database, source) && exists(database, target) {
+        context.reply.integer(0);
+        return Ok(());
+    }
+
     let copied = context.lock(source).peek(context.database, source, context.now_ms).map(|entry| {
         let value = entry.value().to_owned();
         (value, entry.expires_at_ms(), entry.tags().bytes().to_vec())
