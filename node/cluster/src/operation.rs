@@ -452,6 +452,7 @@ mod tests {
     use crate::metadata::Start;
     use crate::metadata::tests::{cluster, node};
     use crate::plan;
+    use dcache_protocol::level;
     use dcache_protocol::operation::PlanRequest;
 
     /// Returns a cluster of three nodes with an operation in progress that adds a fourth.
@@ -497,6 +498,24 @@ mod tests {
             }
         }
         begun
+    }
+
+    #[test]
+    fn pause_overtakes_a_proposed_move() {
+        // Older nodes start the move, and all nodes must apply the log alike.
+        for (level, is_started) in [(level::STRICT_PAUSES, false), (level::LEVEL_OLDEST, true)] {
+            let mut metadata = Metadata { level, ..growing(Pace::default()) };
+            let now = Duration::from_secs(1);
+            let proposed = Operations::default().step(now, &metadata, &Members::default(), &Pressure::default());
+
+            let operation = metadata.operation().expect("in progress").id;
+            metadata.apply(&Command::StepOperation { operation, step: OperationStep::Pause }, 0).expect("running");
+            for command in proposed {
+                _ = metadata.apply(&command, 0);
+            }
+
+            assert_eq!(metadata.table.iter().any(|partition| partition.moving.is_some()), is_started);
+        }
     }
 
     #[test]

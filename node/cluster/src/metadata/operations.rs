@@ -6,7 +6,7 @@
 use super::{ChangeRefused, Configurations, Metadata};
 use crate::failover::{Registry, StaleProposal};
 use crate::snapshot::schedule::last_success;
-use dcache_protocol::level::LAST_SNAPSHOT;
+use dcache_protocol::level::{LAST_SNAPSHOT, STRICT_PAUSES};
 use dcache_protocol::operation::{
     Move, MoveState, Note, Operation, OperationId, OperationKind, OperationState, Pace, Totals, Upgrade,
 };
@@ -208,6 +208,7 @@ impl Metadata {
 
         let mut changed = 0;
         match step {
+            OperationStep::Begin(_) if operation.state != OperationState::Running && self.level >= STRICT_PAUSES => {}
             OperationStep::Begin(moves) => changed += begin_moves(operation, &mut self.table, moves),
             OperationStep::CancelMoves { moves, waits, why } => {
                 let cancelled = cancel_moves(operation, &mut self.table, &registry, moves, *waits);
