@@ -505,6 +505,8 @@ mod tests {
         // Older nodes start the move, and all nodes must apply the log alike.
         for (level, is_started) in [(level::STRICT_PAUSES, false), (level::LEVEL_OLDEST, true)] {
             let mut metadata = Metadata { level, ..growing(Pace::default()) };
+            metadata.nodes.entry(NodeId(1)).and_modify(|record| record.level = level);
+
             let now = Duration::from_secs(1);
             let proposed = Operations::default().step(now, &metadata, &Members::default(), &Pressure::default());
 
