@@ -167,11 +167,13 @@ impl<'a> Driver<'a> {
     fn generate(&mut self, mut next: impl FnMut(&mut Workload) -> Vec<Unit>) -> Vec<Unit> {
         // In 0.2.0, `XREADGROUP` on several streams is not atomic (`clients.md`).
         let reads_several_groups = |command: &Args| command.iter().filter(|arg| *arg == ">").count() > 1;
+        // In 0.2.0, a `SCAN` in a transaction runs after the transaction's later writes.
+        let scans_late = |unit: &Unit| unit.form == Form::Transaction && unit.commands.iter().any(|it| it[0] == "SCAN");
+        let needs_this_release = |unit: &Unit| scans_late(unit) || unit.commands.iter().any(reads_several_groups);
 
         loop {
             let units = next(&mut self.workload);
-            let is_too_new = self.rules.has_previous_release
-                && units.iter().flat_map(|unit| &unit.commands).any(reads_several_groups);
+            let is_too_new = self.rules.has_previous_release && units.iter().any(needs_this_release);
             if self.reference.can_judge(&units) && !is_too_new {
                 return units;
             }
