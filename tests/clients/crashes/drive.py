@@ -105,13 +105,21 @@ def check_queue(gateway):
     """Returns the number of jobs."""
     lists = [["LRANGE", f"bull:mail:{name}", 0, -1] for name in ("wait", "active")]
     sets = [["ZRANGE", f"bull:mail:{name}", 0, -1] for name in ("completed", "failed")]
-    *listed, failed = read_at_once(gateway, lists + sets)
-
+    requests = [["GET", "bull:mail:id"], *lists, *sets]
     wire = Wire(gateway)
+
+    def read_settled():
+        # A script that BullMQ sent before it exited may still be running, and KEYS is not isolated from it.
+        before = read_at_once(gateway, requests)
+        keys = wire("KEYS", "bull:mail:[0-9]*")
+        return (before, keys) if read_at_once(gateway, requests) == before else None
+
+    (_, *listed, failed), keys = wait_until("the queue stops changing", read_settled)
+
     reasons = [wire("HGET", f"bull:mail:{job}", "failedReason") for job in failed]
     assert not reasons, f"successful jobs are marked as failed: {Counter(reasons)}"
 
-    jobs = {key.removeprefix("bull:mail:") for key in wire("KEYS", "bull:mail:[0-9]*") if not key.endswith(":lock")}
+    jobs = {key.removeprefix("bull:mail:") for key in keys if not key.endswith(":lock")}
     mismatched = jobs ^ {job for ids in listed for job in ids}
     assert jobs and not mismatched, f"these of {len(jobs)} jobs lack their hash or are in no list: {mismatched}"
     return len(jobs)
