@@ -94,7 +94,7 @@ impl Composed<'_, '_> {
         let inputs: BTreeSet<&[u8]> = read_keys(self.command, args).collect();
         let keys: BTreeSet<&[u8]> = keys_of(self.command, args).collect();
 
-        // Of a destination, only the existence matters.
+        // A destination is replaced, so only its existence matters.
         let input_length = if selection == Selection::Union { WHOLE } else { SMALL };
         let first = keys.into_iter().map(|key| {
             let is_input = inputs.contains(key);
