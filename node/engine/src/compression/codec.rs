@@ -41,7 +41,7 @@ thread_local! {
     static CALLS: [Cell<u64>; 3] = const { [const { Cell::new(0) }; 3] };
 }
 
-/// Returns whether compressing a value may pay. Each `PFADD` rewrites a HyperLogLog, so those are left alone.
+/// Returns whether compressing a value may pay. Each `PFADD` changes a HyperLogLog, so those are left alone.
 #[inline]
 pub fn is_eligible(value: &[u8]) -> bool {
     (VALUE_BYTES_MIN..=VALUE_BYTES_MAX).contains(&value.len()) && !value.starts_with(b"HYLL")
