@@ -154,7 +154,7 @@ impl Node {
         let ids = namespace_ids.assign(metadata.namespaces.keys());
         let view = View::new(metadata.clone(), None, config.member(), ids, None);
         configure(&engine, &view);
-        engine.use_compact_encodings(view.level() >= COMPACT_ENCODINGS, 0);
+        engine.use_compact_encodings(view.level() >= COMPACT_ENCODINGS);
         configure_tags(&engine, None, &view);
 
         let events = Arc::new(Events::default());
@@ -263,7 +263,7 @@ impl Node {
         }
 
         configure(self.engine(), &next);
-        self.engine().use_compact_encodings(next.level() >= COMPACT_ENCODINGS, self.time.entry_ms(now));
+        self.engine().use_compact_encodings(next.level() >= COMPACT_ENCODINGS);
         configure_tags(self.engine(), Some(&before), &next);
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
         self.upkeep.about_to_publish(&before, &next, self.engine());

@@ -57,7 +57,6 @@
 #![cfg_attr(all(test, not(feature = "volume")), allow(dead_code, reason = "the volume tests use the rest"))]
 
 mod budget;
-mod compact;
 mod compression;
 mod guard;
 mod inspect;
@@ -459,6 +458,19 @@ impl Engine {
     /// Returns a threshold up to which collections use the packed encoding.
     pub fn limit(&self, limit: Limit) -> i32 {
         self.limits.get(limit)
+    }
+
+    /// Turns on or off the encodings that release 0.2.0 cannot read: packed lists of integers, patches and truncations.
+    ///
+    /// This decides only what the engine writes. Stored values need no conversion, because a cluster's protocol level
+    /// never falls, and a node brings no keys into a cluster.
+    pub fn use_compact_encodings(&self, on: bool) {
+        self.is_compact.store(on, Relaxed);
+    }
+
+    #[inline]
+    pub(crate) fn is_compact(&self) -> bool {
+        self.is_compact.load(Relaxed)
     }
 
     #[inline]

@@ -551,20 +551,6 @@ impl Edit {
         }
     }
 
-    /// Converts a packed list of integers to an encoding that stores them as text.
-    pub(crate) fn spell_integers(&mut self) {
-        let EditedCollection::Packed(block) = &mut self.body else { return };
-        if block[0] != packed::INTEGER_LIST {
-            return;
-        }
-
-        self.is_changed = true;
-        *block = packed::spell_integers(block, packed::LIST);
-        if block.len() > self.fits.block_bytes {
-            self.grow();
-        }
-    }
-
     /// Replaces a range of a list of integers, or of an empty list, with `item`.
     ///
     /// Returns `false` if the result would not be a packed list of integers. The list then has another encoding.
