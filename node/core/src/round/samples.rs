@@ -199,7 +199,8 @@ impl Composed<'_, '_> {
                 Some([Value::Integer(size), Value::Bulk(payload)]) => {
                     (*size as usize, Some(Dumped::without_ttl(payload)))
                 }
-                _ => (0, None),
+                None if matches!(reply, Value::Null) => (0, None),
+                _ => return Err(malformed()),
             };
             samples.sizes.insert(key.to_vec(), size);
             samples.values.insert(key.to_vec(), value);
