@@ -15,7 +15,7 @@ use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Replica, ReplicaOutput};
 use dcache_engine::{
-    Engine, Guard, NamespaceId, OutOfMemory, Overdraft, Refused, Spliced, Tags, ValueRef, Writer, charge,
+    Engine, Guard, NamespaceId, OutOfMemory, Overdraft, Patch, Refused, Spliced, Tags, ValueRef, Writer, charge,
 };
 use dcache_protocol::{NodeId, PartitionId};
 use effect::Effect;
@@ -51,9 +51,20 @@ pub(super) struct Applier<'a> {
     pub me: NodeId,
     /// The partition's partially received values.
     pub stagings: MutexGuard<'a, Stagings>,
+    /// Whether the store reflects exactly the effects before the next one. During a full sync or a load from disk, it
+    /// may already reflect later ones.
+    pub is_exact: bool,
+    /// Whether an effect contradicted an exact store.
+    pub has_diverged: bool,
 }
 
-impl Applier<'_> {
+impl<'a> Applier<'a> {
+    /// Locks the partition's partially received values.
+    pub fn new(engine: &'a Engine, view: &'a View, now_ms: u64, partition: &'a Partition, me: NodeId) -> Applier<'a> {
+        let stagings = partition.stagings.lock();
+        Applier { engine, view, now_ms, partition, me, stagings, is_exact: false, has_diverged: false }
+    }
+
     /// Prefetches the keys of a run of effects, so that their cache misses overlap.
     fn prefetch(&self, effects: &[Bytes]) {
         let mut keys = Vec::with_capacity(effects.len());
@@ -73,7 +84,12 @@ impl Applier<'_> {
             Some(tagged) if addressee.is_none() => self.apply_replicated(tagged),
             // This key is unreplicated, so the replica is still complete if it does not fit.
             Some(tagged) if addressee == Some(self.me) => {
-                if self.apply_within(Overdraft::Large, tagged) != Stored::All && tagged.1.ends_value() {
+                // A move scans these keys beside the log, even if the replica is complete.
+                let was_exact = std::mem::replace(&mut self.is_exact, false);
+                let stored = self.apply_within(Overdraft::Large, tagged);
+                self.is_exact = was_exact;
+
+                if stored != Stored::All && tagged.1.ends_value() {
                     self.partition.refused_keys.fetch_add(1, Relaxed);
                 }
                 Stored::All
@@ -135,11 +151,7 @@ impl Applier<'_> {
                 self.stagings.splice(database, key, at, bytes);
                 self.splice((database, slot, key), at, bytes)
             }
-            Effect::Patch { database, slot, key, patch } => {
-                self.rewrite((database, slot, key), patch.block_len(), |guard, _| {
-                    guard.patch(database, key, patch, now_ms)
-                })
-            }
+            Effect::Patch { database, slot, key, patch } => self.patch((database, slot, key), patch),
             Effect::Truncate { database, slot, key, length } => {
                 self.rewrite((database, slot, key), length, |guard, _| guard.truncate(database, key, length, now_ms))
             }
@@ -182,6 +194,23 @@ impl Applier<'_> {
             }
             guard.set(database, key, value, expires_at_ms, namespace, self.now_ms)
         })
+    }
+
+    /// Applies a patch. If it was made from another value than an exact store has, removes the key and returns `false`,
+    /// so that the replica neither serves the wrong value nor counts as complete.
+    fn patch(&mut self, (database, slot, key): (u16, u16, &[u8]), patch: Patch<'_>) -> bool {
+        let mut is_match = true;
+        let is_stored = self.rewrite((database, slot, key), patch.block_len(), |guard, _| {
+            is_match = guard.patch(database, key, patch, self.now_ms)?;
+            Ok(())
+        });
+        if is_match || !self.is_exact {
+            return is_stored;
+        }
+
+        self.has_diverged = true;
+        let _ = self.engine.lock(slot).remove(database, key, self.now_ms);
+        false
     }
 
     /// Reserves memory for a value of `bytes`, and calls `write`. Returns `false` if either fails.
@@ -239,6 +268,8 @@ pub(super) struct After {
     /// The term of the last applied entry.
     pub term: u64,
     pub has_data: bool,
+    /// Whether the store was complete before the changes too.
+    pub had_data: bool,
 }
 
 impl Replicator<'_> {
@@ -252,10 +283,9 @@ impl Replicator<'_> {
     ) -> Stored {
         let view = self.view();
         let me = self.config.id;
-        let now_ms = self.unix_ms();
-        let stagings = partition.stagings.lock();
-        let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
+        let mut applier = Applier::new(self.engine, &view, self.unix_ms(), partition, me);
         applier.stagings.note_term(after.term);
+        applier.is_exact = after.had_data && after.has_data;
 
         let mut stored = Stored::All;
         let mut changes = changes.into_iter().peekable();
@@ -278,6 +308,7 @@ impl Replicator<'_> {
                     }
                 }
                 ReplicaOutput::Clear => {
+                    applier.is_exact = false;
                     applier.stagings.clear();
                     partition.missing_keys.store(0, Relaxed);
                     partition.end_tenure(false);
@@ -287,6 +318,8 @@ impl Replicator<'_> {
                 _ => {}
             }
         }
+
+        debug_assert!(!applier.has_diverged, "a complete replica has the same blocks as its primary");
         stored
     }
 

@@ -108,10 +108,8 @@ impl Replicator<'_> {
             return Omissions::None;
         }
 
-        let me = self.config.id;
         let now_ms = self.unix_ms();
-        let stagings = partition.stagings.lock();
-        let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
+        let mut applier = Applier::new(self.engine, &view, now_ms, partition, self.config.id);
 
         // Like Redis, a standalone node loads its files even if it saves nothing.
         let loads_all = !view.metadata.is_formed() && !view.metadata.persists();

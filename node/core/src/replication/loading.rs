@@ -17,10 +17,8 @@ impl Replicator<'_> {
         let view = self.view();
         let Some(partition) = self.replication.of(number) else { return false };
 
-        let me = self.config.id;
         let now_ms = self.unix_ms();
-        let stagings = partition.stagings.lock();
-        let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
+        let mut applier = Applier::new(self.engine, &view, now_ms, partition, self.config.id);
         let is_wanted = |(database, _, key): (u16, u16, &[u8])| {
             only.is_none_or(|only| view.namespace(view.namespace_of(database, key)).name == only)
         };

@@ -40,6 +40,7 @@ struct BeforeStep {
     is_primary: bool,
     is_moving: bool,
     is_lossy: bool,
+    has_data: bool,
 }
 
 impl BeforeStep {
@@ -51,6 +52,7 @@ impl BeforeStep {
             is_primary: replica.is_primary(),
             is_moving: replica.addressee().is_some(),
             is_lossy: replica.is_lossy(),
+            has_data: replica.has_data(),
         }
     }
 }
@@ -343,7 +345,7 @@ impl Replicator<'_> {
         let changes = self.dispatch_outputs(number, outputs, tap);
 
         let is_primary = replica.is_primary();
-        let after = After { term: replica.applied().term, has_data: replica.has_data() };
+        let after = After { term: replica.applied().term, has_data: replica.has_data(), had_data: before.has_data };
         publish_status(partition, replica);
         let is_caught_up = is_same && serves && replica.commit() != before.commit && is_settled(replica);
         let tick_after = if is_caught_up && is_steady(replica) { now + TICK_PAUSE } else { Duration::ZERO };
@@ -668,10 +670,8 @@ impl Replicator<'_> {
                 return Err(WireError::NotServing);
             };
             partition.serving.store(0, Release);
-            let me = self.config.id;
             let now_ms = self.unix_ms();
-            let stagings = partition.stagings.lock();
-            let mut applier = Applier { engine: self.engine, view, now_ms, partition, me, stagings };
+            let mut applier = Applier::new(self.engine, view, now_ms, partition, self.config.id);
             applier.apply((Tags::NONE, Effect::Clear { database }));
             let state = partition.state.lock();
             if let Some(replica) = state.replica.as_ref().filter(|replica| replica.serves(Duration::ZERO)) {

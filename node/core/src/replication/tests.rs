@@ -100,8 +100,7 @@ impl Target {
 
     fn with_applier(&self, run: impl FnOnce(&mut Applier<'_>) -> bool) -> bool {
         let view: &View = &self.node.view();
-        let (engine, partition, stagings) = (&self.engine, &self.partition, self.partition.stagings.lock());
-        run(&mut Applier { engine, view, now_ms: 0, partition, stagings, me: dcache_protocol::NodeId(1) })
+        run(&mut Applier::new(&self.engine, view, 0, &self.partition, dcache_protocol::NodeId(1)))
     }
 
     /// Applies state machine outputs to the store in the same way as a node.
@@ -255,6 +254,33 @@ fn edit_of_packed_value_logs_only_the_change() {
     assert_eq!(target.get(KEY).map(|item| item.0), items(&source.engine).pop_first().map(|(_, item)| item.0));
 }
 
+#[test]
+fn contradicting_patch_removes_key_from_complete_replica() {
+    let source = Source::new(1);
+    let target = Target::new(16 << 20);
+    for field in [b"a", b"b", b"c", b"d", b"e", b"f", b"g", b"h"] {
+        let mut guard = source.engine.lock(slot_of(0, KEY));
+        let put = |edit: &mut Edit| edit.put_field(field, &value(40, 1), None);
+        guard.edit((0, KEY), Kind::Hash, NS, None, 100, 0, put).expect("room");
+    }
+    let log = source.log.0.lock();
+    let first = decode_tagged(&log[0]).expect("an effect");
+    let last = decode_tagged(&log[log.len() - 1]).expect("an effect");
+    assert!(matches!(last.1, Effect::Patch { .. }));
+    assert!(target.receive(first));
+
+    // During a sync, the value may be newer than the patch.
+    assert!(target.receive(last));
+    assert!(target.get(KEY).is_some());
+
+    let is_stored = target.with_applier(|applier| {
+        applier.is_exact = true;
+        applier.apply(last)
+    });
+    assert!(!is_stored);
+    assert_eq!(target.get(KEY), None);
+}
+
 /// Records all of the source's changes, like a partition's log.
 #[derive(Debug, Default)]
 struct Log(Mutex<Vec<Vec<u8>>>);
@@ -363,7 +389,7 @@ impl Source {
     /// Creates a source with so little memory that large values cause evictions.
     fn new(seed: u64) -> Source {
         let engine = engine(1 << 20);
-        engine.use_compact_encodings(true, 0);
+        engine.use_compact_encodings(true);
         let log = Arc::new(Log::default());
         engine.set_journal(Arc::clone(&log) as Arc<dyn Journal>);
         (0..SLOTS).for_each(|slot| engine.set_role(slot, SlotRole::Journaled));

@@ -377,7 +377,7 @@ impl Replicator<'_> {
             _ => false,
         };
 
-        let mut applier = Applier { engine, view, now_ms, partition, me: view.me, stagings: partition.stagings.lock() };
+        let mut applier = Applier::new(engine, view, now_ms, partition, view.me);
         if !is_done && applier.apply_within(dcache_engine::Overdraft::Large, (tags, effect)) != Stored::All {
             self.lost_keys.add(LossCause::NoMemory, 1);
         }

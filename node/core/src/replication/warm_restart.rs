@@ -118,10 +118,8 @@ impl Replicator<'_> {
 
         // The replica role makes the engine report evictions.
         self.set_role(partition, BACKUP);
-        let me = self.config.id;
         let now_ms = self.unix_ms();
-        let stagings = partition.stagings.lock();
-        let mut applier = Applier { engine: self.engine, view: &view, now_ms, partition, me, stagings };
+        let mut applier = Applier::new(self.engine, &view, now_ms, partition, self.config.id);
         effect::decode_chunk(chunk).all(|tagged| {
             let loaded = applier.apply_saved(tagged, logical_time, false);
             if loaded == Loaded::Unverified

@@ -6,13 +6,15 @@ use crate::stripe::Found;
 use crate::{NamespaceId, Patch, Refused, ValueRef};
 
 impl Guard<'_> {
-    /// Applies a patch from another node or a file. Does nothing unless the key has the block that it was made from.
-    pub fn patch(&mut self, database: u16, key: &[u8], patch: Patch<'_>, now_ms: u64) -> Result<(), Refused> {
-        let Some(found) = self.stripe.find(self.slot, self.hash(database, key), database, key) else { return Ok(()) };
-        let ValueRef::Packed(old) = self.entry(found).value else { return Ok(()) };
-        let Some(new) = patch.apply(old) else { return Ok(()) };
+    /// Applies a patch from another node or a file. Returns `false`, and changes nothing, if the key has a value other
+    /// than the block that the patch was made from. A missing key stays missing.
+    pub fn patch(&mut self, database: u16, key: &[u8], patch: Patch<'_>, now_ms: u64) -> Result<bool, Refused> {
+        let Some(found) = self.stripe.find(self.slot, self.hash(database, key), database, key) else { return Ok(true) };
+        let ValueRef::Packed(old) = self.entry(found).value else { return Ok(false) };
+        let Some(new) = patch.apply(old) else { return Ok(false) };
 
-        self.replace_value((database, key), found, ValueRef::Packed(&new), now_ms)
+        self.replace_value((database, key), found, ValueRef::Packed(&new), now_ms)?;
+        Ok(true)
     }
 
     /// Shortens a string to `length` bytes by copying them. Does nothing unless the key has a longer string.
