@@ -68,6 +68,7 @@ impl Process {
         early_pushes: &mut Vec<u8>,
     ) -> Option<Vec<u8>> {
         let (mut consumed, mut out, mut commit_waits) = (0, Vec::new(), Vec::new());
+        let mut full_buffers = Vec::new();
         loop {
             world.net.awake(self.index).await;
             let advance = self.with(|core| {
@@ -81,7 +82,7 @@ impl Process {
             match advance.step {
                 Step::Pause => sleep(PAUSE).await,
                 Step::Waiting => woken.wait().await,
-                Step::OutputFull => {}
+                Step::OutputFull => full_buffers.push((std::mem::take(&mut out), std::mem::take(&mut commit_waits))),
                 Step::Forward(fanout) => {
                     commit_waits.extend(
                         self.complete(world, Pending::Forwarded(*fanout), woken, &mut on_wake, &mut out).await?,
@@ -93,8 +94,11 @@ impl Process {
                 }
                 Step::SendFile => return None,
                 Step::NeedInput { .. } | Step::Close => {
-                    let out = self.settle(world, out, commit_waits).await?;
-                    return (!session.is_killed()).then_some(out);
+                    let mut replies = Vec::new();
+                    for (out, commit_waits) in full_buffers.into_iter().chain([(out, commit_waits)]) {
+                        replies.extend(self.settle(world, out, commit_waits).await?);
+                    }
+                    return (!session.is_killed()).then_some(replies);
                 }
             }
         }

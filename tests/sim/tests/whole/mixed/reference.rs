@@ -232,6 +232,7 @@ impl Reference {
     }
 
     fn exchange(&mut self, port: ListenerKind, input: &[u8]) -> Vec<u8> {
+        let mut written = Vec::new();
         let mut out = Vec::new();
         let mut consumed = 0;
         loop {
@@ -239,8 +240,8 @@ impl Reference {
             let advance = session.advance(&self.core, &input[consumed..], &mut out);
             consumed += advance.consumed;
             match advance.step {
-                Step::NeedInput { .. } => return out,
-                Step::OutputFull => {}
+                Step::NeedInput { .. } => return [written, out].concat(),
+                Step::OutputFull => written.append(&mut out),
                 Step::Forward(fanout) => self.finish(*fanout, &mut out),
                 step => panic!("a single server with one client does not stop with {step:?}"),
             }
