@@ -368,14 +368,15 @@ impl Driver {
         Ok(())
     }
 
-    /// Gives up on a unit that lists keys while they expire, or while a refused write is being undone. `KEYS` is not
-    /// isolated, and other nodes run it by their own clocks ("Atomicity and cost" in `transactions.md`).
+    /// Gives up on a unit that lists keys while they expire or are evicted, or while a refused write is being undone.
+    /// `KEYS` is not isolated, and other nodes run it by their own clocks ("Atomicity and cost" in `transactions.md`).
     fn excuse_listing(&mut self, unit: &Unit) {
         let lists = unit.commands.iter().any(|command| matches!(&*command[0], "KEYS" | "SCAN" | "DBSIZE"));
         let has_two_clocks = unit.commands.len() > 1 && self.features.has(Feature::Expiry);
+        let has_eviction = unit.commands.len() > 1 && self.causes.has_just_evicted;
         let has_open_round = self.has_refused_write && self.causes.has_fault();
 
-        if lists && self.world.layout.nodes > 1 && (has_two_clocks || has_open_round) {
+        if lists && self.world.layout.nodes > 1 && (has_two_clocks || has_eviction || has_open_round) {
             self.oracle.give_up();
         }
     }
