@@ -35,6 +35,10 @@ thread_local! {
     static ACTIVE: RefCell<Option<Box<UndoLog>>> = const { RefCell::new(None) };
 }
 
+/// The stamps of the large collections that were saved whole, by key hash. An undo restores them, because `WATCH` would
+/// take a new stamp for a change.
+pub(crate) type Stamps = BTreeMap<u64, u64>;
+
 /// The undo data of one round on this node.
 #[derive(Debug, Default)]
 pub(crate) struct UndoLog {
@@ -46,6 +50,7 @@ pub(crate) struct UndoLog {
     logged: BTreeMap<PartitionId, Records>,
     /// The hashes of the keys that were saved whole. Their later changes need no undo data.
     saved_keys: BTreeSet<u64>,
+    stamps: Stamps,
     count: u32,
     bytes: u64,
     /// The limit of `bytes` during the current command.
@@ -200,6 +205,12 @@ impl UndoLog {
             return self.is_best_effort;
         }
 
+        if let EntryChange::Set { hash, value, .. } = undo
+            && let Some(stamp) = value.stamp()
+        {
+            self.stamps.insert(hash, stamp);
+        }
+
         replication.with_effect(slot, undo, |namespace, hash, tagged| {
             let is_saved = if is_whole { !self.saved_keys.insert(hash) } else { self.saved_keys.contains(&hash) };
             if is_saved {
@@ -240,7 +251,7 @@ impl UndoLog {
             && let Some(first) = self.logged.first_entry()
         {
             if is_held(*first.key()) {
-                commit_waits.extend(replicator.end_logged_round(view, *first.key(), id, ending)?);
+                commit_waits.extend(replicator.end_logged_round(view, *first.key(), id, ending, &self.stamps)?);
             }
             first.remove();
         }
@@ -248,7 +259,7 @@ impl UndoLog {
         if ending == Ending::Abort {
             let mut chunk = &self.effects[..];
             let effects: Vec<&[u8]> = std::iter::from_fn(|| take_bytes(&mut chunk)).collect();
-            effects.iter().rev().try_for_each(|effect| replicator.undo(view, effect, &is_held))?;
+            effects.iter().rev().try_for_each(|effect| replicator.undo(view, effect, &self.stamps, &is_held))?;
         }
         Ok(())
     }
@@ -336,16 +347,25 @@ impl Replicator<'_> {
         number: PartitionId,
         id: RoundId,
         ending: Ending,
+        stamps: &Stamps,
     ) -> Result<Option<CommitWait>, WireError> {
         if ending == Ending::Abort {
-            self.replication.logged_undo(number, id).iter().try_for_each(|effect| self.undo(view, effect, |_| true))?;
+            for effect in self.replication.logged_undo(number, id) {
+                self.undo(view, &effect, stamps, |_| true)?;
+            }
         }
         self.replication.log_end(number, id, ending == Ending::CommitAlone)
     }
 
     /// Applies one encoded undo effect. If other writes have taken the memory for the old value, an evictable key
     /// is lost.
-    fn undo(&self, view: &View, bytes: &[u8], is_held: impl Fn(PartitionId) -> bool) -> Result<(), WireError> {
+    fn undo(
+        &self,
+        view: &View,
+        bytes: &[u8],
+        stamps: &Stamps,
+        is_held: impl Fn(PartitionId) -> bool,
+    ) -> Result<(), WireError> {
         let Some((tags, effect)) = effect::decode_tagged(bytes) else { return Ok(()) };
         let Some((database, slot, key)) = effect.place() else { return Ok(()) };
         let Some(number) = Slot::new(slot).map(|slot| view.partition_of(slot)) else { return Ok(()) };
@@ -380,6 +400,12 @@ impl Replicator<'_> {
         let mut applier = Applier::new(engine, view, now_ms, partition, view.me);
         if !is_done && applier.apply_within(dcache_engine::Overdraft::Large, (tags, effect)) != Stored::All {
             self.lost_keys.add(LossCause::NoMemory, 1);
+        }
+
+        if effect.ends_value()
+            && let Some(stamp) = stamps.get(&engine.hash(database, key))
+        {
+            engine.lock(slot).restore_stamp(database, key, *stamp);
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::commit::{Anchor, Cut, Deciders, RoundId, Vote};
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::round_records::CommitCleanup;
-use crate::replication::undo::Ending;
+use crate::replication::undo::{Ending, Stamps};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::{PartitionId, SLOTS};
 use parking_lot::Mutex;
@@ -178,7 +178,7 @@ impl Task for Inherited {
         debug_assert!(ending == Ending::Abort || outcome != Some(Cut::ABORT), "an inherited round obeys its anchor");
 
         // If this fails, the round stays in the log, and the next node to serve the partition starts again.
-        let _ = cx.node.replicator().end_logged_round(cx.view, self.partition, self.id, ending);
+        let _ = cx.node.replicator().end_logged_round(cx.view, self.partition, self.id, ending, &Stamps::new());
         cx.node.rounds.recovery.lock().inherited.remove(&(self.partition, self.id));
         true
     }

@@ -356,6 +356,14 @@ impl Guard<'_> {
         Ok(())
     }
 
+    /// Gives a large collection that an undo has rebuilt the [`ValueRef::stamp`] that it had when it was saved.
+    pub fn restore_stamp(&mut self, database: u16, key: &[u8], stamp: u64) {
+        let found = self.stripe.find(self.slot, self.hash(database, key), database, key);
+        if let Some(handle) = found.and_then(|found| self.stripe.handle_at(&found)) {
+            self.stripe.restore_stamp(handle, stamp);
+        }
+    }
+
     fn apply_ops(
         &mut self,
         (database, key): (u16, &[u8]),

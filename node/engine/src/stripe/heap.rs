@@ -128,6 +128,13 @@ impl Stripe {
         }
     }
 
+    /// Sets a collection's stamp to one that it had with the same contents.
+    pub fn restore_stamp(&mut self, handle: u32, stamp: u64) {
+        if let Some(large) = &mut self.larges[handle as usize] {
+            large.1 = stamp;
+        }
+    }
+
     /// Takes a collection out temporarily. Its handle stays allocated until `return_large` puts it back.
     pub fn lend_large(&mut self, handle: u32) -> Option<Box<Large>> {
         self.larges[handle as usize].take()

@@ -8,6 +8,7 @@ use crate::replication::undo::UndoLog;
 use crate::round::participant::Participant;
 use crate::round::tasks::RoundContext;
 use crate::tests::fixture::{Caller, Cluster};
+use crate::transaction::number_of;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::value::encode_request;
 use dcache_test_size::sized;
@@ -51,13 +52,14 @@ const WRITES: &str = "APPEND a x;BITFIELD a SET u8 0 1;BITOP XOR a a b;BLMOVE a 
     XDELEX a DELREF IDS 1 1-1;XTRIM a MAXLEN 1 DELREF;XREADGROUP GROUP g other CLAIM 0 NOACK STREAMS a >;\
     XTRIM a MAXLEN 0 ACKED";
 
-/// Returns the contents, TTL and tags of the keys. `DUMP` would also show the order of a hash table and the node
-/// boundaries of a stream, which an undo does not restore.
+/// Returns the contents, TTL, tags and `WATCH` fingerprint of the keys. `DUMP` would also show the order of a hash table
+/// and the node boundaries of a stream, which an undo does not restore.
 fn state(client: &mut Caller<'_>) -> Vec<Vec<u8>> {
     let mut state = vec![client.node.items().to_string().into_bytes()];
     for key in ["a", "b", "c"] {
         state.push(client.send(format!("PTTL {key}\r\nHPTTL {key} FIELDS 3 1 2 n\r\n").as_bytes()));
         state.push(format!("{:?}", client.node.replicator().tags_of(0, key.as_bytes())).into_bytes());
+        state.push(number_of(&client.node, &client.node.view(), 0, key.as_bytes()).to_le_bytes().into());
         let (read, width) = match &client.request(&format!("TYPE {key}"))[..] {
             "+set|" => (format!("SMEMBERS {key}"), 1),
             "+hash|" => (format!("HGETALL {key}"), 2),
@@ -126,6 +128,7 @@ fn undo_restores_every_type_after_every_write() {
             .run("EXPIRE a 1000\r\nTAG ADD a old\r\nXGROUP CREATE a g 0\r\nXREADGROUP GROUP g me COUNT 2 STREAMS a >");
         client.run("CONFIG SET notify-keyspace-events KA");
         subscriber.run("PSUBSCRIBE __key*");
+        client.run("WATCH a b c");
         let before = state(&mut client);
         for lines in writes.chunks(1).chain(writes.chunks(7)).chain(writes.rchunks(2).take(1)) {
             if run_and_undo(&mut client, lines, &dump[10..dump.len() - 2]) && lines.len() == 1 {
