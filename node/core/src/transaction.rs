@@ -23,7 +23,7 @@ mod run;
 pub(crate) mod steps;
 
 pub(crate) use footprint::Footprint;
-pub(crate) use place::{RequestPlace, TransactionPlace, place_of, place_requests};
+pub(crate) use place::{RequestPlace, TransactionPlace, place_of, place_requests, samples_cluster};
 pub(crate) use run::{LocalTransaction, QueuedRequest};
 
 use crate::clients::memory::Charge;

@@ -81,6 +81,11 @@ impl Survey {
         args: Args<'_>,
         request: &[u8],
     ) -> Result<(), WireError> {
+        // This node has lost slots since the transaction was routed, so it now needs a script thread.
+        if transaction::samples_cluster(cx.view, command, database) {
+            return Err(WireError::NotServing);
+        }
+
         for key in keys_of(command, args) {
             self.spread.add(cx.node, cx.view, database, key);
         }

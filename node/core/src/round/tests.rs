@@ -159,6 +159,30 @@ fn watch_follows_a_moved_key() {
 }
 
 #[test]
+fn scan_in_round_covers_slots_that_have_moved_away() {
+    let [a, b, c] = keys();
+    let cluster = Cluster::new(3);
+    let mut metadata = fixture::metadata(3);
+    for partition in metadata.table.iter_mut() {
+        *partition = fixture::copied(0, 1);
+    }
+    metadata.epoch.0 += 1;
+    cluster.publish(&metadata);
+
+    // The node owns every slot. The transaction is a round, because it writes to two replicated partitions.
+    let mut client = cluster.client(0, Gateway);
+    pipeline(&mut client, &format!("MULTI|INCR {a}|INCR {c}|SCAN 0 MATCH {b} COUNT 10000"));
+    let exec = client.start(&["EXEC"]);
+
+    let mut spread = fixture::metadata(3);
+    spread.epoch.0 += 2;
+    cluster.publish(&spread);
+    cluster.client(1, Gateway).run(&format!("SET {b} 1"));
+
+    assert_eq!(client.finish(exec), format!("*3|:1|:1|*2|$1|0|*1|${}|{b}|", b.len()));
+}
+
+#[test]
 fn stopped_coordinator_blocks_keys_only_briefly() {
     for hops in 1..3 {
         let ([a, b, c], cluster) = (keys(), Cluster::new(3));

@@ -113,7 +113,7 @@ pub(crate) fn place_of(
 
 /// Returns whether a request is a `SCAN` or `RANDOMKEY` that covers other nodes. Its transaction runs on a script thread,
 /// one request after the other, so that it sees exactly the writes that precede it.
-pub(super) fn samples_cluster(view: &View, command: &Command, database: u16) -> bool {
+pub(crate) fn samples_cluster(view: &View, command: &Command, database: u16) -> bool {
     matches!(command.gateway, Gateway::Everywhere(Gather::Cursor | Gather::Any))
         && command.internal_flags.has(InternalFlags::OF_DATABASE)
         && route::is_everywhere(view, command, database)

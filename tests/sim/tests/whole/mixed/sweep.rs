@@ -162,6 +162,8 @@ fn regression_seeds_pass() {
         (162101, "a lossy primary removes the other replicas during a full stop, and saves nothing"),
         (165575, "the last in-sync replica is lossy, is marked down during a full stop, and saves nothing"),
         (188227, "XGROUP CREATECONSUMER evicts its own stream, and reports that the consumer exists"),
+        (232243, "SCAN in a transaction closes the connection if its node has just lost slots"),
+        (232258, "the undone deletion of a large collection aborts a watching transaction"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
