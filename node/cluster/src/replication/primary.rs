@@ -428,7 +428,9 @@ impl Replica {
             // An in-sync peer has every committed entry, including the log's base, so resend from there.
             None if counts => {
                 peer.rewound_at.get_or_insert(now);
-                if now.saturating_sub(peer.sent_at) >= RESEND_AFTER {
+
+                // Until its first acknowledgement, the peer gets only probes, and each of them renews `sent_at`.
+                if peer.acked.is_none() || now.saturating_sub(peer.sent_at) >= RESEND_AFTER {
                     peer.acked = Some(peer.acked.unwrap_or(0).max(base));
                     peer.sent = base;
                     self.flush(now, out);

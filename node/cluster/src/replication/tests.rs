@@ -548,6 +548,23 @@ fn in_sync_member_never_gets_a_full_sync() {
 }
 
 #[test]
+fn probed_member_gets_entries_from_the_base() {
+    let mut primary = Primary::new(&[1, 2], &[]);
+    primary.write(1);
+    primary.tick(100);
+    primary.receive(101, 2, ack(1, 1, true));
+    primary.replica.trim(0, MANY);
+
+    // In a new term, the member's commit position is older than the base.
+    primary.commit(&configuration(1, 2, 2, Some(1), &[1, 2]), &[]);
+    primary.write(1);
+    assert_eq!(appended(&primary.tick(200)), [[0; 0]]);
+
+    let known = Some(Position::default());
+    assert_eq!(appended(&primary.receive(201, 2, Body::Behind { known, attempt: 1 })), [[2]]);
+}
+
+#[test]
 fn log_is_retained_for_sync_up_to_limit() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(100);

@@ -164,6 +164,7 @@ fn regression_seeds_pass() {
         (188227, "XGROUP CREATECONSUMER evicts its own stream, and reports that the consumer exists"),
         (232243, "SCAN in a transaction closes the connection if its node has just lost slots"),
         (232258, "the undone deletion of a large collection aborts a watching transaction"),
+        (246458, "a newly synced primary only probes a replica that misses its first message, and then removes it"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
