@@ -440,7 +440,7 @@ impl World {
             Event::Message(message) => {
                 let replica = &mut self.nodes[index].replica;
                 let had_data = replica.has_data();
-                match self.setting.protects_keys && self.random.chance(3) {
+                match self.setting.protects_keys && self.now < CALM_FROM && self.random.chance(3) {
                     true => replica.decline(&message, &mut out),
                     false => replica.receive(now, message, &mut out),
                 }
@@ -542,8 +542,12 @@ impl World {
 
     /// Randomly evicts keys, as a node with full memory does.
     fn evict(&mut self, index: usize, now: Duration) {
+        // The loss of a protected key is a fault: the replica must leave the in-sync set.
+        let may_lose = !self.setting.protects_keys || self.now < CALM_FROM;
+
         let node = &mut self.nodes[index];
-        if node.replica.has_data() && !node.replica.is_primary() && self.random.chance(self.loses_per_mille) {
+        let is_replica = node.replica.has_data() && !node.replica.is_primary();
+        if may_lose && is_replica && self.random.chance(self.loses_per_mille) {
             let nth = self.random.within(0..node.store.len() as u64) as usize;
             if let Some(key) = node.store.keys().nth(nth).copied() {
                 self.outcome.lossy += 1;
