@@ -210,6 +210,10 @@ impl<'a> Driver<'a> {
         self.run(units);
         let has_changed = keys.iter().any(|key| before[*key] != self.reference.state[*key]);
 
+        // In 0.2.0, a transaction that is undone after a conflict takes its own writes for changes when it restarts.
+        let may_write_watched = transaction.writes() && !transaction.keys.is_disjoint(&keys);
+        let may_abort_itself = self.rules.has_previous_release && may_write_watched;
+
         let mut exchange = self.exchange(&mut client, transaction);
         self.idle.push(client);
         match exchange.outcome {
@@ -217,7 +221,7 @@ impl<'a> Driver<'a> {
             Outcome::Unknown if has_changed => exchange.outcome = aborted(),
             Outcome::Unknown => {}
             Outcome::Refused(_) => assert!(
-                may_be_written || self.may_have_new_primaries(),
+                may_be_written || may_abort_itself || self.may_have_new_primaries(),
                 "{} was aborted, but no watched key had changed",
                 exchange.unit
             ),
