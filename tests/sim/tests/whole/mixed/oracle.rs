@@ -142,7 +142,7 @@ impl Oracle {
             for state in variants {
                 let earlier_changes = state.changes.len();
                 let evaluation = self.reference.run(&state.entries, unit, context.span);
-                let mut state = self.advance(state, evaluation, context);
+                let mut state = self.advance(state, unit, evaluation, context);
                 // A failure can undo later units, and so reveal whether this one has run.
                 for change in state.changes.iter_mut().filter(|change| change.unit == self.units) {
                     change.is_concurrent = true;
@@ -344,7 +344,7 @@ impl Oracle {
                 continue;
             }
             events.push(std::mem::take(&mut evaluation.events));
-            matching.push(self.advance(state, evaluation, context));
+            matching.push(self.advance(state, unit, evaluation, context));
         }
 
         events.dedup();
@@ -387,7 +387,7 @@ impl Oracle {
     }
 
     /// Applies the changes of a unit to the state in which it ran.
-    fn advance(&mut self, mut state: State, evaluation: Evaluation, context: Context<'_>) -> State {
+    fn advance(&mut self, mut state: State, unit: &Unit, evaluation: Evaluation, context: Context<'_>) -> State {
         let at = context.span.end;
         let mut before = Vec::new();
 
@@ -401,7 +401,13 @@ impl Oracle {
                 self.replaced[key].retain(|(_, known)| known != entry);
                 self.replaced[key].push((at, entry.clone()));
             }
+
+            // A flush reaches the disk at once, unlike the writes that follow it.
+            let is_rewritten = unit.flushes() && old.is_some() && state.entries[key].is_some();
             before.push((key, old));
+            if is_rewritten {
+                before.push((key, None));
+            }
         }
 
         let connection = Some(context.connection);
