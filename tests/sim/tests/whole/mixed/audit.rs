@@ -171,7 +171,9 @@ impl Driver {
                 sleep(MS * 50).await;
             }
         }
-        Ok(())
+
+        // A removal that was proposed while there was no leader may have committed since the last check.
+        self.until_healthy().await
     }
 
     fn health_problem(&self) -> Option<String> {
