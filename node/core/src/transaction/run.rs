@@ -10,7 +10,7 @@
 
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
-use crate::command::{Command, Gateway, keys_of, written_keys};
+use crate::command::{Command, Gateway, InternalFlags, keys_of, written_keys};
 use crate::isolation::{LARGE_BYTES, is_refusal};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
@@ -121,7 +121,11 @@ impl LocalTransaction<'_> {
     /// Runs the requests, with undo data if the node may refuse one or if that data `is_logged`.
     fn run_whole(&self, is_logged: bool, out: &mut ReplyBuffer, run_one: &mut RunOne<'_>) -> Result<(), WireError> {
         let may_not_fit = self.requests.iter().any(|request| request.len() > LARGE_BYTES);
-        if !is_logged && !may_not_fit && !self.view.may_refuse_writes() {
+        let needs_undo = is_logged || may_not_fit || self.view.may_refuse_writes();
+
+        // A flush cannot be undone, so a later refusal is that command's own error, as in Redis.
+        let can_undo = || self.all(|command, _, _| !command.internal_flags.has(InternalFlags::FLUSHES));
+        if !needs_undo || !can_undo() {
             return self.run_requests(false, out, run_one);
         }
 

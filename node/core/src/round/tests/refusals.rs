@@ -8,12 +8,16 @@ use dcache_protocol::namespace::DEFAULT;
 const NODES: usize = 2;
 
 fn cluster_without_eviction() -> Cluster {
-    let mut metadata = fixture::metadata(NODES);
+    nodes_without_eviction(NODES)
+}
+
+fn nodes_without_eviction(nodes: usize) -> Cluster {
+    let mut metadata = fixture::metadata(nodes);
     let namespace = metadata.namespaces.get_mut(DEFAULT).expect("it always exists");
     namespace.eviction = Eviction::None;
     namespace.memory_max_bytes = Some(256 << 10);
 
-    Cluster::of((0..NODES).map(|number| fixture::node(number, &metadata)).collect())
+    Cluster::of((0..nodes).map(|number| fixture::node(number, &metadata)).collect())
 }
 
 #[test]
@@ -38,6 +42,25 @@ fn lack_of_memory_undoes_earlier_writes() {
         let reply = client.call(&["EXEC"]);
         assert!(reply.starts_with("-EXECABORT") && reply.contains("OOM"), "from {source} to {target}: {reply}");
         assert_eq!(client.call(&["LLEN", &queue]), ":1\r\n", "from {source} to {target}");
+    }
+}
+
+#[test]
+fn refusal_after_a_flush_does_not_claim_an_abort() {
+    for (nodes, owner) in [(1, 0), (2, 0), (2, 1)] {
+        let cluster = nodes_without_eviction(nodes);
+        let key = key_of(owner, nodes, 0);
+        let mut client = cluster.client(0, Gateway);
+        client.call(&["SET", &key, "old"]);
+
+        client.call(&["MULTI"]);
+        client.call(&["SET", &key, "new"]);
+        client.call(&["FLUSHDB"]);
+        client.call(&["SET", &key, &"x".repeat(512 << 10)]);
+        let reply = client.call(&["EXEC"]);
+
+        assert!(reply.starts_with("*3\r\n+OK\r\n+OK\r\n-OOM"), "node {owner} of {nodes}: {reply}");
+        assert_eq!(client.call(&["EXISTS", &key]), ":0\r\n", "node {owner} of {nodes}");
     }
 }
 

@@ -165,6 +165,7 @@ fn regression_seeds_pass() {
         (232243, "SCAN in a transaction closes the connection if its node has just lost slots"),
         (232258, "the undone deletion of a large collection aborts a watching transaction"),
         (246458, "a newly synced primary only probes a replica that misses its first message, and then removes it"),
+        (275874, "a write is refused after a flush, and EXEC reports that nothing ran"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
