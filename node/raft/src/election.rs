@@ -131,9 +131,15 @@ impl Election {
                 since = Instant::now();
             }
 
+            // Each election gets a new timeout. Otherwise a voter that drew a long one would lose every election and
+            // keep it, and elections would slow down as such voters accumulate.
+            let is_retry = timeout < ELECTION.1;
+            if has_voted && !is_retry {
+                timeout = election_timeout();
+            }
+
             // The only voter has no leader to wait for.
             let is_alone = is_voter && state == ServerState::Follower && voters.iter().all(|config| config.len() == 1);
-            let is_retry = timeout < ELECTION.1;
             let head_start = if !is_retry && self.detector.is_leader_stopping() { HEAD_START } else { Duration::ZERO };
             if since.elapsed() + head_start < self.detector.timeout().scale(timeout) && !is_alone {
                 continue;

@@ -728,3 +728,31 @@ async fn stalled_leader_is_replaced_in_one_election() {
         );
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn voter_that_lost_elections_can_still_win() {
+    for seed in 0..40 {
+        runtime::seed(seed);
+        let nodes = Nodes::voting(3).await;
+        let mut leader = nodes.leader().await;
+        let [awaited, _] = others(leader);
+
+        // Each election has two candidates, so 20 defeats in a row have a probability of one in a million.
+        for elections in 0.. {
+            assert!(elections < 20, "seed {seed}: node {awaited} lost every election");
+
+            for id in others(leader) {
+                nodes.knows(id, |known| known.leader == Some(NodeId(leader))).await;
+            }
+            tokio::time::sleep(ELECTION.1).await;
+
+            let stopped = leader;
+            nodes.stop(stopped).await;
+            leader = nodes.leader().await;
+            if leader == awaited {
+                break;
+            }
+            nodes.start(stopped).await;
+        }
+    }
+}
