@@ -170,8 +170,8 @@ pub struct Replication {
     kinds: [AtomicU8; 256],
     allows_replica_reads: AtomicBool,
     has_strong: AtomicBool,
-    /// Set by [`Replication::stop_writes`].
-    refuses_writes: AtomicBool,
+    /// Set by [`Replication::refuse_requests`].
+    is_leaving: AtomicBool,
     /// Whether any namespace has keys that must not be evicted.
     has_protected: AtomicBool,
     /// Total size of such keys in the entries that this node has acknowledged but not applied yet.
@@ -282,8 +282,8 @@ struct Partition {
     has_stale: AtomicBool,
     /// Set while the partition is moving to other nodes. `progress` is the percentage of its data that has been read.
     is_moving: AtomicBool,
-    /// Set while a step's changes are being applied to the engine.
-    is_applying: AtomicBool,
+    /// A sequence lock: incremented before and after a step's changes are applied to the engine.
+    apply_sequence: AtomicU64,
     /// Time at which this node last stopped serving the partition, such as for a switchover, in nanoseconds on the
     /// monotonic clock.
     ceased_at: AtomicU64,
@@ -390,7 +390,7 @@ impl Replication {
             kinds: [const { AtomicU8::new(0) }; 256],
             allows_replica_reads: AtomicBool::new(false),
             has_strong: AtomicBool::new(false),
-            refuses_writes: AtomicBool::new(false),
+            is_leaving: AtomicBool::new(false),
             has_protected: AtomicBool::new(false),
             reserved_bytes: AtomicU64::new(0),
             dead_space: dead_space::DeadSpace::new(),
@@ -815,7 +815,7 @@ impl Partition {
             committed: AtomicU64::new(0),
             fresh_at: AtomicU64::new(0),
             stale_until: AtomicU64::new(0),
-            is_applying: AtomicBool::new(false),
+            apply_sequence: AtomicU64::new(0),
             is_unsettled: AtomicBool::new(false),
             is_changed: AtomicBool::new(false),
             is_busy: AtomicBool::new(false),

@@ -13,6 +13,9 @@
 //! A replica also has every write that the primary had acknowledged by t1. This node records, for each slot, when it
 //! last saw a forwarded write acknowledged, so that its clients read their own writes.
 //!
+//! A replica also has the tentative writes of open rounds, and applies the writes of a group one by one. A read that
+//! could have seen either is discarded ([`Replication::replica_version`]).
+//!
 //! `session` decides how much staleness a read tolerates, and `Replicator::replication_stats` reports replica lag in
 //! entries.
 
@@ -23,7 +26,8 @@ use dcache_protocol::{NodeId, PartitionId, SLOTS, Slot};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
 use std::time::Duration;
 
 /// Interval between freshness queries to each node.
@@ -64,9 +68,33 @@ impl Partition {
     pub(super) fn note_fresh(&self, requested_at: u64) {
         self.fresh_at.fetch_max(requested_at, Relaxed);
     }
+
+    /// Records that a step's changes are about to be applied to the engine.
+    pub(super) fn begin_applying(&self) {
+        let before = self.apply_sequence.fetch_add(1, AcqRel);
+        debug_assert!(before.is_multiple_of(2), "steps are applied one at a time");
+    }
+
+    /// Records that the engine has all changes of the step.
+    pub(super) fn end_applying(&self) {
+        let before = self.apply_sequence.fetch_add(1, AcqRel);
+        debug_assert!(!before.is_multiple_of(2), "a step was being applied");
+    }
+
+    /// Returns the value of the sequence lock, or `None` while a step is being applied.
+    fn settled_sequence(&self) -> Option<u64> {
+        Some(self.apply_sequence.load(Acquire)).filter(|sequence| sequence.is_multiple_of(2))
+    }
 }
 
 impl Replication {
+    /// Returns a number that increases whenever the local replica changes, or `None` while it may hold a part of an
+    /// atomic request. A read is valid if the number is the same before and after it.
+    pub(crate) fn replica_version(&self, number: PartitionId) -> Option<u64> {
+        let sequence = self.of(number)?.settled_sequence()?;
+        (!self.has_inherited(number)).then_some(sequence)
+    }
+
     /// Records that a write to `slots`, which this node forwarded to their primary, has just completed.
     pub(crate) fn note_forwarded_write(&self, slots: &[u16]) {
         let table = self.freshness.written_at.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
@@ -139,7 +167,7 @@ impl Replicator<'_> {
     /// `from` is an in-sync replica.
     pub(super) fn report_freshness(&self, from: Member, requested_at: u64) {
         // The serving state and the lease are checked after the query arrived, which proves that no other node had been
-        // promoted when it was sent.
+        // promoted when it was sent. A leaving node gives up its lease, and can be replaced before that expires.
         let Some(partitions) = self.replication.partitions.get() else { return };
 
         let mut levels = Vec::new();
@@ -168,7 +196,7 @@ impl Replicator<'_> {
             }
         }
 
-        if self.lease.is_held(self.now()) {
+        if self.lease.is_held(self.now()) && !self.replication.is_leaving.load(Relaxed) {
             self.replication.queues.of(from.node).push(|out| super::wire::encode_levels(requested_at, &levels, out));
         }
     }
@@ -197,7 +225,7 @@ impl Replicator<'_> {
                 // If the replica is already waiting to apply an earlier log position, keep that one, because it will be
                 // reached first.
                 state.awaited_level.get_or_insert((requested_at, level.seq));
-            } else if !partition.is_applying.load(Relaxed) {
+            } else if partition.settled_sequence().is_some() {
                 partition.note_fresh(requested_at);
             }
         }

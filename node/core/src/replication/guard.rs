@@ -77,13 +77,13 @@ pub(crate) struct GuardedRequest<'a> {
 }
 
 impl Replication {
-    /// Permanently refuses writes and strong reads in replicated partitions, because this node is about to be marked
-    /// down and its replicas are then promoted. Returns `true` once they have all earlier writes.
-    pub fn stop_writes(&self) -> bool {
+    /// Permanently refuses reads and writes in replicated partitions, because this node is about to be marked down and
+    /// its replicas can then be promoted before it knows. Returns `true` once they have all earlier writes.
+    pub fn refuse_requests(&self) -> bool {
         self.pacing.hurry();
 
         // A command that has passed the check may not have logged its changes yet, so the first call reports nothing.
-        let had_stopped = self.refuses_writes.swap(true, Relaxed);
+        let had_stopped = self.is_leaving.swap(true, Relaxed);
         let is_replicated = |partition: &Partition| {
             partition.serving.load(Relaxed) == 0 || partition.state.lock().replica.as_ref().is_none_or(is_settled)
         };
@@ -141,6 +141,9 @@ impl GuardedRequest<'_> {
         if !self.view.is_replicated(partition) {
             return Ok(());
         }
+        if self.replication.is_leaving.load(Relaxed) {
+            return Err(WireError::NotServing);
+        }
 
         let namespace = self.view.namespace_of(self.database, key);
         let kind = self.replication.kind(namespace);
@@ -175,7 +178,7 @@ impl GuardedRequest<'_> {
             return Err(WireError::NoLease);
         }
         let term = self.replication.serving(partition);
-        if term == 0 || self.replication.has_inherited(partition) || self.replication.refuses_writes.load(Relaxed) {
+        if term == 0 || self.replication.has_inherited(partition) {
             return Err(WireError::NotServing);
         }
 

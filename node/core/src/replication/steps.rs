@@ -364,7 +364,7 @@ impl Replicator<'_> {
             return Some(result);
         }
 
-        partition.is_applying.store(true, Relaxed);
+        partition.begin_applying();
         let mut inventory = comparing.inventory.take();
         // The state machine assumes that the store was cleared, but the inventory still lists the entries that were
         // evicted.
@@ -484,7 +484,7 @@ impl Replicator<'_> {
         fresh_at: Option<u64>,
     ) {
         let mut state = partition.state.lock();
-        partition.is_applying.store(false, Relaxed);
+        partition.end_applying();
         state.comparing.inventory = inventory;
         if !state.deletions.is_empty() {
             state.review_deletions(self.config.member());

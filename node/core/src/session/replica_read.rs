@@ -94,7 +94,7 @@ impl Request<'_> {
     }
 
     /// Serves the read from the local replica. Returns `false`, and writes nothing, if the replica is too stale, may
-    /// lack one of the client's writes, or the read fails, would block or has a cursor.
+    /// lack one of the client's writes or hold a part of a transaction, or the read fails, would block or has a cursor.
     pub(super) fn read_from_replica(
         &self,
         command: &'static Command,
@@ -125,12 +125,14 @@ impl Request<'_> {
             return false;
         }
 
+        let Some(version) = self.node.replication().replica_version(partition) else { return false };
         let start = out.len();
         let result = self.invocation(command, state, RunMode::Unowned).run(state, out);
         // Only the primary can wake a blocked client.
         let would_block = state.waits_for.take().is_some();
+        let is_unchanged = self.node.replication().replica_version(partition) == Some(version);
         // Check freshness again, because the replica may have been cleared during the read.
-        if result.is_ok() && !would_block && is_fresh() {
+        if result.is_ok() && !would_block && is_unchanged && is_fresh() {
             self.stats.replica_reads.add(1);
             return true;
         }

@@ -97,7 +97,7 @@ impl Cluster {
             self.shed_clients(stopping).await;
             self.until_voters_are_whole().await;
             self.end_rounds().await;
-            self.stop_writes().await;
+            self.refuse_requests().await;
 
             // Partitions that only this node holds would be dropped once it is marked down. Keep them so that they can
             // be saved to disk.
@@ -125,10 +125,10 @@ impl Cluster {
         }
     }
 
-    /// Stops writing to the partitions that had no successor, and lets their replicas catch up.
-    async fn stop_writes(&self) {
+    /// Stops serving the partitions that had no successor, and lets their replicas catch up.
+    async fn refuse_requests(&self) {
         let until = Instant::now() + CATCH_UP_TIMEOUT;
-        while !self.shared.core.replication().stop_writes() && Instant::now() < until {
+        while !self.shared.core.replication().refuse_requests() && Instant::now() < until {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

@@ -106,7 +106,7 @@ async fn leave(process: &Rc<Process>, world: &Rc<World>) {
     }
     end_rounds(process).await;
     let until = now() + MS * 200;
-    while !process.with(|core| core.replication().stop_writes()) && now() < until {
+    while !process.with(|core| core.replication().refuse_requests()) && now() < until {
         sleep(MS * 5).await;
     }
 

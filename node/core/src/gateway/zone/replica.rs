@@ -16,7 +16,7 @@ use std::time::Duration;
 
 impl Node {
     /// Runs a read on this node's replicas. Returns `false`, and appends nothing, if one of them may lag by more than
-    /// `max_lag` or the read fails.
+    /// `max_lag` or hold a part of a transaction, or if the read fails.
     pub(crate) fn read_replicas(
         &self,
         read: &Invocation<'_>,
@@ -27,14 +27,25 @@ impl Node {
         let Invocation { site: CallSite { view, worker, .. }, command, args, database, .. } = *read;
         let now = self.now();
         let start = out.len();
+        let partition_of = |key| view.partition_of(view.slot_in(database, key));
         let is_fresh = |key| {
             self.replication().reads_in_zone(view.namespace_of(database, key))
-                && self.replicator().is_fresh(view.partition_of(view.slot_in(database, key)), max_lag, now)
+                && self.replicator().is_fresh(partition_of(key), max_lag, now)
         };
         // A node without a lease hides tagged entries, which the primary may still serve.
         let may_serve = || keys_of(command, args).all(is_fresh) && !self.engine().invalidations().hides();
-        // Check again afterwards, because the replica may have been cleared during the read.
-        if may_serve() && read.run(state, out).is_ok() && may_serve() {
+        // Versions only increase, so their sum changes with any of them.
+        let version = || -> Option<u64> {
+            keys_of(command, args).map(|key| self.replication().replica_version(partition_of(key))).sum()
+        };
+
+        let before = version();
+        if !may_serve() || before.is_none() {
+            return false;
+        }
+
+        // Check again afterwards, because the replica may have been changed or cleared during the read.
+        if read.run(state, out).is_ok() && may_serve() && version() == before {
             self.stats().worker(worker).replica_reads.add(1);
             return true;
         }

@@ -232,3 +232,64 @@ fn replica_refuses_anything_but_reads() {
         );
     }
 }
+
+#[test]
+fn replica_hides_the_writes_of_open_rounds() {
+    for reads in [Reads::Any, Reads::Zone] {
+        let cluster = cluster_with(reads, "z2");
+        let served_by_replica = || {
+            replicate(&cluster);
+            let mut reader = cluster.client(REPLICA, Gateway);
+            let mut reply = Vec::new();
+            reader.session.advance(&reader.node, b"GET a\r\n", &mut reply);
+            String::from_utf8(reply).expect("text")
+        };
+        assert!((0..20).any(|_| served_by_replica() == "$1\r\n1\r\n"), "{reads:?}");
+
+        // The round makes its tentative changes in the first poll, and stays open until the next.
+        let mut writer = cluster.client(PRIMARY, Gateway);
+        writer.request("MULTI\r\nINCR a\r\nINCR b");
+        let exec = writer.start(&["EXEC"]);
+        cluster.hop();
+
+        let replies: Vec<String> = (0..20).map(|_| served_by_replica()).collect();
+        assert!(!replies.contains(&"$1\r\n2\r\n".into()), "{reads:?}: {replies:?}");
+
+        for _ in 0..5 {
+            cluster.hop();
+            replicate(&cluster);
+        }
+        assert_eq!(writer.finish(exec), "*2|:2|:2|");
+        assert!((0..20).any(|_| served_by_replica() == "$1\r\n2\r\n"), "{reads:?}");
+    }
+}
+
+#[test]
+fn leaving_primary_neither_reads_nor_reports_freshness() {
+    let cluster = cluster();
+    cluster.nodes[PRIMARY].replication().refuse_requests();
+    (0..5).for_each(|_| replicate(&cluster));
+
+    for node in [PRIMARY, REPLICA] {
+        let mut reader = cluster.client(node, Gateway);
+        let mut reply = Vec::new();
+        reader.session.advance(&reader.node, b"GET a\r\n", &mut reply);
+        assert_eq!(String::from_utf8_lossy(&reply), "", "node {node} waits for the next primary");
+    }
+}
+
+#[test]
+fn replica_version_changes_only_with_applied_writes() {
+    let cluster = cluster();
+    let replica = &cluster.nodes[REPLICA];
+    let partition = replica.view().partition_of(replica.view().slot_in(0, b"a"));
+    let version = || replica.replication().replica_version(partition).expect("no round is open");
+
+    let before = version();
+    replicate(&cluster);
+    assert_eq!(version(), before);
+
+    cluster.client(PRIMARY, Gateway).request("SET a 2");
+    replicate(&cluster);
+    assert!(version() > before);
+}

@@ -166,6 +166,9 @@ fn regression_seeds_pass() {
         (232258, "the undone deletion of a large collection aborts a watching transaction"),
         (246458, "a newly synced primary only probes a replica that misses its first message, and then removes it"),
         (275874, "a write is refused after a flush, and EXEC reports that nothing ran"),
+        (296580, "a replica serves a value that a running script then overwrites"),
+        (299029, "a replica serves a write of a transaction that WATCH aborts"),
+        (303789, "a stopping node reads a partition that it has lost by marking itself down"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
