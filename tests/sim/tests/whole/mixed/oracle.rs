@@ -386,10 +386,27 @@ impl Oracle {
             .any(|entries| is_same_reply(unit, &self.reference.run(entries, unit, context.span).reply, reply))
     }
 
+    /// Lets stale reads see the entries between the commands of a unit. Replicas cannot hide them if the unit flushes,
+    /// because it then logs no undo data ("These are not isolated" in `transactions.md`).
+    fn note_progress(&mut self, state: &State, unit: &Unit, span: Span) {
+        for length in 1..unit.commands.len() {
+            let part = Unit::transaction(unit.commands[..length].to_vec(), unit.keys.clone());
+
+            for (key, entry) in self.reference.run(&state.entries, &part, span).after {
+                self.replaced[key].retain(|(_, known)| *known != entry);
+                self.replaced[key].push((span.end, entry));
+            }
+        }
+    }
+
     /// Applies the changes of a unit to the state in which it ran.
     fn advance(&mut self, mut state: State, unit: &Unit, evaluation: Evaluation, context: Context<'_>) -> State {
         let at = context.span.end;
         let mut before = Vec::new();
+
+        if unit.flushes() && unit.keys.iter().any(|key| context.permits[*key].may_be_stale) {
+            self.note_progress(&state, unit, context.span);
+        }
 
         for (key, entry) in evaluation.after {
             if entry == state.entries[key] {
