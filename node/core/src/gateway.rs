@@ -148,7 +148,7 @@ pub(crate) struct Origin {
     pub queue: Duration,
     /// Epoch of the view that the request was planned with.
     pub epoch: Epoch,
-    /// Whether any earlier attempt was sent to more than one node.
+    /// Whether an earlier attempt was sent to more than one node, or this node has run its part of a write.
     pub is_shared: bool,
     /// Whether an attempt of this write got no reply, so that no later error may claim that it was not applied.
     pub may_have_run: bool,

@@ -29,6 +29,9 @@ use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::parse::{Limits, Parser};
 use std::time::Duration;
 
+/// The suffix of an error after which a part of the request may have taken effect.
+pub(super) const RAN_IN_PART: &str = "; the command may have run on other nodes";
+
 /// Context for processing the replies to a fan-out.
 pub(super) struct CompletedFanout<'a> {
     pub(super) node: &'a Node,
@@ -288,7 +291,7 @@ pub(crate) fn explain(
         Some(node) => node.name.clone(),
         None => id.map_or_else(String::new, |id| id.to_string()),
     };
-    let others = if is_shared { "; the command may have run on other nodes" } else { "" };
+    let others = if is_shared { RAN_IN_PART } else { "" };
 
     match error {
         ForwardError::NotOwner => WireError::TryAgain {

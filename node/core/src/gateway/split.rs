@@ -1,6 +1,7 @@
 //! Splits a multi-key request by key owner, without making it atomic. This serves `INVALIDATE KEY` and
 //! zone reads.
 
+use super::retry::RAN_IN_PART;
 use super::{Destination, Fanout, FanoutPlan, Fragment, FragmentReply, Origin, SubRequest, brief};
 use crate::command::{self, Merge};
 use crate::node::Node;
@@ -91,7 +92,7 @@ impl Split {
                         }
                         Err(error) if is_first && !self.origin.is_shared => return Err(error),
                         Err(error) => {
-                            let reason = format!("{}; the command may have run on other nodes", brief(&error));
+                            let reason = format!("{}{RAN_IN_PART}", brief(&error));
                             return Err(WireError::TryAgain { reason });
                         }
                     }
@@ -108,7 +109,11 @@ impl Split {
     }
 
     pub(super) fn into_fanout(self, merge: Merge) -> Fanout {
+        let has_run = self.fragments.iter().any(|fragment| fragment.completed_reply().is_some());
+        let is_shared = self.origin.is_shared || (has_run && self.origin.command.may_write());
+        let origin = Origin { is_shared, ..self.origin };
+
         let plan = FanoutPlan::Split { merge, fragments: self.fragments };
-        Fanout { sub_requests: self.sub_requests, commit_waits: self.commit_waits, ..Fanout::new(self.origin, plan) }
+        Fanout { sub_requests: self.sub_requests, commit_waits: self.commit_waits, ..Fanout::new(origin, plan) }
     }
 }

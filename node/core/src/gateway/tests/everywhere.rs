@@ -121,3 +121,33 @@ fn later_epoch_with_the_same_partitions_is_accepted() {
 
     assert_eq!(client.call(&["FLUSHALL"]), "+OK\r\n");
 }
+
+#[test]
+fn failed_write_reports_that_its_local_part_ran() {
+    let [mine, there] = [0, 1].map(|n| key_of(n, 2, 0));
+
+    for request in [&["FLUSHDB"][..], &["INVALIDATE", "KEY", &mine, &there]] {
+        let cluster = Cluster::new(2);
+        let mut client = gateway(&cluster);
+        cluster.lease();
+        client.call(&["SET", &mine, "v"]);
+        cluster.broken.borrow_mut().insert(id(1), ForwardError::Unreachable);
+
+        let reply = client.call(request);
+
+        assert_eq!(cluster.nodes[0].items(), 0, "{request:?}");
+        assert!(reply.ends_with("; the command may have run on other nodes\r\n"), "{request:?}: {reply}");
+    }
+}
+
+#[test]
+fn refused_flush_reports_that_other_nodes_flushed() {
+    let cluster = Cluster::new(2);
+    let mut client = gateway(&cluster);
+    let fanout = open(&mut client, &["FLUSHDB"]);
+
+    let mut out = Vec::new();
+    fanout.finish(&client.node, vec![Ok(b"-CLUSTERDOWN no lease\r\n".to_vec())], &mut out);
+
+    assert_eq!(String::from_utf8_lossy(&out), "-CLUSTERDOWN no lease; the command may have run on other nodes\r\n");
+}

@@ -169,6 +169,7 @@ fn regression_seeds_pass() {
         (296580, "a replica serves a value that a running script then overwrites"),
         (299029, "a replica serves a write of a transaction that WATCH aborts"),
         (303789, "a stopping node reads a partition that it has lost by marking itself down"),
+        (320656, "FLUSHDB on one of two nodes empties that node, and reports that it has not run"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
