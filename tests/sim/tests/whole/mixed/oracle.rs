@@ -35,7 +35,15 @@ pub struct Context<'a> {
     pub is_divisible: bool,
 }
 
+impl Context<'_> {
+    fn without_permits(self) -> Context<'static> {
+        let Context { span, connection, is_strong, is_divisible, .. } = self;
+        Context { span, connection, permits: &[], is_strong, is_divisible }
+    }
+}
+
 /// One of several units that ran at about the same time.
+#[derive(Clone, Copy)]
 pub struct Concurrent<'a> {
     pub unit: &'a Unit,
     pub outcome: &'a Outcome,
@@ -168,10 +176,11 @@ impl Oracle {
         debug_assert!(units.len() <= CONCURRENT_MAX, "the search takes exponential time");
 
         let number = self.units + 1;
+        let doubtful = self.doubtful_among(units, number);
         let searched = self.search(units, number);
         self.units = number;
         self.events = None;
-        self.doubtful = None;
+        self.doubtful = doubtful;
 
         self.states = searched?;
         if self.states.len() > ORDERS_MAX {
@@ -199,15 +208,32 @@ impl Oracle {
         }
     }
 
+    /// Returns the unknown writes among concurrent units, with the states after all the others. Returns `None` if there
+    /// are no such writes, or if a reply shows that one has run already.
+    fn doubtful_among(&mut self, units: &[Concurrent<'_>], number: u64) -> Option<Doubtful> {
+        let is_doubtful = |it: &Concurrent<'_>| *it.outcome == Outcome::Unknown && it.unit.writes();
+        let (doubtful, others): (Vec<_>, Vec<_>) = units.iter().copied().partition(is_doubtful);
+        if doubtful.is_empty() {
+            return None;
+        }
+
+        let before = self.states.clone();
+        let searched = self.search(&others, number);
+        self.states = before;
+
+        let states = searched.ok().filter(|states| (1..=ORDERS_MAX).contains(&states.len()))?;
+        let units = doubtful.iter().map(|it| (it.unit.clone(), it.context.without_permits())).collect();
+        Some(Doubtful { states, units })
+    }
+
     fn note_write(&mut self, unit: &Unit, outcome: &Outcome, context: Context<'_>) {
         if *outcome != Outcome::Unknown {
             self.doubtful = None;
             return;
         }
 
-        let Context { span, connection, is_strong, is_divisible, .. } = context;
         let doubtful = self.doubtful.get_or_insert_with(|| Doubtful { states: self.states.clone(), units: Vec::new() });
-        doubtful.units.push((unit.clone(), Context { span, connection, permits: &[], is_strong, is_divisible }));
+        doubtful.units.push((unit.clone(), context.without_permits()));
     }
 
     /// Merges the states that differ only in the order of concurrent changes, which no failure will undo.
