@@ -23,9 +23,9 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
 /// The reason that a call received no response.
@@ -102,10 +102,19 @@ struct OutgoingCall {
 /// Id of the [`Call::Identify`] request that opens each link. Other calls use higher ids.
 pub const IDENTIFY_ID: u64 = 0;
 
-#[derive(Clone)]
 struct ControlLink {
     frames: mpsc::Sender<OutgoingCall>,
-    next_id: Arc<AtomicU64>,
+    next_id: u64,
+}
+
+impl ControlLink {
+    /// Assigns the next ID to `call` and queues it.
+    fn try_send(&mut self, call: OutgoingCall) -> Result<(), TrySendError<OutgoingCall>> {
+        let id = self.next_id;
+        self.next_id += 1;
+
+        self.frames.try_send(OutgoingCall { id, ..call })
+    }
 }
 
 impl Peers {
@@ -140,19 +149,9 @@ impl Peers {
         let exchange = async {
             let (responder, receiver) = oneshot::channel();
             let unreachable = |why: &str| CallError::Unreachable { address: address.into(), why: why.into() };
-            let mut outgoing = OutgoingCall { id: 0, to, body, responder };
-            for is_last in [false, true] {
-                let link = self.link(address);
-                outgoing.id = link.next_id.fetch_add(1, Ordering::Relaxed);
-                outgoing = match link.frames.try_send(outgoing) {
-                    Ok(()) => break,
-                    Err(mpsc::error::TrySendError::Full(_)) => return Err(unreachable("too many pending calls")),
-                    Err(mpsc::error::TrySendError::Closed(_)) if is_last => {
-                        return Err(unreachable("connection closed"));
-                    }
-                    // The link has just closed. The next attempt opens a new one.
-                    Err(mpsc::error::TrySendError::Closed(outgoing)) => outgoing,
-                };
+
+            if !self.enqueue(address, OutgoingCall { id: 0, to, body, responder }) {
+                return Err(unreachable("too many pending calls"));
             }
             receiver.await.map_err(|_| unreachable("connection refused or lost"))?
         };
@@ -162,18 +161,26 @@ impl Peers {
         }
     }
 
-    fn link(&self, address: &str) -> ControlLink {
+    /// Queues `call` on the link to `address`, which is opened if necessary. Returns `false` if its queue is full.
+    fn enqueue(&self, address: &str, mut call: OutgoingCall) -> bool {
         let mut links = self.links.lock();
-        if let Some(link) = links.get(address)
-            && !link.frames.is_closed()
-        {
-            return link.clone();
+        if let Some(link) = links.get_mut(address) {
+            call = match link.try_send(call) {
+                Ok(()) => return true,
+                Err(TrySendError::Full(_)) => return false,
+                Err(TrySendError::Closed(call)) => call,
+            };
         }
 
-        links.retain(|_, link| !link.frames.is_closed());
+        // Queue the call before the link starts. Otherwise the peer could refuse the link first, and the caller would
+        // not learn why.
         let (frames, outgoing) = mpsc::channel(CALLS_MAX);
-        let link = ControlLink { frames, next_id: Arc::new(AtomicU64::new(IDENTIFY_ID + 1)) };
-        links.insert(address.to_string(), link.clone());
+        let mut link = ControlLink { frames, next_id: IDENTIFY_ID + 1 };
+        let queued = link.try_send(call);
+        debug_assert!(queued.is_ok(), "a new queue is open and empty");
+
+        links.retain(|_, link| !link.frames.is_closed());
+        links.insert(address.to_string(), link);
 
         let shared = self.shared.clone();
         let address = address.to_string();
@@ -183,7 +190,7 @@ impl Peers {
                 tracing::debug!(peer = address, "control link failed: {error}");
             }
         });
-        link
+        true
     }
 }
 
