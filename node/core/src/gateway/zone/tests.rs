@@ -293,3 +293,48 @@ fn replica_version_changes_only_with_applied_writes() {
     replicate(&cluster);
     assert!(version() > before);
 }
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "the read and the write must overlap")]
+fn concurrent_replica_read_sees_whole_requests() {
+    for reads in [Reads::Any, Reads::Zone] {
+        let cluster = cluster_with(reads, "z2");
+        let nodes = cluster.nodes.clone();
+        let now = nodes[PRIMARY].now();
+
+        let writer = std::thread::spawn(move || {
+            // Each thread has its own clock.
+            pass(now - nodes[PRIMARY].now());
+
+            let cluster = Cluster::of(nodes);
+            for value in 0..200 {
+                let pairs: Vec<String> = (0..20).map(|key| format!("{{tag}}{key} {value}")).collect();
+                let reply = cluster.client(PRIMARY, Gateway).request(&format!("MSET {}", pairs.join(" ")));
+                assert_eq!(reply, "+OK|");
+                replicate(&cluster);
+            }
+            cluster.nodes[PRIMARY].now()
+        });
+
+        // A read that the replica refuses is forwarded, and has no reply yet.
+        let read_first_and_last = || {
+            let mut reader = cluster.client(REPLICA, Gateway);
+            let mut reply = Vec::new();
+            reader.session.advance(&reader.node, b"MGET {tag}0 {tag}19\r\n", &mut reply);
+            String::from_utf8(reply).expect("text")
+        };
+        while !writer.is_finished() {
+            let reply = read_first_and_last();
+            let lines: Vec<&str> = reply.lines().skip(1).collect();
+            let (first, last) = lines.split_at(lines.len() / 2);
+            assert_eq!(first, last, "{reads:?}");
+        }
+
+        pass(writer.join().expect("all writes succeed") - now);
+        let serves_last_write = |_| {
+            replicate(&cluster);
+            read_first_and_last() == "*2\r\n$3\r\n199\r\n$3\r\n199\r\n"
+        };
+        assert!((0..20).any(serves_last_write), "{reads:?}");
+    }
+}
