@@ -27,6 +27,7 @@ mod flush;
 pub(crate) mod in_order;
 mod invalidate;
 pub(crate) mod merge;
+mod partial;
 mod receipt;
 pub(crate) mod replica_wait;
 mod retry;
@@ -148,8 +149,8 @@ pub(crate) struct Origin {
     pub queue: Duration,
     /// Epoch of the view that the request was planned with.
     pub epoch: Epoch,
-    /// Whether an earlier attempt was sent to more than one node, or this node has run its part of a write.
-    pub is_shared: bool,
+    /// Whether some node may have run its part of this write, which is not atomic. See [`partial`].
+    pub is_partial: bool,
     /// Whether an attempt of this write got no reply, so that no later error may claim that it was not applied.
     pub may_have_run: bool,
     /// Whether the node itself made the request, for example for the control API. It then always gets a reply.
@@ -394,6 +395,9 @@ impl Fanout {
         if errors > 0 {
             self.note_unanswered(&replies);
         }
+        if !matches!(self.plan, FanoutPlan::Whole) && self.origin.command.is_write() {
+            self.note_partial_run(&replies);
+        }
 
         let origin = self.origin;
         let binary = self.binary.take();
@@ -430,6 +434,9 @@ impl Fanout {
             }
         }
 
+        if origin.is_partial {
+            origin.report_partial_run(out, start);
+        }
         if origin.may_have_run {
             origin.keep_outcome_unknown(out, start);
         }
@@ -584,6 +591,11 @@ impl Origin {
         node.clients().find(self.context.client)
     }
 
+    /// Returns the bytes that start a server error in the client's protocol.
+    fn error_prefix(&self) -> &'static [u8] {
+        if self.is_memcached { b"SERVER_ERROR " } else { b"-" }
+    }
+
     /// Appends `error` in the client's protocol.
     fn write_error(&self, error: &WireError, out: &mut ReplyBuffer) {
         if self.is_memcached {
@@ -669,10 +681,4 @@ fn own_request<'a>(parser: &'a mut Parser, request: &'a [u8]) -> Args<'a> {
     let progress = parser.parse(request);
     assert!(matches!(progress, Ok(Progress::Request { .. })), "a request encoded by this node is complete and valid");
     parser.args(request)
-}
-
-/// Returns the error message without its leading error code.
-fn brief(error: &WireError) -> String {
-    let text = error.to_string();
-    text.split_once(' ').map_or(text.clone(), |(_, rest)| rest.into())
 }

@@ -4,7 +4,6 @@
 //! know yet that it has gained slots. The gateway therefore sends the epoch that it planned with. A node on an earlier
 //! epoch, or one whose slots have changed since, runs nothing, and the request is retried on all nodes.
 
-use super::retry::RAN_IN_PART;
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, merge, own_request, scan};
 use crate::command::Gather;
 use crate::node::Node;
@@ -26,7 +25,7 @@ pub(super) struct Everywhere {
     gather: Gather,
     request: Vec<u8>,
     /// Replies that are already available.
-    here: Vec<Vec<u8>>,
+    pub(super) here: Vec<Vec<u8>>,
     /// The reason why some keys are not covered, if any.
     unreached: Option<String>,
 }
@@ -110,9 +109,6 @@ fn plan(
         }
     }
 
-    let is_shared = origin.is_shared || (!here.is_empty() && origin.command.is_write());
-    let origin = Origin { is_shared, ..origin };
-
     let plan = FanoutPlan::Everywhere(Box::new(Everywhere { gather, request, here, unreached }));
     Ok(Fanout { sub_requests, commit_waits, ..Fanout::new(origin, plan) })
 }
@@ -155,13 +151,6 @@ impl CompletedFanout<'_> {
         }
 
         let responses: Vec<Vec<u8>> = all.here.into_iter().chain(replies.into_iter().flatten()).collect();
-        if self.origin.command.is_write()
-            && responses.iter().any(|reply| reply.starts_with(b"+"))
-            && let Some(error) = responses.iter().find_map(|reply| reply.strip_prefix(b"-"))
-        {
-            return Err(WireError::Other(format!("{}{RAN_IN_PART}", String::from_utf8_lossy(error).trim_end())));
-        }
-
         if self.origin.is_memcached {
             if let Some(error) = responses.iter().find(|reply| reply.starts_with(b"-")) {
                 return Err(WireError::Other(String::from_utf8_lossy(&error[1..]).trim_end().into()));
@@ -192,7 +181,6 @@ impl CompletedFanout<'_> {
             };
             match origin.run_here(self.node, self.view, argv, commit_waits) {
                 Err(WireError::NotServing | WireError::NoLease) => Ok(None),
-                Err(error) if origin.command.is_write() => Err(WireError::Other(format!("{error}{RAN_IN_PART}"))),
                 ran => ran.map(Some),
             }
         };

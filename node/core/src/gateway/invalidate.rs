@@ -163,6 +163,14 @@ impl InvalidationRounds {
         Fanout { plan: FanoutPlan::Invalidate(Box::new(self)), ..split }
     }
 
+    /// Returns the plan that deletes the named keys, while it is in progress.
+    pub(super) fn deletion(&self) -> Option<&FanoutPlan> {
+        match &self.stage {
+            Stage::Deleting(plan) => Some(plan),
+            _ => None,
+        }
+    }
+
     /// Runs the steps that need no reply from another node. Returns the next fan-out, or `None` if the invalidation is
     /// complete.
     fn advance(mut self, node: &Node, view: &View, origin: Origin) -> Result<Option<Fanout>, WireError> {

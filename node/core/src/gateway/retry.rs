@@ -29,9 +29,6 @@ use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::parse::{Limits, Parser};
 use std::time::Duration;
 
-/// The suffix of an error after which a part of the request may have taken effect.
-pub(super) const RAN_IN_PART: &str = "; the command may have run on other nodes";
-
 /// Context for processing the replies to a fan-out.
 pub(super) struct CompletedFanout<'a> {
     pub(super) node: &'a Node,
@@ -211,16 +208,12 @@ impl CompletedFanout<'_> {
         // The database may have been pinned or unpinned since the last attempt.
         let database = self.view.database(self.origin.context.database % DATABASES);
         let context = self.origin.context.with_database(database);
-        Origin { context, epoch: self.view.epoch(), is_shared: self.is_shared(), ..self.origin }
-    }
-
-    fn is_shared(&self) -> bool {
-        self.origin.is_shared || self.sub_requests.len() > 1
+        Origin { context, epoch: self.view.epoch(), ..self.origin }
     }
 
     pub(super) fn explain(&self, sub_request: usize, error: ForwardError) -> WireError {
         let id = self.sub_requests.get(sub_request).map(|sub_request| sub_request.to);
-        explain(self.view, id, error, self.origin.command.may_write(), self.is_shared())
+        explain(self.view, id, error, self.origin.command.may_write())
     }
 }
 
@@ -246,7 +239,7 @@ impl Origin {
     pub(super) fn keep_outcome_unknown(&self, out: &mut ReplyBuffer, start: usize) {
         debug_assert!(self.may_have_run, "any other request keeps its error");
 
-        let prefix: &[u8] = if self.is_memcached { b"SERVER_ERROR " } else { b"-" };
+        let prefix = self.error_prefix();
         if out[start..].strip_prefix(prefix).is_some_and(|error| !error.starts_with(b"TIMEOUT ")) {
             out.truncate(start);
             self.write_error(&failed_repeat(), out);
@@ -278,42 +271,34 @@ pub(crate) fn failed_repeat() -> WireError {
     WireError::NotConfirmed { reason: "one attempt got no reply and may have run, and another failed".into() }
 }
 
-/// Returns the client's error for a request that got no reply from node `id`. `is_shared` is set if other nodes were
-/// sent parts of it.
-pub(crate) fn explain(
-    view: &View,
-    id: Option<NodeId>,
-    error: ForwardError,
-    may_write: bool,
-    is_shared: bool,
-) -> WireError {
+/// Returns the client's error for a request that got no reply from node `id`.
+pub(crate) fn explain(view: &View, id: Option<NodeId>, error: ForwardError, may_write: bool) -> WireError {
     let name = match id.and_then(|id| view.node(id)) {
         Some(node) => node.name.clone(),
         None => id.map_or_else(String::new, |id| id.to_string()),
     };
-    let others = if is_shared { RAN_IN_PART } else { "" };
 
     match error {
-        ForwardError::NotOwner => WireError::TryAgain {
-            reason: format!("Hash slot is changing hands: node {name} did not run the request{others}"),
-        },
+        ForwardError::NotOwner => {
+            WireError::TryAgain { reason: format!("Hash slot is changing hands: node {name} did not run the request") }
+        }
         ForwardError::Overloaded => WireError::TryAgain {
-            reason: format!("too many requests are queued for node {name}: it did not run this one{others}"),
+            reason: format!("too many requests are queued for node {name}: it did not run this one"),
         },
         ForwardError::Unreachable => WireError::ClusterDown {
-            reason: format!("Hash slot not served: node {name} cannot be reached and did not run the request{others}"),
+            reason: format!("Hash slot not served: node {name} cannot be reached and did not run the request"),
         },
-        ForwardError::LinkLost if may_write => WireError::NotConfirmed {
-            reason: format!("the connection to node {name} was lost before it replied{others}"),
-        },
+        ForwardError::LinkLost if may_write => {
+            WireError::NotConfirmed { reason: format!("the connection to node {name} was lost before it replied") }
+        }
         ForwardError::TimedOut if may_write => {
-            WireError::NotConfirmed { reason: format!("node {name} did not reply in time{others}") }
+            WireError::NotConfirmed { reason: format!("node {name} did not reply in time") }
         }
         ForwardError::LinkLost => WireError::ClusterDown {
-            reason: format!("Hash slot not served: the connection to node {name} was lost, outcome unknown{others}"),
+            reason: format!("Hash slot not served: the connection to node {name} was lost, outcome unknown"),
         },
         ForwardError::TimedOut => WireError::ClusterDown {
-            reason: format!("Hash slot not served: node {name} did not reply in time, outcome unknown{others}"),
+            reason: format!("Hash slot not served: node {name} did not reply in time, outcome unknown"),
         },
     }
 }

@@ -1,8 +1,7 @@
 //! Splits a multi-key request by key owner, without making it atomic. This serves `INVALIDATE KEY` and
 //! zone reads.
 
-use super::retry::RAN_IN_PART;
-use super::{Destination, Fanout, FanoutPlan, Fragment, FragmentReply, Origin, SubRequest, brief};
+use super::{Destination, Fanout, FanoutPlan, Fragment, FragmentReply, Origin, SubRequest};
 use crate::command::{self, Merge};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
@@ -76,7 +75,6 @@ impl Split {
             let request: Vec<&[u8]> = name.chain(indexes.iter().flat_map(of_key)).collect();
             let reply = match target {
                 Destination::Local => {
-                    let is_first = self.fragments.iter().all(|fragment| fragment.completed_reply().is_none());
                     let keys: Vec<&[u8]> = request[1..].iter().step_by(width).copied().collect();
                     let key_guard = node
                         .enter_keys(view, self.origin.worker, self.origin.context.database, &keys)
@@ -90,11 +88,7 @@ impl Split {
                             self.sub_requests.push(self.origin.sub_request(view.me, &request));
                             FragmentReply::OfSubRequest(self.sub_requests.len() - 1)
                         }
-                        Err(error) if is_first && !self.origin.is_shared => return Err(error),
-                        Err(error) => {
-                            let reason = format!("{}{RAN_IN_PART}", brief(&error));
-                            return Err(WireError::TryAgain { reason });
-                        }
+                        Err(error) => return Err(error),
                     }
                 }
                 Destination::Remote(id) => {
@@ -109,11 +103,7 @@ impl Split {
     }
 
     pub(super) fn into_fanout(self, merge: Merge) -> Fanout {
-        let has_run = self.fragments.iter().any(|fragment| fragment.completed_reply().is_some());
-        let is_shared = self.origin.is_shared || (has_run && self.origin.command.may_write());
-        let origin = Origin { is_shared, ..self.origin };
-
         let plan = FanoutPlan::Split { merge, fragments: self.fragments };
-        Fanout { sub_requests: self.sub_requests, commit_waits: self.commit_waits, ..Fanout::new(origin, plan) }
+        Fanout { sub_requests: self.sub_requests, commit_waits: self.commit_waits, ..Fanout::new(self.origin, plan) }
     }
 }

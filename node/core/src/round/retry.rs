@@ -104,7 +104,7 @@ impl Retries {
         let waited = cx.since(*self.since.get_or_insert(cx.now));
         let has_time = !cx.node.busy_nodes().has_timed_out(None, waited, cx.node.failure_timeout().gateway_retry());
 
-        let explain = |node, error| crate::gateway::explain(cx.view, Some(node), error, false, false);
+        let explain = |node, error| crate::gateway::explain(cx.view, Some(node), error, false);
         Err(match abort_cause {
             AbortCause::Failed(error) => error,
             AbortCause::Unanswered(node, ForwardError::Overloaded) => explain(node, ForwardError::Overloaded),

@@ -123,7 +123,7 @@ impl Execution<'_> {
             started: node.now(),
             queue: Duration::ZERO,
             epoch: view.epoch(),
-            is_shared: false,
+            is_partial: false,
             may_have_run: false,
             is_own: true,
         };

@@ -403,7 +403,7 @@ impl Session {
             started,
             queue: self.paused_since.map_or(Duration::ZERO, |since| started.saturating_sub(since)),
             epoch: view.epoch(),
-            is_shared: false,
+            is_partial: false,
             may_have_run: false,
             is_own: self.state.is_own,
             is_memcached: true,

@@ -170,7 +170,7 @@ impl Session {
                 }
                 Forwarded::Unknown(node) => {
                     let may_write = parsed.command.is_none_or(Command::may_write);
-                    let error = gateway::explain(common.view, Some(*node), ForwardError::LinkLost, may_write, false);
+                    let error = gateway::explain(common.view, Some(*node), ForwardError::LinkLost, may_write);
                     Reply::new(out, self.state.context.version).error(&error);
                 }
                 Forwarded::NotRun => break,

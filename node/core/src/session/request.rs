@@ -425,7 +425,7 @@ impl Request<'_> {
             started: self.started,
             queue: self.queue,
             epoch: self.view.epoch(),
-            is_shared: false,
+            is_partial: false,
             may_have_run: self.parsed.may_have_run,
             is_own: state.is_own,
             is_memcached: false,

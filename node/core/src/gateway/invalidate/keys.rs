@@ -59,6 +59,9 @@ impl NamedKeys {
         let fragments =
             vec![Fragment { places: (0..request.len() - 1).collect(), reply: FragmentReply::OfSubRequest(0) }];
         self.are_replicated = false;
+
+        // The first deletion has already run.
+        let origin = Origin { is_partial: true, ..origin };
         let fanout = Fanout::new(origin, FanoutPlan::Split { merge: Merge::Ok, fragments });
         Some(Fanout { sub_requests, ..fanout }.with_barrier(super::AGAIN_AFTER))
     }

@@ -151,3 +151,32 @@ fn refused_flush_reports_that_other_nodes_flushed() {
 
     assert_eq!(String::from_utf8_lossy(&out), "-CLUSTERDOWN no lease; the command may have run on other nodes\r\n");
 }
+
+#[test]
+fn failed_deletion_reports_that_its_local_part_ran() {
+    let [mine, there] = [0, 1].map(|n| key_of(n, 3, 0));
+    let cases = [
+        (Ok(b"-NOREPLICAS too few\r\n".to_vec()), "-NOREPLICAS too few"),
+        (Err(ForwardError::NotOwner), "-CLUSTERDOWN Hash slot not served: node n2 is down"),
+    ];
+
+    for (reply, error) in cases {
+        let cluster = Cluster::new(3);
+        let mut client = gateway(&cluster);
+        cluster.lease();
+        let fanout = open(&mut client, &["INVALIDATE", "KEY", &mine, &there]);
+        take_down(&cluster, 1);
+
+        let mut out = Vec::new();
+        fanout.finish(&client.node, vec![reply], &mut out);
+
+        assert_eq!(String::from_utf8_lossy(&out), format!("{error}; the command may have run on other nodes\r\n"));
+    }
+}
+
+#[test]
+fn flush_that_no_node_ran_keeps_its_error() {
+    let cluster = Cluster::new(3);
+
+    assert_eq!(gateway(&cluster).call(&["FLUSHDB", "SOON"]), "-ERR syntax error\r\n");
+}

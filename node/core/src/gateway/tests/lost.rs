@@ -147,7 +147,7 @@ fn forwarding_errors_state_whether_request_ran() {
         assert_eq!(client.call(&["SET", &there, "v"]), format!("{of_write}\r\n"));
         assert_eq!(client.call(&["GET", &there]), format!("{text}\r\n"));
         assert_eq!(client.call(&["INVALIDATE", "KEY", &mine, &there, &other]), format!("{of_write}{others}"));
-        assert_eq!(client.call(&["DBSIZE"]), format!("{text}{others}"));
+        assert_eq!(client.call(&["DBSIZE"]), format!("{text}\r\n"));
         assert_eq!(client.node.traffic().forward_errors - errors_before, 4);
 
         // A round that one node has not run takes effect on no other node.

@@ -1,0 +1,52 @@
+//! Errors of writes that are not atomic across nodes: flushes, `INVALIDATE KEY` and memcached's `gat`.
+//!
+//! Most errors promise that the request was not applied. That is untrue once one node has run its part of such a write,
+//! so any later error gets a suffix, whether it comes from this node or from another.
+
+use super::{Fanout, FanoutPlan, ForwardError, Origin};
+use crate::replication::reply_buffer::ReplyBuffer;
+
+const SUFFIX: &[u8] = b"; the command may have run on other nodes\r\n";
+
+/// The end of every error that already reports a partial run.
+const REPORTED: &[u8] = b" other nodes\r\n";
+
+impl Fanout {
+    /// Records whether a part of this write may have run, given the `replies` to the current attempt.
+    pub(super) fn note_partial_run(&mut self, replies: &[Result<Vec<u8>, ForwardError>]) {
+        debug_assert!(self.origin.command.is_write(), "a read has no effect to report");
+
+        self.origin.is_partial |= self.plan.may_have_run_in_part(replies);
+    }
+}
+
+impl FanoutPlan {
+    fn may_have_run_in_part(&self, replies: &[Result<Vec<u8>, ForwardError>]) -> bool {
+        match self {
+            // A retry can run one fragment and then fail on the next, so the replies do not decide this.
+            FanoutPlan::Split { fragments, .. } => fragments.len() > 1,
+            FanoutPlan::InOrder(_) => true,
+            FanoutPlan::Everywhere(all) => {
+                let mut responses = all.here.iter().chain(replies.iter().flatten());
+                responses.any(|reply| !reply.starts_with(b"-") || reply.starts_with(b"-TIMEOUT "))
+            }
+            FanoutPlan::Invalidate(rounds) => rounds.deletion().is_some_and(|plan| plan.may_have_run_in_part(replies)),
+            _ => false,
+        }
+    }
+}
+
+impl Origin {
+    /// Appends the suffix to the reply at `out[start..]` if it is an error.
+    #[cold]
+    pub(super) fn report_partial_run(&self, out: &mut ReplyBuffer, start: usize) {
+        debug_assert!(self.is_partial, "any other request keeps its error");
+
+        let reply = &out[start..];
+        if reply.starts_with(self.error_prefix()) && !reply.ends_with(REPORTED) {
+            let end = start + reply.trim_ascii_end().len();
+            out.truncate(end);
+            out.extend_from_slice(SUFFIX);
+        }
+    }
+}
