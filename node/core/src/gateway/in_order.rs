@@ -90,6 +90,11 @@ impl Fanout {
 }
 
 impl InOrder {
+    /// Returns whether the response has several parts.
+    pub(super) fn is_split(&self) -> bool {
+        self.fragments.len() > 1
+    }
+
     /// Returns the size of the replies that wait for those of other nodes.
     pub(super) fn held_bytes(&self) -> usize {
         let held = |fragment: &OrderedReply| match fragment {

@@ -9,7 +9,7 @@ use crate::replication::reply_buffer::ReplyBuffer;
 const SUFFIX: &[u8] = b"; the command may have run on other nodes\r\n";
 
 /// The end of every error that already reports a partial run.
-const REPORTED: &[u8] = b" other nodes\r\n";
+const REPORTED: &[u8] = b" other nodes";
 
 impl Fanout {
     /// Records whether a part of this write may have run, given the `replies` to the current attempt.
@@ -25,7 +25,7 @@ impl FanoutPlan {
         match self {
             // A retry can run one fragment and then fail on the next, so the replies do not decide this.
             FanoutPlan::Split { fragments, .. } => fragments.len() > 1,
-            FanoutPlan::InOrder(_) => true,
+            FanoutPlan::InOrder(responses) => responses.is_split(),
             FanoutPlan::Everywhere(all) => {
                 let mut responses = all.here.iter().chain(replies.iter().flatten());
                 responses.any(|reply| !reply.starts_with(b"-") || reply.starts_with(b"-TIMEOUT "))
@@ -37,14 +37,16 @@ impl FanoutPlan {
 }
 
 impl Origin {
-    /// Appends the suffix to the reply at `out[start..]` if it is an error.
+    /// Appends the suffix to the reply at `out[start..]` if it is an error. A longer memcached response that starts with
+    /// an error already has a result for each key.
     #[cold]
     pub(super) fn report_partial_run(&self, out: &mut ReplyBuffer, start: usize) {
         debug_assert!(self.is_partial, "any other request keeps its error");
 
-        let reply = &out[start..];
-        if reply.starts_with(self.error_prefix()) && !reply.ends_with(REPORTED) {
-            let end = start + reply.trim_ascii_end().len();
+        let reply = out[start..].trim_ascii_end();
+        let is_error = reply.starts_with(self.error_prefix()) && !reply.contains(&b'\n');
+        if is_error && !reply.ends_with(REPORTED) {
+            let end = start + reply.len();
             out.truncate(end);
             out.extend_from_slice(SUFFIX);
         }

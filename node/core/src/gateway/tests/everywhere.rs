@@ -180,3 +180,21 @@ fn flush_that_no_node_ran_keeps_its_error() {
 
     assert_eq!(gateway(&cluster).call(&["FLUSHDB", "SOON"]), "-ERR syntax error\r\n");
 }
+
+#[test]
+fn memcached_reports_partial_run_only_for_several_keys() {
+    const SUFFIX: &str = "; the command may have run on other nodes|";
+    let [mine, there] = [0, 1].map(|n| key_of(n, 2, 0));
+    let cluster = Cluster::new(2);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+
+    // An error about one key leaves the rest of the response intact.
+    gateway(&cluster).call(&["LPUSH", &mine, "element"]);
+    let reply = client.memcached(&format!("gat 0 {mine} {there}|"));
+    assert!(reply.starts_with("SERVER_ERROR ") && reply.ends_with("|END|"), "{reply}");
+
+    cluster.broken.borrow_mut().insert(id(1), ForwardError::Unreachable);
+    let error = client.memcached(&format!("touch {there} 0|"));
+    assert!(error.ends_with("did not run the request|"), "{error}");
+    assert_eq!(client.memcached(&format!("gat 0 {mine} {there}|")), error.replace('|', SUFFIX));
+}
