@@ -102,7 +102,9 @@ impl Connection {
 
         let respond = self.process.respond(world, &mut self.session, &self.woken, input, &mut self.early_pushes);
         let output = timeout(time_limit, self.process.while_alive(respond)).await.ok().flatten().flatten();
-        self.is_closed = output.is_none();
+        if output.is_none() {
+            self.close();
+        }
         output
     }
 
@@ -113,8 +115,10 @@ impl Connection {
         out
     }
 
+    /// Closes the connection. As on a real node, a request that waits for its keys leaves their queues.
     pub fn close(&mut self) {
         self.is_closed = true;
+        self.process.with(|_| self.session.close());
     }
 
     pub fn is_closed(&self) -> bool {
