@@ -2,6 +2,7 @@
 //!
 //! `DCACHE_SIM_FEATURES` replaces the features that the seeds would choose, and `DCACHE_SIM_WITHOUT` removes some.
 //! The sweep runs one seed per core at a time. Pass `-- --nocapture` to see its coverage and its slow seeds.
+//! `DCACHE_SIM_TIMEOUT` sets the time limit of a seed in seconds, for sweeps that run at a low priority.
 
 use super::coverage::Coverage;
 use super::features::Features;
@@ -22,7 +23,7 @@ const COVERING_SEEDS: u64 = 2000;
 const SLOW_SEED: Duration = Duration::from_secs(5);
 
 /// The real time after which a seed fails. A node that loops without yielding stops the simulated clock.
-const SEED_TIMEOUT: Duration = Duration::from_secs(300);
+const SEED_TIMEOUT_SECONDS: u64 = 300;
 
 /// The state that the threads of a sweep share.
 struct Sweep {
@@ -53,8 +54,9 @@ fn run(seed: u64, features: Features, is_traced: bool) -> Outcome {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || sender.send(simulate()).is_ok());
 
+    let time_limit = Duration::from_secs(number("DCACHE_SIM_TIMEOUT", SEED_TIMEOUT_SECONDS));
     let timed_out = |_| Outcome { violation: Some("the run never ends".into()), ..Outcome::default() };
-    receiver.recv_timeout(SEED_TIMEOUT).unwrap_or_else(timed_out)
+    receiver.recv_timeout(time_limit).unwrap_or_else(timed_out)
 }
 
 /// Returns the first word of a violation after its time.
