@@ -26,6 +26,7 @@ mod observers;
 mod oracle;
 mod permits;
 pub mod rare;
+mod recent_runs;
 mod reference;
 mod scans;
 mod sweep;

@@ -11,7 +11,7 @@ use std::time::Duration;
 const CLOCK_ERROR: Duration = Duration::from_millis(30);
 
 /// The time between sending a request and receiving its reply.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     pub start: Duration,
     pub end: Duration,
@@ -81,7 +81,8 @@ impl Expiry {
 
 impl PartialEq for Entry {
     fn eq(&self, other: &Entry) -> bool {
-        self.contents == other.contents && self.expiry == other.expiry
+        // States share most of their entries.
+        std::ptr::eq(self, other) || (self.expiry == other.expiry && self.contents == other.contents)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use super::memcached;
 use super::model::{Entry, Expiry, Span};
+use super::recent_runs::RecentRuns;
 use super::unit::{Form, KeyId, Unit, args, normalize};
 use crate::script_threads::OUTSIDE;
 use dcache_cluster::metadata::{Command, Metadata};
@@ -32,9 +33,11 @@ pub struct Reference {
     listener: Session,
     memcached: Session,
     names: Vec<String>,
+    recent: RecentRuns,
 }
 
 /// The result of running a unit.
+#[derive(Clone)]
 pub struct Evaluation {
     pub reply: Value,
     /// The entries of the unit's keys.
@@ -98,6 +101,7 @@ impl Reference {
             memcached: session(ListenerKind::Memcached),
             core,
             names,
+            recent: RecentRuns::default(),
         };
 
         reference.send(&[args(&["PSUBSCRIBE", EVENT_PATTERN])]);
@@ -108,6 +112,16 @@ impl Reference {
 
     /// Runs `unit` on a keyspace with the given entries. `span` is the time in which the cluster ran it.
     pub fn run(&mut self, entries: &[Option<Rc<Entry>>], unit: &Unit, span: Span) -> Evaluation {
+        if let Some(evaluation) = self.recent.find(entries, unit, span) {
+            return evaluation.clone();
+        }
+
+        let evaluation = self.evaluate(entries, unit, span);
+        self.recent.insert(entries, unit, span, evaluation.clone());
+        evaluation
+    }
+
+    fn evaluate(&mut self, entries: &[Option<Rc<Entry>>], unit: &Unit, span: Span) -> Evaluation {
         for &key in &unit.keys {
             if let Some(entry) = &entries[key] {
                 let ttl_ms = if entry.expiry.is_some() { MARKER_TTL_MS + key as i64 } else { 0 };
