@@ -20,11 +20,12 @@ from restarts import Node, Wire, wait_until
 # that long, so its count would depend on the machine's speed. This one always runs on a script thread.
 SCRIPT = b"for i = 1, 20 do redis.call('INCR', KEYS[1]) end return 1"
 TIMED_WORK = re.compile(r"sampled|WorkerSampler|Node::maintain|shrink_cache|worker::run::|::tend::|Pulse|check_burst")
-SERVES_REQUESTS = re.compile(r"Invocation::run|Session::advance|keyspace::string::|LuaVm>::run_next")
+SERVES_REQUESTS = re.compile(r"Invocation::run|Session::advance|keyspace::string::|LuaVm>::run_next|receive_replication_frames")
 REQUESTS, WINDOWS = 400, 9
+VALUE = b"v" * 100
 
 
-def start_cluster(dcache, home, cleanup):
+def start_cluster(dcache, home, cleanup, replicas=0):
     callgrind = ["valgrind", "-q", "--tool=callgrind", "--compress-strings=no", "--separate-threads=yes"]
     callgrind.append(f"--callgrind-out-file={home}/profile.%p")
     wrapper = home / "dcache"
@@ -36,7 +37,8 @@ def start_cluster(dcache, home, cleanup):
         cleanup.callback(nodes[-1].process.wait)
         cleanup.callback(nodes[-1].process.kill)
     members = ", ".join(f"{{peers: '{node.peers}'}}" for node in nodes)
-    (home / "cluster.yaml").write_text(f"{{name: counted, copies: 0, partitions: 16, failure-timeout: 10s, nodes: [{members}]}}")
+    settings = f"name: counted, copies: {replicas}, partitions: 16, failure-timeout: 10s"
+    (home / "cluster.yaml").write_text(f"{{{settings}, nodes: [{members}]}}")
     init = [dcache, "-q", "cluster", "init", "-f", home / "cluster.yaml", "--yes", "--timeout", "2m", "--endpoint", nodes[0].control]
     subprocess.run(init, check=True, stdout=subprocess.DEVNULL, env={**os.environ, "HOME": str(home)})
     wait_until("both nodes are ready", lambda: all(node.get("/readyz")[0] == 200 for node in nodes))
@@ -59,17 +61,33 @@ def instructions_in(profile):
     return total
 
 
+def take_instructions(nodes, home, requests):
+    """Returns the instructions since the last call, divided by `requests`."""
+    subprocess.run(["callgrind_control", "--dump", *(str(node.process.pid) for node in nodes)], check=True, capture_output=True)
+    profiles = list(home.glob("profile.*.*"))
+    total = sum(instructions_in(text) for text in map(Path.read_text, profiles) if SERVES_REQUESTS.search(text))
+    assert total > 1000 * requests, "the request path was not counted"
+    for profile in profiles:
+        profile.unlink()
+    return total // requests
+
+
 def count(nodes, home, client, request, reply):
     """Returns the instructions per request since the last call."""
     for _ in range(REQUESTS):
         assert client.ask([request]) == [reply]
-    subprocess.run(["callgrind_control", "--dump", *(str(node.process.pid) for node in nodes)], check=True, capture_output=True)
-    profiles = list(home.glob("profile.*.*"))
-    total = sum(instructions_in(text) for text in map(Path.read_text, profiles) if SERVES_REQUESTS.search(text))
-    assert total > 1000 * REQUESTS, "the request path was not counted"
-    for profile in profiles:
-        profile.unlink()
-    return total // REQUESTS
+    return take_instructions(nodes, home, REQUESTS)
+
+
+def store_keys(node, client):
+    """Stores 100 keys. Returns those that `node` owns, and the others."""
+    keys = [b"key:%012d" % number for number in range(100)]
+    setup = [(b"CONFIG", b"SET", b"slowlog-log-slower-than", b"10000000")] + [(b"SET", key, VALUE) for key in keys]
+    assert set(client.ask(setup)) == {b"+OK"}
+
+    replies = Wire(node.cluster).ask([(b"GET", key) for key in keys])
+    local = [key for key, reply in zip(keys, replies) if reply == VALUE]
+    return local, [key for key in keys if key not in local]
 
 
 def main():
@@ -81,15 +99,12 @@ def main():
     with ExitStack() as cleanup:
         home = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         nodes = start_cluster(args.dcache, home, cleanup)
-        client, value, keys = Wire(nodes[0].gateway), b"v" * 100, [b"key:%012d" % number for number in range(100)]
-        setup = [(b"CONFIG", b"SET", b"slowlog-log-slower-than", b"10000000")] + [(b"SET", key, value) for key in keys]
-        assert set(client.ask(setup)) == {b"+OK"}
-        is_local = [reply == value for reply in Wire(nodes[0].cluster).ask([(b"GET", key) for key in keys])]
-        local, remote = keys[is_local.index(True)], keys[is_local.index(False)]
+        client = Wire(nodes[0].gateway)
+        (local, *_), (remote, *_) = store_keys(nodes[0], client)
         [digest] = client.ask([(b"SCRIPT", b"LOAD", SCRIPT)])
         for name, request, reply in [
-            ("local GET", (b"GET", local), value),
-            ("forwarded GET", (b"GET", remote), value),
+            ("local GET", (b"GET", local), VALUE),
+            ("forwarded GET", (b"GET", remote), VALUE),
             ("script with 20 calls", (b"EVALSHA", digest, b"1", b"{%s}:count" % local), b":1"),
         ]:
             lowest = min(count(nodes, home, client, request, reply) for _ in range(WINDOWS))
