@@ -165,6 +165,12 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Emits the event for a read of a key that does not exist.
+    #[inline]
+    pub fn notify_miss(&self, key: &[u8]) {
+        self.notify(EventClass::MISS, "keymiss", key);
+    }
+
     /// Returns the event to emit after setting an expiry: `del` if the expiry has already passed, and `event`
     /// otherwise.
     pub fn event_of_expiry(&self, expires_at_ms: Option<u64>, event: &'static str) -> &'static str {
@@ -283,7 +289,7 @@ impl<'a> Context<'a> {
             false => self.read_otherwise(guard, key, namespace),
         };
         if entry.is_none() {
-            self.notify(EventClass::MISS, "keymiss", key);
+            self.notify_miss(key);
         }
         entry
     }

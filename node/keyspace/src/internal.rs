@@ -109,6 +109,8 @@ fn run_wrapped(context: &mut Context<'_>) -> Result<(), WireError> {
 
     match context.arg(0) {
         b"DUMP" => dump::dump(context),
+        b"EXISTS" => key::exists(context),
+        b"PEXPIRETIME" => key::pexpiretime(context),
         b"LINDEX" => list::lindex(context),
         b"SCARD" => set::scard(context),
         b"SISMEMBER" => set::sismember(context),

@@ -45,18 +45,28 @@ pub fn unlink(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Implements `EXISTS key [key ...]`.
 pub fn exists(context: &mut Context<'_>) -> Result<(), WireError> {
-    let is_there = |key: &[u8]| context.lock(key).peek(context.database, key, context.now_ms).is_some();
-    let count = context.args.iter().skip(1).filter(|key| is_there(key)).count();
-    context.reply.integer(count as i64);
+    let count = count_found(context, |key| context.lock(key).peek(context.database, key, context.now_ms).is_some());
+    context.reply.integer(count);
     Ok(())
 }
 
 /// Implements `TOUCH key [key ...]`.
 pub fn touch(context: &mut Context<'_>) -> Result<(), WireError> {
-    let touch = |key: &[u8]| context.lock(key).touch(context.database, key, context.now_ms);
-    let count = context.args.iter().skip(1).filter(|key| touch(key)).count();
-    context.reply.integer(count as i64);
+    let count = count_found(context, |key| context.lock(key).touch(context.database, key, context.now_ms));
+    context.reply.integer(count);
     Ok(())
+}
+
+/// Returns the number of the command's keys that `look_up` finds, and emits `keymiss` for the others.
+fn count_found(context: &Context<'_>, look_up: impl Fn(&[u8]) -> bool) -> i64 {
+    let mut count = 0;
+    for key in context.args.iter().skip(1) {
+        match look_up(key) {
+            true => count += 1,
+            false => context.notify_miss(key),
+        }
+    }
+    count
 }
 
 /// Implements `TYPE key`.
@@ -64,7 +74,10 @@ pub fn type_of(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     match context.lock(key).peek(context.database, key, context.now_ms) {
         Some(entry) => context.reply.simple(entry.kind_and_bytes().0.name()),
-        None => context.reply.simple("none"),
+        None => {
+            context.notify_miss(key);
+            context.reply.simple("none");
+        }
     }
     Ok(())
 }
@@ -185,6 +198,10 @@ pub fn pexpiretime(context: &mut Context<'_>) -> Result<(), WireError> {
 fn expiry_of(context: &mut Context<'_>, show: impl Fn(u64) -> u64) -> Result<(), WireError> {
     let key = context.arg(1);
     let expiry = context.lock(key).peek(context.database, key, context.now_ms).map(|entry| entry.expires_at_ms());
+    if expiry.is_none() {
+        context.notify_miss(key);
+    }
+
     context.reply.integer(match expiry {
         Some(Some(at_ms)) => i64::try_from(show(at_ms)).unwrap_or(i64::MAX),
         Some(None) => -1,
@@ -491,7 +508,10 @@ pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
     });
     let is_copied = match copied {
         Some(copied) => put_copy(context, target, database, copied, replaces)?,
-        None => false,
+        None => {
+            context.notify_miss(source);
+            false
+        }
     };
 
     context.reply.integer(i64::from(is_copied));

@@ -56,7 +56,12 @@ impl Composed<'_, '_> {
             "renamenx" => reply.integer(self.rename(false)?.into()),
             "copy" => {
                 let (database, replaces) = key::copy_options(args, self.view.by_key(), self.database)?;
-                reply.integer((self.copy(database, replaces, "new copy_to")? == Some(true)).into());
+                let is_copied = self.copy(database, replaces, "new copy_to")?;
+                if is_copied.is_none() && self.has_internal_commands() {
+                    // This emits the `keymiss` that the fetch has suppressed.
+                    self.call(&[b"EXISTS", &args[1]])?;
+                }
+                reply.integer((is_copied == Some(true)).into());
             }
             _ if is_probed(self.view, self.command) => self.read_group(out)?,
             _ if self.command.gateway == Gateway::Sequential => self.try_each_owner(out)?,
@@ -129,8 +134,12 @@ impl Composed<'_, '_> {
 
     /// Returns whether exactly `count` of the command's keys exist.
     fn has_existing(&mut self, count: usize) -> Result<bool, WireError> {
-        let exists: Vec<&[u8]> = [&b"EXISTS"[..]].into_iter().chain(keys_of(self.command, self.args)).collect();
-        Ok(self.call(&exists)? == Value::Integer(count as i64))
+        let wrapper = self.read_wrapper(false);
+        let requests: Vec<_> =
+            keys_of(self.command, self.args).map(|key| wrapped(&wrapper, &[b"EXISTS", key])).collect();
+
+        let replies = self.ask(self.database, &requests)?;
+        Ok(replies.iter().filter(|reply| **reply == Value::Integer(1)).count() == count)
     }
 
     /// Checks the condition of `MSETEX`, and sends each owner its pairs without the condition.

@@ -73,9 +73,9 @@ impl Dumped {
         &self.0
     }
 
-    /// Returns the requests that fetch `key`. `wrapper` precedes the arguments of `DUMP`.
+    /// Returns the requests that fetch `key`. `wrapper` precedes their arguments.
     pub fn requests(wrapper: &[&[u8]], key: &[u8]) -> [Vec<u8>; 2] {
-        [wrapped(wrapper, &[b"DUMP", key]), encoded(&[b"PEXPIRETIME", key])]
+        [wrapped(wrapper, &[b"DUMP", key]), wrapped(wrapper, &[b"PEXPIRETIME", key])]
     }
 
     /// Removes the last two replies, which answer [`Dumped::requests`]. Returns `None` if the key does not exist.

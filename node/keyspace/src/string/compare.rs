@@ -45,7 +45,7 @@ pub fn delex(context: &mut Context<'_>) -> Result<(), WireError> {
         context.remove(&mut guard, key)?;
         context.notify(EventClass::GENERIC, "del", key);
     } else if is_met.is_none() {
-        context.notify(EventClass::MISS, "keymiss", key);
+        context.notify_miss(key);
         // Reads can still return a stale value.
         if guard.peek_held(context.database, key, context.now_ms).is_some_and(|stale| test(stale.value()) == Ok(true)) {
             context.remove(&mut guard, key)?;
