@@ -3,6 +3,7 @@
 //! A *round* is one attempt to run a request atomically on several nodes. Its *coordinator* prepares a *participant* on
 //! each owner. The round's [`Deciders`] determine the outcome, so that participants can end without their coordinator.
 
+pub(crate) mod clock;
 pub(crate) mod message;
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,7 @@
 //!
 //! Integers are little-endian. A reply of length 0 stands for a call whose partition the node has lost.
 
+use super::clock::FrozenClock;
 use super::{Anchor, ChainId, Cut, Deciders, RoundId};
 use bytes::{Buf, BufMut};
 use dcache_protocol::{Incarnation, NodeId, PartitionId};
@@ -121,6 +122,8 @@ pub(crate) struct Step<'a> {
     /// Whether to commit as well, because all other participants are ready.
     pub commits: bool,
     pub work: Work<&'a [u8]>,
+    /// The time of the script that makes the calls. It comes last, so nodes of protocol level 9 ignore it.
+    pub clock: Option<FrozenClock>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,6 +183,9 @@ impl<'a> Message<'a> {
             for bytes in [work.slots, work.watched, work.calls] {
                 put_bytes(bytes, &mut out);
             }
+            if let Some(clock) = step.clock {
+                clock.encode(&mut out);
+            }
         }
         out
     }
@@ -220,6 +226,8 @@ impl<'a> Step<'a> {
 
         let work =
             Work { slots: take_bytes(&mut rest)?, watched: take_bytes(&mut rest)?, calls: take_bytes(&mut rest)? };
+        let clock = if rest.is_empty() { None } else { Some(FrozenClock::decode(rest)?) };
+
         Some(Step {
             id,
             deciders,
@@ -229,6 +237,7 @@ impl<'a> Step<'a> {
             is_first: is_first != 0,
             commits: commits != 0,
             work,
+            clock,
         })
     }
 }

@@ -52,7 +52,17 @@ fn messages_round_trip_and_truncations_are_rejected() {
     let timing = Timing::Tentative;
     let work = work.borrow();
     let step = |deciders| {
-        Message::Step(Step { id: ID, deciders, probe_timeout, locking, timing, is_first: true, commits: false, work })
+        Message::Step(Step {
+            id: ID,
+            deciders,
+            probe_timeout,
+            locking,
+            timing,
+            is_first: true,
+            commits: false,
+            work,
+            clock: None,
+        })
     };
     for message in [
         step(Deciders::Nodes(vec![NodeId(8), NodeId(9)])),

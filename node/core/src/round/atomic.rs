@@ -1,7 +1,8 @@
 //! Atomic requests whose calls are all known in advance: `MSET`, `DEL`, `MGET`, and `EXEC` without scripts.
 //!
 //! The first attempt takes its intents on all nodes at once and never waits. After a conflict, the next one visits the
-//! nodes in order and queues for its intents on each, so it meets no further conflict.
+//! nodes in order and queues for its intents on each, so it meets no further conflict. A transaction runs no call until it
+//! has all of them, or a TTL that it sets on one node could end while it waits on the next.
 //!
 //! A read in eventual namespaces first runs without intents. Its result stands unless a round has committed a write to
 //! one of its slots while it ran.
@@ -50,6 +51,8 @@ struct Attempt {
     plan: Plan,
     header: DataHeader,
     mode: (Locking, Timing),
+    /// The slots to queue for before any call runs. Empty once they are held, or if the calls take their own intents.
+    locks: Vec<Part>,
     /// `None` for a read without intents.
     round: Option<Round>,
     began: Duration,
@@ -186,11 +189,15 @@ impl AtomicRequest {
             }
         }
 
+        let locks_first = self.is_transaction && is_tentative && locking == Locking::Ordered && plan.parts.len() > 1;
+        let locks = if locks_first { plan.locking_parts(cx.view) } else { Vec::new() };
+
         let header = self.job.request().header(cx.view, plan.covers_nodes());
         Ok(Some(Attempt {
             plan,
             header,
             mode: (locking, timing),
+            locks,
             round,
             began: cx.now,
             is_repeatable,
@@ -253,6 +260,16 @@ impl Attempt {
         let Some(round) = &mut self.round else {
             return poll_batches(cx, self.header, &mut self.plan.parts).then(|| self.unlocked_result(cx));
         };
+
+        if !self.locks.is_empty() {
+            round.poll_prepare(cx, self.header, self.mode, &mut self.locks).then_some(())?;
+            self.locks.clear();
+            self.mode.0 = Locking::Try;
+
+            if round.abort_cause.is_some() {
+                round.finish(cx, Cut::ABORT);
+            }
+        }
 
         let mut bytes = Vec::new();
         if round.is_open() {

@@ -259,6 +259,7 @@ impl Round {
                     is_first: !self.involves(part.node),
                     commits,
                     work: part.work.borrow(),
+                    clock: if locking == Locking::Overtake { self.local.frozen_clock(cx) } else { None },
                 };
                 let call = self.send_step(cx, header, part.node, step);
                 part.send(cx, call);

@@ -4,6 +4,7 @@ use super::calls::{Calls, ParsedCall, REPLY_BYTES_MAX, put_reply, state_of};
 use super::tasks::{RoundContext, Task};
 use crate::blocking::WaitedKey;
 use crate::command::keys_of;
+use crate::commit::clock::FrozenClock;
 use crate::commit::message::{Locking, Status, Timing, Work, put_bytes};
 use crate::commit::{Anchor, Cut, RoundId};
 use crate::handlers::ClientState;
@@ -104,6 +105,18 @@ impl Participant {
     /// Makes all further calls see the time `now_ms`.
     pub fn freeze_time(&mut self, now_ms: u64) {
         self.now_ms = Some(now_ms);
+    }
+
+    /// Returns the time that the calls see, for the participants on other nodes.
+    pub fn frozen_clock(&self, cx: &RoundContext<'_>) -> Option<FrozenClock> {
+        let at_ms = self.now_ms?;
+        let age_ms = cx.node.time.entry_ms(cx.now).saturating_sub(at_ms);
+        Some(FrozenClock { at_ms, age_ms })
+    }
+
+    /// Makes all calls see the coordinator's time, unless some have run already.
+    pub fn adopt_clock(&mut self, cx: &RoundContext<'_>, clock: FrozenClock) {
+        self.now_ms.get_or_insert_with(|| clock.local_ms(cx.node.time.entry_ms(cx.now)));
     }
 
     pub fn has_changes(&self) -> bool {

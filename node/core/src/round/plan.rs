@@ -3,9 +3,10 @@
 use super::coordinator::Part;
 use super::tasks::RoundContext;
 use crate::command::{Command, Gateway, Gather, Merge, keys_of};
-use crate::commit::message::{Call, Work, take_bytes};
+use crate::commit::message::{Call, Work, calls_in, take_bytes};
 use crate::gateway::merge;
 use crate::route::{self, Route};
+use crate::transaction::with_call;
 use crate::view::View;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -104,6 +105,26 @@ impl Plan {
 
         self.commands.push((command, sources));
         Ok(())
+    }
+
+    /// Returns a part for each of the plan's nodes that takes the slots of its keys there, and runs nothing.
+    pub fn locking_parts(&self, view: &View) -> Vec<Part> {
+        let mut parts = Vec::new();
+        for part in &self.parts {
+            let work = Part::work_of(&mut parts, part.node);
+            for (database, key, _) in part.work.borrow().watched() {
+                work.add_slot(view.slot_in(database, key).number());
+            }
+
+            for call in calls_in(&part.work.calls) {
+                let slots =
+                    with_call(call.request, |command, args| route::slots_of(view, command, args, call.database));
+                for slot in slots.into_iter().flatten() {
+                    work.add_slot(slot);
+                }
+            }
+        }
+        parts
     }
 
     pub fn len(&self) -> usize {

@@ -154,6 +154,10 @@ impl Chain {
         if self.ballot.vote == Vote::Open && knows_deciders && (step.is_first || self.held.is_some()) {
             let held = self.held.get_or_insert_with(|| RemoteParticipant::new(cx, step));
             held.probe_timeout = step.probe_timeout;
+            if let Some(clock) = step.clock {
+                held.participant.adopt_clock(cx, clock);
+            }
+
             status = held.participant.step(cx, header, (step.locking, step.timing), step.work, out)?;
             if matches!(status, Status::Ready(_))
                 && step.deciders.anchor().is_some()

@@ -1,5 +1,6 @@
 //! Tests of rounds on three nodes without replicas. The simulator covers failovers.
 
+mod clock;
 mod composed;
 mod refusals;
 mod undo;

@@ -11,7 +11,7 @@ fn cluster_without_eviction() -> Cluster {
     nodes_without_eviction(NODES)
 }
 
-fn nodes_without_eviction(nodes: usize) -> Cluster {
+pub(super) fn nodes_without_eviction(nodes: usize) -> Cluster {
     let mut metadata = fixture::metadata(nodes);
     let namespace = metadata.namespaces.get_mut(DEFAULT).expect("it always exists");
     namespace.eviction = Eviction::None;
