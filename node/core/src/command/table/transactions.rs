@@ -24,7 +24,7 @@ pub(super) const ROWS: &[Command] = &[
             "transactions",
             "1.2.0",
             "Depends on the queued commands.",
-            "Runs the queued commands, atomically if all their keys are on one node.",
+            "Runs the queued commands atomically.",
             &[],
         ),
         ..command(
