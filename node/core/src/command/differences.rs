@@ -122,8 +122,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
              1,024 prefixes. On the gateway port, the REDIRECT target may be a client of any node; if another node \
              does not have it, tracking is off after the error. With NOLOOP, a key remains \
              tracked after the client's own write. An invalidation caused by a client's own request may arrive \
-             before that request's reply. With OPTIN, OPTOUT, MULTI or pinned keys, a script that runs on another node \
-             tracks its declared keys instead of the keys that it reads.",
+             before that request's reply. A script on pinned keys of another node tracks its declared keys instead of \
+             the keys that it reads, because it runs on that node.",
     ),
     ("client|unpause", "Covers the same nodes as CLIENT PAUSE, and fails with -TRYAGAIN if one does not reply."),
     (

@@ -175,6 +175,11 @@ impl ClientState {
         self.tracking.is_some() || self.transaction.is_some() || self.unfinished_exec.is_some()
     }
 
+    /// Returns whether the reads of the running request are tracked.
+    pub(crate) fn tracks_request(&self) -> bool {
+        self.tracking.as_ref().is_some_and(|mode| mode.tracks_request)
+    }
+
     pub(crate) fn set_tracking(&mut self, mode: Option<Mode>) {
         self.context.writer = mode.as_ref().map_or(0, |mode| mode.writer);
         self.tracking = mode.map(Box::new);

@@ -54,7 +54,7 @@ pub(crate) struct Mode {
     pub writer: u64,
     /// The `CLIENT CACHING` setting for the next request.
     pub caching: Option<bool>,
-    /// Whether the keys of the running request are tracked. Its `caching` has expired by the time it blocks.
+    /// Whether the reads of the running request are tracked. Its `caching` expires as soon as it starts.
     pub tracks_request: bool,
 }
 
@@ -75,6 +75,14 @@ impl Mode {
                 Some(notice) => notice,
                 None => !self.opts_in,
             }
+    }
+
+    /// Tracks the reads of the running request from now on, and those of its next attempt, even in `OPTIN` mode.
+    pub fn opt_in(&mut self) {
+        if self.opts_in {
+            self.caching = Some(true);
+            self.tracks_request = true;
+        }
     }
 }
 

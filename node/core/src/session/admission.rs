@@ -113,7 +113,7 @@ impl<'a> Request<'a> {
             is_of_peer: false,
             is_one_slot: self.listener_kind == ListenerKind::Cluster,
             permissions: state.access.permissions(),
-            tracks: state.tracking.as_ref().is_some_and(|mode| mode.remembers()),
+            tracks: state.tracks_request(),
             remote: state.client.as_ref().map(|client| client.remote.clone()),
         }
     }

@@ -132,7 +132,7 @@ impl Request<'_> {
         let request = self.args.encoded();
         let me = self.node.config().id;
         let keys = keys_of(command, self.args);
-        let is_tracked = state.tracking.as_ref().is_some_and(|mode| mode.tracks_request);
+        let is_tracked = command.is_read() && state.tracks_request();
         let call = WaitRequest { me, client, listener_kind: self.listener_kind, keys, request, is_tracked };
         self.node.blocking.begin(self.origin(command, state), call).map(Some)
     }

@@ -10,7 +10,7 @@ use crate::handlers::ClientState;
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
-use crate::transaction::selected_by;
+use crate::transaction::{Transaction, selected_by, with_request};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use std::sync::Arc;
@@ -144,18 +144,46 @@ impl Request<'_> {
             state.set_tracking(None);
         }
 
+        let Some(mode) = &mut state.tracking else { return };
+        mode.tracks_request = mode.remembers();
         if !self.is_tracked_script(command, state) {
             self.remember(command, state, client);
         }
+
         let is_transaction = command.name == "multi"
             || state.transaction.as_ref().is_some_and(|transaction| transaction.is_open)
             || state.unfinished_exec.is_some();
-        if let Some(mode) = &mut state.tracking {
-            mode.tracks_request = command.is_read() && mode.remembers();
-            if !is_transaction && command.container() != Some("client") {
-                mode.caching = None;
-            }
+        if let Some(mode) = &mut state.tracking
+            && !is_transaction
+            && command.container() != Some("client")
+        {
+            mode.caching = None;
         }
+    }
+
+    /// Records the keys that a transaction will read outside the session. Returns whether it has a script that must run
+    /// on this node, like [`Request::is_tracked_script`].
+    pub(super) fn track_queued(&self, transaction: &Transaction, state: &mut ClientState) -> bool {
+        let Some(client) = state.client.as_ref().filter(|_| state.tracking.is_some()).cloned() else { return false };
+
+        let mut has_tracked_script = false;
+        for queued in &transaction.requests {
+            with_request(queued, |command, args| {
+                // The command itself runs only after the reads.
+                if command.name == "client|caching"
+                    && let Some(mode) = &mut state.tracking
+                {
+                    mode.opt_in();
+                }
+
+                let request = Request { args, ..*self };
+                match request.is_tracked_script(command, state) {
+                    true => has_tracked_script = true,
+                    false => request.remember(command, state, &client),
+                }
+            });
+        }
+        has_tracked_script
     }
 
     /// Records the keys that the request reads, if the client is tracking them.
@@ -177,7 +205,7 @@ impl Request<'_> {
     /// keys are exempt, because their scripts must not need round trips.
     pub(super) fn is_tracked_script(&self, command: &'static Command, state: &ClientState) -> bool {
         command.gateway == Gateway::Script
-            && state.tracking.as_ref().is_some_and(|mode| !mode.opts_in && !mode.opts_out && mode.remembers())
+            && state.tracks_request()
             && self.listener_kind == ListenerKind::Gateway
             && state.context.database & dcache_protocol::namespace::PINNED == 0
             && !keys_of(command, self.args).any(|key| self.view.has_pinned_prefix(key))

@@ -82,6 +82,9 @@ impl Request<'_> {
         }
 
         if matches!(executed, Executed::NotServing(_)) {
+            if let Some(mode) = state.tracking.as_mut().filter(|mode| mode.tracks_request) {
+                mode.opt_in();
+            }
             out.rollback(start);
             return executed;
         }

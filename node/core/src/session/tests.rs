@@ -5,6 +5,7 @@ mod hidden;
 mod order;
 mod plain;
 mod refused;
+mod tracking;
 mod waits;
 
 use super::*;

@@ -34,7 +34,8 @@ impl Request<'_> {
             state.end_transaction();
             return Err(WireError::Other("EXECABORT Transaction discarded because of previous errors.".into()));
         }
-        let place = match transaction::place_of(self.view, self.listener_kind, state.context.database, &transaction) {
+        let mut place = match transaction::place_of(self.view, self.listener_kind, state.context.database, &transaction)
+        {
             Ok(place) => place,
             Err(error) => {
                 state.end_transaction();
@@ -47,16 +48,13 @@ impl Request<'_> {
         if footprint.is_inline(self.view) {
             return self.run_inline(transaction, state, out);
         }
-        let request_places = self.request_places(&place, false, state, &transaction);
 
-        for queued in &transaction.requests {
-            transaction::with_request(queued, |command, args| {
-                let request = Request { args, ..*self };
-                if let Some(client) = &state.client {
-                    request.remember(command, state, client);
-                }
-            });
+        let has_tracked_script = self.track_queued(&transaction, state);
+        if has_tracked_script {
+            place = TransactionPlace::Round;
         }
+
+        let request_places = self.request_places(&place, false, state, &transaction);
         state.end_transaction();
 
         let together = || together_of(&transaction, &request_places);

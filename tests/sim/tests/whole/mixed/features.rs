@@ -87,6 +87,10 @@ features! {
     MidRequest: 500,
     /// Collections with up to hundreds of elements, which are replicated and fetched in part.
     LargeValues: 300,
+    /// The tracking client uses `OPTIN`, and sends `CLIENT CACHING YES` before each read.
+    OptIn: 400,
+    /// The tracking client's reads may be in a transaction or a script.
+    NestedReads: 500,
 }
 
 impl Feature {

@@ -57,6 +57,10 @@ fn take_pushes(observer: &mut Option<Client>) -> Vec<Value> {
     observer.as_mut().map(|client| parse_all(&client.connection.take_pushes())).unwrap_or_default()
 }
 
+fn has_error(reply: &Value) -> bool {
+    matches!(reply, Value::Error(_)) || reply.as_slice().is_some_and(|parts| parts.iter().any(has_error))
+}
+
 impl Observers {
     /// Records the messages of a unit. If `is_calm` is set, also checks the number of their receivers.
     pub fn expect_messages(&mut self, publisher: u64, unit: &Unit, outcome: &Outcome, is_calm: bool) -> Checked {
@@ -172,6 +176,9 @@ impl Driver {
     pub async fn fill_cache(&mut self, writer: &mut Client) -> Checked {
         self.observers.apply_invalidations(&self.workload.keys);
         let Some(mut tracker) = self.observers.tracker.take() else { return Ok(()) };
+        if self.features.has(Feature::OptIn) {
+            tracker.send(&self.world, &[args(&["CLIENT", "CACHING", "YES"])]).await;
+        }
 
         // The reference must speak the tracker's protocol, and only a calm cluster is sure to serve current values.
         let is_comparable = self.version == self.tracker_version() && self.causes.incidents.is_empty();
@@ -211,7 +218,7 @@ impl Driver {
             let outcomes = self.run_units(&mut tracker, std::slice::from_ref(&read)).await?;
 
             self.observers.tracker = Some(tracker);
-            (read.keys, matches!(&outcomes[0], Outcome::Replied(reply) if !matches!(reply, Value::Error(_))))
+            (read.keys, matches!(&outcomes[0], Outcome::Replied(reply) if !has_error(reply)))
         };
 
         if is_cached && keys.iter().all(|key| self.causes.spec(*key).reads == Reads::Primary) {
@@ -289,6 +296,9 @@ impl Driver {
 
     async fn connect_tracker(&mut self) -> Checked {
         let mut request = args(&["CLIENT", "TRACKING", "ON"]);
+        if self.features.has(Feature::OptIn) {
+            request.push("OPTIN".into());
+        }
         if self.features.has(Feature::Redirects) {
             let (target, id) = self.observer(ListenerKind::Gateway, Version::Resp3, args(&["CLIENT", "ID"])).await?;
             let id = id.as_ref().and_then(Value::as_integer).ok_or("a healthy node does not reply to CLIENT ID")?;

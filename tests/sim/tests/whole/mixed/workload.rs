@@ -106,8 +106,28 @@ impl Workload {
         Some((waiter, waker))
     }
 
-    /// Returns a single command that only reads the keys which it names.
+    /// Returns a unit of one command that only reads the keys which it names.
     pub fn read(&mut self) -> Unit {
+        let read = self.single_read();
+        if !self.features.has(Feature::NestedReads) {
+            return read;
+        }
+
+        match self.random.within(0..3) {
+            0 => Unit::transaction(read.commands, read.keys),
+            // A script on pinned keys tracks only those that it declares.
+            1 if !self.features.has(Feature::Pinning) => {
+                self.used = read.keys.clone();
+                let script = self.script_from(read.commands.clone());
+
+                // `SCRIPT LOAD` would use up the `CLIENT CACHING` setting.
+                if script.requests.len() == 1 { script } else { read }
+            }
+            _ => read,
+        }
+    }
+
+    fn single_read(&mut self) -> Unit {
         loop {
             let unit = self.single_command();
             if !unit.writes() && (1..KEYS).contains(&unit.keys.len()) {
