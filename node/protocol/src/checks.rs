@@ -428,8 +428,8 @@ pub const ERROR_REPLIES: &[(&str, &str)] = &[
     ),
     (
         "EXECABORT",
-        "A queued command was invalid, or the watched keys and the commands are on different nodes. Nothing ran. \
-         Fix the command, or use a hash tag.",
+        "A queued command was invalid or was refused, for example with OOM or NOREPLICAS. Nothing ran. \
+         Fix the cause that this reply or an earlier one names.",
     ),
     (
         "BUSY",
