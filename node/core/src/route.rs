@@ -90,6 +90,10 @@ pub fn slots_of(view: &View, command: &'static Command, args: Args<'_>, database
 
 /// Returns `true` if this node owns every key of the request, so that it may run the request for a peer.
 pub fn is_all_mine(view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
+    if command.gateway == Gateway::Single {
+        return command.first_key(args).is_none_or(|key| view.is_mine(view.slot_in(database, key)));
+    }
+
     let is_mine = implied_slot(command, database).is_none_or(|slot| view.is_mine(slot));
     is_mine && keys_of(command, args).all(|key| view.is_mine(view.slot_in(database, key)))
 }

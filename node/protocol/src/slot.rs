@@ -111,7 +111,7 @@ impl fmt::Display for SlotRange {
 /// Returns the slot of `key`. If the key has a non-empty hash tag between its first `{` and the next `}`, only the tag
 /// is hashed.
 pub fn slot_of(key: &[u8]) -> Slot {
-    let bytes = hash_tag(key).unwrap_or(key);
+    let bytes = if has_brace(key) { hash_tag(key).unwrap_or(key) } else { key };
     Slot(crc16(bytes) % SLOTS)
 }
 
@@ -126,7 +126,17 @@ pub fn slot_in(database: u16, key: &[u8]) -> Slot {
     Slot((database % DATABASES) * each + each / 2)
 }
 
+/// Returns whether `key` contains a `{`. Most keys do not, and this is cheaper than looking for its position.
 #[inline]
+fn has_brace(key: &[u8]) -> bool {
+    // The last word may overlap the one before it.
+    let Some(last) = key.last_chunk() else { return key.contains(&b'{') };
+    let (words, _) = key[..key.len() - 1].as_chunks();
+
+    words.iter().any(|word| matches_in(b'{', word) != 0) || matches_in(b'{', last) != 0
+}
+
+#[inline(never)]
 fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     let open = position_of(b'{', key)?;
     let rest = &key[open + 1..];
@@ -136,17 +146,11 @@ fn hash_tag(key: &[u8]) -> Option<&[u8]> {
 }
 
 /// Returns the index of the first `wanted` in `bytes`. Keys are too short to repay the set-up of `memchr`.
-///
-/// Scans eight bytes at a time. XOR turns each match into a zero byte, which is detected because subtracting one from
-/// it borrows. The borrow may flag later bytes too, but never an earlier one.
 #[inline]
 fn position_of(wanted: u8, bytes: &[u8]) -> Option<usize> {
-    const ONES: u64 = u64::MAX / 0xff;
-
     let (words, rest) = bytes.as_chunks::<8>();
     for (index, word) in words.iter().enumerate() {
-        let differing = u64::from_le_bytes(*word) ^ (ONES * u64::from(wanted));
-        let matches = differing.wrapping_sub(ONES) & !differing & (ONES << 7);
+        let matches = matches_in(wanted, word);
         if matches != 0 {
             return Some(index * 8 + matches.trailing_zeros() as usize / 8);
         }
@@ -154,6 +158,18 @@ fn position_of(wanted: u8, bytes: &[u8]) -> Option<usize> {
 
     let in_rest = rest.iter().position(|&byte| byte == wanted)?;
     Some(words.len() * 8 + in_rest)
+}
+
+/// Returns a mask whose lowest set bit is in the first byte of `word` that equals `wanted`, or 0 if none does.
+///
+/// XOR turns each match into a zero byte, which is detected because subtracting one from it borrows. The borrow may flag
+/// later bytes too, but never an earlier one.
+#[inline]
+fn matches_in(wanted: u8, word: &[u8; 8]) -> u64 {
+    const ONES: u64 = u64::MAX / 0xff;
+
+    let differing = u64::from_le_bytes(*word) ^ (ONES * u64::from(wanted));
+    differing.wrapping_sub(ONES) & !differing & (ONES << 7)
 }
 
 /// Computes the CRC16 with slicing-by-8. The eight table lookups of a step are independent, so the CPU runs them in
@@ -236,6 +252,20 @@ mod tests {
         assert_ne!(slot_of(b"foo{}{bar}"), slot_of(b"bar"));
         assert_ne!(slot_of(b"foo{}{bar}"), slot_of(b""));
         assert_eq!(slot_of(b"foo{bar").number(), crc16(b"foo{bar") % SLOTS);
+    }
+
+    #[test]
+    fn brace_is_found_anywhere_in_any_length() {
+        for length in 0..34 {
+            let plain = vec![b'z'; length];
+            assert!(!has_brace(&plain), "length {length}");
+
+            for at in 0..length {
+                let mut key = plain.clone();
+                key[at] = b'{';
+                assert!(has_brace(&key), "at {at} of {length}");
+            }
+        }
     }
 
     #[test]

@@ -308,6 +308,8 @@ mod tests {
             // A shard channel has a key spec but is not a key.
             let has_keys = !command.keys.is_empty() && command.gateway != Gateway::Broadcast;
             assert_eq!(by_key, has_keys, "{name}: a command must be routed by key exactly if it has keys");
+            let has_one_key = matches!(command.keys, [KeySpec { find: Find::Range, last: 0, .. }]);
+            assert!(command.gateway != Gateway::Single || has_one_key, "{name}: only its first key is routed");
             assert!(!command.flags.has(Flags::DENYOOM) || command.is_write(), "{name}");
             let is_placed = |spec: &&KeySpec| !matches!(spec.find, Find::Word(_) | Find::Streams);
             for spec in command.keys.iter().filter(is_placed) {

@@ -328,23 +328,39 @@ impl Replicator<'_> {
     pub fn receive_replication_frames(&self, from: Member, frames: &[&[u8]]) -> bool {
         self.idleness.mark_active(self.lease, self.time);
         self.lease.check(self.engine, self.now());
-        let mut keys = Vec::new();
-        frames.chunks(FRAMES_AHEAD).all(|frames| {
-            prefetch(frames.iter().filter_map(|frame| self.replication.of(wire::partition_of(frame)?)));
-            self.for_due_effects(frames, |effect| prefetch_bytes(effect.as_ptr().addr(), effect.len().min(256)));
+
+        for frames in frames.chunks(FRAMES_AHEAD) {
+            self.prefetch_frames(frames);
+            if !frames.iter().all(|frame| self.receive_replication_frame(from, frame)) {
+                return false;
+            }
+        }
+
+        if self.replication.has_protected.load(Relaxed) {
+            self.report_memory();
+        }
+
+        // The messages may have requested more chunks.
+        self.read_chunks();
+        self.read_unreplicated_chunks();
+        true
+    }
+
+    /// Prefetches the partitions, effects and entries that the messages will use.
+    fn prefetch_frames(&self, frames: &[&[u8]]) {
+        prefetch(frames.iter().filter_map(|frame| self.replication.of(wire::partition_of(frame)?)));
+
+        let mut effects = 0;
+        self.for_due_effects(frames, |effect| {
+            prefetch_bytes(effect.as_ptr().addr(), effect.len().min(256));
+            effects += 1;
+        });
+
+        // The cache misses of a single entry would overlap with nothing.
+        if effects > 1 {
+            let mut keys = Vec::with_capacity(effects);
             self.for_due_effects(frames, |effect| keys.extend(place_of(self.engine, effect)));
             self.engine.prefetch(&keys);
-            keys.clear();
-            frames.iter().all(|frame| self.receive_replication_frame(from, frame))
-        }) && {
-            if self.replication.has_protected.load(Relaxed) {
-                self.report_memory();
-            }
-
-            // The messages may have requested more chunks.
-            self.read_chunks();
-            self.read_unreplicated_chunks();
-            true
         }
     }
 
