@@ -7,7 +7,7 @@ use crate::commit::message::{Call, Work, calls_in, take_bytes};
 use crate::gateway::merge;
 use crate::route::{self, Route};
 use crate::transaction::with_call;
-use crate::view::View;
+use crate::view::{View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -37,6 +37,16 @@ pub(crate) fn owner_of(view: &View, slot: Slot) -> Result<NodeId, WireError> {
     Ok(if let Route::Remote(node) = route::to_owner(view, slot)? { node.id } else { view.me })
 }
 
+/// Returns the nodes that own slots. Fails if one of them is not serving.
+pub(crate) fn all_owners(view: &View) -> Result<Vec<&ViewNode>, WireError> {
+    let owners = view.owners_by_tag();
+
+    match owners.iter().find(|owner| !view.is_reachable(owner) || owner.is_waited_for) {
+        Some(owner) => Err(route::down(owner)),
+        None => Ok(owners),
+    }
+}
+
 impl Plan {
     /// Returns the work of the node that serves `slot`.
     pub fn work_for(&mut self, view: &View, slot: Slot) -> Result<&mut Work<Vec<u8>>, WireError> {
@@ -60,11 +70,7 @@ impl Plan {
         let sources = match (command.gateway, route::implied_slot(command, database)) {
             (Gateway::Local, _) => Sources::None,
             (Gateway::Everywhere(gather), None) => {
-                let owners = view.owners_by_tag();
-                if let Some(owner) = owners.iter().find(|owner| !view.is_reachable(owner) || owner.is_waited_for) {
-                    return Err(route::down(owner));
-                }
-
+                let owners = all_owners(view)?;
                 for owner in owners.iter() {
                     call(owner.id, request);
                 }

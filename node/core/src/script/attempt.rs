@@ -21,7 +21,7 @@ use crate::job::{Job, JobState};
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::coordinator::{Part, Round};
-use crate::round::plan::Plan;
+use crate::round::plan::{Plan, all_owners};
 use crate::round::retry::{AbortCause, Retries, check_still_awaited};
 use crate::round::tasks::{RoundContext, Task};
 use crate::transaction::with_request;
@@ -46,6 +46,18 @@ pub(super) struct History {
     pub anchor: Option<PartitionId>,
     /// Whether the job runs with every slot and without undo data.
     pub is_exclusive: bool,
+    /// Whether the job flushes a database on all nodes.
+    pub needs_all_nodes: bool,
+}
+
+impl History {
+    /// Fails if the job would stop at its flush, because a node is down. Its earlier writes could not be undone then.
+    fn check_nodes(&self, cx: &RoundContext<'_>) -> Result<(), WireError> {
+        if self.needs_all_nodes {
+            all_owners(cx.view)?;
+        }
+        Ok(())
+    }
 }
 
 /// One attempt to run a job.
@@ -354,6 +366,7 @@ impl Restart {
         if job.may_write {
             check_still_awaited(cx, job.request())?;
         }
+        history.check_nodes(cx)?;
 
         let mut plan = Plan::default();
 
@@ -400,7 +413,11 @@ impl Task for Restart {
             let header = DataHeader { epoch: attempt.epoch.unwrap_or(0), ..header };
             attempt.round.poll_prepare(cx, header, (Locking::Ordered, attempt.timing), parts)
         };
-        let Some((attempt, _)) = self.begun.take_if(is_done) else { return false };
+        let Some((mut attempt, _)) = self.begun.take_if(is_done) else { return false };
+
+        if let Err(error) = attempt.history.check_nodes(cx) {
+            attempt.round.abort_cause.get_or_insert(AbortCause::Failed(error));
+        }
 
         if attempt.round.abort_cause.is_none() {
             *self.job.attempt.lock() = Some(attempt);

@@ -16,7 +16,7 @@ use crate::intent::{Denial, Grant, Intent, OnConflict};
 use crate::isolation::{Spread, after_partial_run, is_refusal, may_anchor};
 use crate::job::{AbortReason, Job};
 use crate::round::compose::Composed;
-use crate::round::plan::{Plan, owner_of};
+use crate::round::plan::{Plan, all_owners, owner_of};
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
@@ -82,8 +82,8 @@ impl<'a> Execution<'a> {
         if flushes && !self.attempt.history.is_exclusive && self.attempt.can_undo(self.job) && !is_contained() {
             // Without undo data, it would be too late to find out that a node is down.
             if let Route::Everywhere(_) = target.route {
-                let planned = Plan::default().add(self.view, database, command, args, &[]);
-                planned.map_err(|error| self.stop_if_down(error))?;
+                all_owners(self.view).map_err(|error| self.stop_if_down(error))?;
+                self.attempt.history.needs_all_nodes = true;
             }
             return self.fail(AbortCause::CannotUndo);
         }

@@ -109,3 +109,25 @@ fn undone_write_aborts_no_transaction() {
     watcher.call(&["INCR", &counter]);
     assert_eq!(watcher.call(&["EXEC"]), "*1\r\n:1\r\n");
 }
+
+#[test]
+fn node_failure_before_a_flush_undoes_the_script() {
+    let cluster = Cluster::new(NODES);
+    let key = key_of(0, NODES, 0);
+    let mut client = cluster.client(0, Gateway);
+
+    // The script restarts at its flush, and waits for the slots of the other node.
+    cluster.set_stopped(1, true);
+    let script = client.start(&["EVAL", "redis.call('SET', KEYS[1], 1) redis.call('FLUSHDB')", "1", &key]);
+    cluster.run_until(|| true);
+
+    let mut metadata = fixture::metadata(NODES);
+    metadata.nodes.get_mut(&fixture::id(1)).expect("a member").state = dcache_protocol::NodeState::Down;
+    metadata.epoch.0 += 1;
+    cluster.publish(&metadata);
+    cluster.run_until(|| script.job().is_some_and(|job| job.reply.is_settled()));
+
+    let reply = client.finish(script);
+    assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
+    assert_eq!(client.request(&format!("EXISTS {key}")), ":0|");
+}
