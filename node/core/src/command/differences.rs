@@ -123,7 +123,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
              does not have it, tracking is off after the error. With NOLOOP, a key remains \
              tracked after the client's own write. An invalidation caused by a client's own request may arrive \
              before that request's reply. A script on pinned keys of another node tracks its declared keys instead of \
-             the keys that it reads, because it runs on that node.",
+             the keys that it reads, because it runs on that node. If a transaction turns tracking on and then reads \
+             keys of other nodes, its reply is followed by an invalidation of all keys.",
     ),
     ("client|unpause", "Covers the same nodes as CLIENT PAUSE, and fails with -TRYAGAIN if one does not reply."),
     (

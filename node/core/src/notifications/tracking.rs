@@ -271,6 +271,12 @@ impl Tracking {
         self.clients.values().filter_map(|tracker| tracker.notify(Invalidated::Everything, find)).collect()
     }
 
+    /// Returns an invalidation of all keys for the client `id`, if it uses tracking.
+    pub fn invalidate_all_for(&self, id: u64, find: FindClient<'_>) -> Notices {
+        let notice = self.clients.get(&id).and_then(|tracker| tracker.notify(Invalidated::Everything, find));
+        notice.into_iter().collect()
+    }
+
     /// Marks the redirects to the client `id` of `node` as broken, and returns the pushes that report it.
     pub fn break_redirects(&self, node: NodeId, id: u64) -> Notices {
         let is_broken =

@@ -34,6 +34,10 @@ impl Session {
                 }
                 return Executed::Queued;
             }
+            Some(ExecStep::InvalidateCache) => {
+                node.notifier().invalidate_cache_of(self.client.id);
+                return Executed::Queued;
+            }
             Some(ExecStep::Run(request)) => request,
         };
 

@@ -3,7 +3,8 @@
 //! The remaining requests run one at a time, and their replies are interleaved with those of the atomic part to form
 //! one array.
 
-use super::RequestPlace;
+use super::{RequestPlace, with_request};
+use crate::command::Gateway;
 use crate::handlers::{ClientState, Replies};
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::reply_buffer::ReplyBuffer;
@@ -40,6 +41,8 @@ pub(crate) enum ExecStep {
     Replied(ReplyBuffer),
     /// A request to run on its own.
     Run(Vec<u8>),
+    /// Invalidates the client's whole cache, because the atomic part has read keys before tracking was turned on.
+    InvalidateCache,
 }
 
 impl UnfinishedExec {
@@ -85,6 +88,8 @@ impl AtomicRun {
         let Some(elements) = elements_of(&reply, count, version) else {
             return VecDeque::from([ExecStep::Replied(reply)]);
         };
+
+        let has_untracked_reads = self.has_untracked_reads();
         let mut elements = elements.into_iter();
         let mut steps = VecDeque::from([ExecStep::Replied(header(self.requests.len(), version).into())]);
         for (request, request_place) in self.requests {
@@ -94,7 +99,28 @@ impl AtomicRun {
                 _ => ExecStep::Run(request),
             });
         }
+
+        if has_untracked_reads {
+            steps.push_back(ExecStep::InvalidateCache);
+        }
         steps
+    }
+
+    /// Returns whether a read in the atomic part is queued after a `CLIENT TRACKING` that runs later.
+    fn has_untracked_reads(&self) -> bool {
+        let mut follows_tracking = false;
+
+        for (request, place) in &self.requests {
+            let Some(command) = with_request(request, |command, _| command) else { continue };
+            let may_read = command.is_read() || command.gateway == Gateway::Script;
+
+            match place {
+                RequestPlace::Together if follows_tracking && may_read => return true,
+                RequestPlace::Apart if command.name == "client|tracking" => follows_tracking = true,
+                _ => {}
+            }
+        }
+        false
     }
 }
 

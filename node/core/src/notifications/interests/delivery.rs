@@ -339,6 +339,12 @@ impl Notifier<'_> {
         self.post_all(notices);
     }
 
+    /// Invalidates all keys for one client, if it uses tracking.
+    pub(crate) fn invalidate_cache_of(&self, id: u64) {
+        let notices = self.interests.tracking.lock().invalidate_all_for(id, &|id| self.clients.find(id));
+        self.post_all(notices);
+    }
+
     /// Invalidates all keys for all tracking clients after a flush.
     pub(crate) fn stale_all(&self) {
         if self.keyspace.events.has(WatchReason::TRACKED) {

@@ -88,3 +88,33 @@ fn caching_setting_survives_a_retry() {
     assert_eq!(reader.request("GET key"), "$1|1|");
     assert!(is_tracked(&mut reader, "key"));
 }
+
+#[test]
+fn queued_tracking_leaves_no_stale_reads() {
+    let remote = key_of(1, 2, 0);
+    let script = format!("EVAL \"return redis.call('GET', ARGV[1])\" 0 {remote}");
+
+    for read in [format!("GET {remote}"), script] {
+        for mode in ["", "BCAST"] {
+            let cluster = Cluster::new(2);
+            let mut reader = cluster.client(0, Gateway);
+            reader.run("HELLO 3");
+
+            let reply = reader.request(&format!("MULTI\r\nCLIENT TRACKING ON {mode}\r\n{read}\r\nEXEC"));
+
+            assert!(reply.ends_with("*2|+OK|_|>2|$10|invalidate|_|"), "{mode}, {read}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn queued_tracking_without_reads_invalidates_nothing() {
+    let cluster = Cluster::new(2);
+    let remote = key_of(1, 2, 0);
+    let mut client = cluster.client(0, Gateway);
+    client.run("HELLO 3");
+
+    let reply = client.request(&format!("MULTI\r\nGET {remote}\r\nCLIENT TRACKING ON\r\nSET {remote} 1\r\nEXEC"));
+
+    assert!(reply.ends_with("*3|_|+OK|+OK|"), "{reply}");
+}
