@@ -20,7 +20,7 @@ pub struct Rebalance {
     #[arg(long, value_name = "FILE", requires = "plan", value_hint = ValueHint::FilePath)]
     pub out: Option<PathBuf>,
 
-    /// With --plan, exit with code 10 if any partition would move
+    /// With --plan, exit with code 10 if any partition would move or be split
     #[arg(long, requires = "plan")]
     pub exit_code: bool,
 
@@ -76,6 +76,10 @@ pub struct PlanFlags {
     /// Do not move this partition; may be repeated
     #[arg(long = "pin", value_name = "PARTITION")]
     pub pins: Vec<u16>,
+
+    /// First split the partitions into this many, a power of two; the count can never be reduced
+    #[arg(long, value_name = "N", conflicts_with = "pins")]
+    pub partitions: Option<u16>,
 }
 
 const BALANCES: [Balance; 3] = [Balance::Count, Balance::Memory, Balance::Load];

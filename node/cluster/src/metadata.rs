@@ -23,6 +23,7 @@ mod operations;
 mod partitions;
 mod placement_inputs;
 pub mod settings;
+mod split;
 mod table;
 pub mod users;
 
@@ -32,6 +33,7 @@ pub use error::ChangeRefused;
 pub use invalidation_clock::InvalidationClock;
 pub use lost_partitions::LostPartitions;
 pub use operations::{OPERATIONS_MAX, OperationStep, Start};
+pub use split::{PendingSplit, SplitHistory};
 pub use table::Configurations;
 
 use crate::events::EventLog;
@@ -63,7 +65,7 @@ pub struct Metadata {
     pub cluster_id: Option<NodeId>,
     /// The cluster's name.
     pub name: String,
-    /// The number of partitions: a power of two from 1 to 16384, fixed for the lifetime of the cluster.
+    /// The number of partitions: a power of two from 1 to 16384. A split increases it.
     pub partitions: u16,
     /// The protocol level that all nodes support, which limits the commands that may be proposed. It never decreases.
     /// See [`dcache_protocol::level`].
@@ -119,6 +121,12 @@ pub struct Metadata {
     /// The owners of the objects that `dcache apply` created.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub owners: Owners,
+    /// The attempt to split the partitions that is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_split: Option<PendingSplit>,
+    /// The completed splits.
+    #[serde(default, skip_serializing_if = "SplitHistory::is_empty")]
+    pub splits: SplitHistory,
 }
 
 impl Metadata {
@@ -152,6 +160,8 @@ impl Metadata {
             lost_partitions: None,
             replicas: None,
             owners: Owners::new(),
+            pending_split: None,
+            splits: SplitHistory::default(),
         }
     }
 
@@ -181,6 +191,8 @@ impl Metadata {
             lost_partitions: None,
             replicas: None,
             owners: Owners::new(),
+            pending_split: None,
+            splits: SplitHistory::default(),
         }
     }
 
@@ -263,7 +275,7 @@ impl Metadata {
     }
 }
 
-fn is_partition_count(partitions: u16) -> bool {
+pub(crate) fn is_partition_count(partitions: u16) -> bool {
     partitions.is_power_of_two() && partitions <= SLOTS
 }
 

@@ -23,7 +23,11 @@
 //! Moves start in rounds. All nodes start as many moves as they may at the same time, so that the resulting metadata
 //! changes are batched. Small moves count in proportion to their size ([`Pace::cost`]).
 //!
+//! A rebalance that splits the partitions does so before its first move (`operation/split.rs`).
+//!
 //! [`crate::plan`] decides which partitions move, and [`crate::replication`] moves a single partition.
+
+mod split;
 
 use crate::failover::Configuration;
 use crate::metadata::{Command, Metadata, OperationStep};
@@ -76,6 +80,7 @@ pub struct Operations {
     /// The minimum interval between rounds at the operation's current pace.
     turn_interval: Duration,
     snapshot: snapshot::SnapshotWatch,
+    split: split::SplitAttempts,
 }
 
 impl Operations {
@@ -131,6 +136,9 @@ impl Operations {
             OperationState::Cancelling => self.cancel(operation, metadata),
             _ if operation.kind == OperationKind::Snapshot => {
                 self.snapshot.step(now, metadata, operation).map(NextAction::Step).into_iter().collect()
+            }
+            _ if metadata.wanted_split().is_some() => {
+                self.split.step(now, metadata, operation).map(NextAction::Step).into_iter().collect()
             }
             _ => self.resume(now, operation, metadata, members, pressure),
         };

@@ -41,6 +41,7 @@ use dcache_protocol::operation::{Balance, OperationKind, Plan, PlanRequest, Plan
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Epoch, NodeId, PartitionId, Share};
 use situation::Situation;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
@@ -91,6 +92,21 @@ pub struct NodeLoad {
 impl Load {
     pub(crate) fn of(&self, partition: usize) -> PartitionLoad {
         self.partitions.get(partition).copied().unwrap_or_default()
+    }
+
+    /// Returns the estimated load once each partition has been split into `factor` equal parts.
+    fn split(&self, factor: u16) -> Load {
+        let share = |total: u64| total / u64::from(factor);
+        let children = |parent: &PartitionLoad| {
+            let child = PartitionLoad {
+                bytes: share(parent.bytes),
+                uncopied_bytes: share(parent.uncopied_bytes),
+                ops: share(parent.ops),
+            };
+            std::iter::repeat_n(child, usize::from(factor))
+        };
+
+        Load { partitions: self.partitions.iter().flat_map(children).collect(), nodes: self.nodes.clone() }
     }
 }
 
@@ -166,13 +182,34 @@ pub fn topology_of(metadata: &Metadata) -> Epoch {
     metadata.topology
 }
 
+/// Returns the metadata and the load to which the partition numbers in the moves of `plan` refer.
+pub fn after_split<'a>(
+    plan: &Plan,
+    metadata: &'a Metadata,
+    load: &Load,
+) -> Result<(Cow<'a, Metadata>, Load), PlanError> {
+    let after = match plan.split_target() {
+        Some(_) => layout::changed(metadata, plan.kind, &plan.nodes, plan.to.as_deref())?,
+        None => Cow::Borrowed(metadata),
+    };
+
+    let load = load.split(after.partitions / metadata.partitions);
+    Ok((after, load))
+}
+
 /// Computes the plan for `request`.
 pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<Plan, PlanError> {
     let changed = layout::changed(metadata, request.kind, &request.nodes, request.to.as_deref())?;
     let mut warnings = layout::warnings(metadata, &changed);
+    let factor = changed.partitions / metadata.partitions;
+    let load = &load.split(factor);
+
     let metadata = &*changed;
     let situation = Situation::of(metadata, request)?;
     warnings.extend(situation.warnings(metadata));
+    if matches!(request.kind, OperationKind::Rebalance | OperationKind::Add) {
+        warnings.extend(layout::outgrown(metadata, situation.nodes.len()));
+    }
     warnings.extend(shares::unreported_nodes(metadata, load, &situation));
 
     let name = |node: &NodeId| metadata.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
@@ -220,7 +257,7 @@ pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<P
         imbalance_before: imbalance(&situation.today),
         imbalance_after: imbalance(&after),
         bytes: moves.iter().map(|each| each.bytes).sum(),
-        to: request.to.clone().filter(|_| request.kind.changes_layout()),
+        to: request.to.clone().filter(|_| request.kind.changes_layout() || factor > 1),
         moves,
         shares,
         warnings,

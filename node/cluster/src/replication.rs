@@ -61,6 +61,7 @@ mod mutant;
 mod output;
 mod primary;
 mod serving;
+mod split;
 mod switchover;
 #[cfg(test)]
 mod tests;
@@ -145,6 +146,8 @@ pub struct Replica {
     /// Whether a switchover waits for [`Replica::drained`], and the successor while it does.
     drains_first: bool,
     draining: Option<Member>,
+    /// Whether the primary has stopped serving for a split.
+    is_paused: bool,
     carry: Option<Carry>,
     peers: Vec<ReplicaProgress>,
     in_flight_bytes: u64,
@@ -206,6 +209,7 @@ impl Replica {
             parked: None,
             drains_first: false,
             draining: None,
+            is_paused: false,
             carry: None,
             peers: Vec::new(),
             in_flight_bytes: IN_FLIGHT_BYTES,

@@ -81,7 +81,7 @@ pub(crate) enum OnConflict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Denial {
     Conflict,
-    /// The partition is about to be switched over, or the node is shutting down.
+    /// The partition is about to be switched over or split, or the node is shutting down.
     Draining,
     TimedOut,
     /// A script that holds one of the slots has exceeded the busy limit. Holds the error message.
@@ -274,6 +274,17 @@ impl Intents {
     /// Ends the effect of [`Intents::drain`].
     pub fn reopen(&self, slots: &RangeInclusive<u16>) {
         self.table.lock().reopen(slots);
+    }
+
+    /// Like [`Intents::drain`] for all slots, before a split. No intents are granted until [`Intents::thaw`], whatever
+    /// happens to single partitions.
+    pub fn freeze(&self, now: Duration) -> bool {
+        self.table.lock().freeze(now)
+    }
+
+    /// Ends the effect of [`Intents::freeze`].
+    pub fn thaw(&self) {
+        self.table.lock().thaw();
     }
 
     /// Permanently denies the claims that hold nothing and are not queued yet. Returns the time of the first call.

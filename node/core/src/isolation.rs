@@ -55,8 +55,8 @@ pub(crate) fn after_partial_run(error: &WireError) -> WireError {
 pub(crate) struct Spread {
     first: Option<PartitionId>,
     pub has_several: bool,
-    /// A partition in which one of the keys is strong. A local one is preferred.
-    pub strong: Option<PartitionId>,
+    /// The slot of a strong key. A local one is preferred.
+    pub strong: Option<Slot>,
 }
 
 impl Spread {
@@ -73,7 +73,7 @@ impl Spread {
         let may_be_split = view.is_replicated(partition) || !view.owns_everything();
         let is_strong = may_be_split && node.replication().is_strong(view.namespace_of(database, key));
         if is_strong && (self.strong.is_none() || view.is_mine(slot)) {
-            self.strong = Some(partition);
+            self.strong = Some(slot);
         }
     }
 

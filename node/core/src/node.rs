@@ -274,6 +274,7 @@ impl Node {
 
         let next = Arc::new(next);
         self.view.replace(Arc::clone(&next));
+        self.replicator().follow_split(&next.metadata);
 
         self.scripts.repeats.follow(&before.metadata.libraries, &next.metadata.libraries, now);
         self.upkeep.published(&before, &next, now);

@@ -47,10 +47,12 @@ mod replicator;
 pub mod reply_buffer;
 pub(crate) mod round_records;
 pub mod saving;
+mod split;
 mod staging;
 mod stale;
 mod stats;
 mod steps;
+mod tables;
 #[cfg(test)]
 mod tests;
 mod throttle;
@@ -61,6 +63,7 @@ mod wire;
 pub(crate) mod written;
 
 pub use replicator::Replicator;
+pub use warm_restart::FoundFile;
 
 pub use wire::decode as decode_frame;
 
@@ -77,7 +80,7 @@ use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Lag, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{Invalidations, NamespaceId, Tags};
 use dcache_keyspace::events::Events;
-use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
+use dcache_protocol::{NodeId, PartitionId, SlotRange};
 use disk_recovery::RecoveryStage;
 use disk_writes::{DISK, DiskWrites};
 use effect::Effect;
@@ -96,6 +99,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tables::{Partitions, Tables};
 use throttle::Throttle;
 use warm_restart::AwaitedFromDisk;
 
@@ -160,8 +164,8 @@ pub struct Replication {
     events: Arc<Events>,
     /// The node's intents, which expiry, eviction and saves respect.
     intents: Arc<Intents>,
-    /// Initialized once the cluster is formed. The number of partitions never changes after that.
-    partitions: OnceLock<Partitions>,
+    /// Empty until the cluster is formed.
+    partitions: Tables,
     /// The partitions of a standalone node, which have no replicas. Used until the cluster is formed.
     standalone: OnceLock<Partitions>,
     /// The metadata that was last applied to the state machines. LOCK: taken before all other locks in this module.
@@ -185,12 +189,13 @@ pub struct Replication {
     has_changed: AtomicBool,
     pacing: pacing::Pacing,
     proposals: Proposals,
+    split: split::SplitPause,
     /// Notified when the data in partition files becomes invalid.
     persistence_hook: PersistenceHookSlot,
     /// The writes that the persistence hook has queued.
     pub disk_writes: DiskWrites,
-    /// The generation of each partition file found at startup, until it is no longer awaited.
-    files: Mutex<BTreeMap<PartitionId, u64>>,
+    /// The partition files found at startup, until they are no longer awaited.
+    files: Mutex<BTreeMap<PartitionId, FoundFile>>,
     chunks: Mutex<VecDeque<WantedChunk>>,
     unreplicated: Mutex<VecDeque<UnreplicatedChunk>>,
     /// Limits the transfer rate of moving partitions.
@@ -216,17 +221,18 @@ struct Proposals {
     waker: OnceLock<Wake>,
 }
 
+impl Proposals {
+    fn notify(&self) {
+        if let Some(wake) = self.waker.get() {
+            wake();
+        }
+    }
+}
+
 impl std::fmt::Debug for Proposals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Proposals").field("newest", &self.newest).finish_non_exhaustive()
     }
-}
-
-#[derive(Debug)]
-struct Partitions {
-    slots_each: u16,
-    list: Box<[Partition]>,
-    due: due::Marks,
 }
 
 /// A pending request to read a full-sync chunk.
@@ -343,6 +349,8 @@ struct PartitionState {
     /// Number of requests that have a [`groups::Group`] open.
     open_groups: u32,
     reservations: capacity::Reservations,
+    /// Whether the partition has been replaced by its children.
+    is_split: bool,
 }
 
 impl std::fmt::Debug for PartitionState {
@@ -384,7 +392,7 @@ impl Replication {
             invalidations,
             events,
             intents,
-            partitions: OnceLock::new(),
+            partitions: Tables::default(),
             standalone: OnceLock::new(),
             configured: Mutex::default(),
             kinds: [const { AtomicU8::new(0) }; 256],
@@ -400,6 +408,7 @@ impl Replication {
             has_changed: AtomicBool::new(false),
             pacing: pacing::Pacing::default(),
             proposals: Proposals::default(),
+            split: split::SplitPause::default(),
             persistence_hook: PersistenceHookSlot::default(),
             disk_writes: DiskWrites::default(),
             files: Mutex::default(),
@@ -434,16 +443,6 @@ impl Replication {
         let before = partition.log_bytes.swap(now, Relaxed);
         // If the log shrank, the wrapped difference makes this addition a subtraction.
         self.log_bytes.fetch_add(now.wrapping_sub(before), Relaxed);
-    }
-
-    fn of_slot(&self, slot: u16) -> Option<(PartitionId, &Partition)> {
-        let partitions = self.partitions.get().or_else(|| self.standalone.get())?;
-        let number = slot / partitions.slots_each;
-        Some((PartitionId(number), partitions.list.get(usize::from(number))?))
-    }
-
-    fn of(&self, number: PartitionId) -> Option<&Partition> {
-        self.partitions.get().or_else(|| self.standalone.get())?.list.get(number.index())
     }
 
     /// Appends an effect to a partition's log. Returns `None` if this node is not serving the partition, in which case
@@ -588,10 +587,8 @@ impl Replication {
                 ReplicaOutput::Propose { version, change } => {
                     let mut newest = self.proposals.newest.lock();
                     newest.insert(number, (version, change));
-                    if newest.len() == 1
-                        && let Some(notify) = self.proposals.waker.get()
-                    {
-                        notify();
+                    if newest.len() == 1 {
+                        self.proposals.notify();
                     }
                 }
                 ReplicaOutput::ReadChunk { to, attempt, cursor } => {
@@ -746,7 +743,7 @@ impl Replication {
         if wait.partition == DISK {
             return self.disk_writes.state(wait);
         }
-        let Some(partition) = self.of(wait.partition) else { return CommitState::Lost };
+        let Some(partition) = self.of_term(wait.partition, wait.term) else { return CommitState::Lost };
         if is_broken(Rule::WritesAreHeld) {
             return CommitState::Ready;
         }
@@ -783,17 +780,6 @@ impl Replication {
             }
         }
         wake();
-    }
-}
-
-impl Partitions {
-    fn new(count: u16) -> Partitions {
-        let due = due::Marks::new(count);
-        let partition = |number: PartitionId| Partition {
-            due: Some((due.clone(), number.index())),
-            ..Partition::new(number.slots(count))
-        };
-        Partitions { slots_each: SLOTS / count, list: (0..count).map(PartitionId).map(partition).collect(), due }
     }
 }
 

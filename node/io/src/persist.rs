@@ -10,7 +10,7 @@
 //! Files are written in the background, and client requests never wait for them. `file.rs` defines the file format and
 //! `dir.rs` manages the files, through the trait in `disk.rs`. `replication/saving.rs` in `dcache-core` serializes a
 //! partition while it is taking writes. `journal.rs` records flushes and invalidations. `retention.rs` decides when a
-//! file may be removed. A file that cannot be read is never treated as missing; see `unreadable.rs`.
+//! file may be removed, and `split.rs` follows a split of the partitions. A file that cannot be read is never treated as missing; see `unreadable.rs`.
 
 mod damaged;
 pub mod dir;
@@ -27,6 +27,7 @@ mod retention;
 mod rules;
 mod seal;
 pub mod snapshot;
+mod split;
 mod standalone;
 mod unreadable;
 mod writing;
@@ -40,12 +41,14 @@ use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::Node;
+use dcache_core::replication::FoundFile;
 use dcache_protocol::control::DiskStats;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use dir::StoreDir;
 use disk::{Disk, LocalDisk};
 use empty::EmptyRecords;
+use file::{FileHead, FileSummary};
 use invalidation_log::InvalidationLog;
 use journal::{Journal, StoreHook};
 use last::{Last, LastPartition};
@@ -97,6 +100,8 @@ pub struct Store {
     was_standalone: AtomicBool,
     /// Set if a standalone node found files although persistence has been off since it started.
     is_load_only: AtomicBool,
+    /// Whether the last attempt to renumber the files after a split has failed.
+    is_split_failing: AtomicBool,
     /// Held while a partition file is written.
     writing: Mutex<WrittenFiles>,
     /// The corrupt files whose keys may still turn out to be lost.
@@ -151,8 +156,13 @@ impl Store {
                 invalidations.begin(|| core.invalidator().encode_all_invalidations())?;
             }
 
-            let logged = dir.files().into_values().filter(|known| known.position.seq > 0);
-            core.replicator().await_files(logged.map(|known| (known.head.partition, known.head.generation)));
+            // A replica loads no file that it shares with other partitions, because it would have to read all of it.
+            let is_own = |head: &FileHead| dir.partitions().is_none_or(|count| count == head.partitions);
+            let logged = dir.files().into_values().filter(|known| known.position.seq > 0 && is_own(&known.head));
+            core.replicator().await_files(logged.map(|FileSummary { head, .. }| {
+                (head.partition, FoundFile { partitions: head.partitions, generation: head.generation })
+            }));
+
             // Advance the clock so that new invalidations are newer than every entry in the files.
             for known in dir.files().values() {
                 core.invalidator().advance_invalidation_clock(known.head.logical_time);
@@ -176,6 +186,7 @@ impl Store {
             is_ending: AtomicBool::new(false),
             was_standalone: AtomicBool::new(false),
             is_load_only: AtomicBool::new(false),
+            is_split_failing: AtomicBool::new(false),
             writing: Mutex::default(),
             damaged: Mutex::default(),
         });
@@ -184,8 +195,8 @@ impl Store {
         Ok(store)
     }
 
-    /// Returns what this disk holds of each partition, in the form that is reported to the leader.
-    pub fn stored(&self) -> Vec<StoredPartition> {
+    /// Returns the state of each partition's file, by the numbers that the directory uses.
+    fn stored(&self) -> Vec<StoredPartition> {
         let mut stored = self.intact();
         let unreadable = self.unreadable_partitions();
         stored.retain(|file| !unreadable.contains(&file.partition));
@@ -194,7 +205,6 @@ impl Store {
             let entry = |partition| StoredPartition { partition, is_empty: true, state, ..StoredPartition::default() };
             stored.extend(partitions.into_iter().map(entry));
         }
-        stored.extend(self.empty.stored());
         stored
     }
 
@@ -253,7 +263,7 @@ impl Store {
         self.retry_unreadable();
 
         let mut command = None;
-        if self.is_registered(metadata) {
+        if self.is_registered(metadata) && self.follow_split(metadata).is_ok() {
             self.drop_if_turned_off(metadata);
             self.return_due(metadata);
             self.read_due(metadata);

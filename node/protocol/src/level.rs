@@ -124,6 +124,9 @@ pub const COMPACT_ENCODINGS: u16 = 10;
 /// The first level at which a move does not start if its operation was paused or cancelled after it was proposed.
 pub const STRICT_PAUSES: u16 = 10;
 
+/// The first level at which the partitions of a running cluster can be split.
+pub const PARTITION_SPLITS: u16 = 10;
+
 /// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {
     1

@@ -77,6 +77,11 @@ impl OperationKind {
         matches!(self, OperationKind::Replicas | OperationKind::Zone)
     }
 
+    /// Returns the partition count that an operation with the target `to` splits to, if it does.
+    pub fn split_target(self, to: Option<&str>) -> Option<u16> {
+        to.filter(|_| self == OperationKind::Rebalance)?.parse().ok()
+    }
+
     /// Returns the kind that statuses report. Released clients reject a whole response that contains an unknown kind.
     pub fn reported(self) -> OperationKind {
         if self.changes_layout() { OperationKind::Rebalance } else { self }
@@ -263,7 +268,7 @@ pub struct Operation {
     /// Progress of a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<Snapshot>,
-    /// The new replica count or zone, if the operation changes one.
+    /// The new replica count, zone or partition count, if the operation changes one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// The partition moves. For a snapshot, these list the partitions to write, which do not move. Cleared when the
@@ -328,6 +333,11 @@ impl Operation {
     pub fn count(&self, state: MoveState) -> usize {
         self.moves.iter().filter(|each| each.state == state).count()
     }
+
+    /// Returns the partition count that the operation splits to, if it does.
+    pub fn split_target(&self) -> Option<u16> {
+        self.kind.split_target(self.to.as_deref())
+    }
 }
 
 /// The metric that a plan balances across nodes, in proportion to their weights.
@@ -369,8 +379,8 @@ pub struct PlanRequest {
     /// Partitions that must not be moved.
     #[serde(default)]
     pub pins: Vec<PartitionId>,
-    /// The target version of an upgrade, the new replica count or the new zone. For a `Secure` operation, either
-    /// `None` or [`crate::tls::NEW_ROOT`].
+    /// The target version of an upgrade, the new replica count, the new zone, or the partition count that a rebalance
+    /// first splits to. For a `Secure` operation, either `None` or [`crate::tls::NEW_ROOT`].
     #[serde(default)]
     pub to: Option<String>,
 }
@@ -411,8 +421,8 @@ pub struct Plan {
     pub imbalance_after: f64,
     /// The total bytes that the moves copy.
     pub bytes: u64,
-    /// The target version of an upgrade, the new replica count or the new zone. Nodes are upgraded in the order
-    /// of `nodes`.
+    /// The target version of an upgrade, the new replica count, the new zone, or the partition count that a rebalance
+    /// first splits to. Moves use the numbers after the split. Nodes are upgraded in the order of `nodes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// The moves, in the order in which they start.
@@ -422,6 +432,13 @@ pub struct Plan {
     /// Warnings to review before running the plan. Serialised as `remarks`, because the envelope uses `warnings`.
     #[serde(default, rename = "remarks")]
     pub warnings: Vec<String>,
+}
+
+impl Plan {
+    /// Returns the partition count that the plan splits to, if it does.
+    pub fn split_target(&self) -> Option<u16> {
+        self.kind.split_target(self.to.as_deref())
+    }
 }
 
 /// One move in a plan, with nodes identified by name.
@@ -531,7 +548,7 @@ pub struct OperationStatus {
     /// Either `replicas` or `zone`, if the operation is a rebalance that changes the replica count or a zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub purpose: Option<OperationKind>,
-    /// The new replica count or zone, if the operation changes one.
+    /// The new replica count, zone or partition count, if the operation changes one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// The moves in progress.

@@ -29,6 +29,16 @@ impl PartitionId {
         let slot = |number| Slot::new(number).expect("partition number is below the partition count");
         SlotRange { first: slot(self.0 * width), last: slot(self.0 * width + (width - 1)) }
     }
+
+    /// Returns the partitions that hold the slots of this one after a split from `before` to `after` partitions. There
+    /// are none if its number is not below `before`.
+    pub fn children(self, before: u16, after: u16) -> impl Iterator<Item = PartitionId> + Clone {
+        debug_assert!(before <= after, "partitions are never merged");
+
+        let factor = after / before;
+        let numbers = if self.0 < before { self.0 * factor..(self.0 + 1) * factor } else { 0..0 };
+        numbers.map(PartitionId)
+    }
 }
 
 impl fmt::Display for PartitionId {
@@ -65,6 +75,17 @@ mod tests {
             }
             let total: usize = (0..partitions).map(|p| PartitionId(p).slots(partitions).len()).sum();
             assert_eq!(total, usize::from(SLOTS));
+        }
+    }
+
+    #[test]
+    fn children_hold_the_slots_of_their_parent() {
+        for (before, after) in [(1, 1), (1, 16384), (4, 8), (64, 1024)] {
+            for parent in (0..before).map(PartitionId) {
+                let slots = parent.children(before, after).map(|child| child.slots(after));
+                assert_eq!(SlotRange::join(slots), [parent.slots(before)]);
+            }
+            assert_eq!(PartitionId(before).children(before, after).count(), 0);
         }
     }
 }

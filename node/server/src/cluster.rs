@@ -472,7 +472,10 @@ impl Cluster {
             }
             Call::Stored => {
                 let incarnation = self.shared.core.config().incarnation;
-                Response::Stored { incarnation, files: self.shared.store.stored() }
+                match self.shared.store.report() {
+                    Some(files) => Response::Stored { incarnation, files },
+                    None => Response::Failed(unavailable("the node is catching up with the metadata".into())),
+                }
             }
         }
     }

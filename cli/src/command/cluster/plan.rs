@@ -147,6 +147,10 @@ pub fn rebalance_text(out: &Output, plan: &Plan, pace: &Pace) -> Result<String> 
         plan.imbalance_after
     );
 
+    if let Some(count) = plan.split_target() {
+        text.push_str(&format!("split   into {count} partitions; all requests pause briefly\n"));
+    }
+
     if plan.moves.is_empty() {
         text.push_str("nothing to move\n");
     } else {

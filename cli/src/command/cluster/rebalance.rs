@@ -47,12 +47,36 @@ fn wanted(flags: &PlanFlags) -> PlanRequest {
     PlanRequest {
         by: flags.by.unwrap_or_default(),
         pins: flags.pins.iter().copied().map(PartitionId).collect(),
+        to: flags.partitions.map(|count| count.to_string()),
         ..PlanRequest::of(OperationKind::Rebalance)
     }
 }
 
 async fn make(control: &Control, flags: &PlanFlags) -> Result<Plan> {
-    Ok(control.plan(&wanted(flags)).await?)
+    let made = control.plan(&wanted(flags)).await?;
+
+    // An earlier release ignores the count.
+    if let Some(count) = flags.partitions.filter(|_| made.split_target().is_none())
+        && control.cluster().await?.partitions != count
+    {
+        return Err(CliError::new(Exit::Conflict, "this node runs a release that cannot split partitions")
+            .hint("upgrade all nodes first: dcache help scaling"));
+    }
+    Ok(made)
+}
+
+fn has_changes(plan: &Plan) -> bool {
+    !plan.moves.is_empty() || plan.split_target().is_some()
+}
+
+fn question(plan: &Plan) -> String {
+    let moves = plan::partitions(plan.moves.len() as u64);
+
+    match plan.split_target() {
+        Some(count) if plan.moves.is_empty() => format!("Split into {count} partitions? This cannot be undone."),
+        Some(count) => format!("Split into {count} partitions, and move {moves}? The split cannot be undone."),
+        None => format!("Move {moves}?"),
+    }
 }
 
 /// Handles `--plan`: prints the plan, and saves it to `path` if one is given.
@@ -75,11 +99,14 @@ async fn show(
 
     print_plan(app, &made, &pace.on(Pace::default()))?;
     match path {
-        _ if made.moves.is_empty() => {}
+        _ if !has_changes(&made) => {}
         Some(path) => app.out.next(&format!("dcache rebalance apply {}", clean(&path.display().to_string()))),
+        None if let Some(count) = made.split_target() => {
+            app.out.next(&format!("dcache rebalance --partitions {count}"))
+        }
         None => app.out.next("save it: dcache rebalance --plan --out plan.yaml     run it: dcache rebalance apply"),
     }
-    Ok(if exit_code && !made.moves.is_empty() { Exit::Changes } else { Exit::Ok })
+    Ok(if exit_code && has_changes(&made) { Exit::Changes } else { Exit::Ok })
 }
 
 /// Prints the plan to stdout. With `--quiet` and a table format, prints nothing, because only the exit code is needed.
@@ -107,7 +134,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
     let made = match &args.file {
         None => make(&control, &args.flags).await?,
         Some(_) if args.flags != PlanFlags::default() => {
-            return Err(CliError::usage("--by and --pin cannot be used with a plan file")
+            return Err(CliError::usage("--by, --pin and --partitions cannot be used with a plan file")
                 .hint("create a new plan: dcache rebalance --plan --by ... --out plan.yaml"));
         }
         Some(path) => {
@@ -137,7 +164,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
 
-    if made.moves.is_empty() {
+    if !has_changes(&made) {
         app.out.status(&format!("nothing to move: imbalance {:.1} %", made.imbalance_after));
         for line in plan::remarks(&made) {
             app.out.status(&line);
@@ -152,8 +179,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
     let target = app.target()?;
     let confirm = |made: &Plan| {
         app.out.status(plan::rebalance_text(&app.out, made, &pace)?.trim_end());
-        let question = format!("Move {}?", plan::partitions(made.moves.len() as u64));
-        app.confirm(&question, Danger::Moderate, &target)
+        app.confirm(&question(made), Danger::Moderate, &target)
     };
     let after = |made: &Plan| Some(format!("; imbalance {:.1} %", made.imbalance_after));
 

@@ -69,6 +69,12 @@ impl Metadata {
             Command::ExtendInvalidationClock { end } => self.extend_invalidation_clock(*end)?,
             Command::ReleaseZone { node, zone } => self.release_zone(*node, zone)?,
             Command::Apply { set } => self.apply_set(set, at_unix_ms)?,
+            Command::ReadyToSplit { from, attempt } => self.note_ready_to_split(*from, *attempt, at_unix_ms)?,
+        }
+
+        // The nodes have paused for the configuration that they knew.
+        if !command.is_part_of_split() {
+            self.pending_split = None;
         }
 
         self.drop_owners_of_deleted();

@@ -11,13 +11,13 @@ use crate::failover::{Change, Member};
 use crate::placement::{Assignment, runs};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::level::{
-    APPLY, FAILURE_TIMEOUT, FUNCTIONS, INCIDENTS, INVALIDATION_CLOCK, LAYOUT_CHANGES, PERSIST, RESTARTS, SECURE_LINKS,
-    SETTINGS, SNAPSHOTS, USERS, ZONE_CHANGES, level_first,
+    APPLY, FAILURE_TIMEOUT, FUNCTIONS, INCIDENTS, INVALIDATION_CLOCK, LAYOUT_CHANGES, PARTITION_SPLITS, PERSIST,
+    RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS, ZONE_CHANGES, level_first,
 };
 use dcache_protocol::operation::{OperationId, OperationKind};
 use dcache_protocol::settings::SettingValues;
 use dcache_protocol::token::Token;
-use dcache_protocol::{Incarnation, NamespaceSpec, NodeId, NodeRecord, PartitionId, Share};
+use dcache_protocol::{Epoch, Incarnation, NamespaceSpec, NodeId, NodeRecord, PartitionId, Share};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -234,6 +234,13 @@ pub enum Command {
         /// The changes.
         set: Box<ChangeSet>,
     },
+    /// Records that a process has paused for a split. The last such command splits the partitions.
+    ReadyToSplit {
+        /// The process that has paused.
+        from: Member,
+        /// The attempt for which it has paused.
+        attempt: Epoch,
+    },
 }
 
 impl Command {
@@ -241,6 +248,11 @@ impl Command {
     /// comparison of all nodes.
     pub(super) fn may_change_nodes(&self) -> bool {
         !matches!(self, Command::Change { .. } | Command::Place { .. })
+    }
+
+    /// Returns whether an attempt to split the partitions continues after this command.
+    pub(super) fn is_part_of_split(&self) -> bool {
+        matches!(self, Command::ReadyToSplit { .. } | Command::StepOperation { step: OperationStep::PrepareSplit, .. })
     }
 
     /// Returns the protocol level that a node needs to read this command.
@@ -265,6 +277,9 @@ impl Command {
             Command::StartOperation { start } if start.kind == OperationKind::Restart => RESTARTS,
             Command::StartOperation { start } if start.kind == OperationKind::Snapshot => SNAPSHOTS,
             Command::StartOperation { start } if start.kind.changes_layout() => LAYOUT_CHANGES,
+            Command::StartOperation { start } if start.split_target().is_some() => PARTITION_SPLITS,
+            Command::StepOperation { step: OperationStep::PrepareSplit, .. } => PARTITION_SPLITS,
+            Command::ReadyToSplit { .. } => PARTITION_SPLITS,
             Command::ReleaseZone { .. } => LAYOUT_CHANGES,
             Command::Apply { set } => set.namespaces.iter().map(NamespaceSpec::level).fold(APPLY, u16::max),
             _ => level_first(),

@@ -156,7 +156,8 @@ impl Before {
                         (_, Some(snapshot)) => snapshot.dir.clone(),
                         (None, None) => counted(operation.moves.len(), "move"),
                     };
-                    let to = operation.to.as_ref().map(|to| format!(" to {to}")).unwrap_or_default();
+                    let unit = if operation.split_target().is_some() { " partitions" } else { "" };
+                    let to = operation.to.as_ref().map(|to| format!(" to {to}{unit}")).unwrap_or_default();
                     format!("{} {}{of}{to}: {what}", operation.kind, operation.id)
                 });
                 let detail = detail.unwrap_or_default();
@@ -164,6 +165,7 @@ impl Before {
             }
             Command::StepOperation { operation, step } => stepped(metadata, *operation, step).into_iter().collect(),
             Command::ExtendInvalidationClock { .. } | Command::ReleaseZone { .. } => Vec::new(),
+            Command::ReadyToSplit { .. } => split(metadata).into_iter().collect(),
             Command::SetShare { node, share } => {
                 let kind = match share {
                     Share::Drained => EventKind::NodeDrained,
@@ -257,6 +259,15 @@ fn settings_changed(metadata: &Metadata) -> NewEvent {
     of_cluster(EventKind::SettingsChanged, &texts.collect::<Vec<_>>().join(", "))
 }
 
+/// Returns the event for a split, or `None` if it still waits for other nodes.
+fn split(metadata: &Metadata) -> Option<NewEvent> {
+    let operation = metadata.operation().filter(|_| metadata.pending_split.is_none())?;
+    let detail =
+        format!("{} {} has split the slots into {} partitions", operation.kind, operation.id, metadata.partitions);
+
+    Some(of_cluster(EventKind::OperationChanged, &detail))
+}
+
 /// Returns the event for an operation step, or `None` if the step is too minor to report.
 fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option<NewEvent> {
     let operation = metadata.operations.get(&id)?;
@@ -293,6 +304,7 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
             (Severity::Info, format!("{name}: {what}"))
         }
         OperationStep::Begin(_)
+        | OperationStep::PrepareSplit
         | OperationStep::Pace(_)
         | OperationStep::Wrote(_)
         | OperationStep::ManifestWritten(_) => {

@@ -38,9 +38,16 @@ pub struct Start {
     /// The planned moves, in order.
     pub moves: Vec<Move>,
     /// The target version of an upgrade, the directory of a snapshot, `NEW_ROOT` for a CA rotation, or the new
-    /// replica count or zone.
+    /// replica count, zone or partition count.
     #[serde(default)]
     pub to: Option<String>,
+}
+
+impl Start {
+    /// Returns the partition count that the operation splits to, if it does.
+    pub(super) fn split_target(&self) -> Option<u16> {
+        self.kind.split_target(self.to.as_deref())
+    }
 }
 
 /// A change to the operation in progress.
@@ -49,6 +56,8 @@ pub struct Start {
 pub enum OperationStep {
     /// Starts these moves. A move is skipped unless its partition still has the given version.
     Begin(Vec<(PartitionId, u64)>),
+    /// Starts an attempt to split the partitions, for which all nodes pause.
+    PrepareSplit,
     /// Ends moves in progress early.
     #[serde(rename = "takeBack")]
     CancelMoves {
@@ -163,7 +172,7 @@ impl Metadata {
                 _ => None,
             },
             snapshot: start.to.clone().filter(|_| start.kind == OperationKind::Snapshot).map(snapshot_in),
-            to: start.to.clone().filter(|_| start.kind.changes_layout()),
+            to: start.to.clone().filter(|_| start.kind.changes_layout() || start.split_target().is_some()),
             moves: start.moves.clone(),
             totals: Totals::of(&start.moves),
             notes: Vec::new(),
@@ -209,6 +218,7 @@ impl Metadata {
         let mut changed = 0;
         match step {
             OperationStep::Begin(_) if operation.state != OperationState::Running && self.level >= STRICT_PAUSES => {}
+            OperationStep::PrepareSplit => return self.prepare_split(),
             OperationStep::Begin(moves) => changed += begin_moves(operation, &mut self.table, moves),
             OperationStep::CancelMoves { moves, waits, why } => {
                 let cancelled = cancel_moves(operation, &mut self.table, &registry, moves, *waits);
@@ -276,6 +286,20 @@ impl Metadata {
             for node in holding_nothing(&self.table, &operation.nodes) {
                 self.nodes.entry(node).and_modify(|record| record.share = Share::Joined);
             }
+        }
+    }
+
+    /// Records that the operation in progress is no longer waiting.
+    pub(super) fn clear_hold(&mut self) {
+        if let Some(operation) = self.operations.values_mut().next_back() {
+            Arc::make_mut(operation).held = None;
+        }
+    }
+
+    /// Adds a note to the operation in progress.
+    pub(super) fn add_note(&mut self, at_unix_ms: u64, text: String) {
+        if let Some(operation) = self.operations.values_mut().next_back() {
+            note(Arc::make_mut(operation), at_unix_ms, text);
         }
     }
 

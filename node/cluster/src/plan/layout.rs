@@ -1,21 +1,30 @@
-//! Validates a change of the replica count or of a node's zone.
+//! Validates a change of the replica count, the partition count or a node's zone.
 //!
-//! Both are planned as a rebalance of the cluster as it will be after the change.
+//! Each is planned as a rebalance of the cluster as it will be after the change.
 
 use super::{Metadata, OperationKind, PlanError, node_named};
 use crate::health::namespaces::shape;
-use dcache_protocol::level::LAYOUT_CHANGES;
+use crate::metadata::is_partition_count;
+use dcache_protocol::control::partitions_for;
+use dcache_protocol::level::{LAYOUT_CHANGES, PARTITION_SPLITS};
 use dcache_protocol::namespace::{ClusterShape, MisfitKind, REPLICAS_MAX, is_name};
-use dcache_protocol::{Consistency, NodeState, Share};
+use dcache_protocol::text::counted;
+use dcache_protocol::{Consistency, NodeState, SLOTS, Share};
 use std::borrow::Cow;
 
-/// Returns the metadata with the replica count or zone `to`. Other kinds of operation leave it unchanged.
+/// Number of partitions per node below which a cluster cannot be balanced to within a tenth.
+const PARTITIONS_PER_NODE_MIN: usize = 10;
+
+/// Returns the metadata with the replica count, partition count or zone `to`. Other kinds of operation leave it unchanged.
 pub(super) fn changed<'a>(
     metadata: &'a Metadata,
     kind: OperationKind,
     nodes: &[String],
     to: Option<&str>,
 ) -> Result<Cow<'a, Metadata>, PlanError> {
+    if let (OperationKind::Rebalance, Some(to)) = (kind, to) {
+        return split(metadata, to);
+    }
     if !kind.changes_layout() {
         return Ok(Cow::Borrowed(metadata));
     }
@@ -40,6 +49,41 @@ pub(super) fn changed<'a>(
         )));
     }
     Ok(Cow::Owned(after))
+}
+
+fn split<'a>(metadata: &'a Metadata, to: &str) -> Result<Cow<'a, Metadata>, PlanError> {
+    let Some(count) = to.parse().ok().filter(|count| is_partition_count(*count)) else {
+        return Err(PlanError::Target(format!("invalid partition count {to:?}: must be a power of two up to {SLOTS}")));
+    };
+
+    if count == metadata.partitions {
+        return Ok(Cow::Borrowed(metadata));
+    }
+    if count < metadata.partitions {
+        return Err(PlanError::Unsafe(format!(
+            "cannot reduce the partition count from {} to {count}; restore a snapshot into a new cluster instead",
+            metadata.partitions
+        )));
+    }
+    metadata.require_level(PARTITION_SPLITS).map_err(|why| PlanError::Unsafe(why.to_string()))?;
+
+    let mut after = metadata.clone();
+    after.split_table(count);
+    Ok(Cow::Owned(after))
+}
+
+/// Returns the advice to split, if the cluster has too few partitions to balance `nodes` nodes.
+pub(super) fn outgrown(metadata: &Metadata, nodes: usize) -> Option<String> {
+    let is_outgrown = nodes > 1 && usize::from(metadata.partitions) < nodes * PARTITIONS_PER_NODE_MIN;
+    let count = partitions_for(nodes);
+    if !is_outgrown || count <= metadata.partitions || metadata.level < PARTITION_SPLITS {
+        return None;
+    }
+
+    let partitions = counted(metadata.partitions, "partition");
+    Some(format!(
+        "{partitions} cannot spread the load evenly over {nodes} nodes: dcache rebalance --partitions {count}"
+    ))
 }
 
 /// Returns warnings about the namespaces that the change from `before` to `after` affects.

@@ -15,7 +15,9 @@ impl Replica {
         if self.must_be_alone() {
             return Some(Refusal::AloneFirst);
         }
-        (self.parked.is_some() && !broken!(self, TransferWithoutParking)).then_some(Refusal::Parked)
+
+        let is_parked = self.parked.is_some() && !broken!(self, TransferWithoutParking);
+        (is_parked || self.is_paused).then_some(Refusal::Parked)
     }
 
     /// Returns whether this replica can serve clients at `now`. At most one holder of a partition serves at any time.

@@ -46,6 +46,8 @@ pub(super) struct AwaitedReplicas {
     until: Duration,
     again_after: Duration,
     partitions: BTreeMap<PartitionId, Reached>,
+    /// The cluster's partition count, to which the numbers refer.
+    count: u16,
     /// The session's record of its writes.
     writes: Arc<Mutex<UnconfirmedWrites>>,
     /// The partitions covered by each sub-request.
@@ -73,7 +75,7 @@ pub(crate) fn wait(
     let is_lost = writes.lock().may_be_lost(view);
     let partitions: BTreeMap<_, _> = match is_lost {
         true => BTreeMap::new(),
-        false => writes.lock().iter().map(|number| (number, Reached::default())).cold_collect(),
+        false => unpolled(&writes.lock()),
     };
 
     let awaited = AwaitedReplicas {
@@ -81,10 +83,15 @@ pub(crate) fn wait(
         until: node.now() + timeout,
         again_after: AGAIN_AFTER,
         partitions,
+        count: view.metadata.partitions,
         writes,
         queried: Vec::new(),
     };
     Ok(awaited.into_fanout(view, origin, Duration::ZERO))
+}
+
+fn unpolled(writes: &UnconfirmedWrites) -> BTreeMap<PartitionId, Reached> {
+    writes.iter().map(|number| (number, Reached::default())).cold_collect()
 }
 
 impl AwaitedReplicas {
@@ -125,6 +132,12 @@ impl AwaitedReplicas {
                 client.end();
             }
             return None;
+        }
+
+        // After a split, the replies are for partitions that no longer exist.
+        if std::mem::replace(&mut self.count, view.metadata.partitions) != view.metadata.partitions {
+            self.partitions = unpolled(&self.writes.lock());
+            self.queried.clear();
         }
 
         self.collect_counts(node, view, replies);

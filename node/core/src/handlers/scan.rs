@@ -63,5 +63,6 @@ fn check_served(node: &Node, view: &View, first: Slot, last: Slot) -> Result<(),
             return Err(WireError::NotServing);
         }
     }
-    Ok(())
+
+    if node.replication().is_numbered_as(view) { Ok(()) } else { Err(WireError::NotServing) }
 }

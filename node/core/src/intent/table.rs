@@ -26,6 +26,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Time by which a local request may have read the clock before it asked for its intents.
 const CLOCK_MARGIN: Duration = Duration::from_secs(1);
 
+const ALL_SLOTS: RangeInclusive<u16> = 0..=SLOTS - 1;
+
 /// Capacity that an unused queue or claim keeps allocated.
 const ENTRIES_KEPT: usize = 16;
 
@@ -101,6 +103,8 @@ pub(super) struct Table {
     claims: Vec<ClaimState>,
     spare_claims: Vec<u32>,
     drains: Vec<Drain>,
+    /// Whether all slots have been drained for a split.
+    is_frozen: bool,
     swept_at: Duration,
     /// Time at which the node began to shut down.
     pub closed_at: Option<Duration>,
@@ -124,6 +128,7 @@ impl Table {
             claims: vec![ClaimState::default()],
             spare_claims: Vec::new(),
             drains: Vec::new(),
+            is_frozen: false,
             swept_at: Duration::ZERO,
             closed_at: None,
             woken: Vec::new(),
@@ -323,13 +328,24 @@ impl Table {
         self.drains.retain(|drain| drain.slots != *slots);
     }
 
+    pub fn freeze(&mut self, now: Duration) -> bool {
+        self.is_frozen = self.is_frozen || self.drain(ALL_SLOTS, now);
+        self.is_frozen
+    }
+
+    pub fn thaw(&mut self) {
+        self.is_frozen = false;
+        self.reopen(&ALL_SLOTS);
+    }
+
     fn drain_of(&self, slot: u16) -> Option<&Drain> {
         self.drains.iter().find(|drain| drain.slots.contains(&slot))
     }
 
     fn is_draining(&self, slot: u16) -> bool {
         let phase = |drain: &Drain| drain.renewed.saturating_sub(drain.since).subsec_millis();
-        self.drain_of(slot).is_some_and(|drain| drain.is_empty || phase(drain) < DRAIN_MS_PER_SECOND)
+        let is_closed = |drain: &Drain| drain.is_empty || phase(drain) < DRAIN_MS_PER_SECOND;
+        self.is_frozen || self.drain_of(slot).is_some_and(is_closed)
     }
 
     fn queue(&self, slot: u16) -> &VecDeque<Entry> {

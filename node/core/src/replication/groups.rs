@@ -20,14 +20,17 @@ const HELD_ENTRIES_MAX: u64 = 256;
 #[must_use]
 pub(crate) struct Group {
     pub partition: PartitionId,
+    /// The partition count when the group was opened, or 0 outside a cluster.
+    partitions: u16,
 }
 
 impl Replication {
     /// Opens a group. Returns `None` if other groups have held back too many entries.
     #[inline]
     pub(crate) fn open_group(&self, number: PartitionId) -> Option<Group> {
-        let group = Group { partition: number };
-        let Some(partition) = self.of(number) else { return Some(group) };
+        let table = self.partitions.get();
+        let group = Group { partition: number, partitions: table.map_or(0, |table| table.count()) };
+        let Some(partition) = table.and_then(|table| table.list.get(number.index())) else { return Some(group) };
 
         let mut state = partition.state.lock();
         if let Some(replica) = state.replica.as_mut() {
@@ -44,7 +47,8 @@ impl Replication {
     /// Closes a group. The last one to close releases the held entries.
     #[inline]
     pub(crate) fn close_group(&self, group: Group) {
-        let Some(partition) = self.of(group.partition) else { return };
+        let table = self.partitions.with_count(group.partitions);
+        let Some(partition) = table.and_then(|table| table.list.get(group.partition.index())) else { return };
 
         let mut state = partition.state.lock();
         state.open_groups -= 1;

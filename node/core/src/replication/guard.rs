@@ -178,7 +178,7 @@ impl GuardedRequest<'_> {
             return Err(WireError::NoLease);
         }
         let term = self.replication.serving(partition);
-        if term == 0 || self.replication.has_inherited(partition) {
+        if term == 0 || self.replication.has_inherited(partition) || !self.replication.is_numbered_as(self.view) {
             return Err(WireError::NotServing);
         }
 
@@ -230,8 +230,12 @@ impl GuardedRequest<'_> {
             Err(_) | Ok(()) => {}
         }
 
-        if !begun.read.iter().chain(&begun.more_read).all(|partition| replication.is_primary(*partition)) {
-            return Err(WireError::NotServing);
+        if let Some(first) = begun.read {
+            let is_primary = |partition: &PartitionId| replication.is_primary(*partition);
+            let were_served = is_primary(&first) && begun.more_read.iter().all(is_primary);
+            if !were_served || !replication.is_numbered_as(self.view) {
+                return Err(WireError::NotServing);
+            }
         }
 
         // Retry if tagged entries were hidden during a read, because the miss could later turn into a hit. A write that

@@ -54,9 +54,9 @@ impl PartitionState {
     }
 }
 
-fn partition_of(view: &View, target: &InvalidationTarget) -> Option<PartitionId> {
+fn slot_of(target: &InvalidationTarget) -> Option<Slot> {
     let InvalidationTarget::Key(hash) = target else { return None };
-    Some(view.partition_of(Slot::new(hash.slot())?))
+    Slot::new(hash.slot())
 }
 
 impl Replicator<'_> {
@@ -87,7 +87,8 @@ impl Replication {
         view: &View,
         targets: &[InvalidationTarget],
     ) -> Result<Vec<CommitWait>, WireError> {
-        let numbers: BTreeSet<PartitionId> = targets.iter().filter_map(|target| partition_of(view, target)).collect();
+        let numbers: BTreeSet<PartitionId> =
+            targets.iter().filter_map(slot_of).map(|slot| view.partition_of(slot)).collect();
         let is_primary =
             |number: &PartitionId| self.of(*number).is_some_and(|partition| partition.role.load(Acquire) == PRIMARY);
         let wait = |partition: PartitionId| {
@@ -98,13 +99,15 @@ impl Replication {
         if is_broken(Rule::DeletionsAreReplicated) {
             return Ok(Vec::new());
         }
-        numbers.into_iter().filter(is_primary).map(|number| wait(number).ok_or(WireError::NotServing)).collect()
+
+        let waits: Option<Vec<CommitWait>> = numbers.into_iter().filter(is_primary).map(wait).collect();
+        waits.filter(|_| self.is_numbered_as(view)).ok_or(WireError::NotServing)
     }
 
     /// Notes a record that is about to be stored, if it is for a key that this node may hold as a replica.
     pub(crate) fn note_key_record(&self, me: Member, view: &View, target: &InvalidationTarget, logical_time: u64) {
-        let number = partition_of(view, target).filter(|number| view.is_replicated(*number));
-        let Some(partition) = number.and_then(|number| self.of(number)) else { return };
+        let slot = slot_of(target).filter(|slot| view.is_replicated_slot(*slot));
+        let Some((_, partition)) = slot.and_then(|slot| self.of_slot(slot.number())) else { return };
         partition
             .stale_until
             .fetch_max(u64::try_from((self.clock.monotonic)().as_micros()).unwrap_or(u64::MAX), Relaxed);
@@ -120,6 +123,11 @@ impl Replication {
     pub(crate) fn resync_replicas(&self) {
         for partition in self.partitions.get().into_iter().flat_map(|all| &all.list) {
             let mut state = partition.state.lock();
+            if state.is_split {
+                drop(state);
+                return self.resync_replicas();
+            }
+
             if let Some(replica) = state.replica.as_mut().filter(|replica| replica.has_data() && !replica.is_primary())
             {
                 match self.has_protected.load(Relaxed) {

@@ -134,7 +134,13 @@ impl Replication {
             // A replica reports only evictions, which it makes when it runs out of memory. It now lacks data that the
             // primary has.
             partition.fresh_at.store(0, Relaxed);
-            match &mut partition.state.lock().replica {
+            let mut state = partition.state.lock();
+            if state.is_split {
+                drop(state);
+                return self.log_effect(slot, namespace, key, effect, cause);
+            }
+
+            match &mut state.replica {
                 Some(replica) => replica.note_lossy(),
                 None => partition.spoil_awaited(),
             }

@@ -7,7 +7,7 @@ use super::Replication;
 use super::effect::{self, Effect};
 use bytes::Bytes;
 use dcache_cluster::replication::Body;
-use dcache_protocol::PartitionId;
+use dcache_protocol::SlotRange;
 use std::sync::OnceLock;
 
 /// Receives flushes and invalidations as they happen, so that the affected keys do not reappear from disk after a
@@ -16,9 +16,9 @@ use std::sync::OnceLock;
 /// The methods are called on worker threads and must not block. They queue their I/O, and report its progress to
 /// [`Replication::disk_writes`].
 pub trait PersistenceHook: Send + Sync {
-    /// Marks the file of one partition as invalid, or all files if `partition` is `None`. If `database` is set, only
-    /// its keys become invalid.
-    fn discard(&self, partition: Option<PartitionId>, database: Option<u16>);
+    /// Marks the files with the slots of one partition as invalid, or all files if `slots` is `None`. If `database` is
+    /// set, only its keys become invalid.
+    fn discard(&self, slots: Option<SlotRange>, database: Option<u16>);
 
     /// Persists new invalidations. `record` is later passed to [`crate::Invalidator::load_persisted_invalidations`].
     fn record_invalidation(&self, record: &[u8]);
@@ -46,12 +46,12 @@ impl Replication {
         }
     }
 
-    /// Marks the keys of `databases` as invalid in the file of one partition, or in all files. `None` stands for all
+    /// Marks the keys of `databases` as invalid in the files with `slots`, or in all files. `None` stands for all
     /// databases.
-    pub(crate) fn discard(&self, partition: Option<PartitionId>, databases: &[Option<u16>]) {
+    pub(crate) fn discard(&self, slots: Option<SlotRange>, databases: &[Option<u16>]) {
         for database in databases {
             if let Some(hook) = self.persistence_hook.0.get() {
-                hook.discard(partition, *database);
+                hook.discard(slots, *database);
             }
         }
     }

@@ -276,10 +276,14 @@ impl Replication {
 
     /// Returns whether the anchor's log has the commit record of a round, and the entry that makes this answer final.
     pub(crate) fn is_committed(&self, anchor: Anchor, id: RoundId) -> Result<(bool, Option<CommitWait>), WireError> {
-        let partition = self.of(anchor.partition).ok_or(WireError::NotServing)?;
+        let table = self.table().ok_or(WireError::NotServing)?;
+        let number =
+            table.splits.successor(anchor.partition, anchor.term, table.count()).ok_or(WireError::NotServing)?;
+        let partition = &table.list[number.index()];
+
         // Only a node that is still the primary can get an empty entry committed.
         let term = partition.serving.load(Acquire).max(anchor.term);
-        let wait = self.log(anchor.partition, Vec::new(), Some(term), false)?;
+        let wait = self.log(number, Vec::new(), Some(term), false)?;
         let state = partition.state.lock();
         let is_committed = state.rounds.committed.get(&id.chain).is_some_and(|(seq, _)| *seq == id.seq);
         if partition.serving.load(Acquire) == term { Ok((is_committed, wait)) } else { Err(WireError::NotServing) }

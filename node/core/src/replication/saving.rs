@@ -70,6 +70,8 @@ pub struct Savable {
 pub struct Saving {
     id: u64,
     number: PartitionId,
+    /// The partition count to which `number` refers.
+    partitions: u16,
     generation: u64,
     /// `true` for the save at shutdown: the data no longer changes, and the file must include every acknowledged entry.
     is_final: bool,
@@ -99,7 +101,7 @@ pub enum SavingStep {
     /// The save is complete up to this log position. The sequence number is 0 if the partition has no log, or if
     /// the replica is lossy.
     All(Position),
-    /// The save was abandoned, because the partition was dropped, cleared or locked for too long, or the file was
+    /// The save was abandoned, because the partition was dropped, cleared, split or locked for too long, or the file was
     /// written too slowly.
     Discarded,
 }
@@ -113,6 +115,13 @@ pub enum Omissions {
     Unverified,
     /// A key that must not be evicted and does not fit in memory. The partition must not be served.
     NoMemory,
+}
+
+impl Saving {
+    /// Returns the cluster's partition count when the save began.
+    pub fn partitions(&self) -> u16 {
+        self.partitions
+    }
 }
 
 impl TapBuffer {
@@ -289,7 +298,13 @@ impl Replicator<'_> {
     }
 
     fn begin_save(&self, number: PartitionId, is_final: bool, wanted: Option<u8>) -> Option<Saving> {
+        // A split closes the taps that were opened before it.
+        let _configured = self.replication.configured.lock();
         let view = self.view();
+        if !self.replication.is_numbered_as(&view) {
+            return None;
+        }
+
         self.saved_position(&view.metadata, number, is_final)?;
         let partition = self.replication.of(number)?;
         let id = NEXT_SAVE.fetch_add(1, Relaxed);
@@ -298,7 +313,8 @@ impl Replicator<'_> {
         }
         let cursor = Some(Engine::cursor_of(partition.slots.first.number()));
         let generation = view.metadata.table[number.index()].generation;
-        Some(Saving { id, number, generation, is_final, wanted, cursor, barrier: Barrier::default() })
+        let partitions = view.metadata.partitions;
+        Some(Saving { id, number, partitions, generation, is_final, wanted, cursor, barrier: Barrier::default() })
     }
 
     /// Appends the next part of the save to `out`, in the format of a full-sync chunk.
@@ -368,6 +384,10 @@ impl Replicator<'_> {
         // Holding the `order` lock ensures that the buffered changes have been applied to the store, so no chunk that is
         // read later is older than them.
         let _order = partition.order.lock();
+        if !self.replication.has_partitions(saving.partitions) {
+            return None;
+        }
+
         let position = self.saved_position(metadata, saving.number, saving.is_final)?;
         let mut state = partition.state.lock();
 
@@ -399,7 +419,10 @@ impl Replicator<'_> {
 
     /// Ends a save and stops buffering changes for it.
     pub fn end_saving(&self, saving: Saving) {
-        if let Some(partition) = self.replication.of(saving.number).filter(|_| !saving.is_final) {
+        let partition = self.replication.of(saving.number);
+        let is_tapped = !saving.is_final && self.replication.has_partitions(saving.partitions);
+
+        if let Some(partition) = partition.filter(|_| is_tapped) {
             partition.close_tap(self.engine, Some(saving.id));
         }
     }

@@ -37,6 +37,16 @@ impl Partition {
         self.raise(&self.has_stale);
     }
 
+    /// Has the partition's `children` carry out its sweep. The caller must hold the `order` lock.
+    pub(super) fn pass_on_sweep(&self, children: &[Partition]) {
+        let Some(sweep) = self.stale.lock().take() else { return };
+        self.has_stale.store(false, Release);
+
+        for child in children {
+            child.begin_dropping(sweep.is_all, sweep.is_loss);
+        }
+    }
+
     fn drops_all(&self) -> bool {
         self.has_stale.load(Acquire) && self.stale.lock().is_some_and(|stale| stale.is_all)
     }

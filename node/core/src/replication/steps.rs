@@ -17,6 +17,7 @@ use super::{
 };
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, Member, Registry};
+use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Body, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{NamespaceId, SlotRole, Tags};
@@ -96,10 +97,9 @@ impl Replicator<'_> {
             self.rebuild_for_new_protection(&before, view);
         }
 
-        let all = || Partitions::new(metadata.partitions);
         if !metadata.is_formed() {
             if metadata.nodes.contains_key(&self.config.id) {
-                let alone = self.replication.standalone.get_or_init(all);
+                let alone = self.replication.standalone.get_or_init(|| Partitions::new(metadata.partitions));
                 for (partition, config) in alone.list.iter().zip(&metadata.table) {
                     partition.follow_disk_recovery(config, self.config.member());
                     partition.alone.store(1, Release);
@@ -111,13 +111,10 @@ impl Replicator<'_> {
             self.replication.close_taps(self.engine, alone.list.iter());
         }
         self.replication.throttle.set_rate(metadata.operation().map_or(0, |operation| operation.pace.rate_bytes));
-        let partitions = self.replication.partitions.get_or_init(|| {
-            let partitions = all();
-            partitions.await_files(&self.replication.files.lock());
-            partitions
-        });
-        let registry = metadata.registry();
+
         let mut configured = self.replication.configured.lock();
+        let Some(partitions) = self.table_for(metadata) else { return };
+        let registry = metadata.registry();
         // Node liveness determines the learners, so a liveness change requires reconfiguring unchanged partitions too.
         let before = configured.as_ref().filter(|before| before.registry() == registry);
         for (number, (partition, config)) in partitions.list.iter().zip(&metadata.table).enumerate() {
@@ -126,6 +123,25 @@ impl Replicator<'_> {
             }
         }
         *configured = Some(metadata.clone());
+    }
+
+    /// Returns the table for the partition count in `metadata`, and creates it if necessary. Returns `None` if the count
+    /// has decreased, which only a recovery from the loss of the quorum can cause. No replicated key is served then.
+    fn table_for(&self, metadata: &Metadata) -> Option<&Partitions> {
+        let current = self.replication.partitions.get();
+        if let Some(current) = current.filter(|current| current.count() >= metadata.partitions) {
+            return (current.count() == metadata.partitions).then_some(current);
+        }
+
+        let mut fresh = Partitions::new(metadata.partitions);
+        fresh.splits = metadata.splits.clone();
+        let table = match current {
+            Some(parents) => self.split_partitions(parents, fresh),
+            None => self.replication.partitions.install(fresh),
+        };
+
+        self.defer_to_files(table);
+        Some(table)
     }
 
     pub(super) fn configure_replica(
@@ -240,7 +256,7 @@ impl Replicator<'_> {
         }
     }
 
-    fn drop_replica(&self, partition: &Partition) {
+    pub(super) fn drop_replica(&self, partition: &Partition) {
         let _order = partition.order.lock();
         partition.is_goal.store(false, Relaxed);
         partition.alone.store(0, Release);
@@ -376,7 +392,7 @@ impl Replicator<'_> {
             // A move has carried the unreplicated keys to the new primary.
             self.drop_unreplicated(partition, before.is_primary && !before.is_moving);
         }
-        let stored = self.apply_changes(number, partition, changes, after, &mut inventory, keeps_loss);
+        let stored = self.apply_changes(partition, changes, after, &mut inventory, keeps_loss);
         if is_new_role && role == PRIMARY {
             self.complete_promotion(partition, term);
         }
@@ -434,7 +450,6 @@ impl Replicator<'_> {
     /// Applies a step's changes to the engine. Called with the `order` lock held and the `state` lock released.
     fn apply_changes(
         &self,
-        number: PartitionId,
         partition: &Partition,
         changes: Vec<ReplicaOutput>,
         after: After,
@@ -459,7 +474,7 @@ impl Replicator<'_> {
         }
 
         // A save may have started since the flush entry arrived.
-        self.replication.discard(Some(number), &flushes);
+        self.replication.discard(Some(partition.slots), &flushes);
         stored
     }
 
@@ -526,13 +541,13 @@ impl Replicator<'_> {
             }
             return true;
         };
+        let Some(partition) = self.replication.of_term(number, message.term) else { return true };
         if let Body::Chunk { state, end, .. } = &message.body {
             self.replication.syncs.count(state, end.is_some());
         }
         let discarded = persistence_hook::discarded_by(&message.body);
-        let is_wanted =
-            |partition: &&Partition| partition.admits(&message.body) && !self.is_too_early(partition, &message.body);
-        let wanted = self.replication.of(number).filter(is_wanted);
+        let is_wanted = partition.admits(&message.body) && !self.is_too_early(partition, &message.body);
+        let wanted = is_wanted.then_some(partition);
         let mut is_declined = false;
         let stepped = wanted.and_then(|partition| {
             self.step_with_reservations(number, partition, |replica, reservations, now, out| {
@@ -542,7 +557,7 @@ impl Replicator<'_> {
                 // Discard the file inside the step, so that it happens before the acknowledgement and no save can
                 // finish in between. A declined chunk does not complete its sync, so it leaves the file alone.
                 if !(is_declined && matches!(message.body, Body::Chunk { .. })) {
-                    self.replication.discard(Some(number), &discarded);
+                    self.replication.discard(Some(partition.slots), &discarded);
                 }
                 if is_declined {
                     return replica.decline(&message, out);
@@ -563,7 +578,7 @@ impl Replicator<'_> {
             self.replication.dead_space.refresh(self.engine, self.config.clock, &self.view());
         }
         if stepped.is_none() {
-            self.replication.discard(Some(number), &discarded);
+            self.replication.discard(Some(partition.slots), &discarded);
             if let Some(partition) = wanted {
                 partition.note_call(from);
             }
@@ -616,6 +631,7 @@ impl Replicator<'_> {
         self.read_chunks();
         self.read_unreplicated_chunks();
         if worker == 0 {
+            is_busy |= self.prepare_split();
             is_busy |= self.query_freshness();
             is_busy |= self.maintain_backpressure(compact_step, is_over);
         }
@@ -654,14 +670,14 @@ impl Replicator<'_> {
         let served = || view.metadata.partitions_of(self.config.id).filter(|number| view.is_replicated(*number));
 
         // A flush that has cleared nothing is retried, whereas one that stops halfway fails.
-        if !served().all(|number| self.replication.is_open(number)) {
+        if !served().all(|number| self.replication.is_open(number)) || !self.replication.is_numbered_as(view) {
             return Err(WireError::NotServing);
         }
 
         for number in served() {
             let Some(partition) = self.replication.of(number) else { continue };
             let _order = partition.order.lock();
-            if self.replication.has_inherited(number) {
+            if self.replication.has_inherited(number) || !self.replication.is_numbered_as(view) {
                 return Err(WireError::NotServing);
             }
             let Some(position) =

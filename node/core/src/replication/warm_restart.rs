@@ -19,7 +19,6 @@ use super::{BACKUP, NOTHING, Partition, Partitions, Replicator, effect};
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::replication::{Position, Replica};
 use dcache_protocol::PartitionId;
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
 
@@ -39,19 +38,13 @@ pub(super) struct AwaitedFromDisk {
     called_by: Option<Member>,
 }
 
-impl Partitions {
-    pub(super) fn await_files(&self, files: &BTreeMap<PartitionId, u64>) {
-        for (number, generation) in files {
-            if let Some(partition) = self.list.get(number.index()) {
-                *partition.awaited.lock() = Some(AwaitedFromDisk {
-                    generation: *generation,
-                    is_spoilt: false,
-                    lacks_invalidations: false,
-                    called_by: None,
-                });
-            }
-        }
-    }
+/// A partition file that was found at startup.
+#[derive(Clone, Copy, Debug)]
+pub struct FoundFile {
+    /// The cluster's partition count when the file was written.
+    pub partitions: u16,
+    /// The partition's generation when the file was written.
+    pub generation: u64,
 }
 
 impl Partition {
@@ -71,10 +64,25 @@ impl Partition {
 }
 
 impl Replicator<'_> {
-    /// Registers the partition files on disk and their generations. Must be called before the cluster's metadata is
-    /// applied.
-    pub fn await_files(&self, files: impl Iterator<Item = (PartitionId, u64)>) {
+    /// Registers the partition files on disk. Must be called before the cluster's metadata is applied.
+    pub fn await_files(&self, files: impl Iterator<Item = (PartitionId, FoundFile)>) {
         self.replication.files.lock().extend(files);
+    }
+
+    /// Makes the partitions of a new table wait for their files. The files can be newer than the first metadata that a
+    /// process applies, so this need not be its first table.
+    pub(super) fn defer_to_files(&self, table: &Partitions) {
+        let files = self.replication.files.lock().clone();
+
+        for (number, FoundFile { partitions, generation }) in files {
+            if let Some(partition) = table.list.get(number.index()).filter(|_| partitions == table.count()) {
+                self.drop_replica(partition);
+
+                let awaited =
+                    AwaitedFromDisk { generation, is_spoilt: false, lacks_invalidations: false, called_by: None };
+                *partition.awaited.lock() = Some(awaited);
+            }
+        }
     }
 
     /// Returns the partitions whose files are ready to load because their primary has made contact. The metadata alone

@@ -26,6 +26,8 @@ pub(crate) struct WrittenPartitions {
 pub(crate) struct UnconfirmedWrites {
     /// One bit for each partition.
     words: Vec<u64>,
+    /// The partition count to which the bits refer, or 0 before the first write.
+    partitions: u16,
     /// The reading of the view's failover clock up to which `is_lost` is known.
     checked_until: u64,
     /// Whether a partition has failed over while it was in the set.
@@ -112,7 +114,12 @@ impl UnconfirmedWrites {
     fn insert(&mut self, view: &View, slot: Slot) {
         self.follow(view);
 
-        let index = view.partition_of(slot).index();
+        self.set(view.partition_of(slot));
+    }
+
+    #[inline]
+    fn set(&mut self, partition: PartitionId) {
+        let index = partition.index();
         self.grow_to(index / 64 + 1);
         self.words[index / 64] |= 1 << (index % 64);
     }
@@ -144,7 +151,7 @@ impl UnconfirmedWrites {
         }
     }
 
-    /// Accounts for new failovers. Called before the set grows, so that they count only against earlier writes.
+    /// Accounts for new splits and failovers. Called before the set grows, so that they count only against earlier writes.
     #[inline]
     fn follow(&mut self, view: &View) {
         if self.checked_until != view.failovers.clock {
@@ -154,8 +161,24 @@ impl UnconfirmedWrites {
 
     #[cold]
     fn check_failovers(&mut self, view: &View) {
+        self.follow_split(view.metadata.partitions);
+
         let has_failed = self.iter().any(|partition| view.failovers.has_failed_since(partition, self.checked_until));
         self.is_lost |= has_failed;
         self.checked_until = view.failovers.clock;
+    }
+
+    /// Replaces each partition with its children.
+    fn follow_split(&mut self, partitions: u16) {
+        let before = std::mem::replace(&mut self.partitions, partitions);
+        if before >= partitions {
+            return;
+        }
+
+        let parents: Vec<PartitionId> = self.iter().collect();
+        self.words.clear();
+        for child in parents.into_iter().flat_map(|parent| parent.children(before, partitions)) {
+            self.set(child);
+        }
     }
 }

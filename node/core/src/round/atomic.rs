@@ -170,7 +170,7 @@ impl AtomicRequest {
             return Ok(None);
         }
 
-        let anchor = spread.strong.or(written.anchor());
+        let anchor = spread.strong.map(|slot| cx.view.partition_of(slot)).or(written.anchor());
         // `KEYS` must run when its step has checked the node's partitions. They can change before the commit.
         let runs_early = (writes && (anchor.is_some() || may_not_fit)) || plan.covers_nodes();
         let is_tentative = self.may_undo && !flushes && runs_early;

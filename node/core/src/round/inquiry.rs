@@ -77,10 +77,10 @@ impl Inquiry {
 
 /// Returns the current primary of an anchor's partition.
 pub(super) fn holder_of(cx: &RoundContext<'_>, anchor: Anchor) -> Option<NodeId> {
-    let table = &cx.view.metadata.table;
-    (anchor.partition.index() < table.len())
-        .then(|| table[anchor.partition.index()].primary)?
-        .map(|primary| primary.node)
+    let metadata = &cx.view.metadata;
+    let partition = metadata.splits.successor(anchor.partition, anchor.term, metadata.partitions)?;
+
+    metadata.table[partition.index()].primary.map(|primary| primary.node)
 }
 
 /// The nodes that coordinators on this node have recently waited for.

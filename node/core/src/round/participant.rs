@@ -254,6 +254,10 @@ impl Participant {
             Grant::Denied(denial) => return Err(denial.into()),
         }
 
+        if !node.replication().is_numbered_as(cx.view) {
+            return Err(WireError::NotServing);
+        }
+
         for intent in &intents {
             self.touch(node, cx.view, intent.slot);
         }
@@ -341,6 +345,7 @@ impl Participant {
         }
 
         let held = self.claim.acquire_prefix(&intents);
+        let held = if cx.node.replication().is_numbered_as(cx.view) { held } else { 0 };
         cx.node.intents.await_announced(cx.thread);
         self.tenures.reserve(held);
         for intent in &intents[..held] {

@@ -42,8 +42,8 @@ pub(super) struct History {
     retries: Retries,
     /// The undeclared slots that the job has used or asked for.
     pub slots: BTreeSet<u16>,
-    /// The partition that anchors the job's rounds, if they need one.
-    pub anchor: Option<PartitionId>,
+    /// A slot of the partition that anchors the job's rounds, if they need one.
+    pub anchor: Option<Slot>,
     /// Whether the job runs with every slot and without undo data.
     pub is_exclusive: bool,
     /// Whether the job flushes a database on all nodes.
@@ -131,9 +131,9 @@ impl Attempt {
             self.timing = Timing::Tentative;
         }
 
-        let is_local = |partition: &PartitionId| cx.view.is_mine(partition.slots(cx.view.metadata.partitions).first);
-        if let Some(partition) = self.history.anchor.filter(is_local).filter(|_| self.round.deciders.is_none()) {
-            self.round.anchor_in(cx, partition);
+        let local_anchor = self.history.anchor.filter(|slot| cx.view.is_mine(*slot));
+        if let Some(slot) = local_anchor.filter(|_| self.round.deciders.is_none()) {
+            self.round.anchor_in(cx, cx.view.partition_of(slot));
         }
     }
 
@@ -220,7 +220,7 @@ fn spans_partitions(cx: &RoundContext<'_>, slots: &[u16]) -> bool {
 
 /// Returns the anchor for a restarted job that takes slots on other nodes before it runs. Without one, the job would
 /// have to restart again at its first remote call.
-fn likely_anchor(cx: &RoundContext<'_>, slots: &BTreeSet<u16>) -> Option<PartitionId> {
+fn likely_anchor(cx: &RoundContext<'_>, slots: &BTreeSet<u16>) -> Option<Slot> {
     let view = cx.view;
     let is_local = slots.iter().all(|slot| is_mine(cx, *slot));
     if is_local || view.level() < EVENTUAL_ANCHORS || view.allows_minority_writes() {
@@ -228,7 +228,7 @@ fn likely_anchor(cx: &RoundContext<'_>, slots: &BTreeSet<u16>) -> Option<Partiti
     }
 
     let slot = slots.iter().find(|slot| is_mine(cx, **slot)).or(slots.first())?;
-    partition_of(cx, *slot).filter(|partition| view.is_replicated(*partition))
+    Slot::new(*slot).filter(|slot| view.is_replicated_slot(*slot))
 }
 
 fn is_mine(cx: &RoundContext<'_>, slot: u16) -> bool {
@@ -389,8 +389,8 @@ impl Restart {
 
             let held = slots.into_iter().filter(|slot| is_mine(cx, *slot)).collect();
             let mut attempt = Attempt::new(cx, job, std::mem::take(history), held, Timing::Tentative);
-            if let Some(partition) = attempt.history.anchor {
-                attempt.round.anchor_in(cx, partition);
+            if let Some(slot) = attempt.history.anchor {
+                attempt.round.anchor_in(cx, cx.view.partition_of(slot));
             }
             self.begun = Some((attempt, plan.parts));
         }

@@ -241,7 +241,7 @@ impl<'a> Execution<'a> {
         }
 
         let partition = self.view.partition_of(slot);
-        self.attempt.history.anchor = Some(partition);
+        self.attempt.history.anchor = Some(slot);
         self.attempt.history.slots.insert(slot.number());
 
         // The participants on other nodes rely on the deciders that they were given.
@@ -293,8 +293,10 @@ impl<'a> Execution<'a> {
 
         self.attempt.held.insert(at, slot);
         match grant {
-            Grant::Granted => node.intents.await_announced(self.host.worker),
-            Grant::Denied(Denial::Draining) => return self.fail(AbortCause::NotServing(self.view.me)),
+            Grant::Granted if node.replication().is_numbered_as(self.view) => {
+                node.intents.await_announced(self.host.worker)
+            }
+            Grant::Granted | Grant::Denied(Denial::Draining) => return self.fail(AbortCause::NotServing(self.view.me)),
             _ => return self.fail(AbortCause::Conflict),
         }
 

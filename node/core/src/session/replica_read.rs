@@ -132,7 +132,8 @@ impl Request<'_> {
         let would_block = state.waits_for.take().is_some();
         let is_unchanged = self.node.replication().replica_version(partition) == Some(version);
         // Check freshness again, because the replica may have been cleared during the read.
-        if result.is_ok() && !would_block && is_unchanged && is_fresh() {
+        let is_valid = is_unchanged && is_fresh() && self.node.replication().is_numbered_as(self.view);
+        if result.is_ok() && !would_block && is_valid {
             self.stats.replica_reads.add(1);
             return true;
         }

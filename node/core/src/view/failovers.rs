@@ -10,7 +10,7 @@ use dcache_protocol::level::COUNTED_SWITCHOVERS;
 /// A logical clock that is local to this node, and the time of each partition's last failover on it.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Failovers {
-    /// The number of views so far that have shown a new failover.
+    /// Starts at 1, and increases with each view that shows a new failover or split.
     pub clock: u64,
     /// For each partition, the value of `clock` in the first view that showed its last failover.
     last: Vec<u64>,
@@ -19,24 +19,27 @@ pub(crate) struct Failovers {
 impl Failovers {
     /// Creates the record for a node's first view.
     pub(super) fn new(metadata: &Metadata) -> Failovers {
-        Failovers { clock: 0, last: vec![0; metadata.table.len()] }
+        Failovers { clock: 1, last: vec![0; metadata.table.len()] }
     }
 
     /// Returns the record for `after`, given that this is the one for `before`.
     pub(super) fn follow(&self, before: &Metadata, after: &Metadata) -> Failovers {
         let clock = self.clock + 1;
-        if before.cluster_id != after.cluster_id || before.table.len() != after.table.len() {
+        if before.cluster_id != after.cluster_id || before.table.len() > after.table.len() {
             return Failovers { clock, last: vec![clock; after.table.len()] };
         }
 
-        let mut next = self.clone();
+        let factor = after.table.len() / before.table.len();
+        let last = self.last.iter().flat_map(|last| std::iter::repeat_n(*last, factor)).collect();
+        let mut next = Failovers { clock: if factor > 1 { clock } else { self.clock }, last };
+
         // Below this level, every switchover would look like a failover.
         if before.level < COUNTED_SWITCHOVERS {
             return next;
         }
 
-        for (index, (old, new)) in before.table.iter().zip(after.table.iter()).enumerate() {
-            if old.failovers() != new.failovers() {
+        for (index, new) in after.table.iter().enumerate() {
+            if before.table[index / factor].failovers() != new.failovers() {
                 next.clock = clock;
                 next.last[index] = clock;
             }

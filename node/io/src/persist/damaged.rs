@@ -55,4 +55,15 @@ impl Store {
             !is_served || (!is_in_sync && config.replicas.contains(&self.core.config().id))
         });
     }
+
+    /// Renumbers the corrupt files after a split from `before` to `after` partitions.
+    pub(super) fn split_damaged_files(&self, before: u16, after: u16) {
+        let mut pending = self.damaged.lock();
+
+        for DamagedFile { partition, generation, keys } in std::mem::take(&mut *pending) {
+            let keys = keys / u64::from(after / before);
+            let children = partition.children(before, after);
+            pending.extend(children.map(|partition| DamagedFile { partition, generation, keys }));
+        }
+    }
 }

@@ -7,6 +7,10 @@
 //!
 //! A corrupt file is renamed to `*.bad`. A file that fails to read for any other reason is left as it is, and is listed
 //! as unreadable until it can be read or is discarded.
+//!
+//! After a split of the partitions, the files are in a subdirectory that is named after their count; see `dir/split.rs`.
+
+pub(super) mod split;
 
 use super::disk::{Disk, LocalDisk, unless_missing};
 use super::file::{FileHead, FileSummary, PartitionWriter, inspect, inspect_head, is_corrupt, read_from};
@@ -14,7 +18,7 @@ use super::flushed::{FlushedDatabases, Flushes};
 use super::last::{LAST_FILE, Last};
 use super::seal::{KEYS_FILE, SecretKey};
 use dcache_cluster::replication::Position;
-use dcache_protocol::PartitionId;
+use dcache_protocol::{PartitionId, SlotRange};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -82,6 +86,8 @@ pub struct StoreDir {
 
 #[derive(Debug, Default)]
 struct StoreDirState {
+    /// The partition count to which all numbers refer, or `None` for the cluster's initial one.
+    partitions: Option<u16>,
     files: BTreeMap<PartitionId, FileSummary>,
     /// The files that exist but cannot be read at the moment, each with its path and the error. None is in `files`.
     unreadable: BTreeMap<PartitionId, String>,
@@ -139,7 +145,11 @@ impl StoreDir {
             sweeping: Mutex::default(),
         };
 
-        let paths = BTreeSet::from_iter(unless_missing(store.disk.list(&store.dir))?.unwrap_or_default());
+        let partitions = store.newest_count()?;
+        store.state.lock().partitions = partitions;
+        store.remove_obsolete()?;
+
+        let paths = BTreeSet::from_iter(unless_missing(store.disk.list(&store.files_dir()))?.unwrap_or_default());
         for path in &paths {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             if name.ends_with(".tmp") {
@@ -155,7 +165,8 @@ impl StoreDir {
                 let known = inspect(&*store.disk, path).and_then(|known| {
                     let foreign =
                         io::Error::new(io::ErrorKind::InvalidData, "it was written for another cluster or node");
-                    if is_own(&known.head) && known.head.partition == partition { Ok(known) } else { Err(foreign) }
+                    let is_own = is_own(&known.head);
+                    split::summary_for(known, partition, partitions).filter(|_| is_own).ok_or(foreign)
                 });
                 match known {
                     Ok(known) => _ = store.state.lock().files.insert(partition, known),
@@ -173,7 +184,7 @@ impl StoreDir {
 
     /// Reads `last.json`. A corrupt file is logged and ignored. The error is a message for the operator.
     pub fn load_last(&self) -> Result<(), String> {
-        let path = self.dir.join(LAST_FILE);
+        let path = self.files_dir().join(LAST_FILE);
         let bytes = self.disk.read(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         let corrupt =
             |error: &serde_json::Error| tracing::error!("ignoring {}, which is corrupt: {error}", path.display());
@@ -209,6 +220,7 @@ impl StoreDir {
         let known = known.inspect_err(|error| self.note_failure(partition, error)).ok()?;
         let mut state = self.state.lock();
         // The file may have been discarded in the meantime.
+        let known = split::summary_for(known, partition, state.partitions)?;
         state.unreadable.remove(&partition)?;
         state.files.insert(partition, known.clone());
         Some(known)
@@ -254,6 +266,7 @@ impl StoreDir {
             state.damaged.insert(partition);
             drop(state);
             let head = inspect_head(&*self.disk, &path).ok();
+            let head = head.map(|head| split::head_for(head, partition, self.partitions()));
             self.state.lock().casualties.push((partition, head));
             tracing::error!("cannot use {} ({error}); renaming it to *.bad", path.display());
             if let Err(error) = self.disk.rename(&path, &path.with_extension("bad")) {
@@ -269,11 +282,12 @@ impl StoreDir {
     }
 
     fn path(&self, partition: PartitionId) -> PathBuf {
-        self.dir.join(self.state.lock().flushes.file_name(partition))
+        let name = self.state.lock().flushes.file_name(partition);
+        self.files_dir().join(name)
     }
 
     fn path_with(&self, partition: PartitionId, extension: &str) -> PathBuf {
-        self.dir.join(format!("{:05}.{extension}", partition.0))
+        self.files_dir().join(format!("{:05}.{extension}", partition.0))
     }
 
     /// Calls `open` with the path of the partition's file, and again if a flush has just renamed the file.
@@ -292,10 +306,28 @@ impl StoreDir {
         }
     }
 
-    /// Invalidates the keys of `database` in the file and the draft of one partition, or of all if `partition` is
-    /// `None`. Does no I/O: [`StoreDir::rename_flushed`] makes the change durable.
-    pub fn flush_database(&self, partition: Option<PartitionId>, database: u16) {
-        self.state.lock().flushes.flush(partition, database);
+    /// Invalidates the files and drafts that contain `slots`, or all if that is `None`. `initial_count` is the number of
+    /// partitions with which the cluster was formed. If `database` is set, only its keys become invalid.
+    ///
+    /// Does no I/O: [`StoreDir::rename_flushed`] and [`StoreDir::remove_forgotten`] make the change durable.
+    pub fn discard(&self, slots: Option<SlotRange>, initial_count: u16, database: Option<u16>) {
+        let mut state = self.state.lock();
+        let count = state.partitions.unwrap_or(initial_count);
+
+        let partitions = match slots {
+            Some(SlotRange { first, last }) => {
+                let numbers = PartitionId::of(first, count).0..=PartitionId::of(last, count).0;
+                numbers.map(PartitionId).map(Some).collect()
+            }
+            None => vec![None],
+        };
+
+        for partition in partitions {
+            match database {
+                Some(database) => state.flushes.flush(partition, database),
+                None => state.forget(partition),
+            }
+        }
     }
 
     /// Returns the databases that were flushed after the partition's file was started.
@@ -314,13 +346,13 @@ impl StoreDir {
         for partition in misnamed {
             self.update_name(&names, partition)?;
         }
-        unless_missing(self.disk.sync_dir(&self.dir)).map(drop)
+        unless_missing(self.disk.sync_dir(&self.files_dir())).map(drop)
     }
 
     fn update_name(&self, _names: &MutexGuard<'_, VoidDirs>, partition: PartitionId) -> io::Result<()> {
         let flushed = self.flushed(partition);
         let from = self.path(partition);
-        let to = self.dir.join(flushed.file_name(partition));
+        let to = self.files_dir().join(flushed.file_name(partition));
 
         if from != to {
             // Without a file, the name still applies to the draft that is in progress.
@@ -355,8 +387,9 @@ impl StoreDir {
 
     /// Writes `last.json`. Call this only after the partitions have stopped changing.
     pub fn write_last(&self, last: &Last) -> io::Result<()> {
-        self.disk.create_dir_all(&self.dir)?;
-        self.disk.replace(&self.dir.join(LAST_FILE), "tmp", &serde_json::to_vec(last)?)
+        let dir = self.files_dir();
+        self.disk.create_dir_all(&dir)?;
+        self.disk.replace(&dir.join(LAST_FILE), "tmp", &serde_json::to_vec(last)?)
     }
 
     /// Fails with `StorageFull` if writing `bytes` more bytes would use the disk's reserve, of which at most
@@ -384,7 +417,7 @@ impl StoreDir {
         let discards = self.state.lock().discards_of(head.partition);
         self.state.lock().flushes.begin_draft(head.partition);
         drop(self.lock_names(head.partition)?);
-        self.disk.create_dir_all(&self.dir)?;
+        self.disk.create_dir_all(&self.files_dir())?;
         let file = self.disk.create(&self.path_with(head.partition, "tmp"))?;
         let writer = PartitionWriter::new(file, &head, self.key.as_ref())?;
         Ok(DraftFile { writer, head, discards })
@@ -425,9 +458,10 @@ impl StoreDir {
         Ok(true)
     }
 
-    /// Syncs the directory and its parent, so that added and removed files survive a power loss.
+    /// Syncs the directory of the files and its parents, so that added and removed files survive a power loss.
     pub fn sync(&self) -> io::Result<()> {
-        for dir in [Some(self.dir.as_path()), self.dir.parent()].into_iter().flatten() {
+        let subdirectory = self.partitions().map(|_| self.files_dir());
+        for dir in [subdirectory.as_deref(), Some(self.dir.as_path()), self.dir.parent()].into_iter().flatten() {
             unless_missing(self.disk.sync_dir(dir))?;
         }
         Ok(())
@@ -445,7 +479,11 @@ impl StoreDir {
             return Ok(());
         }
 
-        let mut show_valid = |head: &FileHead, frame: &[u8]| show(head, &self.flushed(partition).filter(frame));
+        let partitions = self.partitions();
+        let mut show_valid = |head: &FileHead, frame: &[u8]| {
+            let own = split::own_keys(frame, head, partition, partitions);
+            show(head, &self.flushed(partition).filter(&own))
+        };
         let read = self.with_file(partition, |path| read_from(&*self.disk, path, self.key.as_ref(), &mut show_valid));
         read.inspect_err(|error| self.note_failure(partition, error))
     }
@@ -453,19 +491,7 @@ impl StoreDir {
     /// Removes the file of one partition, or all files if `partition` is `None`, from the index, and invalidates their
     /// drafts. Does no I/O: [`StoreDir::remove_forgotten`] deletes the files.
     pub fn forget(&self, partition: Option<PartitionId>) {
-        let mut state = self.state.lock();
-        match partition {
-            Some(partition) => {
-                *state.discards.entry(partition).or_default() += 1;
-                state.unlist(partition);
-            }
-            None => {
-                let discards = std::mem::take(&mut state.discards);
-                let discards_of_all = state.discards_of_all + 1;
-                *state = StoreDirState { discards, discards_of_all, ..StoreDirState::default() };
-            }
-        }
-        state.forgotten.insert(partition);
+        self.state.lock().forget(partition);
     }
 
     /// Deletes the files that were forgotten. If one cannot be deleted, the next call tries again.
@@ -529,6 +555,21 @@ impl StoreDirState {
     fn was_empty(&self, partition: PartitionId) -> bool {
         let mut entries = self.last.iter().flat_map(Last::entries);
         !self.files.contains_key(&partition) && entries.any(|(_, last)| last.partition == partition && last.is_empty)
+    }
+
+    fn forget(&mut self, partition: Option<PartitionId>) {
+        match partition {
+            Some(partition) => {
+                *self.discards.entry(partition).or_default() += 1;
+                self.unlist(partition);
+            }
+            None => {
+                let discards = std::mem::take(&mut self.discards);
+                let discards_of_all = self.discards_of_all + 1;
+                *self = StoreDirState { partitions: self.partitions, discards, discards_of_all, ..Default::default() };
+            }
+        }
+        self.forgotten.insert(partition);
     }
 
     /// Removes the partition from the index.

@@ -6,6 +6,7 @@
 
 use super::disk::Disk;
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};
+use dcache_cluster::metadata::Metadata;
 use dcache_cluster::replication::Position;
 use dcache_protocol::PartitionId;
 use parking_lot::Mutex;
@@ -23,6 +24,9 @@ pub const EMPTY_FILE: &str = "empty.json";
 #[serde(rename_all = "camelCase")]
 pub struct EmptyRecord {
     partition: PartitionId,
+    /// The partition count to which the number refers, or `None` for the cluster's initial one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    partitions: Option<u16>,
     generation: u64,
     term: u64,
     seq: u64,
@@ -35,16 +39,32 @@ pub struct EmptyRecord {
 
 impl EmptyRecord {
     /// Creates the record of a partition that has no keys at `position`.
-    pub fn new(partition: PartitionId, generation: u64, position: Position) -> EmptyRecord {
+    pub fn new(metadata: &Metadata, partition: PartitionId, position: Position) -> EmptyRecord {
         EmptyRecord {
             partition,
-            generation,
+            partitions: count_after_split(metadata),
+            generation: metadata.table[partition.index()].generation,
             term: position.term,
             seq: position.seq,
             is_refilled: false,
             is_partly_flushed: false,
         }
     }
+
+    fn key(&self) -> RecordKey {
+        (self.partitions, self.partition)
+    }
+
+    fn position(&self) -> (u64, u64, u64) {
+        (self.generation, self.term, self.seq)
+    }
+}
+
+/// The partition count and the number of a record. Records from before a split come first.
+type RecordKey = (Option<u16>, PartitionId);
+
+fn count_after_split(metadata: &Metadata) -> Option<u16> {
+    (!metadata.splits.is_empty()).then_some(metadata.partitions)
 }
 
 /// The records of all partitions.
@@ -58,7 +78,7 @@ pub struct EmptyRecords {
 
 #[derive(Debug, Default)]
 struct EmptyState {
-    records: BTreeMap<PartitionId, EmptyRecord>,
+    records: BTreeMap<RecordKey, EmptyRecord>,
     /// Whether the records have changed since the file was written.
     is_dirty: bool,
 }
@@ -76,7 +96,7 @@ impl EmptyRecords {
             Some(Ok(records)) => {
                 let mut state = self.state.lock();
                 for record in records {
-                    state.records.entry(record.partition).or_insert(record);
+                    state.records.entry(record.key()).or_insert(record);
                 }
             }
             Some(Err(error)) => tracing::error!("ignoring {}, which is corrupt: {error}", self.path.display()),
@@ -86,18 +106,38 @@ impl EmptyRecords {
     }
 
     /// Adds `records`, and marks the partitions in `refilled` as having keys. Does no I/O.
-    pub fn update(&self, records: &[EmptyRecord], refilled: &[PartitionId]) {
+    pub fn update(&self, metadata: &Metadata, records: &[EmptyRecord], refilled: &[PartitionId]) {
         let mut state = self.state.lock();
         let mut has_changed = false;
         for record in records {
-            has_changed |= state.records.insert(record.partition, *record) != Some(*record);
+            has_changed |= state.records.insert(record.key(), *record) != Some(*record);
         }
         for partition in refilled {
-            if let Some(record) = state.records.get_mut(partition) {
+            if let Some(record) = state.records.get_mut(&(count_after_split(metadata), *partition)) {
                 has_changed |= !std::mem::replace(&mut record.is_refilled, true);
             }
         }
         state.is_dirty |= has_changed;
+    }
+
+    /// Replaces the records from before a split with those of the children. Does no I/O.
+    pub fn follow_split(&self, metadata: &Metadata) {
+        let partitions = count_after_split(metadata);
+        let mut state = self.state.lock();
+
+        while let Some(entry) = state.records.first_entry().filter(|entry| entry.key().0 < partitions) {
+            let parent = entry.remove();
+            let before = parent.partitions.unwrap_or(metadata.initial_partitions());
+
+            for partition in parent.partition.children(before, metadata.partitions) {
+                let inherited = EmptyRecord { partition, partitions, ..parent };
+                let own = state.records.entry(inherited.key()).or_insert(inherited);
+                if own.position() < inherited.position() {
+                    *own = inherited;
+                }
+            }
+            state.is_dirty = true;
+        }
     }
 
     /// Replaces the file durably if the records have changed, or if the last call failed. Calls must not overlap.
@@ -116,9 +156,9 @@ impl EmptyRecords {
     }
 
     /// Returns the records in the form that is reported to the leader.
-    pub fn stored(&self) -> Vec<StoredPartition> {
+    pub fn stored(&self, metadata: &Metadata) -> Vec<StoredPartition> {
         let stored = |record: &EmptyRecord| {
-            let EmptyRecord { partition, generation, term, seq, is_refilled, is_partly_flushed } = *record;
+            let EmptyRecord { partition, generation, term, seq, is_refilled, is_partly_flushed, .. } = *record;
             let state = if is_refilled { FileState::Refilled } else { FileState::Empty };
             StoredPartition {
                 partition,
@@ -131,6 +171,8 @@ impl EmptyRecords {
                 ..StoredPartition::default()
             }
         };
-        self.state.lock().records.values().map(stored).collect()
+
+        let is_current = |record: &&EmptyRecord| record.partitions == count_after_split(metadata);
+        self.state.lock().records.values().filter(is_current).map(stored).collect()
     }
 }

@@ -8,6 +8,7 @@
 //! cannot be lost separately from its file. Releases that do not know these names ignore the files, so a downgrade
 //! brings no flushed key back either.
 
+use super::dir::split::split_map;
 use dcache_core::replication::effect::{decode_with_undo, push_to_chunk};
 use dcache_protocol::PartitionId;
 use std::borrow::Cow;
@@ -48,14 +49,19 @@ impl FlushedDatabases {
             return frame.into();
         }
 
-        let mut kept = Vec::with_capacity(frame.len());
-        for (tags, effect) in decode_with_undo(frame) {
-            if effect.place().is_none_or(|(database, ..)| !self.0.contains(&database)) {
-                push_to_chunk((tags, effect), &mut kept);
-            }
-        }
-        kept.into()
+        filter_frame(frame, |database, _| !self.0.contains(&database)).into()
     }
+}
+
+/// Returns the effects in `frame` for whose database and slot `is_kept` is true. Open rounds are undone.
+pub fn filter_frame(frame: &[u8], is_kept: impl Fn(u16, u16) -> bool) -> Vec<u8> {
+    let mut kept = Vec::with_capacity(frame.len());
+    for (tags, effect) in decode_with_undo(frame) {
+        if effect.place().is_none_or(|(database, slot, _)| is_kept(database, slot)) {
+            push_to_chunk((tags, effect), &mut kept);
+        }
+    }
+    kept
 }
 
 /// The flushes of every partition that has had a file or a draft. Does no I/O.
@@ -66,7 +72,7 @@ pub struct Flushes {
     misnamed: BTreeSet<PartitionId>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct PartitionFlushes {
     since_file: FlushedDatabases,
     since_draft: FlushedDatabases,
@@ -129,6 +135,12 @@ impl Flushes {
     /// Returns the partitions whose files must be renamed.
     pub fn misnamed(&self) -> BTreeSet<PartitionId> {
         self.misnamed.clone()
+    }
+
+    /// Gives each of `after` partitions the flushes of its parent among `before`.
+    pub fn split(&mut self, before: u16, after: u16) {
+        self.partitions = split_map(&self.partitions, before, after);
+        self.misnamed = self.misnamed.iter().flat_map(|parent| parent.children(before, after)).collect();
     }
 
     fn update(&mut self, partition: PartitionId, change: impl FnOnce(&mut PartitionFlushes)) {

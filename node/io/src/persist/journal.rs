@@ -17,7 +17,7 @@ use super::empty::EMPTY_FILE;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_core::clients::Wake;
 use dcache_core::replication::persistence_hook::PersistenceHook;
-use dcache_protocol::PartitionId;
+use dcache_protocol::SlotRange;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
@@ -66,19 +66,17 @@ impl Queue {
 pub(super) struct StoreHook(pub Weak<Store>);
 
 impl PersistenceHook for StoreHook {
-    fn discard(&self, partition: Option<PartitionId>, database: Option<u16>) {
+    fn discard(&self, slots: Option<SlotRange>, database: Option<u16>) {
         let Some(store) = self.0.upgrade() else { return };
+        let view = store.core.view();
 
         let has_files = store.writing.is_locked() || !store.dir.is_empty();
         if has_files {
-            match database.filter(|_| !is_broken(Rule::FlushesSpareOtherDatabases)) {
-                Some(database) => store.dir.flush_database(partition, database),
-                None => store.dir.forget(partition),
-            }
+            let database = database.filter(|_| !is_broken(Rule::FlushesSpareOtherDatabases));
+            store.dir.discard(slots, view.metadata.initial_partitions(), database);
         }
 
-        let view = store.core.view();
-        let is_recorded = partition.is_none() && view.metadata.persists();
+        let is_recorded = slots.is_none() && view.metadata.persists();
         if is_recorded {
             store.record_flush(&view.metadata, database.is_some());
         }

@@ -47,6 +47,18 @@ impl Last {
         records.flat_map(|last| last.partitions.iter().map(move |partition| (last, partition)))
     }
 
+    /// Gives each of `after` partitions the entry of its parent among `before`.
+    pub fn split(&mut self, before: u16, after: u16) {
+        for parent in std::mem::take(&mut self.partitions) {
+            let children = parent.partition.children(before, after);
+            self.partitions.extend(children.map(|partition| LastPartition { partition, ..parent }));
+        }
+
+        for earlier in &mut self.earlier {
+            earlier.split(before, after);
+        }
+    }
+
     /// Returns the value of `earlier` for the next record, which covers the partitions for which `is_held` is true.
     pub fn into_earlier(mut self, is_held: impl Fn(PartitionId) -> bool) -> Vec<Last> {
         let mut all = std::mem::take(&mut self.earlier);

@@ -22,7 +22,7 @@ impl Store {
             let unreadable = self.unreadable_partitions();
             due.retain(|(partition, _)| !unreadable.contains(partition));
         }
-        if due.is_empty() {
+        if due.is_empty() || !self.core.replication().has_partitions(metadata.partitions) {
             return;
         }
 

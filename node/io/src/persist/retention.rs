@@ -119,7 +119,7 @@ impl Store {
 
     /// Sets aside the files from before the node joined its cluster, unless it had loaded them. In that case it could
     /// join only because they were empty, or because the operator passed `--drop-keys`.
-    fn release_standalone_files(&self, metadata: &Metadata) -> io::Result<()> {
+    pub(super) fn release_standalone_files(&self, metadata: &Metadata) -> io::Result<()> {
         match metadata.cluster_id {
             Some(cluster) if !self.was_standalone.load(Relaxed) => keep_standalone_files(&self.dir, cluster),
             _ => Ok(()),

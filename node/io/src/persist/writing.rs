@@ -68,6 +68,11 @@ impl Store {
         }
     }
 
+    /// Returns whether a file was written before a split, and so also has the keys of other partitions.
+    fn is_shared(&self, head: &FileHead) -> bool {
+        self.dir.partitions().is_some_and(|count| count != head.partitions)
+    }
+
     /// Returns whether a file must be replaced because of its invalidation time, although its partition is unchanged.
     fn needs_new_date(&self, written: &WrittenFiles, head: &FileHead) -> bool {
         self.core.replicator().is_file_expiring(head.partition, head.logical_time)
@@ -103,13 +108,18 @@ impl Store {
         }
 
         let record = |partition: PartitionId| {
-            let generation = metadata.table.get(partition.index())?.generation;
-            let mut record = EmptyRecord::new(partition, generation, self.core.replicator().last_position(partition)?);
+            let mut record = EmptyRecord::new(metadata, partition, self.core.replicator().last_position(partition)?);
             record.is_partly_flushed = is_partial;
             Some(record)
         };
         let records: Vec<_> = (0..metadata.partitions).map(PartitionId).filter_map(record).collect();
-        self.empty.update(&records, &[]);
+
+        // The positions are those of other partitions if there has been a split.
+        let view = self.core.view();
+        if view.metadata.partitions > metadata.partitions {
+            return self.record_flush(&view.metadata, is_partial);
+        }
+        self.empty.update(metadata, &records, &[]);
     }
 
     /// Records the partitions that have neither keys nor a file, and marks earlier records as refilled.
@@ -126,18 +136,17 @@ impl Store {
         let mut records = Vec::new();
         let mut refilled = Vec::new();
         for Savable { partition, position, items, .. } in all {
-            let Some(config) = metadata.table.get(partition.index()) else { continue };
             if *items > 0 || files.contains_key(partition) {
                 refilled.push(*partition);
             } else if !rules.has_unlogged {
                 // With an unreplicated namespace, the primary may have keys although a replica has none.
-                let record = EmptyRecord::new(*partition, config.generation, *position);
+                let record = EmptyRecord::new(metadata, *partition, *position);
                 records.extend((before.get(partition) == Some(&record)).then_some(record));
                 written.empty.insert(*partition, record);
             }
         }
 
-        self.empty.update(&records, &refilled);
+        self.empty.update(metadata, &records, &refilled);
         self.write_journal();
     }
 
@@ -199,6 +208,10 @@ impl Store {
     /// Writes every partition that is due. A failure does not hold up the others; the first error is returned.
     fn write_pass(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
         let mut due = self.core.replicator().savable();
+        if !self.core.replication().has_partitions(metadata.partitions) {
+            return Ok(());
+        }
+
         self.record_empty(metadata, rules, &due, written);
         self.collect_changes(written, &due);
 
@@ -220,7 +233,7 @@ impl Store {
             return held.items > 0 && rules.every_ms.is_some();
         };
         // The file may contain keys that must no longer be on disk.
-        if head.rules != rules.sum {
+        if head.rules != rules.sum || self.is_shared(head) {
             return true;
         }
         let Some(every_ms) = rules.every_ms else { return false };
@@ -287,7 +300,8 @@ impl Store {
         // The draft precedes the save, so that it learns of every flush that affects a buffered change.
         let written = self.dir.create(head).and_then(|draft| {
             let Some(mut saving) = self.core.replicator().begin_saving(partition, is_final) else { return Ok(false) };
-            let written = self.fill(draft, &mut saving, last_until);
+            let is_same_partition = saving.partitions() == metadata.partitions;
+            let written = if is_same_partition { self.fill(draft, &mut saving, last_until) } else { Ok(false) };
             self.core.replicator().end_saving(saving);
             written
         });
@@ -338,6 +352,13 @@ impl Store {
         }
     }
 
+    fn require_no_split(&self, metadata: &Metadata) -> io::Result<()> {
+        match self.core.replication().has_partitions(metadata.partitions) {
+            true => Ok(()),
+            false => Err(io::Error::other("the partitions were split during the save, and keep their previous files")),
+        }
+    }
+
     /// Fails if this node is the last holder of a partition that it cannot save, because it lacks some keys.
     fn require_savable(&self, metadata: &Metadata) -> io::Result<()> {
         let me = self.core.config().member();
@@ -360,8 +381,15 @@ impl Store {
     /// `timeout` is zero.
     pub fn write_last(&self, metadata: &Metadata, timeout: Duration) -> io::Result<()> {
         self.is_ending.store(true, Relaxed);
+        let newest = self.core.view().metadata.clone();
+        let metadata = if newest.partitions > metadata.partitions && metadata.is_formed() { &newest } else { metadata };
+
         if self.is_registered(metadata) {
+            self.follow_split(metadata)?;
             self.drop_if_turned_off(metadata);
+        } else if metadata.is_formed() && self.file_count(metadata) != metadata.partitions {
+            // The process has served nothing, and the files stay as they are.
+            return self.dir.sweep();
         }
         self.write_journal();
 
@@ -377,6 +405,8 @@ impl Store {
 
         let begun = Instant::now();
         let mut all = self.core.replicator().savable_at_shutdown();
+        self.require_no_split(metadata)?;
+
         let next = AtomicUsize::new(0);
         if !metadata.is_formed() {
             // A partition that is listed as unserved must keep its file, even if its recovery has just committed.
@@ -446,6 +476,7 @@ impl Store {
             }
         });
 
+        self.require_no_split(metadata)?;
         let partitions = as_before.into_inner();
         let errors = errors.into_inner();
         let due = all.len() - partitions.len();

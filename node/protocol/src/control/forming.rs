@@ -9,7 +9,7 @@ use super::*;
 pub struct ClusterSpec {
     /// The cluster's name.
     pub name: String,
-    /// The number of partitions: a power of two from 1 to 16384. Fixed for the cluster's life.
+    /// The initial number of partitions: a power of two from 1 to 16384. A rebalance can increase it.
     #[serde(default = "partitions_default")]
     pub partitions: u16,
     /// The number of replicas per partition, from 0 to 4, not counting the primary. Fewer are created if there are too
@@ -37,9 +37,17 @@ fn is_false(is_so: &bool) -> bool {
     !is_so
 }
 
-/// Returns the default number of partitions.
+/// Returns the number of partitions of a standalone node, and of a cluster whose request names none.
 pub fn partitions_default() -> u16 {
     1024
+}
+
+/// Returns the recommended number of partitions for a cluster of `nodes`: 16 per node, and at least 64.
+///
+/// Each partition has its own replication log, so more partitions mean smaller batches and more CPU per write.
+pub fn partitions_for(nodes: usize) -> u16 {
+    let count = nodes.saturating_mul(16).clamp(64, usize::from(crate::SLOTS));
+    count.next_power_of_two() as u16
 }
 
 /// Returns the default number of replicas per partition.

@@ -44,7 +44,8 @@ impl Cluster {
         // An invalid plan is refused when it is started.
         let moves = dcache_cluster::plan::check(plan, metadata).unwrap_or_default();
         let load = load_from(metadata, &table, &reports);
-        capacity::check_moves(metadata, &load, &reports, &moves).map_err(refusal)
+        let Ok((metadata, load)) = dcache_cluster::plan::after_split(plan, metadata, &load) else { return Ok(()) };
+        capacity::check_moves(&metadata, &load, &reports, &moves).map_err(refusal)
     }
 
     /// Checks the new settings of namespaces against the keys that they hold.

@@ -116,6 +116,10 @@ async fn perform(cluster: &Arc<Cluster>, output: ControlOutput) {
 /// when one of them completes.
 fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals: &Arc<Notify>) {
     let replication = cluster.shared.core.replication();
+    if let Some(report) = replication.take_split_report() {
+        propose_in_background(cluster, report, "report readiness for a split");
+    }
+
     let Ok(permit) = proposing.clone().try_acquire_owned() else { return };
     if !replication.has_proposals() {
         return;
@@ -144,10 +148,15 @@ fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals
 fn extend_invalidation_clock(cluster: &Arc<Cluster>) {
     let clock = cluster.shared.core.engine().invalidations().clock();
     let Some(command) = cluster.metadata().invalidation_clock_extension(clock) else { return };
+    propose_in_background(cluster, command, "extend the invalidation clock");
+}
+
+/// Proposes a command that is proposed again if it fails. `purpose` is for the log.
+fn propose_in_background(cluster: &Arc<Cluster>, command: Command, purpose: &'static str) {
     let cluster = cluster.clone();
     tasks::spawn(async move {
         if let Err(error) = cluster.propose(command).await {
-            tracing::debug!("failed to extend the invalidation clock: {}", error.message);
+            tracing::debug!("failed to {purpose}: {}", error.message);
         }
     });
 }

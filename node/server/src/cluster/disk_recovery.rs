@@ -29,7 +29,7 @@ pub async fn decide(cluster: &Arc<Cluster>, log: &MetadataLog, waiting: &mut Los
     let calls = up.map(|node| async move {
         let member = Member { node: node.id, incarnation: node.incarnation };
         if node.id == cluster.shared.id {
-            return Some((member, cluster.shared.store.stored()));
+            return Some((member, cluster.shared.store.report()?));
         }
         match cluster.call(node.id, &Call::Stored, cluster.shared.failure_timeout().quick_request()).await {
             Ok(Response::Stored { incarnation, files }) if incarnation == node.incarnation => Some((member, files)),

@@ -61,7 +61,7 @@ pub async fn decide_recoveries(process: Rc<Process>, world: Rc<World>) {
                 let to = world.index_of(node.id)?;
                 world.net.carry(process.index, to).await.then_some(())?;
                 let there = world.process(to).filter(|there| there.record.incarnation == node.incarnation)?;
-                let files = there.with(|_| there.store.as_ref().map(|store| store.stored()))?;
+                let files = there.with(|_| there.store.as_ref()?.report())?;
                 world.net.carry(to, process.index).await.then_some((there.member(), files))
             })
         });

@@ -349,6 +349,10 @@ impl Process {
 
     fn propose_changes(self: &Rc<Self>) {
         let replication = self.core.replication();
+        if let Some(report) = replication.take_split_report() {
+            self.task(|process, world| async move { _ = process.propose(&world, report).await });
+        }
+
         if !replication.has_proposals() || self.is_proposing.replace(true) {
             return;
         }

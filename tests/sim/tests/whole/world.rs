@@ -576,10 +576,15 @@ impl World {
 
     /// Checks that at most one node serves each partition.
     fn check_servers(&self) {
-        for number in (0..self.layout.partitions).map(PartitionId) {
+        let counts = self.nodes().filter_map(|node| self.process(node)).map(|it| it.core.view().metadata.partitions);
+        let count = counts.max().unwrap_or(0);
+
+        for number in (0..count).map(PartitionId) {
+            // A node that has not learned of a split has other numbers.
+            let slot = number.slots(count).first;
             let serves = |index: &usize| {
                 let process = self.process(*index);
-                process.is_some_and(|process| process.with(|core| core.serves(number)))
+                process.is_some_and(|process| process.with(|core| core.serves(core.view().partition_of(slot))))
             };
             let servers: Vec<usize> = self.nodes().filter(serves).collect();
             if servers.len() > 1 {
@@ -600,7 +605,7 @@ impl World {
                 .collect();
             digests.iter().any(|digest| digest.is_none() || *digest != digests[0])
         };
-        (0..self.layout.partitions).map(PartitionId).filter(is_diverged).collect()
+        (0..view.metadata.partitions).map(PartitionId).filter(is_diverged).collect()
     }
 
     fn finish(&self) -> Outcome {

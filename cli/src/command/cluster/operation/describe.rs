@@ -11,7 +11,8 @@ use dcache_protocol::text::counted;
 pub fn named(status: &OperationStatus) -> String {
     let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
     let of = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
-    let to = status.to.as_ref().map(|to| format!(" to {}", clean(to))).unwrap_or_default();
+    let unit = if status.planned_kind() == OperationKind::Rebalance { " partitions" } else { "" };
+    let to = status.to.as_ref().map(|to| format!(" to {}{unit}", clean(to))).unwrap_or_default();
     format!("{} {}{of}{to}", status.planned_kind(), status.id)
 }
 
@@ -154,6 +155,7 @@ pub(super) fn outcome(status: &OperationStatus) -> String {
             let dir = status.snapshot.as_deref().map(clean).unwrap_or_default();
             format!("all {} written to {dir} in {took}", counted(status.moves_total, "partition"))
         }
+        OperationKind::Rebalance if !to.is_empty() => format!("the partition count is {to}: {moved}, in {took}"),
         OperationKind::Rebalance => format!("{moved}, in {took}"),
         OperationKind::Replicas => format!("the replica count is {to}: {moved}, in {took}"),
         OperationKind::Zone => format!("{nodes} {is} in zone {to}: {moved}, in {took}"),

@@ -8,7 +8,7 @@ use crate::gateway::{Fanout, FanoutPlan, Fragment, FragmentReply, Origin, own_re
 use crate::node::Node;
 use crate::view::View;
 use dcache_engine::{InvalidationTarget, KeyHash};
-use dcache_protocol::PartitionId;
+use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser};
 
@@ -18,7 +18,7 @@ pub(super) struct NamedKeys {
     /// The name of the command that deletes them: `UNLINK` or `STALE`.
     command: Vec<u8>,
     /// Each key in an eventual namespace, with its partition and the term in which it was last deleted.
-    eventual: Vec<(Vec<u8>, PartitionId, u64)>,
+    eventual: Vec<(Vec<u8>, Slot, u64)>,
     /// Whether all in-sync replicas have the deletions.
     pub are_replicated: bool,
 }
@@ -35,7 +35,7 @@ impl NamedKeys {
             let slot = view.slot_in(database, key);
             targets.push(InvalidationTarget::Key(KeyHash::of(slot.number(), database, key)));
             if !node.replication().is_strong(view.namespace_of(database, key)) {
-                eventual.push((key.to_vec(), view.partition_of(slot), view.metadata.of_slot(slot).term));
+                eventual.push((key.to_vec(), slot, view.metadata.of_slot(slot).term));
             }
         }
         let command = args.get(0).unwrap_or_default().to_vec();
@@ -45,8 +45,8 @@ impl NamedKeys {
     /// Returns a fan-out that deletes the keys whose primary has changed, or `None` if there are none.
     pub fn delete_again(&mut self, view: &View, origin: Origin) -> Option<Fanout> {
         let mut request: Vec<&[u8]> = vec![&self.command];
-        for (key, partition, term) in &mut self.eventual {
-            let current = view.metadata.table.get(partition.index()).map_or(*term, |config| config.term);
+        for (key, slot, term) in &mut self.eventual {
+            let current = view.metadata.of_slot(*slot).term;
             if std::mem::replace(term, current) != current {
                 request.push(key);
             }

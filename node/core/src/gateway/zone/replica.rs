@@ -45,7 +45,8 @@ impl Node {
         }
 
         // Check again afterwards, because the replica may have been changed or cleared during the read.
-        if read.run(state, out).is_ok() && may_serve() && version() == before {
+        let is_valid = || may_serve() && version() == before && self.replication().is_numbered_as(view);
+        if read.run(state, out).is_ok() && is_valid() {
             self.stats().worker(worker).replica_reads.add(1);
             return true;
         }

@@ -28,7 +28,7 @@ struct Trio {
 struct Log(Arc<Mutex<Vec<Vec<u8>>>>);
 
 impl PersistenceHook for Log {
-    fn discard(&self, _: Option<PartitionId>, _: Option<u16>) {}
+    fn discard(&self, _: Option<dcache_protocol::SlotRange>, _: Option<u16>) {}
 
     fn record_invalidation(&self, record: &[u8]) {
         self.0.lock().push(record.to_vec());

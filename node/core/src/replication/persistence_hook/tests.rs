@@ -17,8 +17,8 @@ const PARTITION: PartitionId = PartitionId(0);
 struct DiscardCounter(Arc<AtomicUsize>);
 
 impl PersistenceHook for DiscardCounter {
-    fn discard(&self, partition: Option<PartitionId>, _: Option<u16>) {
-        self.0.fetch_add(usize::from(partition == Some(PARTITION)), Relaxed);
+    fn discard(&self, slots: Option<dcache_protocol::SlotRange>, _: Option<u16>) {
+        self.0.fetch_add(usize::from(slots == Some(PARTITION.slots(crate::tests::fixture::PARTITIONS))), Relaxed);
     }
 
     fn record_invalidation(&self, _: &[u8]) {}

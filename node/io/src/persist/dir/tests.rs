@@ -130,9 +130,9 @@ fn database_flush_applies_only_to_earlier_drafts() {
     let directory = open();
     write(&directory, 1);
 
-    directory.flush_database(None, 3);
+    directory.discard(None, 4, Some(3));
     let draft = directory.create(head(1)).expect("created");
-    directory.flush_database(None, 5);
+    directory.discard(None, 4, Some(5));
     directory.rename_flushed().expect("renamed");
     assert!(dir.path().join("store/00001.flushed-3-5.part").exists());
 

@@ -1,7 +1,7 @@
 //! Runs the clients, one request at a time, and starts the incidents.
 
 use super::features::{Feature, Features};
-use super::incidents::{Incident, until_mid_request};
+use super::incidents::{Incident, until_mid_request, until_mid_split};
 use super::layout::PREFIXES;
 use super::memcached;
 use super::model::{Permit, Span};
@@ -235,11 +235,15 @@ impl Driver {
         let start = |incident: &Incident| {
             let delay = MS * world.random(0..40) as u32;
             let request = self.features.has(Feature::MidRequest).then(|| until_mid_request(world.clone()));
+            let is_during_split = incident.is_fault() && incidents.contains(&Incident::Split);
+            let split = is_during_split.then(|| until_mid_split(world.clone(), *incident));
             let incident = incident.run(world.clone());
             world.count_fault();
             tokio::task::spawn_local(async move {
                 sleep(delay).await;
-                if let Some(request) = request {
+                if let Some(split) = split {
+                    split.await;
+                } else if let Some(request) = request {
                     request.await;
                 }
                 incident.await;

@@ -91,6 +91,10 @@ features! {
     OptIn: 400,
     /// The tracking client's reads may be in a transaction or a script.
     NestedReads: 500,
+    /// Rebalances that split the partitions.
+    Splits: 300,
+    /// The cluster starts with a single partition.
+    OnePartition: 100,
 }
 
 impl Feature {

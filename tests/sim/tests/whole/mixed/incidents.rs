@@ -1,6 +1,7 @@
 //! Incidents: the operations and faults that happen while clients send requests.
 
 use super::features::{Feature, Features};
+use super::rare::Rare;
 use crate::net::{MS, now};
 use crate::world::World;
 use crate::{operator, persistence};
@@ -13,10 +14,14 @@ use tokio::time::sleep;
 /// The duration of a network fault that the cluster must work around instead of waiting for its end.
 pub const LASTING: Duration = Duration::from_secs(22);
 
+/// The count at which splits stop, because each partition slows the simulation down.
+const PARTITIONS_MAX: u16 = 32;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Incident {
     Switchover(usize),
     Operation(OperationKind),
+    Split,
     Join,
     Restart(usize),
     FullStop,
@@ -48,6 +53,7 @@ impl Incident {
             (Feature::Joins, Incident::Join),
             (Feature::Restarts, Incident::Restart(node())),
             (Feature::FullStops, Incident::FullStop),
+            (Feature::Splits, Incident::Split),
         ];
         let faults = [
             (Feature::Crashes, Incident::Crash(node(), Duration::ZERO)),
@@ -65,9 +71,7 @@ impl Incident {
             enabled.get(world.random(0..enabled.len() as u64) as usize).copied()
         };
         let chosen = match (one_of(&operations), one_of(&faults), world.random(0..5)) {
-            (Some(operation), Some(fault), 0) if !operation.1.interrupts() && fault.1.lasting_victims().is_none() => {
-                vec![operation, fault]
-            }
+            (Some(operation), Some(fault), roll) if operation.1.overlaps_with(fault.1, roll) => vec![operation, fault],
             (Some(operation), _, 0..3) => vec![operation],
             (operation, fault, _) => fault.or(operation).into_iter().collect(),
         };
@@ -78,9 +82,15 @@ impl Incident {
         chosen.into_iter().map(|(_, incident)| incident).collect()
     }
 
+    /// Returns whether `fault` happens during this operation. A split is brief, so it gets more of them.
+    fn overlaps_with(self, fault: Incident, roll: u64) -> bool {
+        let is_chosen = roll == 0 || (self == Incident::Split && roll == 1);
+        is_chosen && !self.interrupts() && fault.lasting_victims().is_none()
+    }
+
     pub fn is_fault(self) -> bool {
         use Incident::*;
-        !matches!(self, Switchover(_) | Operation(_) | Join | Restart(_) | FullStop)
+        !matches!(self, Switchover(_) | Operation(_) | Split | Join | Restart(_) | FullStop)
     }
 
     /// Returns whether clients may see errors or lose their connections.
@@ -107,6 +117,7 @@ impl Incident {
         match self {
             Incident::Switchover(node) => switch_over(world, node).await,
             Incident::Operation(kind) => operate(world, kind).await,
+            Incident::Split => split(world).await,
             Incident::Join => join(world).await,
             Incident::Restart(node) => {
                 persistence::stop(world, node).await;
@@ -154,6 +165,22 @@ pub async fn until_mid_request(world: Rc<World>) {
         sleep(MS).await;
     }
     sleep(MS * world.random(0..8) as u32).await;
+}
+
+/// Waits for up to a second until a node pauses for a split, and then until some time before or after its files follow.
+pub async fn until_mid_split(world: Rc<World>, fault: Incident) {
+    let before = world.metadata().partitions;
+    let deadline = now() + Duration::from_secs(1);
+    while world.metadata().pending_split.is_none() && now() < deadline {
+        sleep(MS).await;
+    }
+
+    let span_ms = [40, 200, 1500][world.random(0..3) as usize];
+    sleep(MS * world.random(0..span_ms) as u32).await;
+
+    if fault == Incident::FullCrash && world.layout.has_disks && world.metadata().partitions > before {
+        Rare::FullCrashAfterSplit.count(&world);
+    }
 }
 
 async fn cut(world: &World, is_cut: impl Fn(usize, usize) -> bool, lasts: Duration) {
@@ -204,7 +231,13 @@ async fn join(world: &Rc<World>) {
     operate(world, OperationKind::Rebalance).await;
 }
 
-/// Starts an operation, if the cluster accepts it, and waits for a while for its end.
+/// Doubles or quadruples the partitions.
+async fn split(world: &Rc<World>) {
+    let count = (world.metadata().partitions << world.random(1..3)).min(PARTITIONS_MAX);
+    let request = PlanRequest { to: Some(count.to_string()), ..PlanRequest::of(OperationKind::Rebalance) };
+    run_operation(world, &request).await;
+}
+
 async fn operate(world: &Rc<World>, kind: OperationKind) {
     let Some(process) = world.nodes().find_map(|node| world.process(node)) else { return };
     let metadata = process.core.view().metadata.clone();
@@ -229,7 +262,15 @@ async fn operate(world: &Rc<World>, kind: OperationKind) {
         | OperationKind::Snapshot => unreachable!("the simulator does not run {kind:?}"),
     }
 
-    if let Some(command) = operator::start(world, &metadata, &request) {
+    run_operation(world, &request).await;
+}
+
+/// Starts an operation, if the cluster accepts it, and waits for a while for its end.
+async fn run_operation(world: &Rc<World>, request: &PlanRequest) {
+    let Some(process) = world.nodes().find_map(|node| world.process(node)) else { return };
+    let metadata = process.core.view().metadata.clone();
+
+    if let Some(command) = operator::start(world, &metadata, request) {
         process.while_alive(process.propose(world, command)).await;
     }
 

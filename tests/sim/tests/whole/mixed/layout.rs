@@ -21,6 +21,7 @@ pub fn choose(seed: u64, features: Features) -> Layout {
     let mut random = Random::new(seed ^ 0x6c61_796f);
     let founders = *random.pick(&[1, 2, 3, 3, 3, 3, 3, 5]);
     let partitions = *random.pick(&[4, 8, 8, 16]);
+    let partitions = if features.has(Feature::OnePartition) { 1 } else { partitions };
     let replicas = *random.pick(&[1, 1, 1, 2]);
     let replicas = if features.has(Feature::Replicas) { replicas.min(founders - 1) } else { 0 };
 

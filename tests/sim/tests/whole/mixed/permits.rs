@@ -7,7 +7,7 @@ use crate::world::World;
 use dcache_cluster::metadata::Metadata;
 use dcache_core::Node;
 use dcache_protocol::namespace::Reads;
-use dcache_protocol::{Consistency, Eviction, NamespaceSpec, PartitionId, Persist};
+use dcache_protocol::{Consistency, Eviction, NamespaceSpec, PartitionId, Persist, Slot};
 use std::sync::Arc;
 
 pub struct Causes {
@@ -16,7 +16,7 @@ pub struct Causes {
     /// The metadata at the last audit, and the newest one seen.
     audited: Arc<Metadata>,
     pub newest: Arc<Metadata>,
-    partitions: Vec<PartitionId>,
+    slots: Vec<Slot>,
     specs: Vec<NamespaceSpec>,
     /// The nodes that were running at the last call of [`Causes::permits`].
     cores: Vec<Arc<Node>>,
@@ -34,7 +34,7 @@ pub struct Causes {
 impl Causes {
     pub fn new(world: &World, keys: &[Key]) -> Causes {
         let view = world.process(0).expect("the first node is running").core.view();
-        let partitions = keys.iter().map(|key| view.partition_of(view.slot_in(0, key.name.as_bytes()))).collect();
+        let slots = keys.iter().map(|key| view.slot_in(0, key.name.as_bytes())).collect();
         let specs = keys.iter().map(|key| world.layout.namespaces[key.namespace].clone()).collect();
         let newest = world.metadata();
 
@@ -42,7 +42,7 @@ impl Causes {
             incidents: Vec::new(),
             audited: newest.clone(),
             newest,
-            partitions,
+            slots,
             specs,
             cores: Vec::new(),
             has_evicted: false,
@@ -73,9 +73,11 @@ impl Causes {
     /// Returns whether a partition lacks a replica, or has been reconfigured since the last audit and may have.
     pub fn has_lacked_a_replica(&self, world: &World) -> bool {
         let metadata = world.metadata();
-        let mut partitions = metadata.table.iter().zip(self.audited.table.iter());
+        let mut first_slots =
+            (0..metadata.partitions).map(|number| PartitionId(number).slots(metadata.partitions).first);
 
-        partitions.any(|(now, audited)| {
+        first_slots.any(|slot| {
+            let (now, audited) = (metadata.of_slot(slot), self.audited.of_slot(slot));
             let has_changed_alone = now.version > audited.version && self.incidents.is_empty();
             // A replica that has evicted keys syncs the others again once it is promoted (`replication.md`).
             let may_sync_again = now.term > audited.term && self.has_evicted;
@@ -124,8 +126,15 @@ impl Causes {
 
     /// Returns whether the key's partition has changed its primary since the last audit.
     pub fn has_new_primary(&self, key: usize) -> bool {
-        let partition = self.partitions[key].index();
-        self.newest.table[partition].term > self.audited.table[partition].term
+        let slot = self.slots[key];
+        let (before, after) = (self.audited.of_slot(slot), self.newest.of_slot(slot));
+
+        // A split starts a new term with the same primary.
+        let is_split = self.newest.partitions > self.audited.partitions;
+        let has_switchover = self.incidents.iter().any(|incident| matches!(incident, Incident::Switchover(_)));
+        let is_same = after.primary == before.primary && after.failovers() == before.failovers() && !has_switchover;
+
+        after.term > before.term && !(is_split && is_same)
     }
 
     /// Returns whether the key may be evicted while a request holds it ("Limits" in `transactions.md`).
@@ -135,8 +144,8 @@ impl Causes {
 
     /// Returns whether the key's partition has returned to a file of which the oracle may know nothing.
     pub fn is_unpredictable(&self, key: usize) -> bool {
-        let partition = self.partitions[key].index();
-        let is_reloaded = self.newest.table[partition].generation > self.audited.table[partition].generation;
+        let slot = self.slots[key];
+        let is_reloaded = self.newest.of_slot(slot).generation > self.audited.of_slot(slot).generation;
         let may_be_old = self.has_failed_save || self.newest.persist_of(&self.specs[key]) == Persist::Stop;
 
         is_reloaded && self.has_fault() && may_be_old
@@ -144,9 +153,10 @@ impl Causes {
 
     fn permit(&self, key: usize) -> Permit {
         let spec = &self.specs[key];
-        let partition = self.partitions[key];
-        let before = &self.audited.table[partition.index()];
-        let after = &self.newest.table[partition.index()];
+        let slot = self.slots[key];
+        let partition = PartitionId::of(slot, self.newest.partitions);
+        let before = self.audited.of_slot(slot);
+        let after = self.newest.of_slot(slot);
 
         let is_eventual = spec.consistency == Consistency::Eventual;
         let is_persisted = self.newest.persists();

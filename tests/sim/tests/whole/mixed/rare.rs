@@ -7,6 +7,7 @@ use super::features::Feature;
 use super::unit::{Outcome, Unit};
 use crate::process::Process;
 use crate::world::World;
+use dcache_cluster::metadata::Metadata;
 use dcache_core::Node;
 use dcache_core::command::lookup;
 use dcache_protocol::NodeState;
@@ -47,6 +48,11 @@ rare_events! {
     ScanAcrossPrimaryChange: Replicas Scans Switchovers,
     /// The majority served all keys while a network fault lasted.
     ServedDuringLastingFault: Replicas Isolation,
+    SplitCompleted: Splits,
+    /// An attempt to split ended after a node had paused for it.
+    SplitAbandoned: Splits Crashes Pauses,
+    /// All processes crashed less than 1.5 s after a split, before all files had been replaced.
+    FullCrashAfterSplit: Splits FullCrashes Persistence,
 }
 
 /// Values in the messages of rounds. `node/core/src/commit/message.rs` has the encoding.
@@ -65,6 +71,8 @@ pub struct Probes {
     /// The eviction count of each node that was building a replica at its last tick.
     building: BTreeMap<usize, u64>,
     primaries: BTreeMap<usize, Primary>,
+    /// The newest metadata that any process has applied.
+    newest: Option<Arc<Metadata>>,
 }
 
 /// The latest primary of a partition. Its intents remain readable after it has crashed.
@@ -117,14 +125,34 @@ impl Probes {
     pub fn on_tick(&mut self, world: &World, process: &Process) {
         let Some(features) = world.setting.mixed else { return };
 
+        self.observe_splits(world, process);
         self.observe_promotions(world, process);
         if features.has(Feature::Eviction) {
             self.observe_evictions(world, process);
         }
     }
 
+    fn observe_splits(&mut self, world: &World, process: &Process) {
+        let metadata = process.core.view().metadata.clone();
+        if !metadata.is_formed() || self.newest.as_ref().is_some_and(|newest| newest.epoch >= metadata.epoch) {
+            return;
+        }
+        let Some(before) = self.newest.replace(metadata.clone()) else { return };
+
+        let has_paused = before.pending_split.as_ref().is_some_and(|pending| !pending.ready.is_empty());
+        if metadata.partitions > before.partitions {
+            Rare::SplitCompleted.count(world);
+            self.primaries.clear();
+        } else if has_paused && metadata.pending_split.is_none() {
+            Rare::SplitAbandoned.count(world);
+        }
+    }
+
     fn observe_promotions(&mut self, world: &World, process: &Process) {
         let view = process.core.view();
+        if self.newest.as_ref().is_some_and(|newest| newest.partitions != view.metadata.partitions) {
+            return;
+        }
 
         for (number, partition) in view.metadata.table.iter().enumerate() {
             let is_new = || self.primaries.get(&number).is_none_or(|known| known.term < partition.term);
