@@ -105,7 +105,7 @@ pub struct ClusterInit {
     #[arg(long, value_name = "SIZE", conflicts_with = "file", value_parser = size_text)]
     pub memory: Option<String>,
 
-    /// Number of partitions; must be a power of two, and cannot be changed later [default: 1024]
+    /// Number of partitions, a power of two; 1 keeps all keys on one primary [default: 16 per node, at least 64]
     #[arg(long, value_name = "N", conflicts_with = "file")]
     pub partitions: Option<u16>,
 

@@ -27,7 +27,7 @@ use dcache_app::output::{Style, WorkProgress, paint};
 use dcache_app::signals::CliSignals;
 use dcache_client::{Control, Login};
 use dcache_node::{expand_dir, holder_of};
-use dcache_protocol::control::{InitRequest, NodeStatus, default_replicas, partitions_default};
+use dcache_protocol::control::{ClusterStatus, InitRequest, NodeStatus, default_replicas, partitions_for};
 use dcache_protocol::namespace::is_name;
 use dcache_protocol::text::counted;
 use launch::{await_node, launch};
@@ -161,10 +161,10 @@ fn warn(app: &App, text: &str) {
 /// Chooses the node names, ports and directories of a new cluster without writing anything.
 fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
     let name = args.name.clone();
-    let partitions = args.partitions.unwrap_or_else(partitions_default);
-    if !partitions.is_power_of_two() || partitions > dcache_protocol::SLOTS || partitions < count {
+    let partitions = args.partitions.unwrap_or_else(|| partitions_for(count.into()));
+    if !partitions.is_power_of_two() || partitions > dcache_protocol::SLOTS {
         return Err(CliError::usage(format!("invalid number of partitions: {partitions}"))
-            .why(format!("it must be a power of two between the number of nodes ({count}) and 16384")));
+            .why("it must be a power of two from 1 to 16384"));
     }
     if Profiles::load()?.contexts.contains_key(&name) {
         return Err(CliError::new(
@@ -364,10 +364,11 @@ async fn start(
 
     // Wait for replicas only in a new cluster, where they are empty. A restarted cluster may have a lot of data to
     // sync.
-    let in_sync = await_ready(app, cluster, until, !is_formed).await?;
+    let status = await_ready(app, cluster, until, !is_formed).await?;
 
     let sign = paint(Style::Green, "✔");
-    let count = cluster.partitions;
+    let count = status.partitions;
+    let in_sync = status.partitions_in_sync;
     let verb = if is_formed { "all nodes running" } else { "created" };
     let replicas = match cluster.replicas {
         0 => String::new(),
@@ -387,8 +388,13 @@ async fn form(app: &App, cluster: &LocalCluster, until: Instant) -> Result<()> {
 }
 
 /// Waits until every partition is served. If `waits_for_replicas` is set, also waits up to [`REPLICA_SYNC_TIMEOUT`] for
-/// the replicas. Returns the number of partitions whose replicas are all in sync.
-async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_for_replicas: bool) -> Result<u16> {
+/// the replicas. Returns the last status.
+async fn await_ready(
+    app: &App,
+    cluster: &LocalCluster,
+    until: Instant,
+    waits_for_replicas: bool,
+) -> Result<ClusterStatus> {
     let replicas_deadline =
         if waits_for_replicas { until.min(Instant::now() + REPLICA_SYNC_TIMEOUT) } else { Instant::now() };
     let spinner = WorkProgress::start(&app.out, "waiting until every partition is served", 0);
@@ -407,7 +413,7 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
             && (status.partitions_in_sync == status.partitions || Instant::now() >= replicas_deadline)
         {
             spinner.finish();
-            return Ok(status.partitions_in_sync);
+            return Ok(status);
         }
 
         if Instant::now() >= until {

@@ -7,7 +7,7 @@ use dcache_app::error::{CliError, Result};
 use dcache_protocol::address::parse_address;
 use dcache_protocol::compression::Compress;
 use dcache_protocol::control::{
-    API_VERSION, ClusterSpec, ClusterSpecNode, default_replicas, partitions_default, rebuild_after_default,
+    API_VERSION, ClusterSpec, ClusterSpecNode, default_replicas, partitions_for, rebuild_after_default,
 };
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::size::{parse_duration_ms, parse_size};
@@ -26,8 +26,8 @@ struct ClusterFile {
     #[serde(default)]
     kind: Option<String>,
     name: String,
-    #[serde(default = "partitions_default")]
-    partitions: u16,
+    #[serde(default)]
+    partitions: Option<u16>,
     #[serde(rename = "copies", alias = "replicas", default = "default_replicas")]
     replicas: u8,
     #[serde(default, alias = "rebuildAfter")]
@@ -119,23 +119,34 @@ pub(super) struct NamespaceFile {
     persist: Option<Persist>,
 }
 
-pub fn load_cluster(path: &Path) -> Result<ClusterSpec> {
+/// The contents of a `cluster.yaml`.
+#[derive(Debug)]
+pub struct LoadedCluster {
+    pub spec: ClusterSpec,
+    /// Whether the file names the partition count. Otherwise `spec` has the one recommended for its nodes.
+    pub names_partitions: bool,
+}
+
+pub fn load_cluster(path: &Path) -> Result<LoadedCluster> {
     let file: ClusterFile = dcache_node::load_yaml(path)?;
     check_header(path, &file.api_version, &file.kind, "Cluster")?;
     let rebuild_after = either(path, "rebuild-after", file.rebuild_after, file.rebuild_after_ms)?;
     let failure_timeout = either(path, "failure-timeout", file.failure_timeout, file.failure_timeout_ms)?
         .map_or(Ok(FailureTimeout::DEFAULT), FailureTimeout::try_from)
         .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
-    Ok(ClusterSpec {
+
+    let names_partitions = file.partitions.is_some();
+    let spec = ClusterSpec {
         name: file.name,
-        partitions: file.partitions,
+        partitions: file.partitions.unwrap_or_else(|| partitions_for(file.nodes.len())),
         replicas: file.replicas,
         rebuild_after_ms: rebuild_after.unwrap_or_else(rebuild_after_default),
         failure_timeout,
         auto_rebalance: file.auto_rebalance,
         nodes: file.nodes.into_iter().map(|NodeItem(node)| node).collect(),
         namespaces: file.namespaces.into_iter().map(|namespace| namespace.spec(path)).collect::<Result<_>>()?,
-    })
+    };
+    Ok(LoadedCluster { spec, names_partitions })
 }
 
 pub fn load_namespace(path: &Path) -> Result<NamespaceSpec> {
@@ -290,7 +301,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.yaml");
         std::fs::write(&path, text).unwrap();
-        load_cluster(&path)
+        load_cluster(&path).map(|loaded| loaded.spec)
     }
 
     #[test]
@@ -299,7 +310,7 @@ mod tests {
         let api = "name: c\nrebuild-after-ms: 600000\nautoRebalance: true\nnodes:\n  - peers: a:7402\n  - peers: [::1]:7402\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memoryMaxBytes: 268435456\n    defaultTtlMs: 5400000\n    maxTtlMs: 1209600000\n    ttlJitterPercent: 10\n    graceMs: 300000\n    leaseMs: 5000\n    aheadMs: 2000\n    fillsMs: 30000\n    settleMs: 2000\n    maxStalenessMs: 500\n    minorityWrites: true\n    persist: 900s\n";
         let spec = cluster(plain).unwrap();
         assert_eq!(spec, cluster(api).unwrap());
-        assert_eq!((spec.rebuild_after_ms, spec.partitions, spec.replicas), (600_000, 1024, 1));
+        assert_eq!((spec.rebuild_after_ms, spec.partitions, spec.replicas), (600_000, 64, 1));
         assert_eq!(spec.nodes.iter().map(|node| node.peers.as_str()).collect::<Vec<_>>(), ["a:7402", "[::1]:7402"]);
         let namespace = &spec.namespaces[0];
         assert_eq!((namespace.memory_max_bytes, namespace.default_ttl_ms), (Some(256 << 20), Some(5_400_000)));

@@ -441,9 +441,6 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
             spec.nodes.len()
         )));
     }
-    if spec.nodes.len() > usize::from(spec.partitions) {
-        return Err(invalid(format!("{} partitions are too few for {} nodes", spec.partitions, spec.nodes.len())));
-    }
 
     let mut addresses = BTreeSet::new();
     for node in &spec.nodes {
@@ -469,9 +466,10 @@ fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<Init
     let Some(cluster_id) = metadata.cluster_id else { return Ok(None) };
     let Some(before) = &metadata.spec else { return Ok(None) };
 
-    // The file may have either the initial replica count or the current one.
+    // The file may have either the initial counts or the current ones.
     let replicas = if spec.replicas == before.replicas { before.replicas } else { metadata.replica_count() };
-    let before = &ClusterSpec { replicas, ..before.clone() };
+    let partitions = if spec.partitions == before.partitions { before.partitions } else { metadata.partitions };
+    let before = &ClusterSpec { replicas, partitions, ..before.clone() };
     if before == spec {
         let records: Vec<NodeRecord> = metadata.nodes.values().cloned().collect();
         let held = |p: &Configuration| Assignment { primary: p.holder(), backups: p.backups().collect() };
@@ -484,6 +482,9 @@ fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<Init
     let mut hints = vec!["running init again cannot change the settings that a cluster was created with".into()];
     if before.replicas != spec.replicas {
         hints.push(format!("to change the replica count: dcache cluster replicas {}", spec.replicas));
+    }
+    if before.partitions < spec.partitions {
+        hints.push(format!("to split the partitions: dcache rebalance --partitions {}", spec.partitions));
     }
     Err(ApiError {
         code: ErrorCode::Conflict,

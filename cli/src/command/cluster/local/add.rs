@@ -103,11 +103,10 @@ fn check_can_grow(cluster: &LocalCluster, status: &ClusterStatus, count: u16) ->
             .hint(format!("start the stopped nodes: dcache cluster start {name}")));
     }
 
-    let limit = NODES_MAX.min(status.partitions);
     let total = status.nodes.len() + usize::from(count);
-    if total > usize::from(limit) {
-        return Err(CliError::usage(format!("{name} would have {total} nodes, but the limit is {limit}"))
-            .why(format!("a local cluster has at most {NODES_MAX} nodes, and no more nodes than partitions")));
+    if total > usize::from(NODES_MAX) {
+        return Err(CliError::usage(format!("{name} would have {total} nodes, but the limit is {NODES_MAX}"))
+            .why(format!("a local cluster has at most {NODES_MAX} nodes")));
     }
 
     if !status.quorum || manage::quorum_loss(cluster, status, &[]).is_some() {
