@@ -9,6 +9,7 @@ mod joined_under_load;
 mod joining;
 mod long_commands;
 mod node_flags;
+mod partition_count;
 mod replica_count;
 mod replication;
 mod restarts;

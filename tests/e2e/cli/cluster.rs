@@ -13,10 +13,10 @@ fn local_cluster_from_init_to_destroy() {
     home.ok(&["set", "hello", "world"]);
     assert_eq!(home.ok(&["get", "hello"]).stdout, b"world");
     let status = home.ok(&["cluster", "status", "-o", "json"]).json();
-    assert_eq!((&status["name"], &status["partitionsServed"]), (&"whole".into(), &1024.into()));
+    assert_eq!((&status["name"], &status["partitionsServed"]), (&"whole".into(), &64.into()));
     let slots: Vec<u64> = status["nodes"].as_array().unwrap().iter().map(|n| n["slots"].as_u64().unwrap()).collect();
     assert_eq!(slots.iter().sum::<u64>(), 16384);
-    assert!(slots.iter().all(|slots| (5456..=5472).contains(slots)), "{slots:?}");
+    assert!(slots.iter().all(|slots| (5376..=5632).contains(slots)), "{slots:?}");
     assert_eq!(home.ok(&["cluster", "status", "-o", "name"]).text(), "n1\nn2\nn3\n");
 
     let again = home.ok(&["cluster", "init", "--local", "3", "--name", "whole"]);

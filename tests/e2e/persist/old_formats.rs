@@ -40,7 +40,9 @@ fn every_data_directory_format_opens_intact() {
             let status = node.run(&home, &["cluster", "status", "-o", "json"]);
             (status.code == 0 && status.json()["health"] == "healthy").then(|| status.json())
         });
-        assert_eq!((&status["name"], &status["partitions"]), (&"kept".into(), &16.into()), "{format:?}");
+        let is_split = format.ends_with("format-1-split");
+        let partitions = if is_split { 32 } else { 16 };
+        assert_eq!((&status["name"], &status["partitions"]), (&"kept".into(), &partitions.into()), "{format:?}");
         let sessions = node.ok(&home, &["namespace", "show", "sessions", "-o", "json"]).json();
         assert_eq!(sessions["spec"]["defaultTtlMs"], 30 * 60 * 1000, "{format:?}");
         let strong = node.ok(&home, &["namespace", "show", "strong", "-o", "json"]).json();
@@ -52,7 +54,7 @@ fn every_data_directory_format_opens_intact() {
             assert_eq!(client.request(&["GET", "orders:1"]), "$-1\r\n");
             assert!(client.request(&["GET", "others:1"]).starts_with("-NOPERM"));
         }
-        if has("disk") || has("disk-sealed") || has("level-5") || has("key-counts") || has("pinned") {
+        if has("disk") || has("disk-sealed") || has("level-5") || has("key-counts") || has("pinned") || is_split {
             let mut client = RespClient::connect(&node.gateway);
             for key in ["disk:1", "s:1"] {
                 assert_eq!(client.request(&["GET", key]), "$4\r\nkept\r\n", "{key}");

@@ -31,8 +31,7 @@ use std::time::{Duration, Instant};
 /// The time after which a wait counts as hung. It is generous because test machines are busy.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Returns the partition count of test clusters. A cluster's CPU time grows with it, so only a few tests use the
-/// default of 1024.
+/// Returns the partition count of test clusters. A cluster's CPU time grows with it.
 pub fn partitions() -> u16 {
     sized(16, 128)
 }

@@ -1,3 +1,5 @@
+//! Tests of the commands that split the partitions, and of the leader that proposes them.
+
 use super::*;
 use crate::failover::Change;
 use crate::metadata::tests::cluster;

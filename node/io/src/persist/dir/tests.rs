@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::persist::last::LastPartition;
+use dcache_core::replication::effect::{Effect, decode_with_undo, push_to_chunk};
 use dcache_protocol::{Incarnation, NodeId};
 use std::fs;
 
@@ -165,4 +166,91 @@ fn concurrent_sweeps_both_wait_for_the_deletion() {
         scope.spawn(sweep);
         scope.spawn(sweep);
     });
+}
+
+fn open(dir: &Path) -> StoreDir {
+    StoreDir::open(Arc::new(LocalDisk), dir, |_| true).expect("opened")
+}
+
+/// Writes the file of a partition with one key in its first slot, and one in its last.
+fn write_two_keys(dir: &StoreDir, partition: u16) {
+    let slots = PartitionId(partition).slots(16);
+    let mut frame = Vec::new();
+    for slot in [slots.first, slots.last] {
+        let effect = Effect::Set { database: 0, slot: slot.number(), key: b"k", value: b"v", expires_at_ms: None };
+        push_to_chunk((Default::default(), effect), &mut frame);
+    }
+
+    let mut draft = dir.create(head(partition)).expect("created");
+    draft.writer.add(&frame).expect("written");
+    assert!(dir.finish(draft, Position { term: 1, seq: 2 }).expect("renamed"));
+}
+
+fn slots_in_file(dir: &StoreDir, partition: u16) -> Vec<u16> {
+    let mut slots = Vec::new();
+    let collect = |_: &FileHead, frame: &[u8]| {
+        slots.extend(decode_with_undo(frame).filter_map(|(_, effect)| Some(effect.place()?.1)));
+    };
+
+    dir.read(PartitionId(partition), collect).expect("the file is intact");
+    slots
+}
+
+#[test]
+fn children_load_their_own_keys_from_a_shared_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open(dir.path());
+    write_two_keys(&store, 1);
+
+    store.split(16, 32).expect("the files are linked");
+    store.split(32, 64).expect("the files are linked again");
+
+    for store in [store, open(dir.path())] {
+        assert_eq!((store.partitions(), names(&store)), (Some(64), vec![4, 5, 6, 7]));
+        assert_eq!([4, 5, 6, 7].map(|child| slots_in_file(&store, child)), [vec![1024], vec![], vec![], vec![2047]]);
+    }
+    assert_eq!(fs::read_dir(dir.path().join("store")).expect("listed").count(), 1, "the older files are deleted");
+}
+
+#[test]
+fn flushes_around_a_split_reach_the_right_files() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = open(dir.path());
+    for partition in 0..3 {
+        write_two_keys(&store, partition);
+    }
+
+    // These slots are of a child, but the files still have the old numbers.
+    store.discard(Some(PartitionId(0).slots(32)), 16, None);
+    store.discard(Some(PartitionId(1).slots(16)), 16, Some(0));
+    store.split(16, 32).expect("the files are linked");
+    store.discard(Some(PartitionId(4).slots(32)), 16, None);
+
+    store.rename_flushed().expect("renamed");
+    store.remove_forgotten().expect("removed");
+
+    let store = open(dir.path());
+    assert_eq!(names(&store), [2, 3, 5]);
+    assert_eq!([2, 3, 5].map(|child| slots_in_file(&store, child)), [vec![], vec![], vec![3071]]);
+}
+
+#[test]
+fn interrupted_split_keeps_one_complete_set_of_files() {
+    let dir = tempfile::tempdir().expect("a directory");
+    write_two_keys(&open(dir.path()), 1);
+
+    let store = dir.path().join("store");
+    let link = |subdirectory: &str, name: &str| {
+        fs::create_dir_all(store.join(subdirectory)).expect("created");
+        fs::hard_link(store.join("00001.part"), store.join(subdirectory).join(name)).expect("linked");
+    };
+
+    link("next", "00002.part");
+    assert_eq!(names(&open(dir.path())), [1]);
+    assert!(!store.join("next").exists());
+
+    link("32", "00002.part");
+    link("32", "00003.part");
+    assert_eq!(names(&open(dir.path())), [2, 3]);
+    assert!(!store.join("00001.part").exists());
 }
