@@ -17,7 +17,7 @@ resources:
 
 cluster:
   replicasPerPartition: 1  # besides the primary
-  partitions: 1024         # cannot be changed later
+  partitions: 1024         # only at the install; `dcache rebalance --partitions` raises it
   failureTimeout: 1500ms   # cannot be changed later
 
 auth:
