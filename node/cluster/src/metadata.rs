@@ -21,6 +21,7 @@ mod namespaces;
 mod nodes;
 mod operations;
 mod partitions;
+mod pin_rules;
 mod placement_inputs;
 pub mod settings;
 mod split;
@@ -33,6 +34,7 @@ pub use error::ChangeRefused;
 pub use invalidation_clock::InvalidationClock;
 pub use lost_partitions::LostPartitions;
 pub use operations::{OPERATIONS_MAX, OperationStep, Start};
+pub use pin_rules::{PinRuleChange, PinRules, initial_pin_rules};
 pub use split::{PendingSplit, SplitHistory};
 pub use table::Configurations;
 
@@ -79,6 +81,9 @@ pub struct Metadata {
     pub table: Configurations,
     /// The namespaces, by name. `default` is always present.
     pub namespaces: BTreeMap<String, NamespaceSpec>,
+    /// The patterns of the pin rules.
+    #[serde(default, skip_serializing_if = "PinRules::is_empty")]
+    pub pin_rules: PinRules,
     /// The function libraries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub libraries: Libraries,
@@ -146,6 +151,7 @@ impl Metadata {
             table: std::iter::repeat_n(placed, usize::from(partitions)).collect(),
             nodes: BTreeMap::from([(node.id, node)]),
             namespaces: BTreeMap::from([(namespace::DEFAULT.to_string(), NamespaceSpec::default_namespace())]),
+            pin_rules: PinRules::new(),
             libraries: Libraries::new(),
             users: Users::new(),
             authority: None,
@@ -177,6 +183,7 @@ impl Metadata {
             nodes: BTreeMap::new(),
             table: Configurations::from_iter([Configuration::default()]),
             namespaces: BTreeMap::from([(namespace::DEFAULT.to_string(), NamespaceSpec::default_namespace())]),
+            pin_rules: PinRules::new(),
             libraries: Libraries::new(),
             users: Users::new(),
             authority: None,

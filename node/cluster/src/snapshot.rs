@@ -70,6 +70,7 @@ pub fn manifest(metadata: &Metadata, operation: &Operation, snapshot: &Snapshot,
         entries: files.iter().map(|file| file.entries).sum(),
         bytes: files.iter().map(|file| file.bytes).sum(),
         namespaces: metadata.namespaces.values().cloned().collect(),
+        pin_rules: metadata.pin_rules.iter().cloned().collect(),
         libraries: metadata
             .libraries
             .iter()

@@ -421,7 +421,7 @@ impl Waiter {
 
     /// Retries or redirects the request, because some of its keys may have moved to another node.
     fn moved(&self, view: &View) {
-        if self.listener_kind != ListenerKind::Cluster || self.keys.iter().any(|key| view.has_pinned_prefix(key)) {
+        if self.listener_kind != ListenerKind::Cluster || self.keys.iter().any(|key| view.is_pinned(key)) {
             return self.retry();
         }
         let Some(slot) = self.slots(view).next() else { return };

@@ -314,7 +314,7 @@ impl Node {
         self.view.newest()
     }
 
-    /// Returns whether any view so far has had a pinned prefix.
+    /// Returns whether any view so far has had a pinned prefix or a pin rule.
     #[inline]
     pub(crate) fn has_pins(&self) -> bool {
         self.has_pins.load(Relaxed)

@@ -8,10 +8,12 @@
 //! - *Peer*: a request from another node is never forwarded again. If this node does not own its keys, the request does
 //!   not run and the sender is notified.
 //!
-//! The cluster port has one exception: a request for a slot that was just switched over is forwarded. The new primary
-//! may not know of the switchover yet, and would redirect the client back more often than clients tolerate. This does
-//! not apply to slots that were failed over while this node was stalled, because the sender gave up long ago and may
-//! have written the key again since.
+//! The cluster port forwards two kinds of request:
+//!
+//! - A request for a slot that was just switched over. The new primary may not know of the switchover yet, and would
+//!   redirect the client back more often than clients tolerate. This does not apply to slots that were failed over
+//!   while this node was stalled, because the sender gave up long ago and may have written the key again since.
+//! - A request for a pinned key, because the client computes another slot for it and cannot be redirected.
 //!
 //! Forwarding is implemented in [`crate::gateway`].
 
@@ -98,6 +100,23 @@ pub fn is_all_mine(view: &View, command: &'static Command, args: Args<'_>, datab
     is_mine && keys_of(command, args).all(|key| view.is_mine(view.slot_in(database, key)))
 }
 
+/// Returns `true` if a prefix or a pin rule determines the slot of any of the request's keys in database 0.
+#[inline]
+pub(crate) fn has_pinned_key(view: &View, command: &'static Command, args: Args<'_>) -> bool {
+    if command.gateway == Gateway::Single {
+        return command.first_key(args).is_some_and(|key| view.is_pinned(key));
+    }
+    keys_of(command, args).any(|key| view.is_pinned(key))
+}
+
+/// Returns `true` if a cluster-aware client computes the same slot for all `keys`. It may then send them in one
+/// request, as clients do that split an `MGET` by slot.
+pub(crate) fn share_hash_slot<'a>(keys: impl Iterator<Item = &'a [u8]>) -> bool {
+    let mut slots = keys.map(slot_of);
+    let first = slots.next();
+    slots.all(|slot| Some(slot) == first)
+}
+
 fn route_cluster<'a>(
     view: &'a View,
     command: &'static Command,
@@ -106,11 +125,10 @@ fn route_cluster<'a>(
     now: Duration,
 ) -> Result<Route<'a>, WireError> {
     let Some(mut slot) = first else { return Ok(Route::Local) };
-    if !view.pins().is_empty() && keys_of(command, args).any(|key| view.has_pinned_prefix(key)) {
+    if has_pinned_key(view, command, args) {
         // Pins do not apply to channels.
         if !command.flags.has(Flags::PUBSUB) {
-            let is_together = keys_of(command, args).all(|key| view.slot_in(0, key) == slot);
-            return if is_together { to_owner(view, slot) } else { Err(WireError::CrossSlot) };
+            return route_pinned(view, command, args, slot);
         }
         slot = command.first_key(args).map_or(slot, slot_of);
     }
@@ -127,6 +145,24 @@ fn route_cluster<'a>(
         Owner::Down(node) => Err(down(node)),
         Owner::Unassigned => Err(unassigned_slot()),
     }
+}
+
+/// Routes a request for a pinned key on the cluster port. `first` is the slot of its first key.
+fn route_pinned<'a>(
+    view: &'a View,
+    command: &'static Command,
+    args: Args<'_>,
+    first: Slot,
+) -> Result<Route<'a>, WireError> {
+    let is_together = keys_of(command, args).all(|key| view.slot_in(0, key) == first);
+    if is_together {
+        return to_owner(view, first);
+    }
+
+    if !share_hash_slot(keys_of(command, args)) {
+        return Err(WireError::CrossSlot);
+    }
+    route_gateway(view, command, args, 0, Some(first))
 }
 
 #[inline]

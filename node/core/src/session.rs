@@ -169,13 +169,14 @@ impl Session {
         state.client = Some(Arc::clone(&client));
         state.may_wait = true;
         state.order = Some(Arc::default());
-        state.log_out(&node.view());
+        let view = node.view();
+        state.log_out(&view);
 
         Session {
             node: Arc::clone(node),
             listener_kind,
             worker,
-            batch: Batch::new(),
+            batch: Batch::new(Arc::clone(view.pins())),
             pipelining: Pipelining::default(),
             state,
             client,
@@ -227,7 +228,7 @@ impl Session {
         let out = &mut buffer;
 
         node.mark_active();
-        let mut view = self.current_view(node);
+        let mut view = self.view_for_input(node, input);
         let stats = node.stats().worker(self.worker);
         let sampler = node.sampler.worker(self.worker);
 
@@ -313,6 +314,7 @@ impl Session {
                     Some(fanout) => break Step::Forward(fanout),
                     None => self.log_slow_requests(node, &mut span, input),
                 }
+                self.batch.follow_pins(&view, &input[cursor.consumed..]);
                 continue;
             }
 
@@ -506,6 +508,14 @@ impl Session {
         let view = node.view_of_worker(self.worker);
         self.state.context.database = view.database(self.state.context.database % DATABASES);
         self.look_up(&view);
+        view
+    }
+
+    /// Like [`Session::current_view`], but also updates the slots of the requests in `input` that are already parsed.
+    #[inline(always)]
+    fn view_for_input<'a>(&mut self, node: &'a Node, input: &[u8]) -> MappedMutexGuard<'a, Arc<View>> {
+        let view = self.current_view(node);
+        self.batch.follow_pins(&view, input);
         view
     }
 

@@ -204,7 +204,7 @@ impl View {
             nodes,
             owners,
             slot_shift,
-            namespaces: Namespaces::new(&metadata.namespaces, ids),
+            namespaces: Namespaces::new(&metadata.namespaces, ids).with_pin_rules(&metadata.pin_rules),
             users,
             level: metadata.level,
             metadata,
@@ -472,12 +472,13 @@ impl View {
     }
 
     #[inline]
-    pub(crate) fn pins(&self) -> &Pins {
+    pub(crate) fn pins(&self) -> &Arc<Pins> {
         &self.namespaces.pins
     }
 
     /// Returns whether the cluster port forwards requests for `key`, because its clients compute another slot for it.
-    pub(crate) fn has_pinned_prefix(&self, key: &[u8]) -> bool {
+    #[inline]
+    pub(crate) fn is_pinned(&self, key: &[u8]) -> bool {
         self.pins().find(0, key).is_some()
     }
 
@@ -487,7 +488,7 @@ impl View {
         inside
             .filter(|database| database & PINNED != 0)
             .map(|database| slot_in(database, b""))
-            .chain(self.pins().slots())
+            .chain(self.pins().prefix_slots())
     }
 
     /// Returns a namespace's configuration. An id that is no longer in use maps to the default namespace.

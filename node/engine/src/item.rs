@@ -18,7 +18,7 @@
 //!
 //! With a key and value of up to 255 bytes each, the header takes 7 bytes, or 13 with an expiry. Two tags add 16 more.
 //! Integers are little-endian. Other metadata is not stored here: the slot is computed from the key, the namespace
-//! belongs to the segment, and the access counter is in the hash table. Entries in the 63 slots that pinned prefixes can
+//! belongs to the segment, and the access counter is in the hash table. Entries in the 63 slots that pinned keys can
 //! use record their slot in the database field.
 //!
 //! `used` is the time of the last access, in *ticks* of [`TICK_MS`] ms. It wraps after 49 days, so an entry that has

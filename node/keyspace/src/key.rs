@@ -571,7 +571,7 @@ fn put_copy(
 /// in other databases.
 fn check_other_database(context: &Context<'_>, database: u16, target: &[u8]) -> Result<(), WireError> {
     let pins = &context.namespaces.pins;
-    let is_pinned = (context.database | database) & PINNED != 0 || !pins.is_empty();
+    let is_pinned = (context.database | database) & PINNED != 0 || pins.has_prefixes();
     match is_pinned && database != context.database && !context.is_mine(pins.slot_in(database, target).number()) {
         true => Err(other("CROSSSLOT one of the databases is pinned, and the keys are on different nodes")),
         false => Ok(()),

@@ -11,6 +11,7 @@ use dcache_engine::NamespaceId;
 use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins, Placement};
 use dcache_protocol::{Match, NamespaceSpec};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A lookup table of the committed namespaces. It is replaced as a whole when they change.
 #[derive(Clone, Debug)]
@@ -22,8 +23,8 @@ pub struct Namespaces {
     databases: [NamespaceId; DATABASES as usize],
     /// A bit mask of the pinned databases.
     pinned: u16,
-    /// The pinned prefixes.
-    pub pins: Pins,
+    /// The pinned prefixes and the pin rules.
+    pub pins: Arc<Pins>,
     has_fills: bool,
 }
 
@@ -45,7 +46,7 @@ impl Namespaces {
             prefixes: Vec::new(),
             databases: [NamespaceId(0); DATABASES as usize],
             pinned: 0,
-            pins: Pins::new(committed.values().filter_map(NamespaceSpec::pinned_prefix)),
+            pins: Arc::new(Pins::new(committed.values().filter_map(NamespaceSpec::pinned_prefix))),
             has_fills: committed.values().any(|spec| spec.lookback_ms() > 0),
         };
         namespaces.specs[0] = Some(namespaces.default.clone());
@@ -73,6 +74,12 @@ impl Namespaces {
             namespaces.prefixes.push(NamespacePrefix { bytes, id, shorter });
         }
         namespaces
+    }
+
+    /// Adds the pin rules with the given patterns.
+    pub fn with_pin_rules<'a>(self, patterns: impl IntoIterator<Item = &'a String>) -> Namespaces {
+        let pins = Arc::unwrap_or_clone(self.pins).with_rules(patterns);
+        Namespaces { pins: Arc::new(pins), ..self }
     }
 
     /// Returns the namespace of `key` in `database`.

@@ -1,4 +1,5 @@
-//! The bodies of `POST /v1/apply`, which makes namespaces, users and settings match a declaration in one commit.
+//! The bodies of `POST /v1/apply`, which makes namespaces, pin rules, users and settings match a declaration in one
+//! commit.
 
 use crate::user::check_hash;
 use crate::{NamespaceSpec, Role};
@@ -14,6 +15,9 @@ pub struct ApplyRequest {
     /// The declared namespaces.
     #[serde(default)]
     pub namespaces: Vec<NamespaceSpec>,
+    /// The patterns of all pin rules. Other rules are removed, even without `prune`. If omitted, the rules are kept.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pin_rules: Option<Vec<String>>,
     /// The declared users, by name.
     #[serde(default)]
     pub users: BTreeMap<String, DeclaredUser>,
@@ -88,6 +92,8 @@ pub enum ObjectKind {
     User,
     /// One cluster-wide setting.
     Setting,
+    /// A pin rule, named by its pattern.
+    Pin,
 }
 
 impl ObjectKind {
@@ -97,6 +103,7 @@ impl ObjectKind {
             ObjectKind::Namespace => "namespace",
             ObjectKind::User => "user",
             ObjectKind::Setting => "setting",
+            ObjectKind::Pin => "pin",
         }
     }
 }

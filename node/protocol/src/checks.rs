@@ -338,7 +338,7 @@ pub const CHECKS: &[Check] = &[
         level: Info,
         finds: "scripts average more than eight calls to other nodes",
         why: "each call is a round trip, during which the script's keys stay locked",
-        runbook: "Keep their keys on one node with `dcache namespace set NAME --prefix PREFIX --placement pinned`, while the prefix has no keys.",
+        runbook: "While the prefix has no keys, keep each queue in one partition with `dcache pin add 'PREFIX*:'`, or the whole prefix with `dcache namespace set NAME --prefix PREFIX --placement pinned`.",
     },
     Check {
         id: "BIG-01",

@@ -380,12 +380,16 @@ pub struct PartitionTable {
     /// The pinned prefixes. The empty one stands for database 0.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pinned_prefixes: Vec<String>,
+    /// The patterns of the pin rules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pin_rules: Vec<String>,
 }
 
 impl PartitionTable {
     /// Returns the slot of a key in database 0.
     pub fn slot_of(&self, key: &[u8]) -> crate::Slot {
-        crate::namespace::Pins::new(self.pinned_prefixes.iter().map(String::as_str)).slot_in(0, key)
+        let prefixes = self.pinned_prefixes.iter().map(String::as_str);
+        crate::namespace::Pins::new(prefixes).with_rules(&self.pin_rules).slot_in(0, key)
     }
 }
 
@@ -455,7 +459,7 @@ pub enum EventKind {
     NamespaceSet,
     /// A namespace was deleted.
     NamespaceDeleted,
-    /// Cluster settings changed.
+    /// Cluster settings or pin rules changed.
     SettingsChanged,
     /// An operation started.
     OperationStarted,

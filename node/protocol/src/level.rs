@@ -121,6 +121,9 @@ pub const RELAYED_QUERIES: u16 = 10;
 /// The first level at which logs and files may contain patches, truncations and packed lists of integers.
 pub const COMPACT_ENCODINGS: u16 = 10;
 
+/// The first level at which keys can be pinned by a pattern.
+pub const PIN_RULES: u16 = 10;
+
 /// The first level at which a move does not start if its operation was paused or cancelled after it was proposed.
 pub const STRICT_PAUSES: u16 = 10;
 

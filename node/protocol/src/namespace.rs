@@ -6,10 +6,12 @@
 mod fit;
 mod maxmemory_policy;
 mod memory;
+mod pin_rules;
 mod pins;
 
 pub use fit::{ClusterShape, Misfit, MisfitKind};
 pub use maxmemory_policy::{EvictionScope, POLICIES as MAXMEMORY_POLICIES};
+pub use pin_rules::{DEFAULT_PIN_RULES, InvalidPinPattern, PIN_RULES_MAX, PinPattern, PinRule};
 pub use pins::Pins;
 
 use crate::compression::Compress;

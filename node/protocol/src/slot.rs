@@ -116,7 +116,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
 }
 
 /// Returns the slot of `key` in `database`. All keys of a pinned database share one slot, and those slots are spread
-/// evenly over the slot range. Pinned prefixes are not considered: see [`crate::namespace::Pins`].
+/// evenly over the slot range. Pinned prefixes and pin rules are not considered: see [`crate::namespace::Pins`].
 #[inline]
 pub fn slot_in(database: u16, key: &[u8]) -> Slot {
     if database & PINNED == 0 {
@@ -136,8 +136,9 @@ fn has_brace(key: &[u8]) -> bool {
     words.iter().any(|word| matches_in(b'{', word) != 0) || matches_in(b'{', last) != 0
 }
 
+/// Returns the hash tag of `key`, if it has one that is not empty.
 #[inline(never)]
-fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+pub(crate) fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     let open = position_of(b'{', key)?;
     let rest = &key[open + 1..];
     let length = position_of(b'}', rest)?;

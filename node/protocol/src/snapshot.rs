@@ -103,6 +103,9 @@ pub struct Manifest {
     pub bytes: u64,
     /// The cluster's namespaces.
     pub namespaces: Vec<NamespaceSpec>,
+    /// The patterns of the cluster's pin rules, which are needed to find the keys in the files.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pin_rules: Vec<String>,
     /// The source code of each function library, by library name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub libraries: BTreeMap<String, String>,

@@ -605,6 +605,7 @@ fn large_form_command_replicates_to_all_nodes() {
             table,
             namespaces: Vec::new(),
             users: Default::default(),
+            pin_rules: Default::default(),
         };
         // On a slow machine, the first attempt may time out and commit anyway.
         let result = nodes.propose(form).await;

@@ -18,6 +18,7 @@ mod logs;
 pub mod metrics;
 mod origin;
 pub mod otlp;
+mod pins;
 mod routes;
 mod serve;
 mod settings;
@@ -95,6 +96,7 @@ fn routes() -> Routes {
         .post(Role::Admin, "/v1/cluster/recover", "cluster.recover", cluster_recover)
         .merge(users::routes())
         .merge(apply::routes())
+        .merge(pins::routes())
         .merge(tokens::routes())
         .merge(links::routes())
         .merge(invalidate::routes())
@@ -396,7 +398,7 @@ async fn commit_namespace(cluster: &Arc<Cluster>, command: Command) -> Result<()
     let pinned = || {
         let metadata = cluster.metadata();
         let specs = metadata.namespaces.values().filter(|spec| spec.placement == dcache_protocol::Placement::Pinned);
-        specs.map(|spec| spec.matches.clone()).collect::<Vec<_>>()
+        (specs.map(|spec| spec.matches.clone()).collect::<Vec<_>>(), metadata.pin_rules.clone())
     };
     let before = pinned();
     commit(cluster, command).await?;

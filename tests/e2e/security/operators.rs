@@ -72,6 +72,7 @@ fn every_route_requires_its_role_or_higher() {
     for route in routes {
         // The names do not exist and the body is invalid, so even an authorized request changes nothing.
         let path = route.path.replace("{name}", "nosuch").replace("{id}", "op-9999").replace("{verb}", "nosuch");
+        let path = path.replace("{pattern}", "nosuch");
         let what = format!("{} {path}", route.method);
         let (status, response) = http(&node, route.method, &path, "");
         let Some(needs) = route.needs else {

@@ -12,7 +12,7 @@ pub const TAGS: [(&str, &str); 7] = [
     ("Cluster", "cluster partitions events openapi.json"),
     ("Nodes", "node nodes reload"),
     ("Operations", "plan operations snapshots"),
-    ("Configuration", "namespaces settings apply"),
+    ("Configuration", "namespaces pins settings apply"),
     ("Keys", "locate keys invalidate"),
     ("Access", "whoami users user-log user-export tokens join-tokens certificates"),
     (

@@ -156,6 +156,7 @@ fn table(second: u64, third_served: bool) -> PartitionTable {
     let served = |p: u64| owner(p) < 2 || third_served;
     PartitionTable {
         pinned_prefixes: Vec::new(),
+        pin_rules: Vec::new(),
         epoch: Epoch(7),
         nodes: (1..=3).map(|n| format!("cache-{n}")).collect(),
         primary: (0..1024).map(|p| Some(owner(p))).collect(),

@@ -17,7 +17,7 @@ use dcache_protocol::encoding::to_base64_url;
 use dcache_protocol::history::ClusterHistory;
 use dcache_protocol::log::{LogFilterChange, LogFilters, LogLines, LogQuery};
 use dcache_protocol::misses::Misses;
-use dcache_protocol::namespace::is_name;
+use dcache_protocol::namespace::{PinRule, is_name};
 use dcache_protocol::operation::{OperationId, OperationStatus, Pace, Plan, PlanRequest, StartRequest};
 use dcache_protocol::settings::{Settings, SettingsRequest, SettingsRevision};
 use dcache_protocol::snapshot::SnapshotRequest;
@@ -266,6 +266,21 @@ impl Control {
         self.change(Method::DELETE, &namespace_path(name)?, None::<&()>).await
     }
 
+    /// Returns the pin rules.
+    pub async fn pin_rules(&self) -> Result<Vec<PinRule>, Error> {
+        Ok(self.read::<List<PinRule>>("/v1/pins").await?.items)
+    }
+
+    /// Adds a pin rule, unless it exists.
+    pub async fn add_pin_rule(&self, pattern: &str) -> Result<PinRule, Error> {
+        self.change(Method::PUT, &format!("/v1/pins/{}", escaped(pattern)), None::<&()>).await
+    }
+
+    /// Deletes a pin rule.
+    pub async fn delete_pin_rule(&self, pattern: &str) -> Result<PinRule, Error> {
+        self.change(Method::DELETE, &format!("/v1/pins/{}", escaped(pattern)), None::<&()>).await
+    }
+
     /// Reloads the certificate files of one node, or of all nodes.
     pub async fn reload(&self, node: Option<&str>) -> Result<Reloads, Error> {
         // A valid name needs no escaping.
@@ -319,7 +334,7 @@ impl Control {
     }
 }
 
-/// Percent-encodes a query value.
+/// Percent-encodes a query value or a path segment.
 fn escaped(text: &str) -> String {
     let byte = |byte: u8| match byte {
         b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' => char::from(byte).to_string(),

@@ -307,8 +307,9 @@ fn remote_scripts(nodes: &[NodeStatus], metadata: &Metadata) -> Vec<Finding> {
     }
 
     let is_pinned = |prefix: &str| metadata.namespaces.values().any(|spec| spec.pinned_prefix() == Some(prefix));
+    let has_rule = |prefix: &str| metadata.pin_rules.iter().any(|rule| rule.starts_with(&format!("{prefix}*")));
     totals.retain(|prefix, (runs, calls)| {
-        *runs >= SCRIPT_RUNS_MIN && *calls > REMOTE_CALLS * *runs && !is_pinned(prefix)
+        *runs >= SCRIPT_RUNS_MIN && *calls > REMOTE_CALLS * *runs && !is_pinned(prefix) && !has_rule(prefix)
     });
 
     let report = |(prefix, (runs, calls)): (&str, (u64, u64))| {
@@ -318,7 +319,8 @@ fn remote_scripts(nodes: &[NodeStatus], metadata: &Metadata) -> Vec<Finding> {
         };
         let message = format!("{subject} make {} calls to other nodes per run", calls.div_ceil(runs));
         let hint = format!(
-            "pin the prefix while it is empty: dcache namespace set {name} --prefix {prefix} --placement pinned"
+            "while the prefix has no keys, pin each queue: dcache pin add '{prefix}*:'; or the whole prefix: \
+             dcache namespace set {name} --prefix {prefix} --placement pinned"
         );
         finding("LUA-01", None, message, &hint)
     };

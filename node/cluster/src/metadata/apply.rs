@@ -30,8 +30,8 @@ impl Metadata {
         let generations = self.generations_before(command);
 
         match command {
-            Command::Form { cluster_id, spec, nodes, table, namespaces, users } => {
-                self.form(*cluster_id, spec, nodes, table, namespaces)?;
+            Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules } => {
+                self.form(*cluster_id, spec, nodes, table, namespaces, pin_rules)?;
                 self.users = users.clone();
             }
             Command::Register { node } => self.register(node)?,
@@ -44,6 +44,7 @@ impl Metadata {
             Command::RecoverFromDisk { recoveries } => self.recover_from_disk(recoveries)?,
             Command::SetNamespace { spec } => self.set_namespace(spec)?,
             Command::DeleteNamespace { name } => self.delete_namespace(name)?,
+            Command::ChangePinRules { change } => self.change_pin_rules(change)?,
             Command::SetLibrary { name, library, replaces } => self.set_library(name, library, *replaces)?,
             Command::DeleteLibrary { name } => self.delete_library(name)?,
             Command::RestoreLibraries { libraries, policy } => self.restore_libraries(libraries, *policy)?,

@@ -4,7 +4,7 @@ use super::authority::AuthorityChange;
 use super::join_tokens::JoinTokenChange;
 use super::libraries::{Libraries, Library, Restore};
 use super::users::{UserRoles, UserRules, Users};
-use super::{ChangeSet, OperationStep, Start};
+use super::{ChangeSet, OperationStep, PinRuleChange, PinRules, Start};
 use crate::disk_recovery::RecoveryDecision;
 use crate::events::Incident;
 use crate::failover::{Change, Member};
@@ -12,7 +12,7 @@ use crate::placement::{Assignment, runs};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::level::{
     APPLY, FAILURE_TIMEOUT, FUNCTIONS, INCIDENTS, INVALIDATION_CLOCK, LAYOUT_CHANGES, PARTITION_SPLITS, PERSIST,
-    RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS, ZONE_CHANGES, level_first,
+    PIN_RULES, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS, ZONE_CHANGES, level_first,
 };
 use dcache_protocol::operation::{OperationId, OperationKind};
 use dcache_protocol::settings::SettingValues;
@@ -42,6 +42,9 @@ pub enum Command {
         /// The users of the node that received the request to form the cluster.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         users: Users,
+        /// The initial pin rules.
+        #[serde(default, rename = "pinRules", skip_serializing_if = "PinRules::is_empty")]
+        pin_rules: PinRules,
     },
     /// Adds or updates a node's record. Proposed when a node starts, changes its addresses, or returns after being
     /// marked down.
@@ -93,6 +96,11 @@ pub enum Command {
     DeleteNamespace {
         /// The namespace's name.
         name: String,
+    },
+    /// Adds or removes pin rules.
+    ChangePinRules {
+        /// The change to apply.
+        change: PinRuleChange,
     },
     /// Loads a function library.
     SetLibrary {
@@ -229,7 +237,7 @@ pub enum Command {
         /// The zone that the node is configured with.
         zone: String,
     },
-    /// Changes namespaces, users and settings atomically.
+    /// Changes namespaces, pin rules, users and settings atomically.
     Apply {
         /// The changes.
         set: Box<ChangeSet>,
@@ -263,6 +271,8 @@ impl Command {
             Command::SetLibrary { .. } | Command::DeleteLibrary { .. } | Command::RestoreLibraries { .. } => FUNCTIONS,
             Command::SetUsers { .. } | Command::DeleteUsers { .. } => USERS,
             Command::AddToken { .. } | Command::DeleteToken { .. } => USERS,
+            Command::ChangePinRules { .. } => PIN_RULES,
+            Command::Form { pin_rules, .. } if !pin_rules.is_empty() => PIN_RULES,
             Command::Form { spec, .. } if !spec.failure_timeout.is_default() => FAILURE_TIMEOUT,
             Command::Form { users, .. } if !users.is_empty() => USERS,
             Command::Form { namespaces, .. } => {
@@ -281,6 +291,7 @@ impl Command {
             Command::StepOperation { step: OperationStep::PrepareSplit, .. } => PARTITION_SPLITS,
             Command::ReadyToSplit { .. } => PARTITION_SPLITS,
             Command::ReleaseZone { .. } => LAYOUT_CHANGES,
+            Command::Apply { set } if !set.pin_rules.is_empty() => PIN_RULES,
             Command::Apply { set } => set.namespaces.iter().map(NamespaceSpec::level).fold(APPLY, u16::max),
             _ => level_first(),
         }

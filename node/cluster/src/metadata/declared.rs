@@ -5,7 +5,7 @@
 
 use super::error::changed_or_so;
 use super::users::{UserRoles, UserRules};
-use super::{ChangeRefused, Metadata};
+use super::{ChangeRefused, Metadata, PinRuleChange};
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::apply::ObjectKind;
 use dcache_protocol::settings::SettingValues;
@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 /// The owner of each object that `dcache apply` created, by kind and name.
 pub type Owners = BTreeMap<ObjectKind, BTreeMap<String, String>>;
 
-/// Changes to namespaces, users and settings that take effect together or not at all.
+/// Changes to namespaces, pin rules, users and settings that take effect together or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ChangeSet {
@@ -36,6 +36,9 @@ pub struct ChangeSet {
     pub deleted_users: Vec<String>,
     /// The settings to change or reset.
     pub settings: SettingValues,
+    /// The pin rules to add and to remove. They have no owner, because a declaration lists all of them.
+    #[serde(default, skip_serializing_if = "PinRuleChange::is_empty")]
+    pub pin_rules: PinRuleChange,
 }
 
 impl Metadata {
@@ -45,6 +48,7 @@ impl Metadata {
             ObjectKind::Namespace => self.namespaces.contains_key(name),
             ObjectKind::User => name == DEFAULT_USER || self.users.contains_key(name),
             ObjectKind::Setting => self.settings.get(name).is_some(),
+            ObjectKind::Pin => self.pin_rules.contains(name),
         }
     }
 
@@ -60,6 +64,7 @@ impl Metadata {
             next.set_namespace(spec)
                 .map_err(|why| ChangeRefused::Invalid(format!("namespace {}: {why}", spec.name)))?;
         }
+        changed_or_so(next.change_pin_rules(&set.pin_rules))?;
         changed_or_so(next.delete_users(&set.deleted_users))?;
         changed_or_so(next.set_users(&set.rules, &set.roles))?;
         changed_or_so(next.change_settings(&set.settings, &set.by, None, at_unix_ms))?;

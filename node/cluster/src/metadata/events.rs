@@ -1,7 +1,7 @@
 //! Derives cluster events from applied commands.
 
 use super::disk_recovery::recovery_events;
-use super::{Command, Metadata, OperationStep};
+use super::{Command, Metadata, OperationStep, PinRuleChange};
 use crate::events::NewEvent;
 use crate::failover::{Change, Configuration, Member};
 use dcache_protocol::control::{EventKind, Severity};
@@ -135,8 +135,10 @@ impl Before {
             Command::Apply { set } => {
                 let deleted = set.deleted_namespaces.iter().map(|name| of_cluster(EventKind::NamespaceDeleted, name));
                 let changed = set.namespaces.iter().map(|spec| of_cluster(EventKind::NamespaceSet, &spec.name));
-                deleted.chain(changed).chain((!set.settings.is_empty()).then(|| settings_changed(metadata))).collect()
+                let settings = (!set.settings.is_empty()).then(|| settings_changed(metadata));
+                deleted.chain(changed).chain(pin_rules_changed(&set.pin_rules)).chain(settings).collect()
             }
+            Command::ChangePinRules { change } => pin_rules_changed(change).into_iter().collect(),
             Command::SetLibrary { .. } | Command::DeleteLibrary { .. } | Command::RestoreLibraries { .. } => Vec::new(),
             // Users and tokens produce no events, because every user who can view the cluster can read events.
             Command::SetUsers { .. } | Command::DeleteUsers { .. } => Vec::new(),
@@ -248,6 +250,11 @@ impl Before {
 
 fn of_cluster(kind: EventKind, detail: &str) -> NewEvent {
     NewEvent { node: None, detail: detail.into(), ..NewEvent::of_node(kind, "") }
+}
+
+/// Returns the event for a change of the pin rules. It has no kind of its own, which the CLI of 0.2.0 could not parse.
+fn pin_rules_changed(change: &PinRuleChange) -> Option<NewEvent> {
+    (!change.is_empty()).then(|| of_cluster(EventKind::SettingsChanged, &change.describe()))
 }
 
 /// Returns the event for the latest revision of the settings.

@@ -1,7 +1,7 @@
 //! Builds the first metadata of a cluster from the `Form` command.
 
 use super::error::changed_or_so;
-use super::{ChangeRefused, Configurations, Metadata, is_partition_count};
+use super::{ChangeRefused, Configurations, Metadata, PinRuleChange, PinRules, is_partition_count};
 use crate::failover::{Configuration, Registry};
 use crate::placement::Assignment;
 use dcache_protocol::control::ClusterSpec;
@@ -15,6 +15,7 @@ impl Metadata {
         nodes: &[NodeRecord],
         table: &[Assignment],
         namespaces: &[NamespaceSpec],
+        pin_rules: &PinRules,
     ) -> Result<(), ChangeRefused> {
         if self.is_formed() {
             return Err(ChangeRefused::AlreadyFormed);
@@ -51,6 +52,7 @@ impl Metadata {
         for namespace in namespaces {
             changed_or_so(formed.set_namespace(namespace))?;
         }
+        changed_or_so(formed.change_pin_rules(&PinRuleChange::between(&PinRules::new(), pin_rules)))?;
 
         *self = formed;
         Ok(())

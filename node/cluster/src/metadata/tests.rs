@@ -46,19 +46,28 @@ fn form(partitions: u16, nodes: u64, namespaces: Vec<NamespaceSpec>) -> Command 
     let candidates: Vec<Candidate> =
         nodes.iter().map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
     let table = placement::place(partitions, &candidates, &[]);
-    Command::Form { cluster_id: NodeId(99), spec: spec(partitions), nodes, table, namespaces, users: Users::new() }
+    Command::Form {
+        cluster_id: NodeId(99),
+        spec: spec(partitions),
+        nodes,
+        table,
+        namespaces,
+        users: Users::new(),
+        pin_rules: PinRules::new(),
+    }
 }
 
 /// Returns a formed cluster with 128 partitions, each with one replica.
 pub(crate) fn cluster(nodes: u64) -> Metadata {
-    let Command::Form { cluster_id, spec, nodes, table, namespaces, users } = form(128, nodes, Vec::new()) else {
+    let Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules } = form(128, nodes, Vec::new())
+    else {
         unreachable!()
     };
     let candidates: Vec<Candidate> =
         nodes.iter().map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
     let table = placement::place_replicas(&table, &candidates, 2, &[]);
     let mut metadata = Metadata::empty();
-    metadata.apply(&Command::Form { cluster_id, spec, nodes, table, namespaces, users }, 0).expect("forms");
+    metadata.apply(&Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules }, 0).expect("forms");
     metadata
 }
 
@@ -98,7 +107,18 @@ fn form_is_accepted_once_and_only_if_valid() {
     };
     let form_with = |nodes: &[NodeRecord], table: &[Assignment], spec: &ClusterSpec, namespaces: Vec<NamespaceSpec>| {
         let (nodes, table, spec) = (nodes.to_vec(), table.to_vec(), spec.clone());
-        refused(&empty, Command::Form { cluster_id, spec, nodes, table, namespaces, users: Users::new() })
+        refused(
+            &empty,
+            Command::Form {
+                cluster_id,
+                spec,
+                nodes,
+                table,
+                namespaces,
+                users: Users::new(),
+                pin_rules: PinRules::new(),
+            },
+        )
     };
     let invalid = |refusal: ChangeRefused| assert!(matches!(refusal, ChangeRefused::Invalid(_)), "{refusal}");
     invalid(form_with(&nodes[..2], &table, &spec, namespaces.clone()));
@@ -444,6 +464,7 @@ fn users_store_hashes_and_require_protocol_level() {
         table: table.clone(),
         namespaces: namespaces.clone(),
         users: metadata.users.clone(),
+        pin_rules: PinRules::new(),
     };
     let mut other = Metadata::empty();
     other.apply(&form(nodes.clone()), 0).expect("forms");

@@ -1,9 +1,10 @@
 //! Gateway tests on an in-process cluster: requests arrive at one node and run on others.
 //!
-//! The submodules cover pinned databases, failures, scans, and all-node requests during slot moves.
+//! The submodules cover pinned keys, failures, scans, and all-node requests during slot moves.
 
 mod everywhere;
 mod lost;
+mod pin_rules;
 pub(crate) mod pinned;
 mod replica_wait;
 mod scan;

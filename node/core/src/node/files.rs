@@ -12,8 +12,13 @@ use std::time::Duration;
 const CLOCK: Clock = Clock { monotonic: || Duration::from_secs(1), unix_ms: || 1000 };
 
 impl Node {
-    /// Creates a node for reading a snapshot that has `partitions` partitions and the given namespaces.
-    pub fn for_files(partitions: u16, namespaces: &[NamespaceSpec], memory_bytes: u64) -> Arc<Node> {
+    /// Creates a node for reading a snapshot that has `partitions` partitions and the given namespaces and pin rules.
+    pub fn for_files(
+        partitions: u16,
+        namespaces: &[NamespaceSpec],
+        pin_rules: &[String],
+        memory_bytes: u64,
+    ) -> Arc<Node> {
         let config = Config {
             id: NodeId(1),
             incarnation: Incarnation(1),
@@ -44,6 +49,8 @@ impl Node {
         if let Some(default) = metadata.namespaces.get_mut(namespace::DEFAULT) {
             default.eviction = Eviction::None;
         }
+
+        metadata.pin_rules.extend(pin_rules.iter().cloned());
 
         let metadata = Arc::new(metadata);
         let node = Arc::new(Node::new(config, Arc::clone(&metadata)));

@@ -275,7 +275,7 @@ impl Upkeep {
     }
 }
 
-/// Deletes the keys that were left in a slot when their prefix was pinned or unpinned. Replicas follow their primary,
+/// Deletes the keys that were left in a slot when they were pinned or unpinned. Replicas follow their primary,
 /// because their view may be older than its writes.
 fn drop_misplaced(node: &Node, slot: u16) {
     let is_misplaced = |view: &View, database, key: &[u8]| view.slot_in(database, key).number() != slot;

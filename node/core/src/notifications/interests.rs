@@ -257,8 +257,10 @@ impl Notifier<'_> {
             let is_other = |slot: Slot| before.holder(slot) != next.holder(slot);
             // The tracking table does not record a key's database, so any key may be in a pinned database that moved.
             let is_any_other = next.pinned_slots().any(is_other);
-            let has_moved = |key: &[u8]| is_any_other || is_other(slot_of(key));
-            if next.slots_where(before, is_other).next().is_some() {
+            // A key is lost if its slot changes, and no command reports that.
+            let is_repinned = before.pins() != next.pins();
+            let has_moved = |key: &[u8]| is_any_other || is_repinned || is_other(next.pins().slot_by_name(key));
+            if is_repinned || next.slots_where(before, is_other).next().is_some() {
                 let notices = self.interests.tracking.lock().changed_where(&has_moved, &|id| self.clients.find(id));
                 self.post_all(notices);
             }

@@ -111,10 +111,16 @@ impl<'a> Request<'a> {
             bytes,
             context: state.request_context(),
             is_of_peer: false,
-            is_one_slot: self.listener_kind == ListenerKind::Cluster,
+            is_one_slot: self.parsed.command.is_some_and(|command| self.is_one_slot(command)),
             permissions: state.access.permissions(),
             tracks: state.tracks_request(),
             remote: state.client.as_ref().map(|client| client.remote.clone()),
         }
+    }
+
+    /// Returns whether the rules of Redis Cluster confine the request to one slot of this node. The cluster port serves
+    /// a request for a pinned key as a gateway does.
+    pub(super) fn is_one_slot(&self, command: &'static Command) -> bool {
+        self.listener_kind == ListenerKind::Cluster && !route::has_pinned_key(self.view, command, self.args)
     }
 }

@@ -17,6 +17,7 @@ use dcache_keyspace::KeyPlace;
 use dcache_protocol::Slot;
 use dcache_protocol::namespace::Pins;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress, ProtocolError};
+use std::sync::Arc;
 
 /// Maximum number of requests per batch: enough to hide memory latency, but few enough that prefetched data stays in
 /// the CPU cache.
@@ -33,6 +34,8 @@ const ARGS_MAX: usize = 4096;
 pub(crate) struct Batch {
     parser: Parser,
     requests: Vec<ParsedRequest>,
+    /// The pins from which the requests' slots are computed. Holding them lets the batch parse without a view.
+    pins: Arc<Pins>,
     /// Slot and hash of each request's first key.
     keys: Vec<(u16, u64)>,
     /// Index of the next request to run.
@@ -100,10 +103,11 @@ pub(crate) enum NextInBatch {
 }
 
 impl Batch {
-    pub fn new() -> Batch {
+    pub fn new(pins: Arc<Pins>) -> Batch {
         Batch {
             parser: Parser::new(Limits::default()),
             requests: Vec::new(),
+            pins,
             keys: Vec::new(),
             next: 0,
             skipped: 0,
@@ -112,6 +116,14 @@ impl Batch {
             forwards_from: 0,
             is_wide: false,
             has_remote: None,
+        }
+    }
+
+    /// Adopts the pins of `view`. `input` must start at the first request that has not run.
+    #[inline]
+    pub fn follow_pins(&mut self, view: &View, input: &[u8]) {
+        if !Arc::ptr_eq(&self.pins, view.pins()) {
+            self.replace_pins(view.pins(), input);
         }
     }
 
@@ -222,9 +234,6 @@ impl Batch {
         self.reset();
         let wanted = self.parse(node, database, input);
 
-        if node.has_pins() {
-            self.apply_pins(&node.view(), input);
-        }
         if self.requests.len() > 1 && !self.is_wide {
             node.engine().prefetch(&self.keys);
         }
@@ -271,7 +280,7 @@ impl Batch {
                     let command = find_command(&mut self.recent, args, kept.is_alike);
 
                     let key = command.and_then(|command| command.first_key(args));
-                    let place = key.map(|key| KeyPlace::new(node.engine(), &Pins::NONE, database, key));
+                    let place = key.map(|key| KeyPlace::new(node.engine(), &self.pins, database, key));
                     if let Some(place) = place {
                         self.keys.push((place.slot.number(), place.hash));
                     }
@@ -301,16 +310,24 @@ impl Batch {
         wanted
     }
 
-    /// Corrects the slots of the keys that have a pinned prefix.
-    #[inline(never)]
-    fn apply_pins(&mut self, view: &View, mut input: &[u8]) {
-        self.keys.clear();
-        for parsed in &mut self.requests {
-            let args = self.parser.args_of(parsed.kept, &input[parsed.skipped..]);
-            input = &input[parsed.bytes()..];
-            if let (Some(place), Some(key)) = (&mut parsed.place, parsed.command.and_then(|it| it.first_key(args))) {
-                place.slot = view.pins().find(place.database, key).unwrap_or(place.slot);
-                self.keys.push((place.slot.number(), place.hash));
+    /// Replaces the pins. If they differ, recomputes the slots of the requests that have not run.
+    #[cold]
+    fn replace_pins(&mut self, pins: &Arc<Pins>, mut input: &[u8]) {
+        let previous = std::mem::replace(&mut self.pins, Arc::clone(pins));
+        if previous == *pins {
+            return;
+        }
+
+        for parsed in &mut self.requests[self.next..] {
+            let Some((request, rest)) = input.split_at_checked(parsed.bytes()) else { return };
+            let args = self.parser.args_of(parsed.kept, &request[parsed.skipped..]);
+            input = rest;
+
+            let key = parsed.command.and_then(|command| command.first_key(args));
+            if let Some(place) = &mut parsed.place
+                && let Some(key) = key
+            {
+                place.slot = pins.slot_in(place.database, key);
             }
         }
     }

@@ -3,7 +3,6 @@
 
 use super::{Executed, Request};
 use crate::blocking::{Blocked, WaitRequest, keys_of};
-use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Flags, Gateway};
 use crate::gateway::Fanout;
 use crate::gateway::blocking::{NextAttempt, begin, moves_in_round};
@@ -60,8 +59,9 @@ impl Request<'_> {
             Route::Remote(node) => Some(node),
             _ => None,
         };
-        if let (ListenerKind::Cluster, Some(node), Some(place)) = (self.listener_kind, node, self.place(command, state))
-            && !command.first_key(self.args).is_some_and(|key| self.view.has_pinned_prefix(key))
+        if let Some(node) = node
+            && let Some(place) = self.place(command, state)
+            && self.is_one_slot(command)
         {
             // The slot has just moved. Blocking commands from the cluster port are redirected, never forwarded.
             return Err(WireError::Moved { slot: place.slot, address: format!("{}:{}", node.host, node.port) });

@@ -99,7 +99,7 @@ impl Request<'_> {
         let target = (state.context.database, first);
         let routed = match route::route(self.view, self.listener_kind, command, self.args, target, self.started) {
             Ok(Route::Remote(node)) if self.listener_kind == ListenerKind::Cluster => match first {
-                _ if keys_of(command, self.args).any(|key| self.view.has_pinned_prefix(key)) => Ok(()),
+                _ if route::has_pinned_key(self.view, command, self.args) => Ok(()),
                 Some(slot) => Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) }),
                 None => Ok(()),
             },
@@ -202,12 +202,13 @@ impl Request<'_> {
     }
 
     /// Returns whether a script runs on this node wherever its keys are, so that exactly its reads are tracked. Pinned
-    /// keys are exempt, because their scripts must not need round trips.
+    /// namespaces are exempt, because their scripts must not need round trips. Pin rules are not: they are on by default,
+    /// and must not weaken tracking.
     pub(super) fn is_tracked_script(&self, command: &'static Command, state: &ClientState) -> bool {
         command.gateway == Gateway::Script
             && state.tracks_request()
-            && self.listener_kind == ListenerKind::Gateway
+            && !self.is_one_slot(command)
             && state.context.database & dcache_protocol::namespace::PINNED == 0
-            && !keys_of(command, self.args).any(|key| self.view.has_pinned_prefix(key))
+            && !keys_of(command, self.args).any(|key| self.view.pins().find_by_prefix(0, key).is_some())
     }
 }

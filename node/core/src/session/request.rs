@@ -281,7 +281,7 @@ impl Request<'_> {
 
         if self.listener_kind == ListenerKind::Cluster
             && let Some(key) = command.first_key(self.args)
-            && (command.flags.has(command::Flags::PUBSUB) || !self.view.has_pinned_prefix(key))
+            && (command.flags.has(command::Flags::PUBSUB) || !self.view.is_pinned(key))
             && let slot = dcache_protocol::slot_of(key)
             && let Owner::Other(node) = self.view.owner(slot)
         {

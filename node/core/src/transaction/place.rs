@@ -83,12 +83,15 @@ pub(crate) fn place_of(
     }
     let slots = || keys.iter().map(|(database, key)| view.slot_in(*database, key));
     let first = slots().next();
-    if listener_kind == ListenerKind::Cluster && slots().any(|slot| Some(slot) != first) {
+    if listener_kind == ListenerKind::Cluster
+        && slots().any(|slot| Some(slot) != first)
+        && !route::share_hash_slot(keys.iter().map(|(_, key)| &key[..]))
+    {
         return Err(WireError::CrossSlot);
     }
     // If any key is not served, reject the whole transaction before any of it runs.
     slots().try_for_each(|slot| route::to_owner(view, slot).map(drop))?;
-    if listener_kind == ListenerKind::Cluster && !keys.iter().any(|(_, key)| view.has_pinned_prefix(key)) {
+    if listener_kind == ListenerKind::Cluster && !keys.iter().any(|(_, key)| view.is_pinned(key)) {
         return match first.map(|slot| (slot, view.owner(slot))) {
             Some((slot, Owner::Other(node))) => {
                 Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) })

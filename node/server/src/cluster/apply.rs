@@ -7,7 +7,7 @@ mod diff;
 mod users;
 
 use dcache_cluster::health::namespaces::shape;
-use dcache_cluster::metadata::{ChangeRefused, ChangeSet, Command, Metadata};
+use dcache_cluster::metadata::{ChangeRefused, ChangeSet, Command, Metadata, PinRuleChange};
 use dcache_core::Node;
 use dcache_protocol::apply::{ApplyRequest, ApplyResult, ObjectKind};
 use dcache_protocol::encoding::to_hex;
@@ -82,6 +82,10 @@ fn change_set(
         }
     }
 
+    if let Some(patterns) = &request.pin_rules {
+        set.pin_rules = PinRuleChange::between(&metadata.pin_rules, &patterns.iter().cloned().collect());
+    }
+
     for (name, user) in &request.users {
         declared.insert((ObjectKind::User, name));
         users::plan(metadata, name, user, &mut set).map_err(|why| format!("user {name}: {why}"))?;
@@ -107,6 +111,7 @@ fn change_set(
                     ObjectKind::Namespace => set.deleted_namespaces.push(name.clone()),
                     ObjectKind::User => set.deleted_users.push(name.clone()),
                     ObjectKind::Setting => _ = set.settings.insert(name.clone(), None),
+                    ObjectKind::Pin => {}
                 },
                 _ => {}
             }

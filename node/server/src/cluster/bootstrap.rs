@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, internal, unavailable};
 use crate::config::data_dir::KnownMembership;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::failover::Configuration;
-use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
+use dcache_cluster::metadata::{ChangeRefused, Command, Metadata, initial_pin_rules};
 use dcache_cluster::placement::{self, Assignment, Candidate};
 use dcache_cluster::repair::{can_spread, voters_of};
 use dcache_node_io::data::dial;
@@ -76,13 +76,23 @@ impl Cluster {
         // Carry over the users from when this node was standalone. Adoption has already cleared the metadata in effect.
         let first = self.identity.lock().state.users.clone();
         let users = mine.as_ref().map(|metadata| metadata.users.clone()).or(first).unwrap_or_default();
+        let inherited = mine.as_ref().map(|metadata| metadata.pin_rules.clone());
+        let pin_rules = initial_pin_rules(&records, inherited.unwrap_or_default());
         for namespace in mine.into_iter().flat_map(|metadata| metadata.namespaces.into_values()) {
             if !namespaces.iter().any(|n| n.name == namespace.name) {
                 namespaces.push(namespace);
             }
         }
 
-        let form = Command::Form { cluster_id, spec: spec.clone(), nodes: records.clone(), table, namespaces, users };
+        let form = Command::Form {
+            cluster_id,
+            spec: spec.clone(),
+            nodes: records.clone(),
+            table,
+            namespaces,
+            users,
+            pin_rules,
+        };
         match self.propose(form).await? {
             Ok(_) | Err(ChangeRefused::AlreadyFormed) => {}
             Err(refusal) => return Err(invalid(refusal.to_string())),

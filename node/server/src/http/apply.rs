@@ -1,4 +1,4 @@
-//! `/v1/apply`: makes namespaces, users and settings match a declaration.
+//! `/v1/apply`: makes namespaces, pin rules, users and settings match a declaration.
 
 use super::access::{AccessSubject, Operator};
 use super::error::{Failure, Json};
@@ -15,7 +15,8 @@ pub fn routes() -> Routes {
     Routes::default().post(Role::Operate, "/v1/apply", "apply", apply)
 }
 
-/// Makes namespaces, users and settings match a declaration. Declaring or pruning users requires the `admin` role.
+/// Makes namespaces, pin rules, users and settings match a declaration. Declaring or pruning users requires the `admin`
+/// role.
 async fn apply(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,

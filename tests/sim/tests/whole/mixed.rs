@@ -34,8 +34,9 @@ mod unit;
 mod workload;
 
 use crate::world::World;
+use dcache_cluster::metadata::PinRules;
 use driver::Driver;
-use features::Features;
+use features::{Feature, Features};
 use std::rc::Rc;
 
 /// Runs the scenario, and reports the first violation to the world.
@@ -44,4 +45,12 @@ pub async fn run(world: &Rc<World>, features: Features) {
         Ok(()) => world.was_calm.set(true),
         Err(violation) => world.violate(violation),
     }
+}
+
+/// Returns the cluster's pin rules. A group of keys spans the namespaces, so one slot mixes their settings.
+pub fn pin_rules(features: Features) -> PinRules {
+    if !features.has(Feature::PinRules) {
+        return PinRules::new();
+    }
+    layout::PREFIXES.iter().map(|prefix| format!("{prefix}k:*:")).collect()
 }

@@ -494,7 +494,9 @@ impl World {
             nodes: nodes.iter().map(at).collect(),
             namespaces: namespaces.clone(),
         };
-        let form = Command::Form { cluster_id: CLUSTER_ID, spec, nodes, table, namespaces, users: Default::default() };
+        let pin_rules = self.setting.mixed.map(mixed::pin_rules).unwrap_or_default();
+        let users = Default::default();
+        let form = Command::Form { cluster_id: CLUSTER_ID, spec, nodes, table, namespaces, users, pin_rules };
         assert!(processes[0].propose(self, form).await, "a new log commits its first proposal");
         let is_formed = |process: &Rc<Process>| process.core.view().metadata.is_formed();
         // The other nodes receive the metadata only after they are added as learners.

@@ -20,7 +20,7 @@ use crate::notifications::tracking::CHANNEL;
 use crate::view::{Owner, View};
 use dcache_keyspace::events::WatchReason;
 use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
-use dcache_protocol::{NodeId, Slot, slot_of};
+use dcache_protocol::{NodeId, Slot};
 
 /// The common prefix of the channels of keyspace events.
 const EVENT_PREFIX: &[u8] = b"__key";
@@ -121,7 +121,7 @@ impl Notifier<'_> {
 
         let owns = |slot: Slot| matches!(view.owner(slot), Owner::Other(node) if node.id == peer);
         let may_own_any = may_own_all || view.pinned_slots().any(owns);
-        let is_stale = |key: &[u8]| may_own_any || owns(slot_of(key));
+        let is_stale = |key: &[u8]| may_own_any || owns(view.pins().slot_by_name(key));
         let notices = self.interests.tracking.lock().changed_where(&is_stale, &|id| self.clients.find(id));
         self.post_all(notices);
     }

@@ -27,14 +27,14 @@ impl LoadedSnapshot {
         let manifest = &snapshot.manifest;
         let most = manifest.files.iter().map(|file| file.bytes).max().unwrap_or(0).max(bytes);
         let memory_bytes = most.saturating_mul(MEMORY_EACH) + MEMORY_LEAST;
-        let node = Node::for_files(manifest.partitions, &manifest.namespaces, memory_bytes);
+        let node = Node::for_files(manifest.partitions, &manifest.namespaces, &manifest.pin_rules, memory_bytes);
         let session = Session::of_node(&node, 0, Arc::new(|| {}));
         LoadedSnapshot { node, session, held: Vec::new() }
     }
 
     /// Creates an empty node that is filled by requests instead of files, with enough memory for `bytes` of them.
     pub fn without_files(bytes: u64) -> LoadedSnapshot {
-        let node = Node::for_files(1, &[], bytes.saturating_mul(MEMORY_EACH) + MEMORY_LEAST);
+        let node = Node::for_files(1, &[], &[], bytes.saturating_mul(MEMORY_EACH) + MEMORY_LEAST);
         let session = Session::of_node(&node, 0, Arc::new(|| {}));
         LoadedSnapshot { node, session, held: Vec::new() }
     }

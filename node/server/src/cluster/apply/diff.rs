@@ -1,4 +1,4 @@
-//! Describes how the namespaces, users and settings of two versions of the metadata differ, without any secrets.
+//! Describes how the declarable objects of two versions of the metadata differ, without any secrets.
 
 use super::stored_value;
 use dcache_cluster::metadata::Metadata;
@@ -36,6 +36,10 @@ pub fn between(before: &Metadata, after: &Metadata, settings: &[Setting]) -> Vec
     for name in names(&before.namespaces, &after.namespaces) {
         let fields = |of: &Metadata| of.namespaces.get(name).map(namespace_fields).unwrap_or_default();
         compare(ObjectKind::Namespace, name, [before, after].map(fields));
+    }
+
+    for pattern in before.pin_rules.symmetric_difference(&after.pin_rules) {
+        compare(ObjectKind::Pin, pattern, Default::default());
     }
 
     for name in names(&before.users, &after.users) {

@@ -192,6 +192,7 @@ impl Cluster {
 
         table.pinned_prefixes =
             metadata.namespaces.values().filter_map(|spec| Some(spec.pinned_prefix()?.into())).collect();
+        table.pin_rules = metadata.pin_rules.iter().cloned().collect();
         table
     }
 

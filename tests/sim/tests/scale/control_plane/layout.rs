@@ -30,7 +30,15 @@ pub fn form(nodes: usize, partitions: u16) -> Command {
     let peers: Vec<_> = nodes.iter().map(|node| json!({ "peers": node.addresses.peers })).collect();
     let spec = json!({ "name": "scale", "partitions": partitions, "nodes": peers });
     let spec = serde_json::from_value(spec).expect("the spec is valid");
-    Command::Form { cluster_id: CLUSTER_ID, spec, nodes, table, namespaces: Vec::new(), users: Default::default() }
+    Command::Form {
+        cluster_id: CLUSTER_ID,
+        spec,
+        nodes,
+        table,
+        namespaces: Vec::new(),
+        pin_rules: Default::default(),
+        users: Default::default(),
+    }
 }
 
 /// Returns the command that `primary` proposes once its live replicas have caught up, if there is anything to change.

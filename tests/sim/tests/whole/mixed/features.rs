@@ -95,6 +95,8 @@ features! {
     Splits: 300,
     /// The cluster starts with a single partition.
     OnePartition: 100,
+    /// Most keys are in one of two groups, which pin rules keep in one slot each.
+    PinRules: 250,
 }
 
 impl Feature {

@@ -10,6 +10,9 @@ use std::time::Duration;
 
 const KEYS: usize = 12;
 
+/// The part of a key's name that a pin rule matches. Some keys match no rule.
+const GROUPS: [&str; 5] = [":mail:", ":mail:", ":video:", ":video:", ""];
+
 pub const CHANNELS: [&str; 2] = ["news", "jobs"];
 
 /// The timeout of blocking commands.
@@ -55,7 +58,8 @@ impl Workload {
         let key = |number: usize| {
             let namespace = random.within(0..PREFIXES.len() as u64) as usize;
             let tag = if random.chance(500) && features.has(Feature::HashTags) { "{t}" } else { "" };
-            let name = format!("{}k{number}{tag}", PREFIXES[namespace]);
+            let group = if features.has(Feature::PinRules) { GROUPS[number % GROUPS.len()] } else { "" };
+            let name = format!("{}k{group}{number}{tag}", PREFIXES[namespace]);
             Key { name, namespace, family: families[number % families.len()] }
         };
         let keys = (0..KEYS).map(key).collect();
