@@ -23,6 +23,7 @@ pub mod namespace;
 pub mod node;
 pub mod observe;
 pub mod operation;
+pub mod pin;
 pub mod rebalance;
 pub mod snapshot;
 pub mod token;
@@ -41,6 +42,7 @@ use self::namespace::NamespaceVerb;
 use self::node::NodeVerb;
 use self::observe::{Doctor, EventsArgs, SlowLog, StatsArgs, Top, TraceArgs};
 use self::operation::OpVerb;
+use self::pin::PinVerb;
 use self::rebalance::Rebalance;
 use self::snapshot::SnapshotVerb;
 use self::token::{LoginArgs, TokenVerb};
@@ -103,7 +105,10 @@ pub enum Verb {
     /// Manage eviction, memory and TTL policies for groups of keys
     #[command(subcommand, disable_help_subcommand = true)]
     Namespace(NamespaceVerb),
-    /// Apply namespaces, users and settings from files
+    /// Manage the rules that keep each queue in one partition
+    #[command(subcommand, disable_help_subcommand = true)]
+    Pin(PinVerb),
+    /// Apply namespaces, pin rules, users and settings from files
     Apply(apply::Apply),
     /// Manage users and their permissions
     #[command(subcommand, disable_help_subcommand = true)]

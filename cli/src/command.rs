@@ -15,7 +15,7 @@ use crate::help;
 use admin::{cert, config, context, token, user};
 pub use cluster::redis_server;
 use cluster::{
-    discard_files, init, local, logs, membership, namespace, node, operation, rebalance, recover, restart, secure,
+    discard_files, init, local, logs, membership, namespace, node, operation, pin, rebalance, recover, restart, secure,
     snapshot, status, upgrade,
 };
 use data::{invalidate, key_value, scan};
@@ -114,6 +114,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Exit> {
         Verb::Snapshot(verb) => snapshot::run(app, verb).await,
         Verb::Apply(args) => cluster::apply::run(app, &args).await,
         Verb::Namespace(verb) => namespace::run(app, verb).await,
+        Verb::Pin(verb) => pin::run(app, verb).await,
         Verb::User(verb) => user::run(app, verb).await,
         Verb::Login(args) => token::login(app, &args).await,
         Verb::Logout => token::logout(app).await,

@@ -77,6 +77,9 @@ def configuration_and_keys():
     call("put", "/v1/log-filter", {"filter": "info", "forMs": 60000})
     call("post", "/v1/apply", {"owner": "test", "namespaces": [{"name": "t", "match": {"database": 1}}]})
     call("delete", "/v1/namespaces/{name}", name="t")
+    call("put", "/v1/pins/{pattern}", pattern="jobs:*:")
+    call("get", "/v1/pins")
+    call("delete", "/v1/pins/{pattern}", pattern="jobs:*:")
     call("get", "/v1/trace", query={"id": 1})
     with socket.create_connection(("127.0.0.1", 6379)) as client:
         client.sendall(b"".join(b"SET s:%d x\r\nGET s:1\r\nGET m\r\nINCR s:1\r\n" % n for n in range(1000)))

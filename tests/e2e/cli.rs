@@ -14,6 +14,7 @@ mod guesses;
 mod local_nodes;
 mod operations;
 mod output;
+mod pin;
 mod redis_server;
 mod stale_plan;
 mod top;

@@ -346,3 +346,47 @@ fn peer_tls_can_be_enabled_with_mixed_versions() {
         assert_eq!(status(&home, node)["links"]["mode"], "required", "{}", node.name);
     }
 }
+
+#[test]
+fn queue_keys_survive_an_upgrade_and_a_restore() {
+    let home = Home::for_failover();
+    let mut nodes = PREVIOUS.cluster(&home);
+    let keys: Vec<String> = (0..60).map(|number| format!("bull:q{}:{number}", number % 6)).collect();
+    let exists: Vec<&str> = ["EXISTS"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+
+    let mut client = resp::RespClient::connect(&nodes[0].gateway);
+    for key in &keys {
+        assert_eq!(client.request(&["RPUSH", key, "job"]), ":1\r\n");
+    }
+
+    let dir = home.path().join("backup");
+    std::fs::create_dir(&dir).unwrap();
+    let created = nodes[0].ok(&home, &["snapshot", "create", "--to", dir.to_str().unwrap(), "-o", "json"]).json();
+
+    for index in 0..nodes.len() {
+        let early = nodes[0].run(&home, &["pin", "add", "bull:*:"]);
+        assert!(early.stderr.contains("until all nodes are upgraded"), "{early:?}");
+
+        stop(&mut nodes[index]);
+        nodes[index] = nodes[index].again(&home, &new_build(&home));
+        wait_until_healthy(&home, &nodes[index]);
+    }
+    wait_until("the level rises", || (status(&home, &nodes[0])["level"] == LEVEL).then_some(()));
+    assert_eq!(nodes[0].ok(&home, &["pin", "list", "-o", "name"]).text(), "");
+
+    let fresh = history::formed_of(&home, vec![Node::start(&home, "fresh", &[])], "copies: 0\n");
+    fresh[0].ok(&home, &["snapshot", "restore", created["snapshot"].as_str().unwrap()]);
+
+    for node in [&nodes[0], &fresh[0]] {
+        assert_eq!(resp::RespClient::connect(&node.gateway).request(&exists), ":60\r\n", "{}", node.name);
+    }
+}
+
+#[test]
+fn cluster_formed_with_previous_release_has_no_pin_rules() {
+    let home = Home::new();
+    let nodes = [Node::start(&home, "n1", &[]), PREVIOUS.start(&home, "n2", &[])];
+
+    nodes[0].ok(&home, &["cluster", "init", "--yes", "-f", &cluster_file(&home, &nodes)]);
+    assert_eq!(nodes[0].ok(&home, &["pin", "list", "-o", "name"]).text(), "");
+}

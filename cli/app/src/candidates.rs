@@ -53,6 +53,14 @@ pub fn namespaces() -> Vec<CompletionCandidate> {
     names().namespaces.into_iter().map(CompletionCandidate::new).collect()
 }
 
+/// Returns the patterns of the cluster's pin rules.
+pub fn pin_rules() -> Vec<CompletionCandidate> {
+    let fetched = target().and_then(|(target, _)| {
+        within_timeout(async move { target.control(&target.endpoints, *TIMEOUT).ok()?.pin_rules().await.ok() })
+    });
+    fetched.unwrap_or_default().into_iter().map(|rule| CompletionCandidate::new(rule.pattern)).collect()
+}
+
 /// Returns the names of the cluster's users.
 pub fn users() -> Vec<CompletionCandidate> {
     let fetched = target().and_then(|(target, _)| {

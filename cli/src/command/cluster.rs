@@ -10,6 +10,7 @@ pub mod membership;
 pub mod namespace;
 pub mod node;
 pub mod operation;
+pub mod pin;
 pub mod plan;
 pub mod rebalance;
 pub mod recover;

@@ -575,6 +575,27 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "pin list",
+        &[
+            ("dcache pin list", "a new cluster has rules for BullMQ and bee-queue"),
+            ("dcache pin list -o yaml > pins.yaml", "save the rules as a file for dcache apply"),
+        ],
+    ),
+    (
+        "pin add",
+        &[
+            ("dcache pin add 'jobs:*:'", "keep jobs:mail:1 with jobs:mail:wait, and jobs:video:1 with jobs:video:wait"),
+            ("dcache pin add 'jobs:*:' --dry-run", "count the existing keys that would be lost"),
+        ],
+    ),
+    (
+        "pin delete",
+        &[
+            ("dcache pin delete 'bull:*:'", "spread the keys of each BullMQ queue over all nodes"),
+            ("dcache pin delete 'bull:*:' --dry-run", "count the existing keys that would be lost"),
+        ],
+    ),
+    (
         "apply",
         &[
             ("dcache apply -f cache.yaml", "apply a file; for the format, see dcache help declarative"),

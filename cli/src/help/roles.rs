@@ -33,7 +33,7 @@ fn required_role(line: &CommandLine) -> Role {
         ["user", "set" | "delete" | "passwd" | "import"] | ["cluster", "forget"] | ["node", "discard-files"] => {
             Role::Admin
         }
-        ["cluster" | "rebalance" | "op" | "namespace" | "cert" | "slowlog" | "trace", ..]
+        ["cluster" | "rebalance" | "op" | "namespace" | "pin" | "cert" | "slowlog" | "trace", ..]
         | ["node", "logs" | "reload"]
         | ["snapshot", "create"] => Role::Operate,
         _ => Role::View,

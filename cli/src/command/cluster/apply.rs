@@ -1,4 +1,4 @@
-//! `dcache apply`: makes namespaces, users, settings and the snapshot schedule match a set of files.
+//! `dcache apply`: makes namespaces, pin rules, users, settings and the snapshot schedule match a set of files.
 //!
 //! A node validates the declaration and computes the diff in a dry run. After any confirmation, a second request
 //! commits that diff atomically.
@@ -6,7 +6,8 @@
 mod documents;
 
 use super::layout::require_level;
-use super::namespace::placement::lost_keys;
+use super::namespace::placement::{keys_lost_to_rules, lost_keys};
+use super::pin;
 use crate::args::apply::Apply;
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
@@ -16,7 +17,7 @@ use dcache_app::output::{Style, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
 use dcache_protocol::apply::{ApplyRequest, ApplyResult, ObjectAction, ObjectChange, ObjectKind};
-use dcache_protocol::level::APPLY;
+use dcache_protocol::level::{APPLY, PIN_RULES};
 
 pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
     if is_describing(app) {
@@ -32,6 +33,12 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
     let planned = control.apply(&request).await.map_err(CliError::from);
     if planned.as_ref().is_err_and(|error| error.exit == Exit::NotFound) {
         require_level(&control.cluster().await?, APPLY)?;
+    }
+    if planned.is_err()
+        && request.pin_rules.is_some()
+        && let Ok(status) = control.cluster().await
+    {
+        require_level(&status, PIN_RULES)?;
     }
     let mut result = planned?;
     let losing = find_lost_keys(app, &control, &request, &mut result).await?;
@@ -73,7 +80,8 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
     Ok(if args.trial.exit_code && !result.changes.is_empty() { Exit::Changes } else { Exit::Ok })
 }
 
-/// Adds a risk for each namespace whose change would lose keys, and returns their names, separated by commas.
+/// Adds a risk for each change that would lose keys. Returns the names of those namespaces, and `pins` for the pin
+/// rules, separated by commas.
 async fn find_lost_keys(
     app: &App,
     control: &Control,
@@ -90,6 +98,14 @@ async fn find_lost_keys(
             result.risks.push(format!("namespace {name}: {lost}"));
             names.push(name.as_str());
         }
+    }
+
+    if let Some(after) = &request.pin_rules
+        && result.changes.iter().any(|change| change.object == ObjectKind::Pin)
+        && let Some(lost) = keys_lost_to_rules(app, control, &pin::patterns(control).await?, after).await?
+    {
+        result.risks.push(format!("pin rules: {lost}"));
+        names.push("pins");
     }
 
     Ok(names.join(","))

@@ -9,6 +9,7 @@ use dcache_node::{parse_yaml, read_config};
 use dcache_protocol::Role;
 use dcache_protocol::apply::{ApplyRequest, DeclaredUser};
 use dcache_protocol::control::API_VERSION;
+use dcache_protocol::namespace::{PinPattern, PinRule};
 use dcache_protocol::settings::SNAPSHOT_SCHEDULE;
 use dcache_protocol::snapshot::Schedule;
 use dcache_protocol::user::hash_password;
@@ -63,6 +64,7 @@ struct DocumentHeader {
 #[derive(Deserialize)]
 enum DocumentKind {
     Namespace,
+    PinRuleList,
     User,
     Settings,
     SnapshotSchedule,
@@ -83,6 +85,20 @@ struct UserDocument {
     password_file: Option<Strings>,
     #[serde(alias = "passwordHash")]
     password_hash: Option<Strings>,
+}
+
+/// The output of `dcache pin list -o yaml`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PinRulesDocument {
+    #[serde(rename = "apiVersion")]
+    _api_version: IgnoredAny,
+    #[serde(rename = "kind")]
+    _kind: IgnoredAny,
+    /// Must be written even if it is empty, so that a truncated file does not remove every rule.
+    items: Option<Vec<PinRule>>,
+    #[serde(default, rename = "warnings")]
+    _warnings: IgnoredAny,
 }
 
 #[derive(Deserialize)]
@@ -173,6 +189,7 @@ impl Loader {
                 self.request.namespaces.push(spec);
                 Ok(())
             }
+            DocumentKind::PinRuleList => self.add_pin_rules(document),
             DocumentKind::User => self.add_user(document),
             DocumentKind::Settings => {
                 let SettingsDocument { settings, .. } = document.parse()?;
@@ -188,6 +205,19 @@ impl Loader {
                 self.add_setting(document, SNAPSHOT_SCHEDULE.into(), text)
             }
         }
+    }
+
+    fn add_pin_rules(&mut self, document: &Document<'_>) -> Result<()> {
+        let PinRulesDocument { items, .. } = document.parse()?;
+        let rules =
+            items.ok_or_else(|| document.error("`items` is missing; to remove all rules, write `items: []`"))?;
+        for PinRule { pattern } in &rules {
+            pattern.parse::<PinPattern>().map_err(|why| document.error(format!("{pattern:?}: {why}")))?;
+        }
+
+        self.declare(document, "the list of pin rules".into())?;
+        self.request.pin_rules = Some(rules.into_iter().map(|rule| rule.pattern).collect());
+        Ok(())
     }
 
     fn add_user(&mut self, document: &Document<'_>) -> Result<()> {
