@@ -25,6 +25,9 @@ PREFIXES = ["", "{a}", "{b}", "{c}"]
 ACCOUNTS = {prefix: [f"{prefix}account:{number}" for number in range(30)] for prefix in PREFIXES}
 LISTS = {prefix: [f"{prefix}list:{number}" for number in range(10)] for prefix in PREFIXES}
 
+# A default pin rule keeps the first BullMQ queue in one partition. The keys of the second are spread over the cluster.
+QUEUE_PREFIXES = ["bull", "spread"]
+
 
 def cli(*words):
     result = subprocess.run([sys.argv[1], *words, "-o", "json"], capture_output=True, text=True, check=False)
@@ -101,25 +104,25 @@ def check_totals(gateway):
         assert elements == list(range(ELEMENTS * len(lists))), f"the lists {prefix}list:* hold {elements}"
 
 
-def check_queue(gateway):
+def check_queue(gateway, prefix):
     """Returns the number of jobs."""
-    lists = [["LRANGE", f"bull:mail:{name}", 0, -1] for name in ("wait", "active")]
-    sets = [["ZRANGE", f"bull:mail:{name}", 0, -1] for name in ("completed", "failed")]
-    requests = [["GET", "bull:mail:id"], *lists, *sets]
+    lists = [["LRANGE", f"{prefix}:mail:{name}", 0, -1] for name in ("wait", "active")]
+    sets = [["ZRANGE", f"{prefix}:mail:{name}", 0, -1] for name in ("completed", "failed")]
+    requests = [["GET", f"{prefix}:mail:id"], *lists, *sets]
     wire = Wire(gateway)
 
     def read_settled():
         # A script that BullMQ sent before it exited may still be running, and KEYS is not isolated from it.
         before = read_at_once(gateway, requests)
-        keys = wire("KEYS", "bull:mail:[0-9]*")
+        keys = wire("KEYS", f"{prefix}:mail:[0-9]*")
         return (before, keys) if read_at_once(gateway, requests) == before else None
 
     (_, *listed, failed), keys = wait_until("the queue stops changing", read_settled)
 
-    reasons = [wire("HGET", f"bull:mail:{job}", "failedReason") for job in failed]
+    reasons = [wire("HGET", f"{prefix}:mail:{job}", "failedReason") for job in failed]
     assert not reasons, f"successful jobs are marked as failed: {Counter(reasons)}"
 
-    jobs = {key.removeprefix("bull:mail:") for key in keys if not key.endswith(":lock")}
+    jobs = {key.removeprefix(f"{prefix}:mail:") for key in keys if not key.endswith(":lock")}
     mismatched = jobs ^ {job for ids in listed for job in ids}
     assert jobs and not mismatched, f"these of {len(jobs)} jobs lack their hash or are in no list: {mismatched}"
     return len(jobs)
@@ -147,7 +150,8 @@ def main():
 
     dice = random.Random(0)
     crashes = int(sys.argv[2])
-    with subprocess.Popen(["node", Path(__file__).with_name("bullmq.cjs"), gateways[0]], stdin=subprocess.PIPE):
+    bullmq = ["node", Path(__file__).with_name("bullmq.cjs"), gateways[0], *QUEUE_PREFIXES]
+    with subprocess.Popen(bullmq, stdin=subprocess.PIPE):
         for _ in range(crashes):
             target = counts.total() + 500
             wait_until("the clients make progress", lambda target=target: counts.total() > target)
@@ -158,7 +162,7 @@ def main():
             pids = start_cluster()
 
     check_totals(gateways[0])
-    jobs = check_queue(gateways[0])
+    jobs = sum(check_queue(gateways[0], prefix) for prefix in QUEUE_PREFIXES)
     print(f"{crashes} crashes tore no transfer and damaged none of {jobs} jobs; replies: {dict(counts)}")
 
 
