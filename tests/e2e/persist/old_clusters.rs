@@ -113,6 +113,7 @@ impl OldCluster {
 
             wait_until("all persisted keys are served", || (served_keys(node) == KEYS).then_some(()));
             wait_until("all writes succeed", || (accepted_writes(node) == KEYS).then_some(()));
+            assert_eq!(node.ok(&self.home, &["pin", "list", "-o", "name"]).text(), "", "no key changes its slot");
         }
     }
 }

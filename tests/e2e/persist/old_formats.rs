@@ -74,6 +74,13 @@ fn every_data_directory_format_opens_intact() {
             let found = RespClient::connect(&node.gateway).request(&["EXISTS", "queue:1", "queue:2"]);
             assert_eq!(found, ":2\r\n");
         }
+        let has_rules = format.ends_with("format-1-pin-rules");
+        let rules = node.ok(&home, &["pin", "list", "-o", "name"]);
+        assert_eq!(rules.text(), if has_rules { "bull:*:\njobs/*/\n" } else { "" }, "{format:?}");
+        if has_rules {
+            let keys = ["EXISTS", "bull:mail:1", "bull:{mail}:1", "bq:mail:1", "jobs/mail/1"];
+            assert_eq!(RespClient::connect(&node.gateway).request(&keys), ":4\r\n");
+        }
         if format.ends_with("format-1-level-8") {
             assert_eq!(status["nodes"][0]["zone"], "assigned");
             assert_eq!(node.ok(&home, &["op", "show", "0002", "-o", "json"]).json()["to"], "0");

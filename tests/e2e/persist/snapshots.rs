@@ -327,6 +327,9 @@ fn snapshots_of_every_format_can_be_restored() {
         ] {
             assert_eq!(client.request(command), reply, "{command:?} of {format:?}");
         }
+        if format.ends_with("format-1-pin-rules") {
+            assert_eq!(client.request(&["EXISTS", "bull:mail:1", "bull:{mail}:1", "jobs/mail/1"]), ":3\r\n");
+        }
         let strong = node.ok(&home, &["namespace", "show", "strong", "-o", "json"]).json();
         assert_eq!(strong["spec"]["consistency"], "strong", "{format:?}");
     }
