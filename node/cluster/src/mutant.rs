@@ -14,8 +14,6 @@ pub enum Rule {
     InheritedRoundsAreUndone,
     /// A switchover waits for the intents in its partition.
     SwitchoversDrain,
-    /// A node reports that it is ready for a split only once its replicas have applied its logs.
-    SplitsAwaitReplicas,
     /// An unlocked read of several nodes is repeated if a round may have committed during it.
     ReadsCheckStamps,
     /// A lease takes effect only after the node has applied the metadata epoch that it was granted for.

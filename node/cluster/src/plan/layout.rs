@@ -22,7 +22,9 @@ pub(super) fn changed<'a>(
     nodes: &[String],
     to: Option<&str>,
 ) -> Result<Cow<'a, Metadata>, PlanError> {
-    if let (OperationKind::Rebalance, Some(to)) = (kind, to) {
+    if kind == OperationKind::Rebalance
+        && let Some(to) = to
+    {
         return split(metadata, to);
     }
     if !kind.changes_layout() {

@@ -11,7 +11,6 @@
 use super::tables::Partitions;
 use super::{Partition, PartitionState, Replication, Replicator};
 use dcache_cluster::metadata::{Command, Metadata};
-use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Replica;
 use dcache_protocol::{Epoch, PartitionId};
 use parking_lot::Mutex;
@@ -110,8 +109,7 @@ impl Replicator<'_> {
             self.step(number, partition, |replica, now, out| replica.pause(now, out));
 
             let state = partition.state.lock();
-            let is_replicated = state.replica.as_ref().is_some_and(Replica::is_ready_to_split);
-            is_ready &= is_replicated || is_broken(Rule::SplitsAwaitReplicas);
+            is_ready &= state.replica.as_ref().is_some_and(Replica::is_ready_to_split);
             is_ready &= state.open_groups == 0 && !state.rounds.has_open();
         });
         is_ready
