@@ -45,6 +45,15 @@ pub(crate) fn is_refusal(error: &WireError) -> bool {
     matches!(error, WireError::OutOfMemory | WireError::TooFewReplicas)
 }
 
+/// Returns whether a node could refuse a command of `bytes` for lack of memory.
+pub(crate) fn may_not_fit(view: &View, command: &'static Command, args: Args<'_>, database: u16, bytes: usize) -> bool {
+    let may_refuse = |key| view.namespace(view.namespace_of(database, key)).may_refuse_for_memory();
+    // Commands such as `RENAME` also need memory, although Redis never refuses them.
+    let needs_memory = command.may_allocate() || (command.is_write() && !command.replaces_values(args));
+
+    needs_memory && (bytes > LARGE_BYTES || keys_of(command, args).any(may_refuse))
+}
+
 /// Qualifies an error which by itself would mean that the whole request has had no effect.
 pub(crate) fn after_partial_run(error: &WireError) -> WireError {
     WireError::Other(format!("{error} Part of the request may have run."))

@@ -56,6 +56,7 @@ pub(crate) struct Rounds {
     pings: inquiry::Pings,
     relays: relay::Relays,
     stamps: calls::Stamps,
+    queues: pipeline::Queues,
     /// One reference for each read that holds large partial replies, and this one.
     large_reads: std::sync::Arc<()>,
 }
@@ -78,6 +79,7 @@ impl Rounds {
             pings: inquiry::Pings::default(),
             relays: relay::Relays::default(),
             stamps: calls::Stamps::default(),
+            queues: pipeline::Queues::new(workers.max(1)),
             large_reads: Default::default(),
         }
     }

@@ -34,6 +34,7 @@ mod reply_size;
 mod request;
 mod scripts;
 mod span;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod tls;

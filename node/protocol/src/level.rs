@@ -118,6 +118,9 @@ pub const EVENTUAL_ANCHORS: u16 = 10;
 /// The first level at which a node queries a round's decider for another node.
 pub const RELAYED_QUERIES: u16 = 10;
 
+/// The first level at which a pipeline's round may contain transactions and multi-key commands, or serve several clients.
+pub const SHARED_ROUNDS: u16 = 10;
+
 /// The first level at which logs and files may contain patches, truncations and packed lists of integers.
 pub const COMPACT_ENCODINGS: u16 = 10;
 

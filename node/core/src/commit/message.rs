@@ -80,10 +80,28 @@ impl<'a> Work<&'a [u8]> {
 /// A command whose keys are all on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Call<'a> {
-    /// The command's position in its pipeline, which is compared with the [`Cut`].
+    /// The number that is compared with the [`Cut`]: 0 in an atomic request, and a [`unit_index`] in a pipeline.
     pub index: u32,
     pub database: u16,
     pub request: &'a [u8],
+}
+
+/// Returns the index of the calls of a pipeline's unit. It is odd if the unit is *compound*: a transaction or a command
+/// with several keys. Release 0.2.0 numbers its single-key calls consecutively, and loses nothing if they seem compound.
+#[inline]
+pub(crate) fn unit_index(position: usize, is_compound: bool) -> u32 {
+    2 * (position as u32 + 1) + u32::from(is_compound)
+}
+
+/// Returns whether a call with this index belongs to a compound unit of a pipeline.
+#[inline]
+pub(crate) fn is_compound(index: u32) -> bool {
+    index % 2 == 1
+}
+
+/// Returns the number of a pipeline's units that take effect with this outcome.
+pub(crate) fn units_before(cut: Cut) -> usize {
+    (cut.0 as usize / 2).saturating_sub(1)
 }
 
 impl Call<'_> {
@@ -255,7 +273,7 @@ pub(crate) enum Status {
     NotServing,
     /// A watched key has changed.
     Changed,
-    /// The undo data would be too large.
+    /// The undo data would be too large, or the units of a pipeline cannot run in one round.
     TooLarge,
     /// The request must fail. The response holds the error's text instead of replies.
     Failed,

@@ -169,6 +169,13 @@ impl ClientState {
         self.order.as_ref().is_some_and(|order| order.is_open())
     }
 
+    /// Returns whether the client is in a special mode. [`ClientState::is_special`] stays set until the next request
+    /// after the mode has ended.
+    pub(crate) fn has_special_mode(&self) -> bool {
+        let is_subscriber = self.client.as_ref().is_some_and(|client| client.is_subscriber());
+        self.tracking.is_some() || is_subscriber || self.transaction.is_some() || self.parent.is_some()
+    }
+
     /// Returns whether replicas must not serve the client's reads. A stale value would stay in a tracking client's cache,
     /// and would not abort a transaction after `WATCH`.
     pub(crate) fn needs_primary(&self) -> bool {

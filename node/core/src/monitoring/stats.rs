@@ -91,6 +91,12 @@ pub struct WorkerStats {
     pub round_trips: Counter,
     /// Rounds that were aborted and started again.
     pub round_retries: Counter,
+    /// Runs of pipelined requests that were committed in one round with those of other clients.
+    pub shared_runs: Counter,
+    /// Runs that joined the node's queue after a conflict.
+    pub queued_runs: Counter,
+    /// Runs that were tried again alone, because their round had to wait or was refused.
+    pub separated_runs: Counter,
     /// Requests served on behalf of other nodes.
     pub served_for_peers: Counter,
     /// Reads served from a local replica instead of the primary.
@@ -172,6 +178,12 @@ pub struct WorkerTotals {
     pub round_trips: u64,
     /// See [`WorkerStats::round_retries`].
     pub round_retries: u64,
+    /// See [`WorkerStats::shared_runs`].
+    pub shared_runs: u64,
+    /// See [`WorkerStats::queued_runs`].
+    pub queued_runs: u64,
+    /// See [`WorkerStats::separated_runs`].
+    pub separated_runs: u64,
     /// Requests served on behalf of other nodes.
     pub served_for_peers: u64,
     /// Reads served from a local replica instead of the primary.
@@ -218,6 +230,9 @@ impl Stats {
             totals.forward_errors += worker.forward_errors.read();
             totals.round_trips += worker.round_trips.read();
             totals.round_retries += worker.round_retries.read();
+            totals.shared_runs += worker.shared_runs.read();
+            totals.queued_runs += worker.queued_runs.read();
+            totals.separated_runs += worker.separated_runs.read();
             totals.served_for_peers += worker.served_for_peers.read();
             totals.replica_reads += worker.replica_reads.read();
             totals.cross_zone_reads += worker.cross_zone_reads.read();
@@ -308,6 +323,9 @@ impl WorkerStats {
             forward_errors: Counter::default(),
             round_trips: Counter::default(),
             round_retries: Counter::default(),
+            shared_runs: Counter::default(),
+            queued_runs: Counter::default(),
+            separated_runs: Counter::default(),
             served_for_peers: Counter::default(),
             replica_reads: Counter::default(),
             cross_zone_reads: Counter::default(),

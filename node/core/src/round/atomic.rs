@@ -7,16 +7,16 @@
 //! A read in eventual namespaces first runs without intents. Its result stands unless a round has committed a write to
 //! one of its slots while it ran.
 
-use super::coordinator::{Part, Round, poll_batches};
+use super::coordinator::{Part, Round, may_be_torn, poll_batches};
 use super::plan::Plan;
 use super::retry::{AbortCause, Retries, check_still_awaited};
 use super::tasks::{RoundContext, Task};
 use crate::clients::memory::BufferCharge;
 use crate::command::{self, Command, Gateway, InternalFlags, keys_of};
 use crate::commit::Cut;
-use crate::commit::message::{Locking, Response, Status, Timing};
+use crate::commit::message::{Locking, Timing};
 use crate::intent::Holder;
-use crate::isolation::{LARGE_BYTES, Spread, Writes};
+use crate::isolation::{Spread, Writes, may_not_fit};
 use crate::job::{Job, JobState};
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
@@ -95,10 +95,7 @@ impl Survey {
 
         self.written.add(cx.node, cx.view, command, args, database);
 
-        let may_refuse = |key| cx.view.namespace(cx.view.namespace_of(database, key)).may_refuse_for_memory();
-        // Commands such as `RENAME` also need memory, although Redis never refuses them.
-        let needs_memory = command.may_allocate() || (command.is_write() && !command.replaces_values(args));
-        self.may_not_fit |= needs_memory && (request.len() > LARGE_BYTES || keys_of(command, args).any(may_refuse));
+        self.may_not_fit |= may_not_fit(cx.view, command, args, database, request.len());
         self.writes |= command.is_write();
         self.flushes |= command.internal_flags.has(InternalFlags::FLUSHES);
         self.plan.add(cx.view, database, command, args, request).map_err(|error| match error {
@@ -325,26 +322,15 @@ impl Attempt {
     fn unlocked_result(&self, cx: &RoundContext<'_>) -> Result<ReplyBuffer, AbortCause> {
         self.plan.parts.iter().find_map(Part::abort_cause).map_or(Ok(()), Err)?;
 
-        if self.may_be_torn(cx) && !is_broken(Rule::ReadsCheckStamps) {
+        if may_be_torn(cx, self.began, &self.plan.parts) && !is_broken(Rule::ReadsCheckStamps) {
             return Err(AbortCause::Conflict);
         }
 
         self.merge_unlocked(cx).ok_or(AbortCause::Conflict)
     }
 
-    /// Returns whether a round may have changed the keys of one part while another was being read.
-    fn may_be_torn(&self, cx: &RoundContext<'_>) -> bool {
-        // The margin covers a difference in the rates of the nodes' clocks.
-        let took = cx.since(self.began).as_micros() * 17 / 16 + 2;
-
-        self.plan.parts.iter().any(|part| match part.result {
-            Some(Ok(Response { status: Status::Ran(age), .. })) => u128::from(age) <= took,
-            _ => false,
-        })
-    }
-
     fn merge_unlocked(&self, cx: &RoundContext<'_>) -> Option<ReplyBuffer> {
-        debug_assert!(!self.may_be_torn(cx), "a read without intents overlaps no round");
+        debug_assert!(!may_be_torn(cx, self.began, &self.plan.parts), "a read without intents overlaps no round");
 
         let mut reply = ReplyBuffer::default();
         self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {})?;

@@ -2,7 +2,8 @@
 
 use super::tasks::RoundContext;
 use crate::command::{self, Categories, Command, Flags, Gateway};
-use crate::commit::message::{Status, calls_in};
+use crate::commit::Cut;
+use crate::commit::message::{Status, calls_in, is_compound};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::replication::reply_buffer::ReplyBuffer;
@@ -14,7 +15,7 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::{SLOTS, Slot};
+use dcache_protocol::{PartitionId, SLOTS, Slot};
 use std::cell::RefCell;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -154,28 +155,90 @@ impl Calls {
         Invocation::new(site, call.command, self.args(call), call.database, call.place, mode)
     }
 
-    /// Estimates the size of the reply to a single-key call, or returns `None` if the reply is always short.
-    pub fn reply_bytes(&self, cx: &RoundContext<'_>, call: &ParsedCall, now_ms: u64) -> Option<usize> {
+    /// Returns the partition in which the calls of a compound unit write first, if they may write several entries.
+    pub fn written_partition(cx: &RoundContext<'_>, unit: &[ParsedCall]) -> Option<PartitionId> {
+        let mut writes = unit.iter().filter(|call| call.command.is_write());
+        let first = writes.next()?;
+        let has_several = first.only_place().is_none() || writes.next().is_some();
+
+        first.place.filter(|_| has_several).map(|place| cx.view.partition_of(place.slot))
+    }
+
+    /// Returns whether the calls belong to a pipeline, and none of them to a compound unit.
+    pub fn are_independent(&self) -> bool {
+        !self.list.is_empty() && self.list.iter().all(|call| call.index != 0 && !is_compound(call.index))
+    }
+
+    /// Returns the number of leading calls whose replies are expected to fit in one response. It separates no calls
+    /// with the same index.
+    pub fn count_fitting(&self, cx: &RoundContext<'_>, now_ms: u64) -> usize {
+        let last_index = self.list.last().map_or(0, |call| call.index);
+        let mut request_bytes = 0;
+        let mut reply_bytes = 0;
+        let mut count = 0;
+
+        for unit in self.units() {
+            if reply_bytes >= REPLY_BYTES_MAX {
+                break;
+            }
+            count += unit.len();
+
+            for call in unit.iter().filter(|call| call.index != last_index) {
+                reply_bytes += self.reply_bytes(cx, call, request_bytes, now_ms);
+                request_bytes = request_bytes.max(call.length);
+            }
+        }
+        count
+    }
+
+    /// Returns whether the calls of one unit are compound and read more than fits in a response. Such a unit must run as
+    /// an atomic request, whose replies count towards the node's buffers.
+    pub fn is_large_unit(&self, cx: &RoundContext<'_>, unit: &[ParsedCall], now_ms: u64) -> bool {
+        let reads = unit.iter().filter(|call| is_compound(call.index) && call.command.is_read());
+
+        reads.map(|call| self.reply_bytes(cx, call, 0, now_ms)).sum::<usize>() >= REPLY_BYTES_MAX
+    }
+
+    /// Iterates over the calls of each unit. An atomic request is one unit.
+    pub fn units(&self) -> impl Iterator<Item = &[ParsedCall]> {
+        self.list.chunk_by(|one, other| one.index == other.index)
+    }
+
+    /// Drops all calls but the first `count`, and returns the outcome with which only those take effect.
+    pub fn cut_after(&mut self, count: usize) -> Cut {
+        self.list.drain(count..).next().map_or(Cut::COMMIT, |call| Cut(call.index))
+    }
+
+    /// Estimates the size of a call's reply. Earlier calls may have stored up to `stored_bytes` in each of its keys.
+    fn reply_bytes(&self, cx: &RoundContext<'_>, call: &ParsedCall, stored_bytes: usize, now_ms: u64) -> usize {
         let args = self.args(call);
         let command = call.command;
         if command.is_absolute(args) || (command.groups.has(Categories::KEYSPACE) && command.name != "dump") {
-            return None;
+            return 0;
         }
 
-        let mut guard = cx.node.engine().lock(call.place?.slot.number());
-        let key = command.first_key(args)?;
-        if guard.is_expiry_deferred(call.database, key, now_ms) {
-            return Some(0);
-        }
-
-        let Some(entry) = guard.peek_held(call.database, key, now_ms) else { return Some(0) };
-        let (kind, bytes) = entry.kind_and_bytes();
-        // A fast command returns few elements of a large collection.
-        let is_partial = command.flags.has(Flags::FAST)
-            && kind != dcache_engine::Kind::String
-            && matches!(entry.value(), ValueRef::Large(_));
-        Some(if is_partial { (bytes as usize).min(REPLY_BYTES_MAX / 64) } else { bytes as usize })
+        let bytes_of = |key| {
+            let slot = call.only_place().map_or_else(|| cx.view.slot_in(call.database, key), |place| place.slot);
+            stored_bytes + returned_bytes(cx, call, slot, key, now_ms)
+        };
+        command::keys_of(command, args).map(bytes_of).sum()
     }
+}
+
+/// Estimates how much of a key's current value a call returns.
+fn returned_bytes(cx: &RoundContext<'_>, call: &ParsedCall, slot: Slot, key: &[u8], now_ms: u64) -> usize {
+    let mut guard = cx.node.engine().lock(slot.number());
+    if guard.is_expiry_deferred(call.database, key, now_ms) {
+        return 0;
+    }
+
+    let Some(entry) = guard.peek_held(call.database, key, now_ms) else { return 0 };
+    let (kind, bytes) = entry.kind_and_bytes();
+    // A fast command returns few elements of a large collection.
+    let is_partial = call.command.flags.has(Flags::FAST)
+        && kind != dcache_engine::Kind::String
+        && matches!(entry.value(), ValueRef::Large(_));
+    if is_partial { (bytes as usize).min(REPLY_BYTES_MAX / 64) } else { bytes as usize }
 }
 
 impl ParsedCall {
@@ -246,6 +309,10 @@ pub(super) fn run_batch(
         let args = calls.args(call);
         let intents = std::iter::once(()).flat_map(|()| node.intents_of(cx.view, command, args, database));
         let only_slot = call.only_place().map(|place| place.slot.number());
+        if only_slot.is_none() && calls.is_large_unit(cx, std::slice::from_ref(call), now_ms) {
+            break;
+        }
+
         let Some(_key_guard) = node.intents.enter(cx.thread, only_slot, intents) else { break };
 
         let has_replied = put_reply(&mut state, out, |state, out| {

@@ -42,15 +42,21 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    /// Returns the work of `node`, adding a part for it if necessary.
+    /// Returns the part of `node`, adding it if necessary.
     #[inline]
-    pub fn work_of(parts: &mut Vec<Part>, node: NodeId) -> &mut Work<Vec<u8>> {
+    pub fn of(parts: &mut Vec<Part>, node: NodeId) -> &mut Part {
         let index = parts.iter().position(|part| part.node == node).unwrap_or_else(|| {
             let work = Work { calls: Vec::with_capacity(1024), ..Work::default() };
             parts.push(Part { node, work, split_keys: 0, sent: None, result: None });
             parts.len() - 1
         });
-        &mut parts[index].work
+        &mut parts[index]
+    }
+
+    /// Like [`Part::of`], but returns the part's work.
+    #[inline]
+    pub fn work_of(parts: &mut Vec<Part>, node: NodeId) -> &mut Work<Vec<u8>> {
+        &mut Part::of(parts, node).work
     }
 
     pub fn abort_cause(&self) -> Option<AbortCause> {
@@ -91,6 +97,17 @@ pub(super) fn poll_batches(cx: &RoundContext<'_>, header: DataHeader, parts: &mu
         }
     }
     parts.iter().all(|part| part.result.is_some())
+}
+
+/// Returns whether a round may have changed the keys of one batch while another was being read. They were sent at `began`.
+pub(super) fn may_be_torn(cx: &RoundContext<'_>, began: Duration, parts: &[Part]) -> bool {
+    // The margin covers a difference in the rates of the nodes' clocks.
+    let took = cx.since(began).as_micros() * 17 / 16 + 2;
+
+    parts.iter().any(|part| match part.result {
+        Some(Ok(Response { status: Status::Ran(age), .. })) => u128::from(age) <= took,
+        _ => false,
+    })
 }
 
 /// Another node that may hold a participant.
@@ -134,6 +151,10 @@ pub(crate) struct Round {
     is_tentative: bool,
     /// Whether the anchor has no replica, so that the commit record can be lost before every participant has seen it.
     is_anchor_alone: bool,
+    /// Whether a step may carry the commit. The round then cannot be cut, or aborted if that step's node is silent.
+    pub may_commit_early: bool,
+    /// Whether the round is closed, and every participant has confirmed its end.
+    pub has_ended_everywhere: bool,
     /// Additional time for the largest step so far.
     allowance: Duration,
     /// Time at which the round began or, later, was asked to commit.
@@ -156,6 +177,8 @@ impl Round {
             probe_timeout,
             is_tentative: false,
             is_anchor_alone: false,
+            may_commit_early: true,
+            has_ended_everywhere: false,
             allowance: Duration::ZERO,
             since: now,
             doubt: None,
@@ -230,7 +253,7 @@ impl Round {
 
         let others = || parts.iter().map(|part| part.node).filter(|node| *node != me);
         // The only other node can reserve and commit in one step, because the local participant is ready by then.
-        let commits = mode == (Locking::Try, Timing::Deferred) && others().count() == 1;
+        let commits = self.may_commit_early && mode == (Locking::Try, Timing::Deferred) && others().count() == 1;
         if self.deciders.is_none() && others().next().is_some() {
             self.deciders = Some(Deciders::Nodes(others().collect()));
         }
@@ -388,6 +411,9 @@ impl Round {
         if let Some(id) = self.id {
             cx.node.rounds.chains.lock().decide(id, cut);
         }
+        if matches!(self.stage, Stage::Deciding(_)) {
+            cx.node.rounds.queues.note_commit(cx.since(self.since));
+        }
         self.stage = Stage::Decided(cut);
     }
 
@@ -495,10 +521,12 @@ impl Round {
 
                 let is_durable = confirmation.as_mut().map_or(Some(true), |confirmation| confirmation.poll(cx))?;
 
+                let has_ended =
+                    |remote: &Remote| matches!(remote.answer, Some(Ok(Response { status: Status::Ended(_), .. })));
+                let is_over = is_durable && self.remotes.iter().all(has_ended) && self.local.is_intact(cx.node);
+                self.has_ended_everywhere = is_over;
+
                 if let Some(id) = self.id {
-                    let has_ended =
-                        |remote: &Remote| matches!(remote.answer, Some(Ok(Response { status: Status::Ended(_), .. })));
-                    let is_over = is_durable && self.remotes.iter().all(has_ended) && self.local.is_intact(cx.node);
                     cx.node.rounds.chains.lock().close(id, cut != Cut::ABORT && !is_over, cx.now);
                 }
 

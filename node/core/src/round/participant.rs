@@ -5,7 +5,7 @@ use super::tasks::{RoundContext, Task};
 use crate::blocking::WaitedKey;
 use crate::command::keys_of;
 use crate::commit::clock::FrozenClock;
-use crate::commit::message::{Locking, Status, Timing, Work, put_bytes};
+use crate::commit::message::{Locking, Status, Timing, Work, is_compound, put_bytes};
 use crate::commit::{Anchor, Cut, RoundId};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
@@ -261,7 +261,9 @@ impl Participant {
         for intent in &intents {
             self.touch(node, cx.view, intent.slot);
         }
-        self.stamped.extend(intents.iter().filter(|intent| !intent.is_shared).map(|intent| intent.slot));
+        if !calls.are_independent() {
+            self.stamped.extend(intents.iter().filter(|intent| !intent.is_shared).map(|intent| intent.slot));
+        }
         if !self.is_intact(node) || !self.is_served(node) || !self.is_current(cx) {
             return Err(WireError::NotServing);
         }
@@ -278,16 +280,22 @@ impl Participant {
         }
 
         if timing == Timing::Deferred {
+            if calls.units().any(|unit| calls.is_large_unit(cx, unit, now_ms)) {
+                return Ok(Some(Status::TooLarge));
+            }
+
+            let cut = calls.cut_after(calls.count_fitting(cx, now_ms));
             self.deferred = Some((calls, header));
-            return Ok(Some(Status::Ready(Cut::COMMIT)));
+            return Ok(Some(Status::Ready(cut)));
         }
 
-        self.run_now(cx, &calls, timing, now_ms, &mut state, out)?;
+        let status = self.run_now(cx, &calls, timing, now_ms, &mut state, out)?;
         calls.recycle();
-        Ok(Some(Status::Ready(Cut::COMMIT)))
+        Ok(Some(status))
     }
 
-    /// Runs a step's calls before the outcome is known, and appends their replies.
+    /// Runs a step's calls before the outcome is known, and appends their replies. Returns [`Status::TooLarge`] if they
+    /// are units of a pipeline that must run in separate rounds.
     fn run_now(
         &mut self,
         cx: &RoundContext<'_>,
@@ -296,14 +304,27 @@ impl Participant {
         now_ms: u64,
         state: &mut ClientState,
         out: &mut Vec<u8>,
-    ) -> Result<(), WireError> {
+    ) -> Result<Status, WireError> {
         // A step that only takes intents may come long before the script starts.
-        if calls.list.is_empty() {
-            return Ok(());
-        }
+        let Some(first) = calls.list.first() else { return Ok(Status::Ready(Cut::COMMIT)) };
 
         let now_ms = *self.now_ms.get_or_insert(now_ms);
+        let start = out.len();
+        let mut index = first.index;
+        let mut awaited = 0;
+
         for call in calls.prefetched(cx) {
+            if std::mem::replace(&mut index, call.index) != call.index {
+                awaited = self.ready.len();
+            }
+
+            // A blocked client must get an earlier unit's element first, but cannot before the commit.
+            let is_awaited = |key: &[u8]| self.ready[..awaited].iter().any(|(_, ready)| **ready == *key);
+            if awaited > 0 && keys_of(call.command, calls.args(call)).any(is_awaited) {
+                out.truncate(start);
+                return Ok(Status::TooLarge);
+            }
+
             let invocation = calls.invocation(cx.call_site(now_ms), call, RunMode::Admitted);
             let mut refusal = None;
             let run = |state: &mut ClientState, out: &mut Vec<u8>| {
@@ -318,20 +339,20 @@ impl Participant {
             if let Some(refusal) = refusal.filter(|_| timing == Timing::Tentative) {
                 return Err(refusal);
             }
+            if call.index != 0 && out.len() - start >= REPLY_BYTES_MAX {
+                out.truncate(start);
+                return Ok(Status::TooLarge);
+            }
         }
-        Ok(())
+        Ok(Status::Ready(Cut::COMMIT))
     }
 
     /// Takes the intents of a pipeline's leading calls, drops the other calls, and returns the first dropped index.
     fn take_prefix(&mut self, cx: &RoundContext<'_>, calls: &mut Calls, now_ms: u64) -> Cut {
         let mut intents = Vec::with_capacity(calls.list.len());
-        let mut request_bytes = 0;
-        let mut reply_bytes = 0;
-        for call in calls.list.iter().take_while(|call| calls.is_mine(cx, call)) {
-            let Some(place) = call.place.filter(|_| reply_bytes < REPLY_BYTES_MAX) else { break };
-            // An earlier call may store the value that this one returns.
-            reply_bytes += calls.reply_bytes(cx, call, now_ms).map_or(0, |bytes| bytes + request_bytes);
-            request_bytes = request_bytes.max(call.length);
+        let fitting = &calls.list[..calls.count_fitting(cx, now_ms)];
+        for call in fitting.iter().take_while(|call| calls.is_mine(cx, call)) {
+            let Some(place) = call.place else { break };
             let is_shared = call.command.is_read();
             intents.push(match call.database {
                 0 => Intent { slot: place.slot.number(), key: place.hash, is_shared },
@@ -353,7 +374,7 @@ impl Participant {
         }
 
         let count = calls.list[..held].iter().take_while(|call| check(cx, calls, call).is_ok()).count();
-        calls.list.drain(count..).next().map_or(Cut::COMMIT, |call| Cut(call.index))
+        calls.cut_after(count)
     }
 
     /// Runs a command on keys that the participant holds, before the round has committed.
@@ -455,33 +476,85 @@ impl Participant {
         let Some((calls, header)) = self.deferred.take() else { return };
         let Some(mut state) = state_of(cx, header) else { return };
         let node = cx.node;
-        let now_ms = cx.node.time.entry_ms(cx.now);
-        let is_intact = self.is_intact(cx.node);
+        let site = cx.call_site(node.time.entry_ms(cx.now));
+        let tenures = (!self.is_intact(node)).then_some(&self.tenures[..]);
         let _key_guard = node.intents.act_for(cx.thread, &self.claim);
 
-        for call in calls.prefetched(cx).take_while(|call| call.index < cut.0) {
-            let ParsedCall { command, database, .. } = *call;
-            let args = calls.args(call);
-            let holds =
-                |key| Participant::holds(&self.tenures, node, cx.view.partition_of(cx.view.slot_in(database, key)));
+        let mut prefetched = calls.prefetched(cx);
+        for unit in calls.units().take_while(|unit| unit[0].index < cut.0) {
+            let mut run = |out: &mut ReplyBuffer| {
+                for call in prefetched.by_ref().take(unit.len()) {
+                    run_committed(site, &calls, call, tenures, &mut state, out);
+                }
+            };
 
-            // The lease was checked when the intents were taken. Losing it since must not split the round.
-            let is_guarded = call.place.is_none() || node.spread_of(cx.view, command, args, database).strong.is_some();
-            let mode = if is_guarded { RunMode::Admitted } else { RunMode::Committed };
-            let invocation = calls.invocation(cx.call_site(now_ms), call, mode);
-            let run = |state: &mut ClientState, out: &mut ReplyBuffer| invocation.run(state, out);
-            if !((is_intact || keys_of(command, args).all(holds)) && put_reply(&mut state, out, run)) {
-                put_bytes(&[], out);
+            // The coordinator takes no anchor for a unit whose writes are in one partition.
+            let needs_group = is_compound(unit[0].index) && cx.view.has_replicas();
+            match needs_group.then(|| Calls::written_partition(cx, unit)).flatten() {
+                Some(partition) => run_as_group(node, partition, unit.len(), out, run),
+                None => run(out),
             }
 
-            // Only a pipeline, which stamps nothing, serves blocked clients between its commands.
-            if self.stamped.is_empty() {
+            // A pipeline serves blocked clients between its units. An atomic request does so once it has been stamped.
+            if unit[0].index != 0 || self.stamped.is_empty() {
                 node.wake_blocked(cx.view, cx.thread, &mut state.ready);
             } else {
                 self.ready.append(&mut state.ready);
             }
         }
+
+        drop(prefetched);
         calls.recycle();
+    }
+}
+
+/// Runs a deferred call and appends its reply. `tenures` are the participant's, if it has lost a partition.
+#[inline]
+fn run_committed(
+    site: CallSite<'_>,
+    calls: &Calls,
+    call: &ParsedCall,
+    tenures: Option<&[(PartitionId, u64)]>,
+    state: &mut ClientState,
+    out: &mut ReplyBuffer,
+) {
+    let CallSite { node, view, .. } = site;
+    let ParsedCall { command, database, .. } = *call;
+    let args = calls.args(call);
+    let is_held = tenures.is_none_or(|tenures| {
+        keys_of(command, args)
+            .all(|key| Participant::holds(tenures, node, view.partition_of(view.slot_in(database, key))))
+    });
+
+    // The lease was checked when the intents were taken. Losing it since must not split the round.
+    let is_guarded = call.place.is_none() || node.spread_of(view, command, args, database).strong.is_some();
+    let mode = if is_guarded { RunMode::Admitted } else { RunMode::Committed };
+    let invocation = calls.invocation(site, call, mode);
+
+    if !(is_held && put_reply(state, out, |state, out| invocation.run(state, out))) {
+        put_bytes(&[], out);
+    }
+}
+
+/// Runs `count` deferred calls, of whose writes to `partition` a failover keeps all or none.
+fn run_as_group(
+    node: &Node,
+    partition: PartitionId,
+    count: usize,
+    out: &mut ReplyBuffer,
+    run: impl FnOnce(&mut ReplyBuffer),
+) {
+    let start = out.checkpoint();
+    let result = node.replicator().as_group(partition, out, |out| {
+        run(out);
+        Ok(())
+    });
+
+    if result.is_err() {
+        out.rollback(start);
+        for _ in 0..count {
+            put_bytes(&[], out);
+        }
     }
 }
 

@@ -1,86 +1,300 @@
-//! Runs consecutive single-key requests of one client with one message per node.
+//! Runs the pipelined requests of many clients with one message per node.
 //!
-//! Reads, and writes for a single node, are sent as batches. Writes for several nodes must take effect in the order
-//! sent, so they form a round: each owner reserves as many of its requests as it can without waiting, and the round
-//! commits those before the first one that was not reserved. `session/pipeline.rs` runs the rest.
+//! A *run* is a sequence of one client's *units*: commands, or transactions without `WATCH`. Reads, and writes for a single
+//! node, are sent as batches. Any other run must take effect in the order sent, so it needs a round:
+//!
+//! ```text
+//! shared   the runs that a worker has gathered in one turn try to lock all their keys
+//!   │ conflict
+//! queued   one round at a time waits for the keys of all runs in the node's queue
+//!   │ a long wait, or a refusal at either stage
+//! alone    each run gets a round of its own, which waits for nothing
+//! ```
+//!
+//! The units that are left over return to their session (`session/pipeline.rs`). The first of them then runs as an
+//! ordinary request, which waits for its own keys and gets its own errors.
 
-use super::coordinator::{Part, Round, poll_batches};
-use super::retry::Retries;
+mod attempt;
+mod queues;
+
+pub(super) use queues::Queues;
+
+use super::Rounds;
+use super::coordinator::{Part, may_be_torn, poll_batches};
+use super::retry::AbortCause;
 use super::tasks::{RoundContext, Task};
-use crate::commit::Cut;
-use crate::commit::message::{Locking, Response, Status, Timing, calls_in};
-use crate::intent::Holder;
+use crate::commit::message::Locking;
 use crate::job::{Job, JobState};
 use crate::sub_request::ForwardError;
-use dcache_protocol::peer::DataHeader;
+use attempt::Attempt;
+use dcache_protocol::error::WireError;
+use dcache_protocol::level::SHARED_ROUNDS;
+use dcache_protocol::peer::{DataHeader, RequestContext};
+use dcache_protocol::{Epoch, Slot};
+use queues::{Class, Place};
 use std::sync::Arc;
+use std::time::Duration;
 
-/// The results of pipelined requests.
-#[derive(Debug)]
-pub(crate) struct PipelineReplies {
-    /// Each node's calls, and the replies to the leading ones.
-    pub parts: Vec<Part>,
-    /// A call without a reply may have run if it is before this cut, and has not run otherwise.
-    pub attempted: Cut,
+/// Limits on a run, and on all runs in one round.
+pub(crate) const UNITS_MAX: usize = 1024;
+pub(crate) const BYTES_MAX: usize = 256 << 10;
+
+/// The properties of a run that determine its round.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Needs {
+    /// Whether a unit is a transaction or a command with several keys.
+    pub has_compound: bool,
+    pub is_strong: bool,
+    /// Whether the calls must run with undo data, because a refusal or a failover could otherwise tear a unit.
+    pub is_tentative: bool,
+    /// A slot of the partition that decides a tentative round, if it must stay whole through a failover.
+    pub anchor: Option<Slot>,
+    /// Whether a short request may create a huge string, so that the size of later replies cannot be foreseen.
+    pub may_grow: bool,
 }
 
-/// The task for some pipelined requests.
-pub(crate) struct Pipeline {
-    job: Arc<Job>,
-    header: DataHeader,
-    parts: Vec<Part>,
-    needs_round: bool,
-    round: Option<Box<Round>>,
-    cut: Cut,
+/// Consecutive units of one client.
+#[derive(Debug)]
+pub(crate) struct Run {
+    /// The job that receives the [`PipelineReplies`].
+    pub job: Arc<Job>,
+    pub context: RequestContext,
+    /// Each node's calls, with the indexes that they have if the run comes first in its round.
+    pub parts: Vec<Part>,
+    pub units: usize,
+    pub needs: Needs,
+    /// The epoch of the view with which the run was planned.
+    pub epoch: Epoch,
+}
+
+/// The results of a run.
+#[derive(Debug, Default)]
+pub(crate) struct PipelineReplies {
+    /// Each node's replies to its leading calls.
+    pub parts: Vec<Part>,
+    /// The number of leading units that may have run even if they have no reply. Later ones have not.
+    pub attempted: usize,
+    /// The error for such a unit, if the loss of one node's reply does not explain it.
+    pub unconfirmed: Option<WireError>,
+}
+
+impl Run {
+    fn complete(self, attempted: usize, unconfirmed: Option<WireError>) {
+        self.job.complete(JobState::Pipelined(PipelineReplies { parts: self.parts, attempted, unconfirmed }));
+    }
+
+    /// Returns the run to its session. None of it has taken effect.
+    fn decline(self) {
+        self.job.complete(JobState::Pipelined(PipelineReplies::default()));
+    }
+}
+
+impl Rounds {
+    /// Sends a run's calls as batches, outside any round.
+    pub fn send_batches(&self, worker: usize, run: Run) {
+        self.spawn(worker, Batches { run: Some(run), began: None });
+    }
+
+    /// Adds a run to the next round of the calling worker.
+    pub fn gather(&self, cx: &RoundContext<'_>, run: Run) {
+        // Older nodes limit the size of their replies only in a round that takes a prefix.
+        if cx.view.level() < SHARED_ROUNDS {
+            return cx.spawn(Pipeline::alone(run));
+        }
+        join(cx, Place::Worker(cx.thread), run);
+    }
+}
+
+/// Adds a run to a queue, and starts that queue's task if it has none.
+fn join(cx: &RoundContext<'_>, place: Place, run: Run) {
+    let class = Class::of(&run);
+    if cx.node.rounds.queues.push(place, class, run) {
+        cx.spawn(Pipeline::serving(place, class));
+    }
+}
+
+/// The task for a run that needs no round.
+struct Batches {
+    run: Option<Run>,
+    began: Option<Duration>,
+}
+
+impl Task for Batches {
+    fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
+        let began = *self.began.get_or_insert(cx.now);
+        let is_done = |run: &mut Run| poll_batches(cx, DataHeader::new(run.context), &mut run.parts);
+        let Some(run) = self.run.take_if(is_done) else { return false };
+
+        if run.needs.has_compound && may_be_torn(cx, began, &run.parts) {
+            run.decline();
+            return true;
+        }
+
+        let is_lost = |part: &Part| matches!(part.result, Some(Err(ForwardError::LinkLost | ForwardError::TimedOut)));
+        let attempted = if run.parts.iter().any(is_lost) { run.units } else { 0 };
+        run.complete(attempted, None);
+        true
+    }
+}
+
+/// The task for one round of runs.
+struct Pipeline {
+    stage: Stage,
+    /// The queue that starts no other round until this task passes it on.
+    queue: Option<(Place, Class)>,
+    runs: Vec<Run>,
+    attempt: Option<Box<Attempt>>,
+    /// Time after which a queued round no longer holds up its runs or its queue.
+    deadline: Duration,
+    /// Whether runs have joined the round after it had queued for its keys. They do so in one attempt only.
+    has_late_runs: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Shared,
+    Queued,
+    Alone,
 }
 
 impl Pipeline {
-    pub fn new(job: Arc<Job>, header: DataHeader, parts: Vec<Part>, needs_round: bool) -> Pipeline {
-        Pipeline { job, header, parts, needs_round, round: None, cut: Cut::ABORT }
+    fn new(stage: Stage, queue: Option<(Place, Class)>, runs: Vec<Run>) -> Pipeline {
+        Pipeline { stage, queue, runs, attempt: None, deadline: Duration::MAX, has_late_runs: false }
     }
 
-    /// Returns [`PipelineReplies::attempted`] once the replies are in the parts.
-    fn advance(&mut self, cx: &RoundContext<'_>) -> Option<Cut> {
-        if !self.needs_round {
-            poll_batches(cx, self.header, &mut self.parts).then_some(())?;
-            let is_lost =
-                |part: &Part| matches!(part.result, Some(Err(ForwardError::LinkLost | ForwardError::TimedOut)));
-            return Some(if self.parts.iter().any(is_lost) { Cut::COMMIT } else { Cut::ABORT });
+    fn alone(run: Run) -> Pipeline {
+        Pipeline::new(Stage::Alone, None, vec![run])
+    }
+
+    fn serving(place: Place, class: Class) -> Pipeline {
+        let stage = if place == Place::Node { Stage::Queued } else { Stage::Shared };
+        Pipeline::new(stage, Some((place, class)), Vec::new())
+    }
+
+    /// Moves as many waiting runs into the round as it has room for. The first `known` runs are part of its attempt.
+    fn take_waiting(&mut self, cx: &RoundContext<'_>, known: usize) {
+        if let Some((place, class)) = self.queue {
+            cx.node.rounds.queues.take(place, class, &mut self.runs);
         }
 
-        let mut first = Retries::default();
-        if self.round.is_none() && first.may_start(cx, self.parts.iter().map(|part| part.node)) != Ok(true) {
-            return Some(Cut::ABORT);
+        // The keys may have other owners or another consistency by now.
+        for run in self.runs.extract_if(known.., |run| run.epoch != cx.view.epoch()) {
+            run.decline();
         }
-        let round = self
-            .round
-            .get_or_insert_with(|| Box::new(Round::new(cx.node, Holder::Brief, cx.now, first.probe_timeout(cx))));
+    }
 
-        if round.is_open() {
-            round.poll_prepare(cx, self.header, (Locking::Prefix, Timing::Deferred), &mut self.parts).then_some(())?;
-            let reserved = |part: &Part| match part.result {
-                Some(Ok(Response { status: Status::Ready(cut), .. })) => cut.0,
-                _ => calls_in(&part.work.calls).next().map_or(0, |call| call.index),
-            };
-            self.cut = Cut(self.parts.iter().map(reserved).min().unwrap_or(0));
-            round.finish(cx, self.cut);
+    /// Lets the queue start its next round.
+    fn pass_on_queue(&mut self, cx: &RoundContext<'_>) {
+        if let Some((place, class)) = self.queue.take()
+            && !cx.node.rounds.queues.close_if_empty(place, class)
+        {
+            cx.spawn(Pipeline::serving(place, class));
         }
+    }
 
-        let attempted = match round.poll_end(cx) {
-            None if !round.is_overdue(cx) => return None,
-            Some(Cut::ABORT) if round.doubt.is_none() => Cut::ABORT,
-            _ => self.cut,
+    /// Starts the round. Returns `None` if it has no runs, or needs a node that is silent.
+    fn begin(&mut self, cx: &RoundContext<'_>) -> Option<Box<Attempt>> {
+        self.take_waiting(cx, 0);
+
+        let first = self.runs.first()?;
+        let locking = match self.stage {
+            Stage::Queued => Locking::Ordered,
+            Stage::Alone if !first.needs.has_compound => Locking::Prefix,
+            Stage::Shared | Stage::Alone => Locking::Try,
         };
-        round.take_deferred(cx, &mut self.parts);
-        self.round.take()?.detach(cx);
-        Some(attempted)
+
+        match self.stage {
+            Stage::Queued => self.deadline = cx.now + cx.node.rounds.queues.lock_timeout(),
+            Stage::Shared | Stage::Alone => self.pass_on_queue(cx),
+        }
+        Attempt::new(cx, &self.runs, locking).map(Box::new)
+    }
+
+    /// Returns the number of leading units that have or may have run, or the reason why none has.
+    fn advance(&mut self, cx: &RoundContext<'_>, attempt: &mut Attempt) -> Option<Result<usize, AbortCause>> {
+        if attempt.poll_locks(cx) == Some(true) && !self.has_late_runs {
+            // The contended keys are held now, so the runs that have arrived meanwhile need not wait for another round.
+            let known = self.runs.len();
+            self.take_waiting(cx, known);
+            self.has_late_runs = self.runs.len() > known;
+            attempt.extend(&self.runs);
+        }
+
+        attempt.poll_prepare(cx);
+        if cx.now >= self.deadline {
+            self.deadline = Duration::MAX;
+            self.pass_on_queue(cx);
+
+            if attempt.stop_waiting(cx) {
+                cx.node.rounds.queues.note_timeout();
+            }
+        }
+        attempt.poll_result(cx)
+    }
+
+    /// Completes the runs that an attempt has started. Returns the reason if it has started none.
+    fn conclude(
+        &mut self,
+        cx: &RoundContext<'_>,
+        attempt: Box<Attempt>,
+        result: Result<usize, AbortCause>,
+    ) -> Option<AbortCause> {
+        let stats = cx.node.stats().worker(cx.thread);
+        let started = attempt.conclude(cx, *result.as_ref().unwrap_or(&0), &mut self.runs);
+
+        stats.round_retries.add(u64::from(result.is_err()));
+        if started > 1 {
+            stats.shared_runs.add(started as u64);
+        }
+        if started > 0 && self.stage == Stage::Queued {
+            cx.node.rounds.queues.note_success();
+        }
+        result.err()
+    }
+
+    /// Finds another round for the runs that this one has not started.
+    fn retry(&mut self, cx: &RoundContext<'_>, abort_cause: Option<&AbortCause>) {
+        let stats = cx.node.stats().worker(cx.thread);
+        let runs = std::mem::take(&mut self.runs);
+        let is_conflict = abort_cause == Some(&AbortCause::Conflict);
+        // A run that had its round to itself can only do better with a prefix.
+        let was_alone = runs.len() == 1 && abort_cause.is_some();
+
+        for run in runs {
+            if self.stage == Stage::Shared && is_conflict {
+                stats.queued_runs.add(1);
+                join(cx, Place::Node, run);
+            } else if self.stage == Stage::Alone || (was_alone && run.needs.has_compound) {
+                run.decline();
+            } else {
+                stats.separated_runs.add(1);
+                cx.spawn(Pipeline::alone(run));
+            }
+        }
     }
 }
 
 impl Task for Pipeline {
     fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
-        let Some(attempted) = self.advance(cx) else { return false };
-        self.job.complete(JobState::Pipelined(PipelineReplies { parts: std::mem::take(&mut self.parts), attempted }));
+        let abort_cause = loop {
+            let Some(mut attempt) = self.attempt.take().or_else(|| self.begin(cx)) else {
+                break Some(AbortCause::Abandoned);
+            };
+            let Some(result) = self.advance(cx, &mut attempt) else {
+                self.attempt = Some(attempt);
+                return false;
+            };
+
+            // If a late run has met a conflict, the next attempt queues for its keys too.
+            let is_repeated = result == Err(AbortCause::Conflict) && attempt.has_unqueued_keys();
+            let abort_cause = self.conclude(cx, attempt, result);
+            if !is_repeated {
+                break abort_cause;
+            }
+        };
+
+        self.retry(cx, abort_cause.as_ref());
+        self.pass_on_queue(cx);
         true
     }
 }

@@ -5,6 +5,7 @@ use super::tasks::RoundContext;
 use crate::command::{Command, Gateway, Gather, Merge, keys_of};
 use crate::commit::message::{Call, Work, calls_in, take_bytes};
 use crate::gateway::merge;
+use crate::node::Node;
 use crate::route::{self, Route};
 use crate::transaction::with_call;
 use crate::view::{View, ViewNode};
@@ -13,11 +14,14 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{NodeId, Slot};
+use std::ops::Range;
 
 /// The work of each node for a sequence of commands.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub parts: Vec<Part>,
+    /// The index of the calls that are added next.
+    pub index: u32,
     commands: Vec<(&'static Command, Sources)>,
 }
 
@@ -30,6 +34,48 @@ enum Sources {
     /// Each node has the keys at these positions.
     Split(Merge, Vec<(NodeId, Vec<usize>)>),
     All(Gather, Vec<NodeId>),
+}
+
+/// A cursor over the replies of each part.
+pub(crate) struct Unread<'a> {
+    parts: &'a [Part],
+    offsets: Vec<usize>,
+}
+
+impl<'a> Unread<'a> {
+    pub fn new(parts: &'a [Part]) -> Unread<'a> {
+        Unread { parts, offsets: vec![0; parts.len()] }
+    }
+
+    /// Passes over the next reply of `node`, and returns the index of its part and its place among that part's replies.
+    /// Returns `None` if the reply is missing.
+    #[inline]
+    pub fn locate_next(&mut self, node: NodeId) -> Option<(usize, Range<usize>)> {
+        let number = self.parts.iter().position(|part| part.node == node)?;
+        let replies = self.parts[number].replies();
+        let mut rest = &replies[self.offsets[number]..];
+        let length = take_bytes(&mut rest)?.len();
+
+        let end = replies.len() - rest.len();
+        self.offsets[number] = end;
+        (length > 0).then_some((number, end - length..end))
+    }
+
+    fn take_next(&mut self, node: NodeId) -> Option<&'a [u8]> {
+        self.locate_next(node).map(|(number, at)| &self.parts[number].replies()[at])
+    }
+
+    /// Passes over the next reply of each node, even if some are missing.
+    fn take_each(&mut self, nodes: impl Iterator<Item = NodeId>) -> Option<Vec<&'a [u8]>> {
+        let mut is_complete = true;
+        let mut replies = Vec::new();
+        for node in nodes {
+            let reply = self.take_next(node);
+            is_complete &= reply.is_some();
+            replies.extend(reply);
+        }
+        is_complete.then_some(replies)
+    }
 }
 
 /// Returns the node that serves `slot`.
@@ -63,8 +109,9 @@ impl Plan {
         args: Args<'_>,
         request: &[u8],
     ) -> Result<(), WireError> {
+        let index = self.index;
         let mut call = |node, request: &[u8]| {
-            Call { index: 0, database, request }.encode(&mut Part::work_of(&mut self.parts, node).calls)
+            Call { index, database, request }.encode(&mut Part::work_of(&mut self.parts, node).calls)
         };
 
         let sources = match (command.gateway, route::implied_slot(command, database)) {
@@ -154,29 +201,43 @@ impl Plan {
         out: &mut Vec<u8>,
         mut merged: impl FnMut(&'static Command, &[u8]),
     ) -> Option<()> {
-        let mut unread: Vec<(NodeId, &[u8])> = self.parts.iter().map(|part| (part.node, part.replies())).collect();
-        out.reserve(unread.iter().map(|(_, replies)| replies.len()).sum());
-        let mut next = |node: &NodeId| {
-            take_bytes(&mut unread.iter_mut().find(|(other, _)| other == node)?.1).filter(|reply| !reply.is_empty())
-        };
+        let mut unread = Unread::new(&self.parts);
+        out.reserve(self.parts.iter().map(|part| part.replies().len()).sum());
 
-        for (command, sources) in &self.commands {
+        for number in 0..self.commands.len() {
             let start = out.len();
-            match sources {
-                Sources::None => Reply::new(out, version).ok(),
-                Sources::One(node) => out.extend_from_slice(next(node)?),
-                Sources::Split(rule, groups) => {
-                    let fragments = groups.iter().map(|(node, places)| Some((&places[..], next(node)?)));
-                    merge::merged(*rule, &fragments.collect::<Option<Vec<_>>>()?, version, out).ok()?;
-                }
-                Sources::All(rule, nodes) => {
-                    let replies = nodes.iter().map(|node| Some(next(node)?.to_vec()));
-                    merge::gathered(cx.node, *rule, &replies.collect::<Option<Vec<_>>>()?, version, out).ok()?;
-                }
-            }
+            let command = self.merge_command(cx.node, number, &mut unread, version, out)?;
             merged(command, &out[start..]);
         }
         Some(())
+    }
+
+    /// Appends the reply to the command with this number, and returns the command. Returns `None` if a node's reply is
+    /// missing, in which case `unread` has still passed over those of the other nodes.
+    pub fn merge_command(
+        &self,
+        node: &Node,
+        number: usize,
+        unread: &mut Unread<'_>,
+        version: Version,
+        out: &mut Vec<u8>,
+    ) -> Option<&'static Command> {
+        let (command, sources) = &self.commands[number];
+        match sources {
+            Sources::None => Reply::new(out, version).ok(),
+            Sources::One(owner) => out.extend_from_slice(unread.take_next(*owner)?),
+            Sources::Split(rule, groups) => {
+                let replies = unread.take_each(groups.iter().map(|(owner, _)| *owner))?;
+                let fragments: Vec<_> = groups.iter().map(|(_, places)| &places[..]).zip(replies).collect();
+                merge::merged(*rule, &fragments, version, out).ok()?;
+            }
+            Sources::All(rule, owners) => {
+                let replies = unread.take_each(owners.iter().copied())?;
+                let replies: Vec<_> = replies.into_iter().map(<[u8]>::to_vec).collect();
+                merge::gathered(node, *rule, &replies, version, out).ok()?;
+            }
+        }
+        Some(command)
     }
 }
 

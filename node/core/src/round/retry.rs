@@ -21,7 +21,7 @@ pub(crate) enum AbortCause {
     Abandoned,
     /// A watched key has changed.
     Changed,
-    /// The request cannot run with undo data.
+    /// The request cannot run with undo data, or the units of a pipeline cannot run together.
     CannotUndo,
     /// The request fails with this error.
     Failed(WireError),

@@ -2,6 +2,7 @@
 
 mod clock;
 mod composed;
+mod pipelines;
 mod refusals;
 mod undo;
 

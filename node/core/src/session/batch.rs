@@ -260,7 +260,7 @@ impl Batch {
     /// additional bytes needed if the input ended, and 0 otherwise.
     #[inline(always)]
     fn parse(&mut self, node: &Node, database: u16, input: &[u8]) -> usize {
-        let requests_max = if self.is_wide { super::pipeline::REQUESTS_MAX } else { REQUESTS_MAX };
+        let requests_max = if self.is_wide { crate::round::pipeline::UNITS_MAX } else { REQUESTS_MAX };
 
         let mut at = std::mem::take(&mut self.skipped);
         let mut wanted = 0;

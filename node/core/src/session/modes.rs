@@ -52,8 +52,7 @@ impl Request<'_> {
             return Some(self.queue(command, state, out));
         }
         self.track(command, state, &client);
-        state.is_special =
-            state.tracking.is_some() || client.is_subscriber() || state.transaction.is_some() || state.parent.is_some();
+        state.is_special = state.has_special_mode();
         None
     }
 

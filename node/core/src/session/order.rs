@@ -10,8 +10,8 @@
 //! SET a ─► n2 │ SET b ─► n3 │ GET c ─► local   each waits for the reply to the previous one
 //! ```
 //!
-//! Invalidations go to all nodes, each ordered after the previous ones. Consecutive single-key requests avoid
-//! these waits, because `pipeline.rs` forwards them together.
+//! Invalidations go to all nodes, each ordered after the previous ones. Most consecutive requests avoid these
+//! waits, because `pipeline.rs` forwards them together.
 
 use super::request::Request;
 use crate::clients::order::{OrderedTarget, RequestOrder};

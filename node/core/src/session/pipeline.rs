@@ -1,4 +1,4 @@
-//! Forwards consecutive single-key requests together ([`crate::round::pipeline`]).
+//! Forwards a run of consecutive requests together. `survey.rs` finds the run, and [`crate::round::pipeline`] drives it.
 //!
 //! The requests stay in the client's input until their replies have arrived. The session then passes over them again:
 //! it copies the reply of each request that has one, and runs any other in the ordinary way. Local reads, the request at
@@ -7,46 +7,40 @@
 use super::batch::ParsedRequest;
 use super::plain::Common;
 use super::request::Request;
+use super::survey::{Unit, Way};
 use super::{OUTPUT_BYTES_MAX, Replies, Session, Step};
-use crate::access::AccessChecks;
-use crate::access::permissions::Scope;
-use crate::command::{Categories, Command, Gateway};
-use crate::commit::message::{Call, calls_in, take_bytes};
+use crate::command::{Command, keys_of};
+use crate::commit::message::{Call, unit_index};
 use crate::gateway::{self, Fanout};
 use crate::job::{Job, JobState};
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::round::coordinator::Part;
-use crate::round::pipeline::{Pipeline, PipelineReplies};
-use crate::round::plan::owner_of;
+use crate::round::pipeline::{Needs, PipelineReplies, Run, UNITS_MAX};
+use crate::round::plan::{Plan, Unread};
+use crate::round::tasks::RoundContext;
 use crate::route;
 use crate::sub_request::ForwardError;
 use dcache_protocol::NodeId;
+use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
+use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Limits on the requests that are forwarded together.
-pub(super) const REQUESTS_MAX: usize = 1024;
-const BYTES_MAX: usize = 256 << 10;
-const REQUESTS_MIN: usize = 16;
+/// The smallest limit on the units of a run. As many run in the ordinary way if a run was refused as a whole.
+const UNITS_MIN: usize = 16;
 
-/// A round that runs fewer requests than this has cost more round trips than it saved.
-const USEFUL_REQUESTS: usize = 4;
-
-/// A session's forwarded requests, and its limits for the next ones.
+/// A session's forwarded requests, and its limit for the next ones.
 #[derive(Debug, Default)]
 pub(super) struct Pipelining {
     sent: Option<Box<Sent>>,
-    /// Number of requests to forward at once, if the last attempt ran fewer than it sent.
+    /// Number of units to forward at once, if the last attempt ran fewer than it sent.
     window: Option<usize>,
-    /// Number of consecutive rounds that were not useful, and of chances for a round to pass up because of them.
-    failures: u8,
-    rounds_to_skip: u16,
 }
 
 #[derive(Debug)]
@@ -55,9 +49,16 @@ struct Sent {
     job: Option<Arc<Job>>,
     /// The position of the first request in the batch.
     first: usize,
-    writes: bool,
     since: Duration,
-    parts: Vec<Part>,
+    units: Vec<Unit>,
+    is_round: bool,
+    has_compound: bool,
+    /// The commands of the compound units and, once they have arrived, each node's replies.
+    plan: Plan,
+    /// The replies of the compound units.
+    merged: Vec<u8>,
+    /// See [`PipelineReplies::unconfirmed`].
+    unconfirmed: Option<WireError>,
     /// The result of each request, up to the last one that has or may have run.
     results: Vec<Forwarded>,
 }
@@ -67,15 +68,21 @@ enum Forwarded {
     NotRun,
     /// The index of a part, and the place of the reply among its replies.
     Replied(usize, Range<usize>),
-    Unknown(NodeId),
+    /// The place of the reply in [`Sent::merged`].
+    Merged(Range<usize>),
+    /// The reply to `MULTI` or to a queued command.
+    Fixed(&'static [u8]),
+    /// The request may have run. Holds its node, if it has only one.
+    Unknown(Option<NodeId>),
 }
 
-/// The requests at the front of the input that can be forwarded together.
+/// The keys that later units write, by their hashes. They decide whether an earlier unit may be repeated.
 #[derive(Default)]
-struct Run {
-    /// The owner of each request's key.
-    owners: Vec<NodeId>,
-    writes: bool,
+struct LaterWrites {
+    /// The keys of the writes that have or may have run. A repeated read could see them.
+    any: BTreeSet<u64>,
+    /// The keys of those that a repeated write must not overwrite, because they have a reply or other keys.
+    lasting: BTreeSet<u64>,
 }
 
 /// The result of [`Session::run_pipelined`].
@@ -94,43 +101,20 @@ impl Pipelining {
         self.sent.is_some()
     }
 
-    /// Adapts the limits after an attempt in which the first `complete` of `count` requests ran.
-    fn adapt_limits(&mut self, complete: usize, count: usize, writes: bool) {
+    /// Adapts the limit after an attempt in which the first `complete` of `count` units ran.
+    fn adapt_window(&mut self, complete: usize, count: usize) {
         self.window = match complete < count {
-            true => Some((2 * complete).max(REQUESTS_MIN)),
-            false => self.window.map(|window| 2 * window).filter(|window| *window < REQUESTS_MAX),
+            true => Some((2 * complete).max(UNITS_MIN)),
+            false => self.window.map(|window| 2 * window).filter(|window| *window < UNITS_MAX),
         };
-
-        if writes && self.rounds_to_skip == 0 {
-            self.failures = if complete < count.min(USEFUL_REQUESTS) { (self.failures + 1).min(10) } else { 0 };
-            self.rounds_to_skip = (1 << self.failures) / 4;
-        }
     }
 }
 
 impl Sent {
-    /// Stores each request's result. Returns the index of the first forwarded request without a reply, or the number
-    /// of requests if there is none.
-    fn match_replies(&mut self, replies: PipelineReplies) -> usize {
-        let mut complete = self.results.len();
-        for (number, part) in replies.parts.iter().enumerate() {
-            let mut unread = part.replies();
-            for Call { index, .. } in calls_in(&part.work.calls) {
-                let reply = take_bytes(&mut unread).unwrap_or_default();
-                let end = part.replies().len() - unread.len();
-                if reply.is_empty() {
-                    complete = complete.min(index as usize);
-                }
-                self.results[index as usize] = match reply.len() {
-                    0 if index < replies.attempted.0 => Forwarded::Unknown(part.node),
-                    0 => break,
-                    length => Forwarded::Replied(number, end - length..end),
-                };
-            }
-        }
-
-        self.parts = replies.parts;
-        complete
+    /// Returns whether a unit stays behind, because it is a local read that can run later. It cannot if a compound read
+    /// might see an older value of its key.
+    fn keeps(&self, unit: &Unit, me: NodeId) -> bool {
+        !self.is_round && !self.has_compound && unit.owner == Some(me)
     }
 }
 
@@ -163,15 +147,15 @@ impl Session {
             let (parsed, args) = self.batch.request(&input[*consumed..]);
             let start = out.len();
             match &sent.results[next] {
-                Forwarded::Replied(part, at) => out.extend_from_slice(&sent.parts[*part].replies()[at.clone()]),
-                // Clients of a pinned database expect a lost connection, as `Origin::hangs_up_on` explains.
-                _ if self.state.context.database & PINNED != 0 && !self.state.is_own => {
-                    return Pipelined::Stop(Step::Close);
-                }
+                Forwarded::Replied(part, at) => out.extend_from_slice(&sent.plan.parts[*part].replies()[at.clone()]),
+                Forwarded::Merged(at) => out.extend_from_slice(&sent.merged[at.clone()]),
+                Forwarded::Fixed(reply) => out.extend_from_slice(reply),
+                Forwarded::Unknown(_) if self.hangs_up_after(parsed) => return Pipelined::Stop(Step::Close),
                 Forwarded::Unknown(node) => {
                     let may_write = parsed.command.is_none_or(Command::may_write);
-                    let error = gateway::explain(common.view, Some(*node), ForwardError::LinkLost, may_write);
-                    Reply::new(out, self.state.context.version).error(&error);
+                    let lost = gateway::explain(common.view, *node, ForwardError::LinkLost, may_write);
+                    let error = sent.unconfirmed.as_ref().filter(|_| may_write).unwrap_or(&lost);
+                    Reply::new(out, self.state.context.version).error(error);
                 }
                 Forwarded::NotRun => break,
             }
@@ -185,158 +169,277 @@ impl Session {
         if *consumed > before { Pipelined::Replied } else { Pipelined::No }
     }
 
+    /// Returns whether the connection must close if the outcome of a request is unknown, as `Origin::hangs_up_on` explains.
+    fn hangs_up_after(&self, parsed: &ParsedRequest) -> bool {
+        let is_pinned = self.state.context.database & PINNED != 0;
+        !self.state.is_own && (is_pinned || parsed.command.is_some_and(Command::hangs_up_if_unknown))
+    }
+
     fn forward_run(&mut self, common: &Common<'_>, input: &[u8]) -> Pipelined {
-        let Common { node, view, bounds, .. } = *common;
+        let Common { node, bounds, .. } = *common;
         let state = &self.state;
         let first = self.batch.position();
 
-        let is_usual = !state.is_special && state.replies == Replies::All && state.queued_claim.is_none();
+        let is_special = state.is_special && state.has_special_mode();
+        let is_usual = !is_special && state.replies == Replies::All && state.queued_claim.is_none();
         // These need every request on its own.
         let is_observed = node.keyspace.events.are_requests_watched() || bounds.are_exact() || node.tracer.is_on();
         if first < self.batch.forwards_from || !is_usual || is_observed || self.paused_since.is_some() {
             return Pipelined::No;
         }
 
-        let Run { mut owners, writes } = self.survey(common, input);
-        let leading = owners.iter().take_while(|owner| **owner == owners[0]).count();
-        let mut needs_round = writes && owners[leading..].iter().any(|owner| *owner != owners[leading]);
-        if needs_round && self.pipelining.rounds_to_skip > 0 {
-            needs_round = false;
-            self.pipelining.rounds_to_skip -= 1;
-        }
-        if writes && !needs_round {
-            owners.truncate(leading);
-        }
-
-        if owners.len() < 2 || owners.iter().all(|owner| *owner == view.me) {
-            self.batch.forwards_from = first + owners.len().max(1);
-            return Pipelined::No;
-        }
-        if state.has_open_requests() {
-            self.batch.put_back();
-            return Pipelined::Stop(Step::Waiting);
-        }
-
-        let mut parts = Vec::with_capacity(4);
-        let database = state.context.database;
-        for ((owner, (parsed, _, request)), index) in owners.iter().zip(self.batch.remaining(input)).zip(0..) {
-            if writes && let (Some(command), Some(place)) = (parsed.command, parsed.place) {
-                self.state.written.note_single(view, command, place.slot);
+        let step = match self.survey(common, input, self.pipelining.window.unwrap_or(UNITS_MAX)) {
+            Way::Ordinary(requests) => {
+                self.batch.forwards_from = first + requests.max(1);
+                None
             }
-            if needs_round || *owner != view.me {
-                Call { index, database, request }.encode(&mut Part::work_of(&mut parts, *owner).calls);
+            _ if self.state.has_open_requests() => {
+                self.batch.put_back();
+                Some(Step::Waiting)
             }
-        }
-
-        let (parsed, args) = self.batch.request(input);
-        let Some(command) = parsed.command else { return Pipelined::No };
-        let origin = self.request_of(common, parsed, args).origin(command, &self.state);
-        let header = origin.header();
-
-        let job = Job::signal(origin.started);
-        let results = vec![Forwarded::NotRun; owners.len()];
-        node.rounds.spawn(self.worker, Pipeline::new(Arc::clone(&job), header, parts, needs_round));
-
-        let sent =
-            Sent { job: Some(Arc::clone(&job)), first, writes, since: origin.started, parts: Vec::new(), results };
-        self.pipelining.sent = Some(Box::new(sent));
-        self.batch.put_back();
-        Pipelined::Stop(Step::Forward(Box::new(Fanout::pipeline(origin, job))))
+            Way::Batches(units) => self.send_run(common, input, units, None),
+            Way::Round(units, needs) => self.send_run(common, input, units, Some(needs)),
+        };
+        step.map_or(Pipelined::No, Pipelined::Stop)
     }
 
-    fn survey(&self, common: &Common<'_>, input: &[u8]) -> Run {
+    /// Starts a run, in a round if it has `needs`. Returns the step that waits for it.
+    fn send_run(&mut self, common: &Common<'_>, input: &[u8], units: Vec<Unit>, needs: Option<Needs>) -> Option<Step> {
         let Common { node, view, .. } = *common;
-        let state = &self.state;
-        let database = self.state.context.database;
-        let replication = node.replication();
-        let permissions = state.access.permissions();
-        let has_special_cases = replication.has_strong() || replication.allows_replica_reads() || state.reads_replicas;
+        let (parsed, args) = self.batch.request(input);
+        let origin = self.request_of(common, parsed, args).origin(parsed.command?, &self.state);
+        let job = Job::signal(origin.started);
 
-        let mut run = Run::default();
-        let mut bytes = 0;
-        let mut grows = false;
-        if matches!(state.access.limits, AccessChecks::Login) {
-            return run;
+        let mut sent = Box::new(Sent {
+            job: Some(Arc::clone(&job)),
+            first: self.batch.position(),
+            since: origin.started,
+            is_round: needs.is_some(),
+            has_compound: units.iter().any(|unit| unit.is_compound),
+            units,
+            plan: Plan::default(),
+            merged: Vec::new(),
+            unconfirmed: None,
+            results: Vec::new(),
+        });
+        sent.plan = self.plan_run(common, &sent, input).ok()?;
+
+        let run = Run {
+            job: Arc::clone(&job),
+            // Each call names its database, and only a client that tracks keys needs its ID.
+            context: RequestContext { client: 0, database: 0, ..origin.header().context },
+            parts: std::mem::take(&mut sent.plan.parts),
+            units: sent.units.len(),
+            needs: Needs { has_compound: sent.has_compound, ..needs.unwrap_or_default() },
+            epoch: view.epoch(),
+        };
+        match sent.is_round {
+            true => node.rounds.gather(&RoundContext::new(node, view, self.worker), run),
+            false => node.rounds.send_batches(self.worker, run),
         }
 
-        let requests = self.batch.remaining(input).take(self.pipelining.window.unwrap_or(REQUESTS_MAX));
-        for (parsed, args, request) in requests {
-            let (Some(command), Some(place)) = (parsed.command, parsed.place) else { break };
-            bytes += request.len();
-
-            let has_one_key = command.is_plain() || (matches!(command.gateway, Gateway::Split(_)) && args.len() == 2);
-            let is_special_case = || {
-                let namespace = view.namespace_of(database, &args[1]);
-                replication.is_strong(namespace)
-                    || (command.is_read() && replication.may_read_replicas(namespace, state.reads_replicas))
-            };
-            let is_denied = permissions
-                .iter()
-                .any(|rules| rules.check(command, args, Scope::new(view.by_key(), database)).is_err());
-            // A short request can create a huge string, and the owner could not foresee the size of its reads.
-            let is_unbounded = grows && !may_grow_string(command) && !command.is_absolute(args);
-            if !has_one_key
-                // Only the ordinary path turns the errors of a repeated write into `-TIMEOUT`.
-                || parsed.may_have_run
-                || place.database != database
-                || bytes > BYTES_MAX
-                || is_denied
-                || is_unbounded
-                || (has_special_cases && is_special_case())
-            {
-                break;
-            }
-
-            let Ok(owner) = owner_of(view, place.slot) else { break };
-            if run.owners.is_empty() {
-                run.owners.reserve(REQUESTS_MIN);
-            }
-            run.owners.push(owner);
-            if !command.is_read() {
-                run.writes = true;
-                grows = grows || may_grow_string(command);
-            }
-        }
-        run
+        self.pipelining.sent = Some(sent);
+        self.batch.put_back();
+        Some(Step::Forward(Box::new(Fanout::pipeline(origin, job))))
     }
 
-    /// Matches the replies with their requests, counts those, and adapts the limits.
-    fn receive(&mut self, common: &Common<'_>, sent: &mut Sent, replies: PipelineReplies, input: &[u8]) {
-        let Common { node, view, stats, bounds, .. } = *common;
-        let count = sent.results.len();
-        let complete = sent.match_replies(replies);
+    /// Encodes the calls of a run, and records the partitions that they may write to.
+    fn plan_run(&mut self, common: &Common<'_>, sent: &Sent, input: &[u8]) -> Result<Plan, WireError> {
+        let view = common.view;
+        let database = self.state.context.database;
+        let mut plan = Plan::default();
+        let mut requests = self.batch.remaining(input);
 
+        for (position, unit) in sent.units.iter().enumerate() {
+            let index = unit_index(position, unit.is_compound);
+            plan.index = index;
+
+            for (parsed, args, request) in requests.by_ref().take(unit.requests) {
+                // `MULTI` and `EXEC` have no place.
+                let Some(place) = parsed.place else { continue };
+                let Some(command) = parsed.command else { continue };
+                self.state.written.note(view, command, args, (database, Some(place.slot)));
+
+                if unit.is_compound {
+                    plan.add(view, database, command, args, request)?;
+                } else if let Some(owner) = unit.owner.filter(|_| !sent.keeps(unit, view.me)) {
+                    Call { index, database, request }.encode(&mut Part::work_of(&mut plan.parts, owner).calls);
+                }
+            }
+        }
+        Ok(plan)
+    }
+
+    /// Matches the replies with their requests, counts those, and adapts the limit.
+    fn receive(&mut self, common: &Common<'_>, sent: &mut Sent, replies: PipelineReplies, input: &[u8]) {
+        sent.plan.parts = replies.parts;
+        sent.unconfirmed = replies.unconfirmed;
+
+        let complete = self.match_replies(common, sent, replies.attempted);
+        if sent.results.iter().any(|result| matches!(result, Forwarded::Unknown(_))) {
+            self.choose_repeats(common, sent, input);
+        }
+        self.count_results(common, sent, input);
+
+        while sent.results.pop_if(|result| *result == Forwarded::NotRun).is_some() {}
+        self.batch.mark_replied(sent.results.iter().map(|result| *result != Forwarded::NotRun));
+
+        // The unit at the cut runs alone, and queues for its keys. A refused run does not show which unit that is.
+        let alone = if complete == 0 && sent.has_compound { UNITS_MIN } else { 1 };
+        let passed: usize = sent.units.iter().take(complete + alone).map(|unit| unit.requests).sum();
+        self.batch.forwards_from = sent.first + passed;
+        self.pipelining.adapt_window(complete, sent.units.len());
+    }
+
+    /// Stores each request's result. Returns the position of the first forwarded unit without a reply, or the number of
+    /// units if there is none.
+    fn match_replies(&self, common: &Common<'_>, sent: &mut Sent, attempted: usize) -> usize {
+        let mut unread = Unread::new(&sent.plan.parts);
+        let mut results = Vec::with_capacity(sent.units.len());
+        let mut merged = Vec::new();
+        let mut complete = sent.units.len();
+        let mut commands = 0..0;
+
+        for (position, unit) in sent.units.iter().enumerate() {
+            if sent.keeps(unit, common.view.me) {
+                results.push(Forwarded::NotRun);
+                continue;
+            }
+
+            let reply = if unit.is_compound {
+                let count = if unit.is_transaction() { unit.requests - 2 } else { 1 };
+                commands = commands.end..commands.end + count;
+                self.merge_unit(common, &sent.plan, (unit, commands.clone()), &mut unread, &mut merged)
+            } else {
+                unit.owner.and_then(|owner| unread.locate_next(owner)).map(|(part, at)| Forwarded::Replied(part, at))
+            };
+
+            if reply.is_none() {
+                complete = complete.min(position);
+
+                // No later unit of a round has run. In batches, a repeated compound read must not follow a later one.
+                let ends_run = if sent.is_round { position >= attempted } else { sent.has_compound };
+                if ends_run {
+                    break;
+                }
+            }
+
+            if unit.is_transaction() {
+                results.push(Forwarded::Fixed(b"+OK\r\n"));
+                results.extend(std::iter::repeat_n(Forwarded::Fixed(b"+QUEUED\r\n"), unit.requests - 2));
+            }
+            let missing = if position < attempted { Forwarded::Unknown(unit.owner) } else { Forwarded::NotRun };
+            results.push(reply.unwrap_or(missing));
+        }
+
+        sent.results = results;
+        sent.merged = merged;
+        complete
+    }
+
+    /// Appends the reply to a compound unit, which consists of the plan's `commands`. Returns `None` if a part is missing.
+    fn merge_unit(
+        &self,
+        common: &Common<'_>,
+        plan: &Plan,
+        (unit, commands): (&Unit, Range<usize>),
+        unread: &mut Unread<'_>,
+        merged: &mut Vec<u8>,
+    ) -> Option<Forwarded> {
+        let version = self.state.context.version;
+        let start = merged.len();
+        if unit.is_transaction() {
+            Reply::new(merged, version).array(commands.len());
+        }
+
+        let mut is_whole = true;
+        for number in commands {
+            let at = merged.len();
+            match plan.merge_command(common.node, number, unread, version, merged) {
+                None => is_whole = false,
+                // `observe` sees only `+QUEUED`.
+                Some(command) if unit.is_transaction() && merged[at..].starts_with(b"-") => {
+                    common.stats.fail(command.id.into(), 1);
+                    common.node.record_error(self.worker, &merged[at..], Some(command), Some(&self.client));
+                }
+                Some(_) => {}
+            }
+        }
+        is_whole.then_some(Forwarded::Merged(start..merged.len()))
+    }
+
+    /// Lets the units with an unknown outcome run again in the ordinary way, if that does no harm.
+    #[cold]
+    fn choose_repeats(&mut self, common: &Common<'_>, sent: &mut Sent, input: &[u8]) {
+        let Common { node, view, .. } = *common;
+        let database = self.state.context.database;
+        let requests: Vec<_> = self.batch.remaining(input).take(sent.results.len()).collect();
+
+        let mut places = Vec::new();
+        let mut end = 0;
+        for unit in &sent.units {
+            places.push((unit, end..end + unit.requests));
+            end += unit.requests;
+        }
+
+        let mut later = LaterWrites::default();
+        let mut repeated_writes = Vec::new();
+        for (unit, at) in places.into_iter().rev().filter(|(_, at)| at.end <= requests.len()) {
+            let commands = requests[at.clone()].iter().filter(|(parsed, ..)| parsed.place.is_some());
+            let commands = commands.filter_map(|(parsed, args, _)| Some((parsed.command?, *args)));
+            let hashes = |(command, args)| keys_of(command, args).map(|key| node.engine().hash(database, key));
+
+            let writes = commands.clone().filter(|(command, _)| command.may_write());
+            let written: Vec<u64> = writes.flat_map(hashes).collect();
+            let is_harmless = |(command, args)| route::may_repeat(node.replication(), view, command, args, database);
+            let is_repeatable = written.is_empty() || (!unit.is_transaction() && commands.clone().all(is_harmless));
+
+            let overtaking = if written.is_empty() { &later.any } else { &later.lasting };
+            let is_overtaken = commands.flat_map(hashes).any(|hash| overtaking.contains(&hash));
+
+            match sent.results[at.end - 1] {
+                Forwarded::NotRun => continue,
+                Forwarded::Unknown(_) if is_repeatable && !is_overtaken => {
+                    repeated_writes.extend((!written.is_empty()).then_some(at.start));
+                    sent.results[at].fill(Forwarded::NotRun);
+                }
+                // Overwriting its only key is the same as if it had not run.
+                Forwarded::Unknown(_) if !unit.is_compound => {}
+                _ => later.lasting.extend(&written),
+            }
+            later.any.extend(written);
+        }
+
+        for offset in repeated_writes {
+            self.batch.mark_unanswered(offset);
+        }
+    }
+
+    /// Records the requests that have or may have run in the stats and the slow log, and their writes.
+    fn count_results(&self, common: &Common<'_>, sent: &Sent, input: &[u8]) {
+        let Common { node, view, stats, bounds, .. } = *common;
         let stages = Stages { node: node.now().saturating_sub(sent.since), ..Stages::default() };
         let record = |(command, count): (&Command, u64)| {
             stats.count(command.id.into(), CommandOutcome::Replied, count);
             stats.time(command.id.into(), &stages, count);
         };
 
-        let last_writes = self.last_unknown_writes(sent, input);
+        let mut is_slow = stages.total() >= bounds.took;
         let mut alike: Option<(&Command, u64)> = None;
-        let mut repeated_writes = Vec::new();
-        for (offset, (result, (parsed, args, _))) in
-            sent.results.iter_mut().zip(self.batch.remaining(input)).enumerate()
-        {
-            let (Some(command), Some(place)) = (parsed.command, parsed.place) else { continue };
-            // A repeated read could see a write that the client sent after it.
-            let is_overtaken = || command.is_read() && last_writes.get(&place.hash).is_some_and(|last| *last > offset);
-            let is_repeatable =
-                || route::may_repeat(node.replication(), view, command, args, place.database) && !is_overtaken();
-            if matches!(result, Forwarded::Unknown(_)) && is_repeatable() {
-                *result = Forwarded::NotRun;
-                repeated_writes.extend(command.may_write().then_some(offset));
-            }
-            if *result == Forwarded::NotRun {
-                continue;
-            }
-
+        for (result, (parsed, args, _)) in sent.results.iter().zip(self.batch.remaining(input)) {
+            let Some(command) = parsed.command.filter(|_| *result != Forwarded::NotRun) else { continue };
             if command.is_write() {
                 node.note_remote_write(view, command, args, self.state.context.database, self.state.context.client);
             }
 
+            // The time of a transaction counts towards its `EXEC`.
+            if let Forwarded::Fixed(_) = result {
+                stats.record(command.id.into(), Duration::ZERO, CommandOutcome::Replied, 1);
+                continue;
+            }
+
             // The requests were slow together, so the first stands for all.
-            if alike.is_none() && stages.total() >= bounds.took {
+            if std::mem::take(&mut is_slow) {
                 node.note_spike(command, stages.total());
                 node.note_slow(&self.client, command, args, stages);
             }
@@ -346,40 +449,11 @@ impl Session {
             }
             alike.get_or_insert((command, 0)).1 += 1;
         }
+
         if let Some(last) = alike {
             self.client.command.store(u32::from(last.0.id) + 1, std::sync::atomic::Ordering::Relaxed);
             record(last);
         }
-
-        for offset in repeated_writes {
-            self.batch.mark_unanswered(offset);
-        }
-        while sent.results.pop_if(|result| *result == Forwarded::NotRun).is_some() {}
-        self.batch.mark_replied(sent.results.iter().map(|result| *result != Forwarded::NotRun));
-
-        // The request at the cut runs alone, and queues for its keys.
-        self.batch.forwards_from = sent.first + (complete + 1).min(count);
-        self.pipelining.adapt_limits(complete, count, sent.writes);
-    }
-
-    /// Returns the offset of the last write to each key, by its hash, that may have run but has no reply.
-    fn last_unknown_writes(&self, sent: &Sent, input: &[u8]) -> BTreeMap<u64, usize> {
-        let mut last_writes = BTreeMap::new();
-        if !sent.writes || !sent.results.iter().any(|result| matches!(result, Forwarded::Unknown(_))) {
-            return last_writes;
-        }
-
-        for (offset, (result, (parsed, ..))) in sent.results.iter().zip(self.batch.remaining(input)).enumerate() {
-            let is_unknown = matches!(result, Forwarded::Unknown(_));
-            let may_write = parsed.command.is_some_and(Command::may_write);
-            if is_unknown
-                && may_write
-                && let Some(place) = parsed.place
-            {
-                last_writes.insert(place.hash, offset);
-            }
-        }
-        last_writes
     }
 
     /// Reports a completed request to the error counters, the large-request log and the sampler.
@@ -405,8 +479,4 @@ impl Session {
         let now_ms = node.time.entry_ms(started);
         Request { node, view, stats, listener_kind, worker, args, parsed, started, queue, now_ms }
     }
-}
-
-fn may_grow_string(command: &Command) -> bool {
-    command.groups.has(Categories::BITMAP) || command.name == "setrange"
 }

@@ -34,7 +34,7 @@ const SEQUENCES: &[(&[&str], usize, usize)] = &[
     (&["SET ONE 1", "PING", "ECHO x", "SELECT 0", "GET ONE"], 5, 5),
     (&["SET ONE 1", "MULTI", "SET ONE+ 1", "EXEC"], 4, 4),
     (&["SET ONE 1", "MULTI", "SET TWO 1", "EXEC"], 3, 3),
-    (&["MSET ONE 1 TWO 2", "GET ONE"], 1, 1),
+    (&["MSET ONE 1 TWO 2", "GET ONE"], 1, 0),
     (&["EVAL return(1) 1 HERE", "SET ONE 1"], 1, 1),
     (&["EVAL return(1) 1 HERE", "GET ONE"], 1, 1),
 ];

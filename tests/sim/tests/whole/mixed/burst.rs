@@ -1,4 +1,4 @@
-//! Concurrent mode: a few clients send one unit each at about the same time.
+//! Concurrent mode: a few clients send one unit or one short pipeline each at about the same time.
 //!
 //! The oracle searches for the serial orders that explain the replies. A read of the units' keys then rules out those
 //! that do not explain the data.
@@ -6,7 +6,7 @@
 use super::audit::LATE_ARRIVAL;
 use super::driver::{Checked, Client, Driver};
 use super::features::Feature;
-use super::oracle::Concurrent;
+use super::oracle::{CONCURRENT_MAX, Concurrent};
 use super::rare::{Rare, round_retries};
 use super::unit::{Form, KeyId, Outcome, Unit, args};
 use crate::net::MS;
@@ -17,6 +17,9 @@ use std::collections::BTreeSet;
 use tokio::time::sleep;
 
 const UNITS_MAX: u64 = 4;
+
+/// The number of units in a burst of runs.
+const RUN_UNITS_MAX: usize = 6;
 
 /// The number of units from which those of a burst are selected.
 const CANDIDATES_MAX: usize = 50;
@@ -31,39 +34,77 @@ impl Driver {
             clients.push(client);
         }
 
+        let pipelines: Vec<&[Unit]> = units.chunks(1).collect();
+        self.world.count_success(Feature::Concurrent.counter());
+        self.run_together(clients, &pipelines, 4, reader).await
+    }
+
+    /// Like [`Driver::burst`], but each client sends a run. Most use one gateway, so that their runs can share a round.
+    pub async fn burst_of_runs(&mut self, reader: &mut Client) -> Checked {
+        let units = self.units_of_runs();
+        let mut pipelines: Vec<&[Unit]> = Vec::new();
+        let mut rest = &units[..];
+        while !rest.is_empty() {
+            let (pipeline, later) = rest.split_at(rest.len().min(1 + self.world.random(0..5) as usize / 2));
+            pipelines.push(pipeline);
+            rest = later;
+        }
+
+        let others: Vec<usize> = self.world.nodes().filter(|node| *node != reader.node()).collect();
+        let mut clients = Vec::new();
+        for _ in &pipelines {
+            let avoided = if self.world.random(0..4) == 0 { &self.avoided } else { &others };
+            let Some(client) = Client::connect(&self.world, avoided, self.version).await else { return Ok(()) };
+            clients.push(client);
+        }
+
+        self.world.count_success(Feature::SharedRounds.counter());
+        let delays = if self.world.random(0..3) == 0 { 4 } else { 1 };
+        self.run_together(clients, &pipelines, delays, reader).await
+    }
+
+    /// Has each client send its pipeline after less than `delays` milliseconds, and checks the replies and the keys.
+    async fn run_together(
+        &mut self,
+        mut clients: Vec<Client>,
+        pipelines: &[&[Unit]],
+        delays: u64,
+        reader: &mut Client,
+    ) -> Checked {
         let world = self.world.clone();
         let retries = round_retries(&world);
-        let runs = clients.iter_mut().zip(&units).map(|(client, unit)| {
+        let runs = clients.iter_mut().zip(pipelines).map(|(client, pipeline)| {
             let world = &world;
             async move {
-                sleep(MS * world.random(0..4) as u32).await;
-                let (mut outcomes, span) = client.run(world, std::slice::from_ref(unit)).await;
-                (outcomes.remove(0), span)
+                sleep(MS * world.random(0..delays) as u32).await;
+                client.run(world, pipeline).await
             }
         });
         let results = join_all(runs).await;
 
-        world.count_success(Feature::Concurrent.counter());
         if round_retries(&world) > retries {
             Rare::RestartDuringBurst.count(&world);
         }
 
+        let units = pipelines.concat();
         let permits = self.permits();
         let unknown = Outcome::Unknown;
         let mut concurrent = Vec::new();
-        for ((client, unit), (outcome, span)) in clients.iter().zip(&units).zip(&results) {
-            self.note_outcome(client, unit, outcome)?;
-            self.observers.expect_events(None, unit, &self.workload.keys);
+        for ((client, pipeline), (outcomes, span)) in clients.iter().zip(pipelines).zip(&results) {
+            for (position, (unit, outcome)) in pipeline.iter().zip(outcomes).enumerate() {
+                self.note_outcome(client, unit, outcome)?;
+                self.observers.expect_events(None, unit, &self.workload.keys);
 
-            let mut context = self.context(client, unit, outcome, *span, &permits);
-            if *outcome == Outcome::Unknown {
-                context.span.end += LATE_ARRIVAL;
-            }
-            if !self.may_see_a_part(unit, &units) {
-                concurrent.push(Concurrent { unit, outcome, context });
-            }
-            if self.may_run_twice(unit, outcome) {
-                concurrent.push(Concurrent { unit, outcome: &unknown, context });
+                let mut context = self.context(client, unit, outcome, *span, &permits);
+                if *outcome == Outcome::Unknown {
+                    context.span.end += LATE_ARRIVAL;
+                }
+                if !self.may_see_a_part(unit, &units) {
+                    concurrent.push(Concurrent { unit, outcome, context, position: Some(position) });
+                }
+                if self.may_run_twice(unit, outcome) {
+                    concurrent.push(Concurrent { unit, outcome: &unknown, context, position: None });
+                }
             }
         }
         self.oracle.check_concurrent(&concurrent)?;
@@ -73,6 +114,33 @@ impl Driver {
 
         let read = self.read_keys_of(&units, reader).await;
         read.map_err(|violation| format!("concurrent units left wrong data: {violation}"))
+    }
+
+    /// Returns isolated units for several runs. A few are of any form, such as scripts, which make the runs wait.
+    fn units_of_runs(&mut self) -> Vec<Unit> {
+        // During an incident, each unit may run twice.
+        let count = if self.causes.incidents.is_empty() { RUN_UNITS_MAX } else { CONCURRENT_MAX / 2 };
+        let mut units: Vec<Unit> = Vec::new();
+
+        for _ in 0..CANDIDATES_MAX {
+            let unit = match self.world.random(0..8) {
+                0 => self.workload.unit(),
+                kind => self.workload.unit_of_run(kind > 2),
+            };
+            // Single keys rarely need a round in so short a pipeline.
+            if unit.keys.is_empty() || (unit.keys.len() == 1 && self.world.random(0..3) > 0) {
+                continue;
+            }
+
+            units.push(unit);
+            if !self.are_isolated(&units) {
+                units.pop();
+            }
+            if units.len() == count {
+                break;
+            }
+        }
+        units
     }
 
     /// Returns isolated units, each of which shares a key with an earlier one.

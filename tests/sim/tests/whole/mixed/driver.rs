@@ -293,6 +293,12 @@ impl Driver {
             0..35 if client.watch.is_some() => self.run_watched(&mut client).await?,
             35..60 if client.watch.is_some() && has(Feature::Reverts) => self.revert_watched(&mut client).await?,
             _ if client.watch.is_some() => {}
+            8..15 | 94..97 if has(Feature::Runs) => {
+                let units: Vec<Unit> =
+                    (0..self.world.random(3..12)).map(|_| self.workload.unit_of_run(false)).collect();
+                self.world.count_success(Feature::Runs.counter());
+                self.run_units(&mut client, &units).await?;
+            }
             0..15 if has(Feature::Pipelines) => {
                 let units: Vec<Unit> = (0..self.world.random(2..6)).map(|_| self.workload.unit()).collect();
                 self.run_units(&mut client, &units).await?;
@@ -303,6 +309,7 @@ impl Driver {
             39..49 if has(Feature::Scans) => self.continue_scans().await?,
             49..55 if has(Feature::MemoryLimit) || has(Feature::Eviction) => self.change_ballast(&mut client).await,
             55..70 if has(Feature::Wait) => self.wait_for_replicas(&mut client).await?,
+            76..86 | 97..100 if has(Feature::SharedRounds) => self.burst_of_runs(&mut client).await?,
             70..82 if has(Feature::Concurrent) => self.burst(&mut client).await?,
             82..94 if has(Feature::Memcached) => self.run_memcached().await?,
             _ => {
@@ -584,9 +591,9 @@ impl Driver {
 
         let permits = self.permits();
         let context = self.context(client, &waking, &woke[0], span, &permits);
-        let write = Concurrent { unit: &waking, outcome: &woke[0], context };
+        let write = Concurrent { unit: &waking, outcome: &woke[0], context, position: None };
         let context = self.context(waiter, &waiting, &waited[0], waiter_span, &permits);
-        let wait = Concurrent { unit: &waiting, outcome: &waited[0], context };
+        let wait = Concurrent { unit: &waiting, outcome: &waited[0], context, position: None };
 
         // A client that times out well after the write must not have missed it.
         let has_timed_out = waited[0] == Outcome::Replied(Value::Null);

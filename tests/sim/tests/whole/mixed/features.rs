@@ -97,6 +97,10 @@ features! {
     OnePartition: 100,
     /// Most keys are in one of two groups, which pin rules keep in one slot each.
     PinRules: 250,
+    /// Longer pipelines, all of whose units a gateway can forward together.
+    Runs: 500,
+    /// Bursts of such pipelines, most of them through one gateway.
+    SharedRounds: 500,
 }
 
 impl Feature {

@@ -18,7 +18,7 @@ const STATES_MAX: usize = 600;
 const ORDERS_MAX: usize = 24;
 
 /// The most concurrent units: those of a burst, each of which may run twice.
-const CONCURRENT_MAX: usize = 8;
+pub const CONCURRENT_MAX: usize = 8;
 
 /// The time for which a change can be undone by loading a file, and for which an old value can be read.
 const HISTORY: Duration = Duration::from_secs(6);
@@ -48,12 +48,19 @@ pub struct Concurrent<'a> {
     pub unit: &'a Unit,
     pub outcome: &'a Outcome,
     pub context: Context<'a>,
+    /// The unit's place in its connection's pipeline, if it must keep it.
+    pub position: Option<usize>,
 }
 
 impl Concurrent<'_> {
-    /// Returns whether the unit had its reply before `other` was sent.
+    /// Returns whether the unit had its reply before `other` was sent, or comes first in their pipeline. Two reads of a
+    /// pipeline are not ordered ("order" in `guarantees.md`).
     fn precedes(&self, other: &Concurrent<'_>) -> bool {
-        matches!(self.outcome, Outcome::Replied(_)) && self.context.span.end < other.context.span.start
+        let is_ordered =
+            self.context.connection == other.context.connection && (self.unit.writes() || other.unit.writes());
+        let is_ahead = is_ordered && self.position.zip(other.position).is_some_and(|(own, its)| own < its);
+
+        matches!(self.outcome, Outcome::Replied(_)) && (is_ahead || self.context.span.end < other.context.span.start)
     }
 }
 
@@ -538,7 +545,7 @@ mod tests {
         for (connection, (outcome, (_, start))) in (1..).zip(outcomes.iter().zip(runs)) {
             let span = Span { start: MS * start, end: MS * (start + 10) };
             let context = Context { span, connection, permits: &permits, is_strong: false, is_divisible: false };
-            units.push(Concurrent { unit: &unit, outcome, context });
+            units.push(Concurrent { unit: &unit, outcome, context, position: None });
         }
         oracle.check_concurrent(&units)
     }

@@ -53,6 +53,16 @@ rare_events! {
     SplitAbandoned: Splits Crashes Pauses,
     /// All processes crashed less than 1.5 s after a split, before all files had been replaced.
     FullCrashAfterSplit: Splits FullCrashes Persistence,
+    /// A participant deferred a transaction or a multi-key command as one unit of a pipeline.
+    DeferredCompoundUnit: Runs Transactions,
+    /// A participant ran several units of a pipeline with undo data.
+    TentativePipeline: Replicas Runs Transactions,
+    /// A node committed the runs of several clients in one round.
+    SharedRound: SharedRounds Transactions,
+    /// A run joined its node's queue after a conflict.
+    QueuedRun: SharedRounds Transactions,
+    /// A run was tried alone, because its round had to wait or was refused.
+    SeparatedRun: SharedRounds Transactions Scripts Crashes,
 }
 
 /// Values in the messages of rounds. `node/core/src/commit/message.rs` has the encoding.
@@ -62,6 +72,9 @@ const TENTATIVE: u8 = 1;
 const READY: u8 = b'r';
 
 type RoundId = [u8; 28];
+
+/// The index and the request of a call.
+type Call<'a> = (u32, &'a [u8]);
 
 /// The state that the probes keep between observations. Nodes and partitions are identified by their index.
 #[derive(Default)]
@@ -73,6 +86,8 @@ pub struct Probes {
     primaries: BTreeMap<usize, Primary>,
     /// The newest metadata that any process has applied.
     newest: Option<Arc<Metadata>>,
+    /// The number of shared, queued and separated runs of each node at its last tick.
+    runs: BTreeMap<usize, [u64; 3]>,
 }
 
 /// The latest primary of a partition. Its intents remain readable after it has crashed.
@@ -111,8 +126,21 @@ impl Probes {
         let Some((round, fields)) = rest.split_first_chunk() else { return };
         let participant: (usize, RoundId) = (node, *round);
 
-        if *kind == STEP && reply.last() == Some(&READY) && writes_tentatively(fields) == Some(true) {
-            self.tentative.insert(participant);
+        if *kind == STEP
+            && reply.last() == Some(&READY)
+            && let Some((timing, calls)) = calls_of_step(fields)
+        {
+            let is_tentative = timing == TENTATIVE;
+            if is_tentative && calls.iter().any(|(_, request)| is_write(request)) {
+                self.tentative.insert(participant);
+            }
+
+            let has_several_units = calls.first().map(|call| call.0) != calls.last().map(|call| call.0);
+            if has_several_units && is_tentative {
+                Rare::TentativePipeline.count(world);
+            } else if has_several_units && calls.iter().any(|(index, _)| index % 2 == 1) {
+                Rare::DeferredCompoundUnit.count(world);
+            }
         }
 
         // The fields are an absent anchor and the cut, which is 0 for an abort.
@@ -129,6 +157,21 @@ impl Probes {
         self.observe_promotions(world, process);
         if features.has(Feature::Eviction) {
             self.observe_evictions(world, process);
+        }
+        if features.has(Feature::SharedRounds) {
+            self.observe_runs(world, process);
+        }
+    }
+
+    fn observe_runs(&mut self, world: &World, process: &Process) {
+        let stats = process.core.stats().worker(0);
+        let counts = [stats.shared_runs.read(), stats.queued_runs.read(), stats.separated_runs.read()];
+        let before = self.runs.insert(process.index, counts).unwrap_or_default();
+
+        for (number, event) in [Rare::SharedRound, Rare::QueuedRun, Rare::SeparatedRun].into_iter().enumerate() {
+            if counts[number] > before[number] {
+                event.count(world);
+            }
         }
     }
 
@@ -194,14 +237,11 @@ pub fn round_retries(world: &World) -> u64 {
     processes.map(|process| process.core.traffic().round_retries).sum()
 }
 
-/// Returns whether a step runs a write command at once and with undo data. `fields` start after the round's ID.
-fn writes_tentatively(fields: &[u8]) -> Option<bool> {
+/// Returns the timing and the calls of a step. `fields` start after the round's ID.
+fn calls_of_step(fields: &[u8]) -> Option<(u8, Vec<Call<'_>>)> {
     // The anchor and the probe timeout precede the flags.
     let has_anchor = *fields.first()? != 0;
     let (&[_, timing, _, _], mut rest) = fields.get(if has_anchor { 15.. } else { 5.. })?.split_first_chunk::<4>()?;
-    if timing != TENTATIVE {
-        return Some(false);
-    }
 
     if !has_anchor {
         let (count, deciders) = rest.split_first_chunk::<2>()?;
@@ -209,17 +249,22 @@ fn writes_tentatively(fields: &[u8]) -> Option<bool> {
     }
     let _slots = take_bytes(&mut rest)?;
     let _watched = take_bytes(&mut rest)?;
-    let mut calls = take_bytes(&mut rest)?;
+    let mut encoded = take_bytes(&mut rest)?;
 
-    while !calls.is_empty() {
+    let mut calls = Vec::new();
+    while let Some((index, _)) = encoded.split_first_chunk() {
         // A call starts with its index and its database.
-        calls = calls.get(6..)?;
-        let (request, _) = parse_value(take_bytes(&mut calls)?, &Limits::default()).ok()??;
-        if lookup(request.as_slice()?.first()?.as_bytes()?).is_some_and(|command| command.is_write()) {
-            return Some(true);
-        }
+        encoded = encoded.get(6..)?;
+        calls.push((u32::from_le_bytes(*index), take_bytes(&mut encoded)?));
     }
-    Some(false)
+    Some((timing, calls))
+}
+
+fn is_write(request: &[u8]) -> bool {
+    let Ok(Some((request, _))) = parse_value(request, &Limits::default()) else { return false };
+    let name = request.as_slice().and_then(|args| args.first()?.as_bytes());
+
+    name.and_then(lookup).is_some_and(|command| command.is_write())
 }
 
 /// Removes a length-prefixed item from the front of `bytes`.

@@ -4,6 +4,7 @@ use super::commands::{self, FAMILIES, Family};
 use super::features::{Feature, Features};
 use super::layout::PREFIXES;
 use super::unit::{Args, Form, KeyId, Unit, args, is_read};
+use dcache_core::command::{Gateway, lookup};
 use dcache_sim::random::Random;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -79,6 +80,33 @@ impl Workload {
             3..6 if self.features.has(Feature::Scripts) => self.script(),
             _ => self.single_command(),
         }
+    }
+
+    /// Returns a command or transaction that does not end a pipeline's run: it needs no data from another node. If
+    /// `is_spread` is set, it is usually a transaction on several keys, which needs a round even on its own.
+    pub fn unit_of_run(&mut self, is_spread: bool) -> Unit {
+        let per_mille = if is_spread { 900 } else { 400 };
+        let is_transaction = self.features.has(Feature::Transactions) && self.random.chance(per_mille);
+        let count = if is_transaction { self.random.within(1 + u64::from(is_spread)..4) } else { 1 };
+        // A transaction on one key needs no anchor.
+        let keeps_keys = !is_spread && self.random.chance(600);
+
+        let mut commands = Vec::new();
+        let mut keys = BTreeSet::new();
+
+        while commands.len() < count as usize {
+            let command = self.command();
+            let used = std::mem::take(&mut self.used);
+            let gateway = lookup(command[0].as_bytes()).map(|row| row.gateway);
+            let adds_keys = !commands.is_empty() && !used.is_subset(&keys);
+
+            if matches!(gateway, Some(Gateway::Single | Gateway::Split(_))) && !(keeps_keys && adds_keys) {
+                commands.push(command);
+                keys.extend(used);
+            }
+        }
+
+        if is_transaction { Unit::transaction(commands, keys) } else { Unit::command(commands.remove(0), keys) }
     }
 
     pub fn single_command(&mut self) -> Unit {

@@ -1,0 +1,272 @@
+//! One round for a sequence of runs: joins their calls, drives the round, and hands each run its replies.
+
+use super::Run;
+use crate::commit::Cut;
+use crate::commit::message::{Call, Locking, Response, Status, Timing};
+use crate::commit::message::{calls_in, is_compound, take_bytes, unit_index, units_before};
+use crate::intent::Holder;
+use crate::round::coordinator::{Part, Round};
+use crate::round::plan::Plan;
+use crate::round::retry::{AbortCause, Retries};
+use crate::round::tasks::{Confirmation, RoundContext};
+use dcache_protocol::PartitionId;
+use dcache_protocol::peer::DataHeader;
+
+pub(super) struct Attempt {
+    round: Round,
+    header: DataHeader,
+    mode: (Locking, Timing),
+    /// The calls of all runs, with ascending indexes.
+    plan: Plan,
+    runs: usize,
+    units: usize,
+    is_strong: bool,
+    /// The slots to queue for before any call runs. Empty once they are held, or if the calls take their own intents.
+    locks: Vec<Part>,
+    /// Number of runs whose slots the round has queued for, if it takes them first.
+    queued_runs: Option<usize>,
+    /// The outcome that the coordinator has asked for.
+    cut: Cut,
+    /// The wait for the log entries on which the local replies depend.
+    confirmation: Option<Confirmation>,
+}
+
+impl Attempt {
+    /// Opens a round for runs of one class. Returns `None` if one of their nodes is silent.
+    pub fn new(cx: &RoundContext<'_>, runs: &[Run], locking: Locking) -> Option<Attempt> {
+        let first = runs.first()?;
+        let mut retries = Retries::default();
+        let nodes = runs.iter().flat_map(|run| &run.parts).map(|part| part.node);
+        if retries.may_start(cx, nodes) != Ok(true) {
+            return None;
+        }
+
+        let is_tentative = first.needs.is_tentative;
+        debug_assert!(!is_tentative || locking != Locking::Prefix, "tentative calls cannot be cut");
+
+        let holder = if locking == Locking::Ordered { Holder::Round } else { Holder::Brief };
+        let mut round = Round::new(cx.node, holder, cx.now, retries.probe_timeout(cx));
+        match anchor_of(cx, runs) {
+            Some(partition) => round.anchor_in(cx, partition),
+            None if is_tentative => round.log_undo(cx),
+            None => {}
+        }
+
+        let mut attempt = Attempt {
+            round,
+            header: DataHeader::new(first.context),
+            mode: (locking, if is_tentative { Timing::Tentative } else { Timing::Deferred }),
+            plan: Plan::default(),
+            runs: 0,
+            units: 0,
+            is_strong: first.needs.is_strong,
+            locks: Vec::new(),
+            queued_runs: None,
+            cut: Cut::ABORT,
+            confirmation: None,
+        };
+        attempt.extend(runs);
+
+        // A TTL that is set on one node must not run out while the round waits on the next.
+        if is_tentative && locking == Locking::Ordered {
+            attempt.locks = attempt.plan.locking_parts(cx.view);
+            attempt.queued_runs = Some(runs.len());
+        }
+        Some(attempt)
+    }
+
+    /// Adds the calls of those `runs` that follow the known ones. No call may have been sent yet.
+    pub fn extend(&mut self, runs: &[Run]) {
+        for run in &runs[self.runs..] {
+            let shift = unit_index(self.units, false) - unit_index(0, false);
+            for part in &run.parts {
+                let joined = Part::of(&mut self.plan.parts, part.node);
+                joined.split_keys += part.split_keys;
+
+                for call in calls_in(&part.work.calls) {
+                    Call { index: call.index + shift, ..call }.encode(&mut joined.work.calls);
+                }
+            }
+            self.units += run.units;
+        }
+
+        self.runs = runs.len();
+        self.round.may_commit_early = self.units == 1;
+    }
+
+    /// Returns whether runs were added after the round had queued for its slots.
+    pub fn has_unqueued_keys(&self) -> bool {
+        self.queued_runs.is_some_and(|queued| queued < self.runs)
+    }
+
+    /// Queues for the slots of a tentative round. Returns whether it has got them, once, when the wait ends.
+    pub fn poll_locks(&mut self, cx: &RoundContext<'_>) -> Option<bool> {
+        if self.locks.is_empty() || !self.round.poll_prepare(cx, self.header, self.mode, &mut self.locks) {
+            return None;
+        }
+
+        self.locks.clear();
+        self.mode.0 = Locking::Try;
+
+        let has_locks = self.round.abort_cause.is_none();
+        if !has_locks {
+            self.round.finish(cx, Cut::ABORT);
+        }
+        Some(has_locks)
+    }
+
+    /// Sends the calls, and asks for the outcome once every node has replied.
+    pub fn poll_prepare(&mut self, cx: &RoundContext<'_>) {
+        let is_due = self.round.is_open() && self.locks.is_empty();
+        if !is_due || !self.round.poll_prepare(cx, self.header, self.mode, &mut self.plan.parts) {
+            return;
+        }
+
+        let reserved = |part: &Part| match part.result {
+            Some(Ok(Response { status: Status::Ready(cut), .. })) => cut.0,
+            // The step carries the commit.
+            None => Cut::COMMIT.0,
+            Some(_) => calls_in(&part.work.calls).next().map_or(0, |call| call.index),
+        };
+        let cut = Cut(self.plan.parts.iter().map(reserved).min().unwrap_or(0));
+
+        // A command that fails on one node must not take effect on the others. The session finds out which unit it is.
+        if self.is_tentative() && self.round.abort_cause.is_none() && self.plan.parts.iter().any(has_compound_error) {
+            self.round.abort_cause = Some(AbortCause::CannotUndo);
+        }
+
+        if units_before(cut) > 0 && self.round.abort_cause.is_none() {
+            self.cut = cut;
+        }
+        self.round.finish(cx, self.cut);
+    }
+
+    /// Aborts the round and returns `true` if it is still waiting for keys.
+    pub fn stop_waiting(&mut self, cx: &RoundContext<'_>) -> bool {
+        let is_waiting = self.round.is_open() && self.mode.0 == Locking::Ordered;
+        if is_waiting {
+            self.locks.clear();
+            self.round.finish(cx, Cut::ABORT);
+        }
+        is_waiting
+    }
+
+    /// Returns the number of leading units that have or may have run, or the reason why none has. The parts then hold
+    /// only the replies that are final.
+    pub fn poll_result(&mut self, cx: &RoundContext<'_>) -> Option<Result<usize, AbortCause>> {
+        if self.round.is_open() {
+            return None;
+        }
+
+        let ended = self.round.poll_end(cx);
+        let is_final = self.is_tentative() && self.are_replies_final(cx);
+        match ended {
+            None if !is_final && !self.round.is_overdue(cx) => return None,
+            Some(Cut::ABORT) if self.round.doubt.is_none() => {
+                return Some(Err(self.round.abort_cause.take().unwrap_or(AbortCause::Abandoned)));
+            }
+            _ => {}
+        }
+
+        let is_confirmed = self.poll_confirmation(cx)?;
+        if !self.is_tentative() {
+            self.round.take_deferred(cx, &mut self.plan.parts);
+        }
+
+        let is_tentative = self.is_tentative();
+        for part in &mut self.plan.parts {
+            if (is_tentative && !is_final) || (part.node == cx.view.me && !is_confirmed) {
+                part.result = None;
+            }
+        }
+
+        // A tentative call may have survived on a node that has failed, even if the coordinator never asked to commit.
+        let attempted = if is_tentative { self.units } else { units_before(self.cut).min(self.units) };
+        Some(if attempted == 0 { Err(AbortCause::Abandoned) } else { Ok(attempted) })
+    }
+
+    /// Completes and removes the runs that start among the first `attempted` units. Returns their number.
+    pub fn conclude(mut self: Box<Attempt>, cx: &RoundContext<'_>, attempted: usize, runs: &mut Vec<Run>) -> usize {
+        let mut started = 0;
+        let mut units = 0;
+        while units < attempted {
+            units += runs[started].units;
+            started += 1;
+        }
+
+        match &mut runs[..started] {
+            [] => {}
+            [only] => only.parts = std::mem::take(&mut self.plan.parts),
+            several => self.distribute_replies(several),
+        }
+
+        let mut left = attempted;
+        for run in runs.drain(..started) {
+            let units = left.min(run.units);
+            left -= units;
+
+            let unconfirmed = run.needs.has_compound.then(|| self.round.unconfirmed(cx));
+            run.complete(units, unconfirmed);
+        }
+
+        self.round.detach(cx);
+        started
+    }
+
+    fn is_tentative(&self) -> bool {
+        self.mode.1 == Timing::Tentative
+    }
+
+    /// Returns whether the replies of tentative calls may be sent.
+    ///
+    /// Until a participant has ended, its changes depend on the deciders. A strong write must survive the loss of another
+    /// unit's partition, and without an anchor, a failover would undo a write that `WAIT` has confirmed.
+    fn are_replies_final(&self, cx: &RoundContext<'_>) -> bool {
+        let needs_end = self.units > 1 && (self.is_strong || self.round.anchor().is_none());
+
+        self.round.is_committed(cx.node) && (!needs_end || self.round.has_ended_everywhere)
+    }
+
+    /// Returns whether the log entries on which the local replies depend were committed, once that is known.
+    fn poll_confirmation(&mut self, cx: &RoundContext<'_>) -> Option<bool> {
+        let waits = &mut self.round.local.commit_waits;
+        if self.confirmation.is_none() && !waits.is_empty() {
+            self.confirmation = Some(Confirmation::new(cx, std::mem::take(waits)));
+        }
+
+        self.confirmation.as_mut().map_or(Some(true), |confirmation| confirmation.poll(cx))
+    }
+
+    /// Copies each node's replies to the parts of the runs whose calls they answer.
+    fn distribute_replies(&self, runs: &mut [Run]) {
+        for joined in &self.plan.parts {
+            let mut unread = joined.replies();
+
+            for part in runs.iter_mut().flat_map(|run| &mut run.parts).filter(|part| part.node == joined.node) {
+                let all = unread;
+                for _ in calls_in(&part.work.calls) {
+                    take_bytes(&mut unread);
+                }
+
+                let replies = all[..all.len() - unread.len()].to_vec();
+                part.result = Some(Ok(Response { status: Status::Open, replies }));
+            }
+        }
+    }
+}
+
+/// Returns the anchor of one of the runs. A local one saves the commit a round trip.
+fn anchor_of(cx: &RoundContext<'_>, runs: &[Run]) -> Option<PartitionId> {
+    let mut anchors = runs.iter().filter_map(|run| run.needs.anchor);
+    let local = anchors.clone().find(|slot| cx.view.is_mine(*slot));
+
+    local.or_else(|| anchors.next()).map(|slot| cx.view.partition_of(slot))
+}
+
+/// Returns whether a call of a compound unit has failed.
+fn has_compound_error(part: &Part) -> bool {
+    let mut replies = part.replies();
+
+    calls_in(&part.work.calls)
+        .any(|call| take_bytes(&mut replies).is_some_and(|reply| reply.starts_with(b"-") && is_compound(call.index)))
+}

@@ -1,0 +1,291 @@
+//! Finds the *run* at the front of a client's input: the consecutive units that can be forwarded together.
+//!
+//! A unit is a single-key command, a command that can be split by key, or a complete `MULTI` block of such commands. Any
+//! other request ends the run, as does one that the ordinary path would reject or serve from a replica.
+
+use super::Session;
+use super::batch::ParsedRequest;
+use super::plain::Common;
+use crate::access::AccessChecks;
+use crate::access::permissions::{Permissions, Scope};
+use crate::command::{Categories, Command, Gateway, InternalFlags, keys_of};
+use crate::isolation::{Spread, Writes, may_not_fit};
+use crate::node::Node;
+use crate::round::pipeline::{BYTES_MAX, Needs};
+use crate::round::plan::owner_of;
+use crate::view::View;
+use dcache_protocol::level::SHARED_ROUNDS;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::{NodeId, Slot};
+use std::sync::Arc;
+
+/// A request that has been parsed ahead, with its arguments and its bytes.
+type Pending<'a> = (&'a ParsedRequest, Args<'a>, &'a [u8]);
+
+/// The requests that take effect at one instant.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Unit {
+    /// Number of requests, which for a transaction includes `MULTI` and `EXEC`.
+    pub requests: usize,
+    /// The node that could run the unit without a round, if there is one.
+    pub owner: Option<NodeId>,
+    /// Whether the unit is a transaction or a command with several keys.
+    pub is_compound: bool,
+    pub is_strong: bool,
+}
+
+/// The way in which the requests at the front of the input run.
+pub(super) enum Way {
+    /// This number of requests, or at least one, runs in the ordinary way.
+    Ordinary(usize),
+    Batches(Vec<Unit>),
+    Round(Vec<Unit>, Needs),
+}
+
+/// The units found so far, and their combined properties.
+struct Survey<'a> {
+    node: &'a Node,
+    view: &'a View,
+    database: u16,
+    permissions: Option<Arc<Permissions>>,
+    reads_replicas: bool,
+    /// Whether the cluster's rounds can run compound and strong units.
+    admits_all_units: bool,
+    units: Vec<Unit>,
+    bytes: usize,
+    writes: bool,
+    needs: Needs,
+    spread: Spread,
+    /// A slot of this node that the run uses.
+    local: Option<Slot>,
+}
+
+/// The combined properties of the commands in a compound unit.
+#[derive(Default)]
+struct Compound {
+    owner: Option<NodeId>,
+    has_several_owners: bool,
+    local: Option<Slot>,
+    spread: Spread,
+    written: Writes,
+    writes: bool,
+    may_not_fit: bool,
+    may_grow: bool,
+}
+
+impl Unit {
+    pub fn is_transaction(&self) -> bool {
+        self.requests > 1
+    }
+}
+
+impl Session {
+    /// Decides how the current request and those behind it run. At most `units_max` are forwarded together.
+    pub(super) fn survey(&self, common: &Common<'_>, input: &[u8], units_max: usize) -> Way {
+        let state = &self.state;
+        if matches!(state.access.limits, AccessChecks::Login) {
+            return Way::Ordinary(0);
+        }
+
+        let mut survey = Survey {
+            node: common.node,
+            view: common.view,
+            database: state.context.database,
+            permissions: state.access.permissions(),
+            reads_replicas: state.reads_replicas,
+            // The node's own sessions need a reply even if the outcome of a transaction is unknown.
+            admits_all_units: common.view.level() >= SHARED_ROUNDS && !state.is_own,
+            units: Vec::new(),
+            bytes: 0,
+            writes: false,
+            needs: Needs::default(),
+            spread: Spread::default(),
+            local: None,
+        };
+
+        let mut requests = self.batch.remaining(input);
+        while survey.units.len() < units_max
+            && let Some(unit) = survey.next_unit(&mut requests)
+        {
+            survey.units.push(unit);
+        }
+        survey.into_way()
+    }
+}
+
+impl Survey<'_> {
+    /// Returns the next unit and adds its properties, or returns `None` if the run ends here.
+    fn next_unit<'r>(&mut self, requests: &mut impl Iterator<Item = Pending<'r>>) -> Option<Unit> {
+        let first @ (parsed, args, _) = requests.next()?;
+        let command = self.admit(first)?;
+
+        if command.is_plain() || (is_split(command) && args.len() == 2) {
+            return self.add_single(command, args, parsed.place?.slot);
+        }
+        if !self.admits_all_units {
+            return None;
+        }
+
+        let mut compound = Compound::default();
+        if command.name != "multi" {
+            self.extend(&mut compound, command, first)?;
+            let is_replica_read = command.is_read() && keys_of(command, args).any(|key| self.may_read_replica(key));
+            return (!is_replica_read).then(|| self.add_compound(&compound, 1));
+        }
+
+        for (request, count) in requests.zip(2..) {
+            let command = self.admit(request)?;
+            if command.internal_flags.has(InternalFlags::EXEC) {
+                return compound.owner.map(|_| self.add_compound(&compound, count));
+            }
+            self.extend(&mut compound, command, request)?;
+        }
+        None
+    }
+
+    /// Returns a request's command if the client may run it and the run has room for it.
+    #[inline]
+    fn admit(&mut self, (parsed, args, request): Pending<'_>) -> Option<&'static Command> {
+        let command = parsed.command?;
+        self.bytes += request.len();
+
+        let scope = || Scope::new(self.view.by_key(), self.database);
+        let is_denied = self.permissions.as_ref().is_some_and(|rules| rules.check(command, args, scope()).is_err());
+        let is_outdated = parsed.place.is_some_and(|place| place.database != self.database);
+        // A short request can create a huge string, and the owner could not foresee the size of its reads.
+        let is_unbounded = self.needs.may_grow && !may_grow_string(command) && !command.is_absolute(args);
+
+        // Only the ordinary path turns the errors of a repeated write into `-TIMEOUT`.
+        let is_refused = parsed.may_have_run || is_denied || is_outdated || is_unbounded || self.bytes > BYTES_MAX;
+        (!is_refused).then_some(command)
+    }
+
+    #[inline]
+    fn may_read_replica(&self, key: &[u8]) -> bool {
+        let replication = self.node.replication();
+
+        (replication.allows_replica_reads() || self.reads_replicas)
+            && replication.may_read_replicas(self.view.namespace_of(self.database, key), self.reads_replicas)
+    }
+
+    #[inline]
+    fn add_single(&mut self, command: &'static Command, args: Args<'_>, slot: Slot) -> Option<Unit> {
+        let key = &args[1];
+        let owner = owner_of(self.view, slot).ok()?;
+        let replication = self.node.replication();
+
+        let is_strong = replication.has_strong() && replication.is_strong(self.view.namespace_of(self.database, key));
+        if (is_strong && !self.admits_all_units) || (command.is_read() && self.may_read_replica(key)) {
+            return None;
+        }
+
+        if is_strong {
+            self.spread.add(self.node, self.view, self.database, key);
+        }
+        if owner == self.view.me {
+            self.local = Some(slot);
+        }
+        if !command.is_read() {
+            self.writes = true;
+            self.needs.may_grow |= may_grow_string(command);
+        }
+        Some(Unit { requests: 1, owner: Some(owner), is_compound: false, is_strong })
+    }
+
+    /// Adds a command to a compound unit. Returns `None` if it cannot be part of a run.
+    fn extend(
+        &self,
+        compound: &mut Compound,
+        command: &'static Command,
+        (_, args, request): Pending<'_>,
+    ) -> Option<()> {
+        let Survey { node, view, database, .. } = *self;
+        if !command.is_plain() && !is_split(command) {
+            return None;
+        }
+
+        for key in keys_of(command, args) {
+            let slot = view.slot_in(database, key);
+            let owner = owner_of(view, slot).ok()?;
+
+            compound.has_several_owners |= *compound.owner.get_or_insert(owner) != owner;
+            compound.spread.add(node, view, database, key);
+            if owner == view.me {
+                compound.local = Some(slot);
+            }
+        }
+
+        compound.written.add(node, view, command, args, database);
+        compound.writes |= !command.is_read();
+        compound.may_not_fit |= may_not_fit(view, command, args, database, request.len());
+        compound.may_grow |= may_grow_string(command);
+        Some(())
+    }
+
+    fn add_compound(&mut self, compound: &Compound, requests: usize) -> Unit {
+        let Compound { spread, written, writes, has_several_owners, .. } = *compound;
+        let is_strong = spread.strong.is_some();
+        let anchor = written.anchor().map(|partition| partition.slots(self.view.metadata.partitions).first);
+        let needs_round = has_several_owners || written.needs_round() || (writes && spread.needs_anchor());
+
+        // Otherwise the owner keeps the unit's writes together in a group.
+        let needs_anchor = is_strong || (needs_round && anchor.is_some());
+
+        self.writes |= writes;
+        self.local = compound.local.or(self.local);
+        let local_strong = self.spread.strong.filter(|slot| self.view.is_mine(*slot));
+        self.spread.strong = local_strong.or(spread.strong).or(self.spread.strong);
+
+        self.needs.has_compound = true;
+        self.needs.is_tentative |= writes && (needs_anchor || compound.may_not_fit);
+        self.needs.anchor = self.needs.anchor.or(anchor);
+        self.needs.may_grow |= compound.may_grow;
+
+        Unit { requests, owner: compound.owner.filter(|_| !needs_round), is_compound: true, is_strong }
+    }
+
+    fn into_way(mut self) -> Way {
+        let Some(first) = self.units.first().copied() else { return Way::Ordinary(0) };
+        let needs_locks = self.writes || (self.needs.has_compound && self.units.iter().any(Unit::is_transaction));
+
+        if needs_locks {
+            // The ordinary path does not wait between requests for the same node, so two nodes take two round trips.
+            let leading = self.units.iter().take_while(|unit| unit.owner == first.owner).count();
+            let rest = &self.units[leading..];
+            let is_scattered = rest.iter().any(|unit| unit.owner.is_none() || unit.owner != rest[0].owner);
+
+            if first.owner.is_none() || is_scattered {
+                let needs = self.final_needs();
+                return Way::Round(self.units, needs);
+            }
+            self.units.truncate(leading);
+        }
+
+        // A batch waits for no replica, and takes no intents.
+        let ends_batch = |unit: &Unit| unit.is_strong || (needs_locks && unit.is_compound);
+        let count = self.units.iter().position(ends_batch).unwrap_or(self.units.len());
+        if count < 2 || self.units[..count].iter().all(|unit| unit.owner == Some(self.view.me)) {
+            return Way::Ordinary(self.units.iter().map(|unit| unit.requests).sum());
+        }
+
+        self.units.truncate(count);
+        Way::Batches(self.units)
+    }
+
+    fn final_needs(&self) -> Needs {
+        // Any partition of the round can decide it, and a local one saves the commit a round trip.
+        let local = self.local.filter(|slot| self.view.metadata.of_slot(*slot).in_sync.len() > 1);
+        let eventual = self.needs.anchor.map(|anchor| local.unwrap_or(anchor));
+
+        let anchor = self.spread.strong.or(eventual).filter(|_| self.needs.is_tentative);
+        Needs { anchor, is_strong: self.spread.strong.is_some(), ..self.needs }
+    }
+}
+
+fn is_split(command: &Command) -> bool {
+    matches!(command.gateway, Gateway::Split(_))
+}
+
+fn may_grow_string(command: &Command) -> bool {
+    command.groups.has(Categories::BITMAP) || command.name == "setrange"
+}
