@@ -7,7 +7,7 @@ use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Cluster, id, key_of, pass, record};
 use dcache_cluster::metadata::{Command, InvalidationClock, Metadata};
 use dcache_protocol::control::LostKeys;
-use dcache_protocol::{PartitionId, Persist};
+use dcache_protocol::Persist;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
