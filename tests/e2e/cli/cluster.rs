@@ -164,7 +164,7 @@ fn foreground_relays_logs_and_cleans_up_on_sigint() {
     let mut process = Process(child);
     let mut lines = BufReader::new(process.0.stderr.take().unwrap()).lines().map(Result::unwrap);
     let output: Vec<String> = lines.by_ref().take_while(|line| !line.starts_with("Running in this terminal")).collect();
-    assert!(output.iter().any(|line| line.contains("created, 1024/1024")), "{output:?}");
+    assert!(output.iter().any(|line| line.contains("created, 64/64")), "{output:?}");
     let mut response = String::new();
     BufReader::new(process.0.stdout.take().unwrap()).read_line(&mut response).unwrap();
     let outcome = dcache_harness::Outcome { code: 0, stdout: response.into_bytes(), stderr: String::new() };

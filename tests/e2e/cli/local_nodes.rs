@@ -14,7 +14,8 @@ fn added_node_is_managed_with_its_cluster() {
 
     let planned = ok(&home, "cluster add --local 2 --dry-run -o json").json();
     assert_eq!(planned["nodes"][2]["name"], "n3");
-    assert_eq!(home.run(&["cluster", "add", "--local", "4"]).code, 2, "more nodes than partitions");
+    let oversized = ok(&home, "cluster add --local 4 --dry-run -o json").json();
+    assert_eq!(oversized["nodes"][4]["name"], "n5", "a cluster may have more nodes than partitions");
     assert_eq!(pids(&home).len(), 1);
 
     assert_eq!(ok(&home, "cluster add --local 2 -o json").json()["state"], "done");

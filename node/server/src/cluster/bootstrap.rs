@@ -670,7 +670,7 @@ mod tests {
         assert!(check_spec(&spec(&["a:1", "a:1"])).is_err());
         assert!(check_spec(&spec(&[])).is_err());
         assert!(check_spec(&ClusterSpec { partitions: 12, ..spec(&["a:1"]) }).is_err());
-        assert!(check_spec(&ClusterSpec { partitions: 1, ..spec(&["a:1", "b:1"]) }).is_err());
+        assert_eq!(check_spec(&ClusterSpec { partitions: 1, ..spec(&["a:1", "b:1"]) }), Ok(()));
         assert!(check_spec(&ClusterSpec { name: "a b".into(), ..spec(&["a:1"]) }).is_err());
     }
 
