@@ -5,6 +5,7 @@ mod clocks;
 mod compression;
 mod delayed_flush;
 mod files;
+mod misplaced;
 mod observe;
 pub(crate) mod pause;
 mod policies;
@@ -266,7 +267,7 @@ impl Node {
         self.engine().use_compact_encodings(next.level() >= COMPACT_ENCODINGS);
         configure_tags(self.engine(), Some(&before), &next);
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
-        self.upkeep.about_to_publish(&before, &next, self.engine());
+        self.upkeep.about_to_publish(self, &before, &next);
         self.rounds.about_to_publish(&before, &next, now);
         self.replicator().configure_replication(&next);
         self.has_pins.fetch_or(!next.pins().is_empty(), Release);

@@ -12,8 +12,8 @@
 //! concentrates more keys in it. Dropping can pause and resume within a slot.
 
 use super::Node;
+use super::misplaced::Misplaced;
 use crate::view::View;
-use dcache_engine::Engine;
 use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{SLOTS, Slot};
 use parking_lot::Mutex;
@@ -55,6 +55,7 @@ pub(crate) struct Upkeep {
     sorting: Mutex<Option<Sorting>>,
     /// Progress in dropping the entries that a database left behind when it was pinned or unpinned.
     outlived: Mutex<Option<Outlived>>,
+    misplaced: Misplaced,
     /// Set at shutdown, so that the entries of lost slots are kept and saved to disk.
     keeps_lost: AtomicBool,
 }
@@ -75,16 +76,18 @@ struct Sorting {
 }
 
 impl Upkeep {
-    /// Clears the slots that this node gains in `next`, and cancels any pending drop of them. Called before `next` is
-    /// published.
-    pub fn about_to_publish(&self, before: &View, next: &View, engine: &Engine) {
+    /// Drops the stale entries that `next` would serve, and cancels any pending drop of the slots that this node gains.
+    /// Called before `next` is published.
+    pub fn about_to_publish(&self, node: &Node, before: &View, next: &View) {
+        self.misplaced.about_to_publish(node, before, next);
+
         let mut lost = self.lost.lock();
         lost.retain(|slot, _| Slot::new(*slot).is_some_and(|slot| !next.holds(slot)));
 
         // Replication clears and fills replicated slots itself, and slots recovered from disk keep their data.
         let is_gained = |slot| next.is_mine(slot) && !before.holds(slot) && !next.is_replicated_slot(slot);
         for slot in next.slots_where(before, is_gained) {
-            engine.clear_slot(slot.number());
+            node.engine().clear_slot(slot.number());
         }
     }
 
@@ -92,6 +95,8 @@ impl Upkeep {
     pub fn published(&self, before: &View, next: &View, now: Duration) {
         let is_lost = |slot| before.holds(slot) && !next.holds(slot);
         self.lost.lock().extend(next.slots_where(before, is_lost).map(|slot| (slot.number(), 0)));
+        self.misplaced.published(before, next);
+
         if !before.classifies_as(next) {
             *self.sorting.lock() = Some(Sorting { next: 0, not_before: now + GRACE });
         }
@@ -224,7 +229,7 @@ impl Upkeep {
             sorted +=
                 node.engine().reclassify_slot(slot, node.unix_ms(), &|database, key| view.namespace_of(database, key));
             if node.has_pins() {
-                drop_misplaced(node, slot);
+                self.misplaced.check(node, slot);
             }
             if slot == SLOTS - 1 {
                 self.sorted_last(node);
@@ -254,9 +259,13 @@ impl Upkeep {
         }
     }
 
-    /// Finds entries that sessions with an older view wrote to lost slots, and entries left behind when a database was
-    /// pinned or unpinned.
+    /// Finds entries that sessions with an older view wrote to lost slots, and entries left behind by a change of the
+    /// pins.
     pub fn find_strays(&self, node: &Node) {
+        if self.sorting.lock().is_none() {
+            self.misplaced.retry(node);
+        }
+
         let view = node.view();
         let other = |number: u16| view.database(number) ^ PINNED;
         let outlived = (1..DATABASES).map(other).find(|database| node.engine().count(*database) > 0);
@@ -272,21 +281,5 @@ impl Upkeep {
     pub fn is_idle(&self) -> bool {
         let keeps_lost = self.keeps_lost.load(Relaxed);
         (keeps_lost || self.lost.lock().is_empty()) && self.sorting.lock().is_none() && self.outlived.lock().is_none()
-    }
-}
-
-/// Deletes the keys that were left in a slot when they were pinned or unpinned. Replicas follow their primary,
-/// because their view may be older than its writes.
-fn drop_misplaced(node: &Node, slot: u16) {
-    let is_misplaced = |view: &View, database, key: &[u8]| view.slot_in(database, key).number() != slot;
-    let view = node.view();
-    if Slot::new(slot).is_some_and(|slot| view.is_mine(slot)) {
-        for (database, key) in node.engine().keys_where(slot, &|database, key| is_misplaced(&view, database, key)) {
-            // The key may have been written under a newer view. If the partition accepts no changes, the key stays
-            // unreachable until the next pass.
-            if is_misplaced(&node.view(), database, &key) {
-                _ = node.engine().lock(slot).remove(database, &key, node.unix_ms());
-            }
-        }
     }
 }

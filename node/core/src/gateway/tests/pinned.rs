@@ -235,3 +235,19 @@ fn pinned_keys_expire_and_misplaced_keys_are_dropped() {
     pin(&cluster, Some("r:"));
     assert_eq!((settle(), client.request("KEYS *")), (1, "*1|$5|other|".into()));
 }
+
+#[test]
+fn unpinning_a_database_revives_no_value() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    client.run("SELECT 3\r\nSET key old");
+
+    let pinned = pinning();
+    cluster.publish(&pinned);
+    client.run("SET key new");
+
+    let mut unpinned = fixture::metadata(3);
+    unpinned.epoch = Epoch(pinned.epoch.0 + 1);
+    cluster.publish(&unpinned);
+    assert_eq!(client.request("GET key"), "$-1|");
+}
