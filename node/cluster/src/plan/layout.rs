@@ -84,12 +84,18 @@ pub(super) fn outgrown(metadata: &Metadata, nodes: usize) -> Option<String> {
 
     let partitions = counted(metadata.partitions, "partition");
     Some(format!(
-        "{partitions} cannot spread the load evenly over {nodes} nodes: dcache rebalance --partitions {count}"
+        "{nodes} nodes share only {partitions}; to split them permanently: dcache rebalance --partitions {count}"
     ))
 }
 
-/// Returns warnings about the namespaces that the change from `before` to `after` affects.
+/// Returns warnings about the nodes and namespaces that the change from `before` to `after` affects.
 pub(super) fn warnings(before: &Metadata, after: &Metadata) -> Vec<String> {
+    if before.partitions != after.partitions {
+        let down = before.nodes.values().filter(|node| node.state == NodeState::Down);
+        let warning = |name| format!("the split waits until {name} is up, and this plan leaves it out; start it first");
+        return down.map(|node| warning(&node.name)).collect();
+    }
+
     if before.replica_count() == after.replica_count() {
         return Vec::new();
     }
@@ -175,6 +181,18 @@ mod tests {
         let mut metadata = cluster(3);
         metadata.apply(&Command::Expire { node: NodeId(2), incarnation: node(2, 1).incarnation }, 0).expect("up");
         assert!(start(&metadata, OperationKind::Replicas, "1").expect_err("down").to_string().contains("n2 is down"));
+    }
+
+    #[test]
+    fn split_warns_about_a_node_that_is_down() {
+        let mut metadata = cluster(3);
+        metadata.apply(&Command::Expire { node: NodeId(2), incarnation: node(2, 1).incarnation }, 0).expect("up");
+
+        let to = Some((2 * metadata.partitions).to_string());
+        let request = PlanRequest { to, ..PlanRequest::of(OperationKind::Rebalance) };
+        let warnings = plan(&metadata, &Load::default(), &request).expect("a plan").warnings;
+
+        assert!(warnings.iter().any(|warning| warning.contains("waits until n2 is up")), "{warnings:?}");
     }
 
     #[test]
