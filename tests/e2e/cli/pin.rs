@@ -99,8 +99,10 @@ fn invalid_changes_are_explained() {
         (["add", "bull:*/"], "the same text before `*`"),
         (["delete", "bul:*:"], "bull:*:"),
     ] {
-        let refused = node.run(&home, &["pin", args[0], args[1]]);
-        assert!(refused.code != 0 && refused.stderr.contains(expected), "{refused:?}");
+        for flag in ["--dry-run", "--yes"] {
+            let refused = node.run(&home, &["pin", args[0], args[1], flag]);
+            assert!(refused.code != 0 && refused.stderr.contains(expected), "{refused:?}");
+        }
     }
     assert_eq!(rules(&home, &node), DEFAULT_RULES);
 }

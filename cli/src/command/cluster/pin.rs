@@ -58,9 +58,8 @@ async fn list(app: &App, control: &Control) -> Result<()> {
 }
 
 async fn add(app: &App, control: &Control, pattern: &str, is_dry_run: bool) -> Result<()> {
-    if let Err(why) = pattern.parse::<PinPattern>() {
-        return Err(CliError::usage(format!("invalid pattern {pattern:?}")).why(why));
-    }
+    let invalid = || CliError::usage(format!("invalid pattern {pattern:?}"));
+    let parsed: PinPattern = pattern.parse().map_err(|why| invalid().why(why))?;
 
     let before = patterns(control).await?;
     if before.iter().any(|known| known == pattern) {
@@ -68,6 +67,12 @@ async fn add(app: &App, control: &Control, pattern: &str, is_dry_run: bool) -> R
         return print_rule(app, pattern);
     }
     require_level(&control.cluster().await?, PIN_RULES)?;
+
+    // The cluster checks this too, but neither for a dry run nor before the confirmation.
+    let start = format!("{}*", parsed.prefix());
+    if let Some(other) = before.iter().find(|known| known.starts_with(&start)) {
+        return Err(invalid().why(format!("the rule {other:?} has the same text before `*`; keep only one")));
+    }
 
     let after = [&before[..], &[pattern.to_owned()]].concat();
     let lost = keys_lost_to_rules(app, control, &before, &after).await?;
