@@ -43,6 +43,8 @@ pub fn operations(app: &App) -> Table {
     let over: Vec<&OperationStatus> =
         app.operations.iter().flat_map(|poll| &poll.all).filter(|op| op.state.is_over()).collect();
     let between = |from: u64, to: u64| Some((to.saturating_sub(from) / 1000 * 1000) as f64);
+    let took = |op: &&OperationStatus| Some(op.ended_unix_ms?.saturating_sub(op.started_unix_ms) as f64);
+
     Table::of("Past operations", &over)
         .text("ID", 0, |op| op.id.to_string())
         .text("KIND", 0, |op| op.kind.to_string())
@@ -60,7 +62,7 @@ pub fn operations(app: &App) -> Table {
             Cell::number(Some(done as f64), |_| format!("{done}/{total}"))
         })
         .number("MOVED", 6, size, |op| Some(op.bytes_done as f64))
-        .number("TOOK", 5, duration, |op| between(op.started_unix_ms, op.ended_unix_ms?))
+        .number("TOOK", 5, duration, took)
         .number("AGO", 2, duration, |op| between(op.ended_unix_ms?, app.unix_ms))
         .text("REASON", 4, |op| or_dash(op.why.as_deref()))
         .targets(|op| (op.id.to_string(), Target::None))
