@@ -102,6 +102,19 @@ fn version_of(status: &Value, name: &str) -> String {
     node.map(|node| node["version"].as_str().unwrap().to_string()).unwrap_or_default()
 }
 
+/// Waits until every node is up and all replicas are in sync. An operation may still be in progress.
+fn wait_until_whole(home: &Home, nodes: &[Node]) {
+    for node in nodes {
+        wait_until("every replica is in sync", || {
+            let status = status(home, node);
+            let all = status["nodes"].as_array().unwrap();
+            let is_there = |node: &Value| node["reachable"] == true && node["state"] == "up";
+            let whole = status["partitionsInSync"] == status["partitions"] && status["quorum"] == true;
+            (whole && all.len() == nodes.len() && all.iter().all(is_there)).then_some(())
+        });
+    }
+}
+
 /// A rolling upgrade in progress: the nodes, the clients that load them, and the new binary.
 struct Walk<'a> {
     home: &'a Home,
@@ -130,22 +143,9 @@ impl Walk<'_> {
         }
         stop(&mut self.nodes[place]);
         self.nodes[place] = self.nodes[place].again(self.home, binary);
-        self.wait_until_whole();
+        wait_until_whole(self.home, &self.nodes);
         for load in self.loads {
             load.lock().unwrap().push(self.nodes[place].gateway.clone());
-        }
-    }
-
-    /// Waits until every node is up and all replicas are in sync. An operation may still be in progress.
-    fn wait_until_whole(&self) {
-        for node in &self.nodes {
-            wait_until("every replica is in sync", || {
-                let status = status(self.home, node);
-                let all = status["nodes"].as_array().unwrap();
-                let is_there = |node: &Value| node["reachable"] == true && node["state"] == "up";
-                let whole = status["partitionsInSync"] == status["partitions"] && status["quorum"] == true;
-                (whole && all.len() == self.nodes.len() && all.iter().all(is_there)).then_some(())
-            });
         }
     }
 
@@ -209,7 +209,7 @@ impl Walk<'_> {
 
         let joined = PREVIOUS.start(self.home, "n4", &["--join", &self.nodes[0].peers.clone()]);
         self.nodes.push(joined);
-        self.wait_until_whole();
+        wait_until_whole(self.home, &self.nodes);
         self.is_mixed();
 
         let pause = self.nodes[1].ok(self.home, &["cluster", "upgrade", "pause"]);
@@ -369,7 +369,7 @@ fn queue_keys_survive_an_upgrade_and_a_restore() {
 
         stop(&mut nodes[index]);
         nodes[index] = nodes[index].again(&home, &new_build(&home));
-        wait_until_healthy(&home, &nodes[index]);
+        wait_until_whole(&home, &nodes);
     }
     wait_until("the level rises", || (status(&home, &nodes[0])["level"] == LEVEL).then_some(()));
     assert_eq!(nodes[0].ok(&home, &["pin", "list", "-o", "name"]).text(), "");
@@ -380,13 +380,4 @@ fn queue_keys_survive_an_upgrade_and_a_restore() {
     for node in [&nodes[0], &fresh[0]] {
         assert_eq!(resp::RespClient::connect(&node.gateway).request(&exists), ":60\r\n", "{}", node.name);
     }
-}
-
-#[test]
-fn cluster_formed_with_previous_release_has_no_pin_rules() {
-    let home = Home::new();
-    let nodes = [Node::start(&home, "n1", &[]), PREVIOUS.start(&home, "n2", &[])];
-
-    nodes[0].ok(&home, &["cluster", "init", "--yes", "-f", &cluster_file(&home, &nodes)]);
-    assert_eq!(nodes[0].ok(&home, &["pin", "list", "-o", "name"]).text(), "");
 }
