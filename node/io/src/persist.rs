@@ -10,7 +10,8 @@
 //! Files are written in the background, and client requests never wait for them. `file.rs` defines the file format and
 //! `dir.rs` manages the files, through the trait in `disk.rs`. `replication/saving.rs` in `dcache-core` serializes a
 //! partition while it is taking writes. `journal.rs` records flushes and invalidations. `retention.rs` decides when a
-//! file may be removed, and `split.rs` follows a split of the partitions. A file that cannot be read is never treated as missing; see `unreadable.rs`.
+//! file may be removed, and `split.rs` follows a split of the partitions. A file that cannot be read is never treated as
+//! missing; see `unreadable.rs`.
 
 mod damaged;
 pub mod dir;

@@ -1,7 +1,8 @@
 //! A node's background work, in steps short enough to run between requests.
 //!
 //! The work consists of expiring entries, dropping the entries of lost slots, reclassifying entries after the
-//! namespaces change, and evicting entries after a memory limit is lowered.
+//! namespaces change, dropping those that a change of the pins has misplaced (`misplaced.rs`), and evicting entries after
+//! a memory limit is lowered.
 //!
 //! A session may keep using the previous view until its batch ends. It can therefore write to a lost slot that has
 //! already been dropped, or write with an old namespace id to a slot that has already been reclassified. For this

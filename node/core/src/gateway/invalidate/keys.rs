@@ -17,7 +17,7 @@ use dcache_protocol::resp::parse::{Limits, Parser};
 pub(super) struct NamedKeys {
     /// The name of the command that deletes them: `UNLINK` or `STALE`.
     command: Vec<u8>,
-    /// Each key in an eventual namespace, with its partition and the term in which it was last deleted.
+    /// Each key in an eventual namespace, with its slot and the term in which it was last deleted.
     eventual: Vec<(Vec<u8>, Slot, u64)>,
     /// Whether all in-sync replicas have the deletions.
     pub are_replicated: bool,
