@@ -1,11 +1,12 @@
 //! One stalled thread in an otherwise running node. The process is alive and could keep sending heartbeats, but it
 //! serves no requests.
 
-use crate::lab::{Lab, Path};
+use crate::lab::{Lab, Path, pass};
 use dcache_harness::history::{formed, time_to_write, wait_until_healthy};
 use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::process::Stdio;
+use std::time::Duration;
 
 /// A Python script that stops one thread with `ptrace` until its stdin is closed.
 const STOPPER: &str = r#"
@@ -68,4 +69,28 @@ fn stalled_thread_triggers_failover() {
         wait_until_healthy(&lab.home, &nodes[0]);
         assert_eq!(RespClient::connect(&nodes[2].gateway).request(&["PING"]), "+PONG\r\n");
     }
+}
+
+#[test]
+fn slow_handshakes_cause_no_failover_while_securing() {
+    let lab = Lab::new(3);
+    let nodes = lab.cluster(Path::Direct, 1);
+    let stoppers: Vec<Process> = nodes.iter().map(|node| stop_thread(&lab.home, node, "link-tls")).collect();
+
+    nodes[0].ok(&lab.home, &["cluster", "secure", "--yes", "--no-wait"]);
+    wait_until("the nodes start to replace their links", || {
+        let links = std::fs::read_to_string(lab.home.path().join("data/dcache/n1/tls/links.json")).ok()?;
+        links.contains("optional").then_some(())
+    });
+    pass(Duration::from_secs(3), "two leases");
+
+    for mut stopper in stoppers {
+        drop(stopper.0.stdin.take());
+        stopper.wait();
+    }
+    wait_until("the nodes require TLS", || (status(&lab.home, &nodes[0])["links"]["mode"] == "required").then_some(()));
+    wait_until_healthy(&lab.home, &nodes[0]);
+
+    let events = nodes[0].ok(&lab.home, &["events", "-o", "json"]);
+    assert!(!events.text().contains("node-down"), "{}", events.text());
 }

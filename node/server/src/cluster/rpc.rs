@@ -4,27 +4,28 @@
 //! which includes the time to connect. The first request on a link identifies the peer, so a call for one node never
 //! reaches a different node that has since taken its address.
 //!
+//! `rpc/connection.rs` opens a link's connection, and replaces it when peer TLS is enabled.
+//!
 //! Calls are received in `listener.rs` and handled in `cluster.rs`. Forwarded client requests use separate links
 //! (`data/forward.rs` in `node/io`).
 
+mod connection;
 mod messages;
 
 pub use messages::{Call, PartitionColumns, PeerIdentity, Response};
 
-use dcache_node_io::data::dial;
-use dcache_node_io::net::stream::Stream;
-use dcache_node_io::net::tls::links::OpenLink;
+use connection::Peer;
 use dcache_node_io::state::Shared;
 use dcache_node_io::sys::tasks;
 use dcache_protocol::control::{ApiError, ErrorCode};
-use dcache_protocol::peer::{Hello, LinkKind};
-use dcache_protocol::{LEVEL_OLDEST, NodeId, NodeRecord, VERSION};
+use dcache_protocol::peer::LinkKind;
+use dcache_protocol::{NodeId, VERSION};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
@@ -74,13 +75,8 @@ pub const CONTROL_FRAME_BYTES_MAX: usize = 16 << 20;
 /// Maximum buffer allocated for a frame's body before any of it has arrived.
 const BODY_BYTES_FIRST: usize = 4 << 10;
 
-/// Poll interval while a closing link waits for its outstanding responses.
-const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
-
 /// Maximum number of calls waiting on one link. Further calls fail immediately.
 pub const CALLS_MAX: usize = 1024;
-
-type PendingCalls = Arc<Mutex<Option<HashMap<u64, oneshot::Sender<Result<Response, CallError>>>>>>;
 
 /// The RPC client, shared by all tasks that call other nodes. Its links run on the runtime passed to [`Peers::new`].
 pub struct Peers {
@@ -194,19 +190,16 @@ impl Peers {
     }
 }
 
+/// Sends the calls of one link until its connection fails.
 async fn carry(
     shared: &Shared,
     address: &str,
     kind: LinkKind,
     mut outgoing: mpsc::Receiver<OutgoingCall>,
 ) -> io::Result<()> {
-    let (mut stream, opened) = dial::reach(shared, None, address).await?;
-    stream.write_all(&Hello { kind, is_addressed: false }.encode()).await?;
-    let (mut reader, mut writer) = tokio::io::split(stream);
-
-    let identified = identify(address, &mut reader, &mut writer);
-    let there = match tokio::time::timeout(shared.failure_timeout().handshake(), identified).await?? {
-        Ok(there) => there,
+    let peer = Peer { shared, address, kind };
+    let mut connection = match peer.connect().await? {
+        Ok(connection) => connection,
         Err(error) => {
             outgoing.close();
             while let Some(OutgoingCall { responder, .. }) = outgoing.recv().await {
@@ -217,93 +210,13 @@ async fn carry(
         }
     };
 
-    let pending: PendingCalls = Arc::new(Mutex::new(Some(HashMap::new())));
-    let reading = read_responses(reader, pending.clone());
-    let writing = async {
-        while let Some(OutgoingCall { id, to, body, responder }) = next_call(&mut outgoing, &opened).await {
-            if to.is_some_and(|node| node != there.id) {
-                let outsider = CallError::WrongNode { address: address.into(), name: there.name.clone() };
-                // The caller may have timed out already.
-                let _ = responder.send(Err(outsider));
-                // Keep the link open, because other calls may be meant for the node that now has this address. The link
-                // closes when that node goes away.
-                continue;
-            }
-
-            {
-                let mut pending = pending.lock();
-                let Some(pending) = pending.as_mut() else { return Ok(()) };
-                // Callers that timed out leave closed senders behind.
-                if pending.len() >= CALLS_MAX {
-                    pending.retain(|_, waiting| !waiting.is_closed());
-                }
-                if pending.len() >= CALLS_MAX {
-                    return Err(io::Error::other("the peer is not responding"));
-                }
-                pending.insert(id, responder);
-            }
-            write_frame(&mut writer, id, &body).await?;
-        }
-
-        // Wait for the outstanding responses before closing the link.
-        let has_response =
-            || pending.lock().as_ref().is_none_or(|pending| pending.values().all(|call| call.is_closed()));
-        while !has_response() {
-            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
-        }
-        Ok(())
-    };
-
-    let result = tokio::select! { result = reading => result, result = writing => result };
-    // Dropping the senders fails every pending call.
-    pending.lock().take();
-    result
-}
-
-/// Returns the next call to send, or `None` if the link should close. Once peer TLS is enabled, an unencrypted link
-/// sends the calls that are already queued but accepts no new ones.
-async fn next_call(outgoing: &mut mpsc::Receiver<OutgoingCall>, opened: &OpenLink) -> Option<OutgoingCall> {
-    if !opened.is_outdated() {
-        tokio::select! {
-            call = outgoing.recv() => return call,
-            () = opened.outdated() => {}
-        }
+    while let Some(encrypted) = connection.send_until_replaced(peer, &mut outgoing).await? {
+        let replaced = std::mem::replace(&mut connection, encrypted);
+        tasks::spawn(replaced.drain());
     }
-    outgoing.close();
-    outgoing.recv().await
-}
 
-/// Asks the peer at `address` to identify itself. Returns its record, or the reason why it cannot be called.
-async fn identify(
-    address: &str,
-    reader: &mut ReadHalf<Stream>,
-    writer: &mut WriteHalf<Stream>,
-) -> io::Result<Result<NodeRecord, CallError>> {
-    write_frame(writer, IDENTIFY_ID, &serde_json::to_vec(&Call::Identify)?).await?;
-    let (_, body) = read_frame(reader, CONTROL_FRAME_BYTES_MAX).await?;
-
-    let address = address.to_owned();
-    match serde_json::from_slice(&body)? {
-        // An old build accepts this node's handshake, and would otherwise vote for it and register it.
-        Response::Identity(PeerIdentity { node, .. }) if node.level < LEVEL_OLDEST => {
-            Ok(Err(CallError::TooOld { address, name: node.name, version: node.version }))
-        }
-        Response::Identity(identity) => Ok(Ok(identity.node)),
-        Response::Failed(error) => Ok(Err(CallError::Refused { address, why: error.message })),
-        _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the peer did not identify itself")),
-    }
-}
-
-async fn read_responses(mut reader: ReadHalf<Stream>, pending: PendingCalls) -> io::Result<()> {
-    loop {
-        let (id, body) = read_frame(&mut reader, CONTROL_FRAME_BYTES_MAX).await?;
-        let response: Response = serde_json::from_slice(&body)?;
-        let waiting = pending.lock().as_mut().and_then(|pending| pending.remove(&id));
-        if let Some(waiting) = waiting {
-            // The caller may have timed out, in which case the response is dropped.
-            let _ = waiting.send(Ok(response));
-        }
-    }
+    connection.drain().await;
+    Ok(())
 }
 
 /// Writes a frame: the length of the rest as a `u32`, the id as a `u64` (both little-endian), and the JSON body.

@@ -17,8 +17,8 @@
 //! certificates, then drop the old CA. After that, a leaked copy of the old key is useless.
 //!
 //! The operation waits for any node that is down, because that node could not rejoin otherwise. For how a link is
-//! replaced without losing requests, see `cluster/rpc.rs`, and `data/forward.rs` and `data/replication_link.rs` in
-//! `node/io`.
+//! replaced without losing requests, see `cluster/rpc/connection.rs`, and `data/forward.rs` and
+//! `data/replication_link.rs` in `node/io`.
 
 use crate::cluster::Cluster;
 use crate::cluster::certificates::not_encrypted;
