@@ -562,7 +562,11 @@ pub fn find(args: Args<'_>) -> Option<&'static Command> {
         // `COMMAND` without arguments is a command itself, but any argument must name a subcommand.
         command = lookup_subcommand(command, subcommand)?;
     }
-    command.takes(args.len()).then(|| table::form_of(command, args))
+
+    match command.takes(args.len()) {
+        true => Some(table::form_of(command, args)),
+        false => table::unpaired_form_of(command, args.len()),
+    }
 }
 
 /// Like [`find`], but also finds the internal commands. The request must not come from a client.
@@ -573,7 +577,7 @@ pub(crate) fn find_call(args: Args<'_>) -> Option<&'static Command> {
 
 /// Builds the error for a request that matches no entry in the command table.
 #[cold]
-fn misfit(args: Args<'_>) -> WireError {
+pub(crate) fn misfit(args: Args<'_>) -> WireError {
     let Some(command) = lookup(args.get(0).unwrap_or_default()) else { return unknown_command(args) };
     match args.get(1) {
         Some(subcommand) if command.is_container => match lookup_subcommand(command, subcommand) {

@@ -172,4 +172,6 @@ pub enum Handler {
     Memcached,
     /// The row that stands for a whole transaction, which is routed but never run.
     WholeTransaction,
+    /// Fails an `MSET` or `MSETNX` whose last key has no value.
+    Unpaired,
 }

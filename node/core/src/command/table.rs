@@ -32,7 +32,7 @@ mod tags;
 mod transactions;
 mod watch;
 
-use super::{Command, Find, Gateway, InternalFlags, KeySpec, string, uses};
+use super::{Command, Find, Flags, Gateway, Handler, InternalFlags, KeySpec, Run, string, uses};
 use dcache_protocol::resp::parse::Args;
 
 /// The command table entries of each submodule, in the order in which they appear in [`COMMANDS`].
@@ -69,14 +69,7 @@ pub static COMMANDS: [Command; count()] = numbered();
 /// It is counted as `SET` in the stats, and `COMMAND` reports only the plain `SET` entry. If `SET` were reported as
 /// having movable keys, cluster clients would need an extra round trip per request to find them.
 static SET_TAGSOF: Command = {
-    const SET: Command = {
-        let rows = numbered();
-        let mut at = 0;
-        while !matches!(rows[at].name.as_bytes(), b"set") {
-            at += 1;
-        }
-        rows[at]
-    };
+    const SET: Command = row_named("set");
     const KEYS: &[KeySpec] = &[SET.keys[0], KeySpec { find: Find::Parts, ..row::keys(3, 0, 1, &["RO", "access"]) }];
     Command {
         keys: KEYS,
@@ -86,6 +79,34 @@ static SET_TAGSOF: Command = {
         ..SET
     }
 };
+
+/// The command table entries for `MSET` and `MSETNX` whose last key has no value. They have no keys and only fail.
+///
+/// Redis finds the missing value when it runs the command, so a transaction queues it and runs its other commands.
+static UNPAIRED: [Command; 2] = [unpaired("mset"), unpaired("msetnx")];
+
+const fn unpaired(name: &str) -> Command {
+    let paired = row_named(name);
+    let run = Run::Node(Handler::Unpaired);
+
+    Command { id: paired.id, ..row::command(paired.name, paired.arity, Flags::NONE, paired.groups, run) }
+}
+
+/// Returns the command table entry for a request that `command` does not take, if it only lacks its last value.
+#[cold]
+pub(super) fn unpaired_form_of(command: &Command, count: usize) -> Option<&'static Command> {
+    let has_arity = count >= usize::from(command.arity.unsigned_abs());
+    UNPAIRED.iter().find(|form| form.id == command.id && has_arity)
+}
+
+const fn row_named(name: &str) -> Command {
+    let rows = numbered();
+    let mut at = 0;
+    while !rows[at].name.eq_ignore_ascii_case(name) {
+        at += 1;
+    }
+    rows[at]
+}
 
 /// Returns `true` if `command` is `SET` and `count` arguments are enough for a `TAGSOF` option, which selects a
 /// different command table entry.

@@ -174,6 +174,7 @@ pub(super) fn resolve(handler: Handler) -> fn(&mut CommandContext<'_>) -> Result
         Handler::Unwatch => transaction::unwatch,
 
         Handler::Memcached => memcached::run,
+        Handler::Unpaired => transaction::unpaired,
         Handler::WholeTransaction => {
             |_| Err(WireError::Other("ERR a transaction cannot be run as a single command".into()))
         }

@@ -2,6 +2,7 @@
 
 use super::CommandContext;
 use crate::clients::memory::Charge;
+use crate::command;
 use crate::transaction::{Transaction, WatchedKeys, number_of};
 use dcache_protocol::error::WireError;
 use std::sync::Arc;
@@ -22,6 +23,11 @@ pub fn multi(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     }
     context.reply.ok();
     Ok(())
+}
+
+/// Fails an `MSET` or `MSETNX` whose last key has no value. Unlike other arity errors, this does not abort a transaction.
+pub fn unpaired(context: &mut CommandContext<'_>) -> Result<(), WireError> {
+    Err(command::misfit(context.args))
 }
 
 pub fn discard(context: &mut CommandContext<'_>) -> Result<(), WireError> {

@@ -12,6 +12,36 @@ fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
 }
 
 #[test]
+fn missing_value_fails_only_its_own_command() {
+    let cluster = Cluster::new(3);
+    let keys = [0, 1, 2].map(|node| key_of(node, 3, 0));
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+
+    for (first, second) in [(&keys[0], &keys[0]), (&keys[1], &keys[1]), (&keys[1], &keys[2])] {
+        for name in ["mset", "msetnx"] {
+            let error = format!("-ERR wrong number of arguments for '{name}' command|");
+            play(
+                &mut client,
+                &[
+                    ("MULTI", "+OK|"),
+                    (&format!("SET {first} 1"), "+QUEUED|"),
+                    (&format!("{name} {first} 2 {second}"), "+QUEUED|"),
+                    (&format!("GETSET {first} 3"), "+QUEUED|"),
+                    (&format!("SET {second} 4"), "+QUEUED|"),
+                    ("EXEC", &format!("*4|+OK|{error}$1|1|+OK|")),
+                    ("MULTI", "+OK|"),
+                    (&format!("{name} {first}"), &error),
+                    ("EXEC", "-EXECABORT Transaction discarded because of previous errors.|"),
+                ],
+            );
+
+            let script = format!("return redis.pcall('{name}', KEYS[1], 1, KEYS[2])");
+            assert_eq!(client.call(&["EVAL", &script, "2", first, second]), error.replace('|', "\r\n"));
+        }
+    }
+}
+
+#[test]
 fn commands_are_queued_and_run_together() {
     let cluster = Cluster::new(1);
     for listener_kind in [ListenerKind::Gateway, ListenerKind::Cluster] {
