@@ -21,6 +21,7 @@
 //! The commands themselves are in [`crate::command::blocking`], and the protocol between nodes is in
 //! `blocking/peers.rs`.
 
+mod arrival;
 mod peers;
 mod serve;
 #[cfg(test)]
@@ -40,6 +41,8 @@ use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::{Owner, View};
 use crate::{gateway, route, transaction};
+pub(crate) use arrival::Arrival;
+use arrival::Arrivals;
 use dcache_engine::Kind;
 use dcache_keyspace::WaitsFor;
 use dcache_keyspace::stream::read::claim_idle_time;
@@ -53,7 +56,7 @@ pub(crate) use peers::Requester;
 pub(crate) use serve::WaitedKey;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -73,7 +76,7 @@ const CLAIM_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// A blocked client of this node, shared between its connection and the threads that serve it.
 pub(crate) struct Waiter {
-    /// A unique ID for this blocked request. Tokens increase over time, so they also order waiters by age.
+    /// A unique ID for this blocked request. It also orders waiters by age ([`arrival`]).
     pub token: u64,
     me: NodeId,
     client: Arc<Client>,
@@ -112,6 +115,10 @@ pub(crate) enum WaitEnd {
 }
 
 impl Waiter {
+    fn arrival(&self) -> Arrival {
+        Arrival::new(self.token, self.me)
+    }
+
     /// Claims the exclusive right to run the request, until [`Waiter::release`]. Returns `false` if the waiter is busy
     /// or its wait has ended.
     fn claim(&self) -> bool {
@@ -190,7 +197,7 @@ enum WaiterRef {
 #[derive(Default)]
 struct WaiterQueue {
     /// The entries of the clients that wait for this key, keyed by order of arrival, oldest first.
-    places: BTreeMap<u64, QueuePlace>,
+    places: BTreeMap<Arrival, QueuePlace>,
     when_gone: usize,
 }
 
@@ -199,7 +206,7 @@ pub(crate) struct Waiters {
     places: AtomicUsize,
     /// Maximum size of the wait queues.
     bytes_max: usize,
-    next: AtomicU64,
+    arrivals: Arrivals,
     /// The number of wait queue entries per group of hash slots, as a fast filter for keys without waiters.
     buckets: Box<[AtomicU32]>,
     queues: Mutex<KeyQueues>,
@@ -233,7 +240,7 @@ impl fmt::Debug for Waiters {
 }
 
 impl KeyQueues {
-    fn put(&mut self, registry: &Waiters, at: (u16, &[u8]), age: u64, place: QueuePlace) -> Result<(), WireError> {
+    fn put(&mut self, registry: &Waiters, at: (u16, &[u8]), age: Arrival, place: QueuePlace) -> Result<(), WireError> {
         let (database, key) = at;
         if registry.places.load(Relaxed) >= PLACES_MAX || self.bytes + key.len() > registry.bytes_max {
             return Err(WireError::Other("ERR too many blocked clients".into()));
@@ -250,7 +257,7 @@ impl KeyQueues {
         Ok(())
     }
 
-    fn take_out(&mut self, registry: &Waiters, at: (u16, &[u8]), age: u64) {
+    fn take_out(&mut self, registry: &Waiters, at: (u16, &[u8]), age: Arrival) {
         let (database, key) = at;
         let place_of = (database, Box::from(key));
         let Some(queue) = self.keys.get_mut(&place_of) else { return };
@@ -276,7 +283,7 @@ impl Waiters {
         Waiters {
             bytes_max,
             places: AtomicUsize::new(0),
-            next: AtomicU64::new(1),
+            arrivals: Arrivals::default(),
             buckets: (0..BUCKETS).map(|_| AtomicU32::new(0)).collect(),
             queues: Mutex::default(),
             serving: Mutex::default(),
@@ -309,7 +316,7 @@ impl Waiters {
             return Err(WireError::Other(format!("ERR a client can block on at most {KEYS_MAX} keys")));
         }
         let waiter = Arc::new(Waiter {
-            token: self.next.fetch_add(1, Relaxed),
+            token: self.arrivals.issue(request.now_ms),
             me: request.me,
             client: Arc::clone(request.client),
             listener_kind: request.listener_kind,
@@ -339,7 +346,7 @@ impl Waiters {
                 kind: waits_for.kind,
                 when_gone: waits_for.when_gone,
             };
-            queues.put(self, (waiter.context.database, key), waiter.token, place)?;
+            queues.put(self, (waiter.context.database, key), waiter.arrival(), place)?;
             placed.push(key.clone());
         }
         Ok(())
@@ -349,7 +356,7 @@ impl Waiters {
     fn unplace(&self, waiter: &Waiter) {
         let mut queues = self.queues.lock();
         for key in waiter.placed.lock().drain(..) {
-            queues.take_out(self, (waiter.context.database, &key), waiter.token);
+            queues.take_out(self, (waiter.context.database, &key), waiter.arrival());
         }
     }
 
@@ -401,6 +408,11 @@ impl Waiters {
         }
     }
 
+    /// Prepares for waiters whose keys move to this node. Called before a view is published.
+    pub fn about_to_publish(&self, now_ms: u64) {
+        self.arrivals.view_changed(now_ms);
+    }
+
     /// Updates the waiters whose slots changed owner. Clients on the cluster port are redirected, and clients on the
     /// gateway port retry at the new owner.
     pub fn follow(&self, before: &View, next: &View) {
@@ -445,6 +457,8 @@ pub(crate) struct WaitRequest<'a> {
     pub keys: Vec<Box<[u8]>>,
     pub request: Vec<u8>,
     pub is_tracked: bool,
+    /// The entry time at which the client blocks.
+    pub now_ms: u64,
 }
 
 /// A handle to a blocked request, owned by the client's connection. Dropping it cancels the wait.
@@ -487,6 +501,10 @@ impl Blocked {
 
     pub(crate) fn token(&self) -> u64 {
         self.waiter.token
+    }
+
+    pub(crate) fn arrival(&self) -> Arrival {
+        self.waiter.arrival()
     }
 
     /// Attaches a trace span, which is reported when the request gets its reply.

@@ -269,6 +269,7 @@ impl Node {
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
         self.upkeep.about_to_publish(self, &before, &next);
         self.rounds.about_to_publish(&before, &next, now);
+        self.blocking.about_to_publish(self.unix_ms());
         self.replicator().configure_replication(&next);
         self.has_pins.fetch_or(!next.pins().is_empty(), Release);
         self.clients.set_tag(next.client_tag());

@@ -14,7 +14,7 @@
 //! and so is the next waiter. A client that waits for both local and remote keys is also a requester on its own node.
 
 use super::serve::WaitedKey;
-use super::{KeyQueues, QueuePlace, WaiterRef, Waiters};
+use super::{Arrival, KeyQueues, QueuePlace, WaiterRef, Waiters};
 use crate::node::Node;
 use crate::view::View;
 use dcache_keyspace::WaitsFor;
@@ -45,7 +45,7 @@ const REQUESTERS_MAX: usize = 1 << 17;
 /// The registration of a gateway client that waits for keys on this node.
 pub(super) struct Registration {
     incarnation: Incarnation,
-    age: u64,
+    age: Arrival,
     database: u16,
     keys: BTreeSet<Box<[u8]>>,
     /// The time at which the requester was notified of its turn, if it has not retried since.
@@ -124,32 +124,37 @@ impl KeyQueues {
 }
 
 impl Waiters {
-    /// Returns a remote waiter's position in the order of arrival, or `u64::MAX`, which sorts last, if it is not
-    /// registered.
-    pub fn age_of(&self, requester: Requester) -> u64 {
+    /// Returns a remote waiter's position in the order of arrival, which is [`Arrival::LAST`] if it has just arrived.
+    pub fn age_of(&self, requester: Requester) -> Arrival {
         let queues = self.queues.lock();
-        queues.requesters.get(&(requester.node, requester.token)).map_or(u64::MAX, |registration| registration.age)
+        match queues.requesters.get(&(requester.node, requester.token)) {
+            Some(registration) => registration.age,
+            None => self.arrivals.restored(requester).unwrap_or(Arrival::LAST),
+        }
     }
 
     /// Registers a requester that found no data for each of its keys. A requester that is already registered keeps its
     /// position. `is_early` is `true` if there may have been data that is reserved for older waiters.
     pub fn register(
         &self,
+        node: &Node,
         requester: Requester,
         database: u16,
         waits_for: &WaitsFor,
         is_early: bool,
-        now: Duration,
     ) -> Result<(), WireError> {
+        let now = node.now();
+        let now_ms = node.unix_ms();
         let at = (requester.node, requester.token);
         let mut queues = self.queues.lock();
         if queues.requesters.len() >= REQUESTERS_MAX && !queues.requesters.contains_key(&at) {
             return Err(WireError::Other("ERR too many blocked clients".into()));
         }
 
+        let arrives = || Arrival::new(self.arrivals.issue(now_ms), node.config.id);
         let mut registration = queues.requesters.remove(&at).unwrap_or_else(|| Registration {
             incarnation: requester.incarnation,
-            age: self.next.fetch_add(1, Relaxed),
+            age: self.arrivals.restored(requester).unwrap_or_else(arrives),
             database,
             keys: BTreeSet::new(),
             notified_at: None,

@@ -4,7 +4,7 @@
 //! type are served in queue order until the key has nothing left. The keys that a served request changes are checked in
 //! turn, so chains of blocked moves complete. The process terminates because each step removes a waiter.
 
-use super::{QueuePlace, Waiter, WaiterRef, Waiters};
+use super::{Arrival, QueuePlace, Waiter, WaiterRef, Waiters};
 use crate::command::Command;
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, RunMode};
@@ -19,8 +19,8 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::slot_of;
 use std::collections::VecDeque;
+use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 /// A database number and a key.
@@ -60,7 +60,7 @@ impl Waiters {
         &self,
         database: u16,
         keys: impl Iterator<Item = &'a [u8]>,
-        age: u64,
+        age: Arrival,
         now: Duration,
     ) -> Vec<(WaitedKey, Vec<Kind>)> {
         let mut ahead = Vec::new();
@@ -80,12 +80,12 @@ impl Waiters {
         ahead
     }
 
-    /// Returns the first entry in a key's wait queue whose arrival number is above `after`. Also returns that number,
+    /// Returns the first entry in a key's wait queue from the position `start` on. Also returns its position,
     /// and whether any waiter in the queue wakes when the key is deleted.
-    fn next_place(&self, key: &WaitedKey, after: u64) -> Option<(u64, QueuePlace, bool)> {
+    fn next_place(&self, key: &WaitedKey, start: Bound<Arrival>) -> Option<(Arrival, QueuePlace, bool)> {
         let queues = self.queues.lock();
         let queue = queues.keys.get(key)?;
-        let (age, place) = queue.places.range(after + 1..).next()?;
+        let (age, place) = queue.places.range((start, Bound::Unbounded)).next()?;
         Some((*age, place.clone(), queue.when_gone > 0))
     }
 }
@@ -102,11 +102,11 @@ impl Node {
 
     /// Serves the waiters on the keys in `ready`.
     pub(crate) fn serve_waiters(&self, view: &View, worker: usize, ready: Vec<WaitedKey>) {
-        self.serve_waiters_from(view, worker, ready, 0);
+        self.serve_waiters_from(view, worker, ready, Arrival::FIRST);
     }
 
     /// Serves the waiters on the keys in `ready`, skipping those that are older than `from`.
-    pub(crate) fn serve_waiters_from(&self, view: &View, worker: usize, ready: Vec<WaitedKey>, from: u64) {
+    pub(crate) fn serve_waiters_from(&self, view: &View, worker: usize, ready: Vec<WaitedKey>, from: Arrival) {
         if ready.is_empty() {
             return;
         }
@@ -116,7 +116,7 @@ impl Node {
             self.serve_key(view, worker, key, from, &mut changed);
         }
         while let Some(key) = changed.pop_front() {
-            self.serve_key(view, worker, &key, 0, &mut changed);
+            self.serve_key(view, worker, &key, Arrival::FIRST, &mut changed);
         }
     }
 
@@ -127,7 +127,7 @@ impl Node {
         database: u16,
         command: &'static Command,
         args: Args<'_>,
-        age: u64,
+        age: Arrival,
     ) -> Vec<Box<[u8]>> {
         if !self.blocking.has_waiters() || !command.is_write() {
             return Vec::new();
@@ -138,7 +138,7 @@ impl Node {
         ahead.into_iter().map(|((_, key), _)| key).collect()
     }
 
-    fn serve_key(&self, view: &View, worker: usize, key: &WaitedKey, from: u64, ready: &mut VecDeque<WaitedKey>) {
+    fn serve_key(&self, view: &View, worker: usize, key: &WaitedKey, from: Arrival, ready: &mut VecDeque<WaitedKey>) {
         let slot = view.slot_in(key.0, &key.1);
         let is_mine = view.is_mine(slot);
         let Some(_key_guard) = self.enter_keys(view, worker, key.0, &[&key.1]) else {
@@ -146,16 +146,16 @@ impl Node {
             return self.blocking.schedule_check(key.clone());
         };
         // Waiters that arrive from now on check the key themselves.
-        let end = self.blocking.next.load(Relaxed);
-        let mut after = from.saturating_sub(1);
+        let end = self.blocking.arrivals.end();
+        let mut start = Bound::Included(from);
         // The number of elements that are reserved for earlier waiters.
         let mut kept = 0;
 
-        while let Some((age, place, is_gone_of_use)) = self.blocking.next_place(key, after) {
+        while let Some((age, place, is_gone_of_use)) = self.blocking.next_place(key, start) {
             if age >= end {
                 return;
             }
-            after = age;
+            start = Bound::Excluded(age);
             if !is_mine {
                 if let WaiterRef::Own(waiter) = &place.waiter {
                     waiter.moved(view);
@@ -219,7 +219,7 @@ impl Node {
             }
 
             waiter.track_keys(self);
-            state.promised = self.promised(waiter.context.database, command, args, waiter.token);
+            state.promised = self.promised(waiter.context.database, command, args, waiter.arrival());
             CallSite::for_peer(self, view, worker)
                 .invocation(command, args, waiter.context.database, RunMode::Standalone)
                 .run(&mut state, &mut out)?;

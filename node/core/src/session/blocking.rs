@@ -2,7 +2,7 @@
 //! keys that they report.
 
 use super::{Executed, Request};
-use crate::blocking::{Blocked, WaitRequest, keys_of};
+use crate::blocking::{Arrival, Blocked, WaitRequest, keys_of};
 use crate::command::{Command, Flags, Gateway};
 use crate::gateway::Fanout;
 use crate::gateway::blocking::{NextAttempt, begin, moves_in_round};
@@ -93,7 +93,7 @@ impl Request<'_> {
         let start = out.checkpoint();
         state.waits_for = None;
         if state.may_wait {
-            state.promised = self.node.promised(state.context.database, command, self.args, u64::MAX);
+            state.promised = self.node.promised(state.context.database, command, self.args, Arrival::LAST);
         }
         let ran = self.invocation(command, state, RunMode::Standalone).run(state, out);
         state.promised = Vec::new();
@@ -117,7 +117,7 @@ impl Request<'_> {
         out.rollback(start);
         let keys = waits_for.keys.iter().map(|key| (state.context.database, key.clone())).collect();
         // A non-empty stream may have nothing new for its existing waiters, so check only this client.
-        let from = if waits_for.kind == Kind::Stream { blocked.token() } else { 0 };
+        let from = if waits_for.kind == Kind::Stream { blocked.arrival() } else { Arrival::FIRST };
         blocked.wait_here(*waits_for)?;
         blocked.park();
         // Catch writes that happened between the attempt and the registration.
@@ -133,7 +133,15 @@ impl Request<'_> {
         let me = self.node.config().id;
         let keys = keys_of(command, self.args);
         let is_tracked = command.is_read() && state.tracks_request();
-        let call = WaitRequest { me, client, listener_kind: self.listener_kind, keys, request, is_tracked };
+        let call = WaitRequest {
+            me,
+            client,
+            listener_kind: self.listener_kind,
+            keys,
+            request,
+            is_tracked,
+            now_ms: self.now_ms,
+        };
         self.node.blocking.begin(self.origin(command, state), call).map(Some)
     }
 }

@@ -124,7 +124,7 @@ pub(super) fn try_or_wait(
     let Some(waits_for) = run(command, args, out)? else { return Ok(()) };
     out.truncate(start);
     if may_wait {
-        node.blocking.register(requester, database, &waits_for, is_early, node.now())?;
+        node.blocking.register(node, requester, database, &waits_for, is_early)?;
         // A write between the attempt and the registration did not notify this waiter. For a stream, only running the
         // command again reveals new entries.
         if waits_for.kind == Kind::Stream {

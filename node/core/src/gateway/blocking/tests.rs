@@ -21,11 +21,16 @@ fn popped(key: &str, item: &str) -> String {
 
 /// Moves all partitions of node `from` to node `to`.
 fn hand_over(cluster: &Cluster, from: usize, to: usize) {
+    hand_over_at(cluster, from, to, 1);
+}
+
+/// Moves the partitions that node `from` had at first to node `to`, in a view that is `epochs` newer than the first.
+fn hand_over_at(cluster: &Cluster, from: usize, to: usize, epochs: u64) {
     let mut metadata = fixture::metadata(cluster.nodes.len());
     for partition in metadata.table.iter_mut().filter(|partition| partition.holder() == Some(id(from))) {
         *partition = held_by(to);
     }
-    metadata.epoch = Epoch(metadata.epoch.0 + 1);
+    metadata.epoch = Epoch(metadata.epoch.0 + epochs);
     cluster.publish(&metadata);
 }
 
@@ -410,6 +415,35 @@ fn blocked_client_follows_slot_move() {
     cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} d"));
     cluster.exchange_interests();
     assert_eq!(client.received(), popped(&key, "d"));
+}
+
+#[test]
+fn waiters_keep_their_order_through_slot_moves() {
+    let cluster = Cluster::new(3);
+    cluster.exchange_interests();
+    let key = key_of(1, 3, 0);
+    let items = ["a", "b", "c", "d", "e"];
+
+    let mut clients = Vec::new();
+    for (gateway, owner) in [(0, 1), (2, 1), (1, 1), (0, 2), (1, 0)] {
+        clients.push(waiting(&cluster, gateway, &format!("BLPOP {key} 0")));
+        fixture::pass(Duration::from_millis(5));
+
+        if owner != 1 {
+            hand_over_at(&cluster, 1, owner, clients.len() as u64);
+        }
+        // The newest client reaches the new owner first.
+        for client in clients.iter_mut().rev() {
+            assert_eq!(client.received(), "");
+        }
+    }
+
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
+    for (client, item) in clients.iter_mut().zip(items) {
+        pusher.run(&format!("RPUSH {key} {item}"));
+        cluster.exchange_interests();
+        assert_eq!(client.received(), popped(&key, item));
+    }
 }
 
 #[test]
