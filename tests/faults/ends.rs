@@ -6,7 +6,7 @@ use dcache_harness::*;
 use std::time::Duration;
 
 /// Returns the index of the metadata log's leader.
-fn leader(lab: &Lab, nodes: &[Node]) -> usize {
+pub fn leader(lab: &Lab, nodes: &[Node]) -> usize {
     let name = |node: &Node| status(&lab.home, node)["leader"].as_str().map(String::from);
     let leader = wait_until("a leader", || name(&nodes[0]));
     nodes.iter().position(|node| node.name == leader).unwrap()

@@ -1,6 +1,7 @@
 //! One stalled thread in an otherwise running node. The process is alive and could keep sending heartbeats, but it
 //! serves no requests.
 
+use crate::ends::leader;
 use crate::lab::{Lab, Path, pass};
 use dcache_harness::history::{formed, time_to_write, wait_until_healthy};
 use dcache_harness::resp::RespClient;
@@ -75,7 +76,8 @@ fn stalled_thread_triggers_failover() {
 fn slow_handshakes_cause_no_failover_while_securing() {
     let lab = Lab::new(3);
     let nodes = lab.cluster(Path::Direct, 1);
-    let stoppers: Vec<Process> = nodes.iter().map(|node| stop_thread(&lab.home, node, "link-tls")).collect();
+    // The leader still reaches its followers, but accepts no encrypted link for their heartbeats.
+    let mut stopper = stop_thread(&lab.home, &nodes[leader(&lab, &nodes)], "link-tls");
 
     nodes[0].ok(&lab.home, &["cluster", "secure", "--yes", "--no-wait"]);
     wait_until("the nodes start to replace their links", || {
@@ -84,10 +86,8 @@ fn slow_handshakes_cause_no_failover_while_securing() {
     });
     pass(Duration::from_secs(3), "two leases");
 
-    for mut stopper in stoppers {
-        drop(stopper.0.stdin.take());
-        stopper.wait();
-    }
+    drop(stopper.0.stdin.take());
+    stopper.wait();
     wait_until("the nodes require TLS", || (status(&lab.home, &nodes[0])["links"]["mode"] == "required").then_some(()));
     wait_until_healthy(&lab.home, &nodes[0]);
 
