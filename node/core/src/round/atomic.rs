@@ -282,7 +282,7 @@ impl Attempt {
         }
 
         let ended = round.poll_end(cx);
-        if round.is_committed(cx.node) && (is_tentative || ended.is_some()) {
+        if round.is_committed() && (is_tentative || ended.is_some()) {
             if !is_tentative {
                 round.take_deferred(cx, &mut self.plan.parts);
             }

@@ -297,7 +297,7 @@ impl Ending {
         });
 
         match ended {
-            _ if round.is_committed(cx.node) => {
+            _ if round.is_committed() => {
                 if let JobState::Finished(reply) = &mut self.result {
                     reply.commit_waits.append(&mut round.local.commit_waits);
                 }

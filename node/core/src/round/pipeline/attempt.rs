@@ -159,7 +159,7 @@ impl Attempt {
         }
 
         let ended = self.round.poll_end(cx);
-        let is_final = self.is_tentative() && self.are_replies_final(cx);
+        let is_final = self.is_tentative() && self.are_replies_final();
         match ended {
             None if !is_final && !self.round.is_overdue(cx) => return None,
             Some(Cut::ABORT) if self.round.doubt.is_none() => {
@@ -221,10 +221,10 @@ impl Attempt {
     ///
     /// Until a participant has ended, its changes depend on the deciders. A strong write must survive the loss of another
     /// unit's partition, and without an anchor, a failover would undo a write that `WAIT` has confirmed.
-    fn are_replies_final(&self, cx: &RoundContext<'_>) -> bool {
+    fn are_replies_final(&self) -> bool {
         let needs_end = self.units > 1 && (self.is_strong || self.round.anchor().is_none());
 
-        self.round.is_committed(cx.node) && (!needs_end || self.round.has_ended_everywhere)
+        self.round.is_committed() && (!needs_end || self.round.has_ended_everywhere)
     }
 
     /// Returns whether the log entries on which the local replies depend were committed, once that is known.
