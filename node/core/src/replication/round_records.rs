@@ -10,7 +10,7 @@
 //! A primary serves no keys of a partition while it has *inherited* rounds: open ones for which it holds no intents.
 
 use super::commit_wait::CommitWait;
-use super::{NOTHING, Partition, PartitionState, Replication};
+use super::{NOTHING, PRIMARY, Partition, PartitionState, Replication};
 use crate::commit::message::{put_bytes, put_round, take_bytes, take_round};
 use crate::commit::{Anchor, ChainId, RoundId};
 use bytes::{Buf, BufMut, Bytes};
@@ -112,6 +112,19 @@ impl RoundRecords {
 }
 
 impl Partition {
+    /// Returns whether this node keeps the records of its own rounds in the partition.
+    ///
+    /// It does so even without replicas. A move can add one during a round, and the round may then be inherited.
+    pub(super) fn keeps_records(&self) -> bool {
+        // A partition that gains a replica gets its role before it stops being alone.
+        self.is_alone() || self.role.load(Relaxed) == PRIMARY
+    }
+
+    /// Returns whether this node has the only copy of the partition, and no log. The node may be marked down.
+    fn is_alone(&self) -> bool {
+        self.alone.load(Acquire) != 0
+    }
+
     fn change_records(&self, state: &mut PartitionState, change: impl FnOnce(&mut RoundRecords)) {
         change(&mut state.rounds);
         match state.rounds.open.values().any(|round| round.is_inherited) {
@@ -300,7 +313,9 @@ impl Replication {
 
         let mut state = partition.state.lock();
         let term = partition.serving.load(Relaxed);
-        if term == 0 || only_in_term.is_some_and(|only| only != term) {
+        // Like changes, records need no term if there is no log.
+        let is_writable = term != 0 || (state.replica.is_none() && partition.is_alone());
+        if !is_writable || only_in_term.is_some_and(|only| only != term) {
             return Err(WireError::NotServing);
         }
 

@@ -6,7 +6,7 @@
 use super::apply::{Applier, Stored};
 use super::commit_wait::CommitWait;
 use super::effect::{self, Effect};
-use super::{PRIMARY, Partition, Replication, Replicator};
+use super::{Partition, Replication, Replicator};
 use crate::clients::memory::{Charge, ClientMemory};
 use crate::commit::message::{put_bytes, take_bytes};
 use crate::commit::{Anchor, ChainId, RoundId};
@@ -226,7 +226,7 @@ impl UndoLog {
                 return true;
             };
             let Some((number, partition)) = replication.of_slot(slot) else { return true };
-            if partition.role.load(Relaxed) != PRIMARY && !self.logged.contains_key(&number) {
+            if !partition.keeps_records() && !self.logged.contains_key(&number) {
                 return true;
             }
 
@@ -265,13 +265,13 @@ impl UndoLog {
     }
 }
 
-/// Returns the partition of an encoded effect if its key has replicas.
+/// Returns the partition of an encoded effect if its key belongs in that partition's log.
 fn replicated_partition_of(replication: &Replication, view: &View, effect: &[u8]) -> Option<PartitionId> {
     let (database, slot, key) = effect::decode_tagged(effect)?.1.place()?;
     let (number, partition) = replication.of_slot(slot)?;
 
     let is_replicated = replication.is_replicated(view.namespace_of(database, key));
-    (is_replicated && partition.role.load(Relaxed) == PRIMARY).then_some(number)
+    (is_replicated && partition.keeps_records()).then_some(number)
 }
 
 /// The way in which a round's tentative changes end.

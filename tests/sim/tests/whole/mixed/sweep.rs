@@ -172,6 +172,8 @@ fn regression_seeds_pass() {
         (299029, "a replica serves a write of a transaction that WATCH aborts"),
         (303789, "a stopping node reads a partition that it has lost by marking itself down"),
         (320656, "FLUSHDB on one of two nodes empties that node, and reports that it has not run"),
+        (901555, "a switchover just after a strong pipeline has committed makes its outcome unknown"),
+        (904466, "a partition gains a replica during a round, and keeps the round's writes after its abort"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
