@@ -110,6 +110,7 @@ pub struct Job {
     /// Start time in nanoseconds on the monotonic clock.
     began: AtomicU64,
     has_written: AtomicBool,
+    is_abandoned: AtomicBool,
     end: AtomicU8,
     /// The function's name, if the job is a function call.
     function: OnceLock<Box<str>>,
@@ -201,6 +202,7 @@ impl Job {
             runs_lua: AtomicBool::new(false),
             began: AtomicU64::new(0),
             has_written: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
             end: AtomicU8::new(0),
             function: OnceLock::new(),
         }
@@ -360,6 +362,16 @@ impl Job {
 
     pub(crate) fn has_written(&self) -> bool {
         self.has_written.load(Relaxed)
+    }
+
+    /// Records that the link on which the request was forwarded has closed. A running attempt may still commit, but no
+    /// later one writes.
+    pub fn abandon(&self) {
+        self.is_abandoned.store(true, Relaxed);
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Relaxed)
     }
 
     /// Records the function's name. If a transaction calls several functions, the first name is kept.

@@ -159,7 +159,7 @@ impl AtomicRequest {
         }
 
         if writes {
-            check_still_awaited(cx, self.job.request())?;
+            check_still_awaited(cx, &self.job)?;
         }
 
         let is_unlocked = self.may_read_unlocked && !writes && !self.is_transaction && spread.strong.is_none();

@@ -4,7 +4,7 @@ use super::tasks::RoundContext;
 use super::{PROBE_TIMEOUT, RETRY_INTERVAL};
 use crate::commit::message::{Response, Status};
 use crate::intent::Denial;
-use crate::job::EncodedRequest;
+use crate::job::Job;
 use crate::sub_request::ForwardError;
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
@@ -46,12 +46,13 @@ impl AbortCause {
     }
 }
 
-/// Fails if another node has forwarded `request` and this node may have been marked down since. The gateway may then
-/// have given up on it, so another attempt could overtake the client's later writes.
-pub(crate) fn check_still_awaited(cx: &RoundContext<'_>, request: &EncodedRequest) -> Result<(), WireError> {
+/// Fails if another node has forwarded `job`, and its link has closed or this node may have been marked down since. The
+/// client may then have given up on it, so another attempt could overtake the client's later writes.
+pub(crate) fn check_still_awaited(cx: &RoundContext<'_>, job: &Job) -> Result<(), WireError> {
     let may_be_down = || cx.view.has_replicas() && !cx.node.has_lease(cx.now) && !cx.view.allows_minority_writes();
+    let is_given_up = job.request().is_of_peer && (job.is_abandoned() || may_be_down());
 
-    if request.is_of_peer && may_be_down() { Err(WireError::NotServing) } else { Ok(()) }
+    if is_given_up { Err(WireError::NotServing) } else { Ok(()) }
 }
 
 /// The history of a request's attempts.

@@ -364,7 +364,7 @@ impl Restart {
         let history = &mut self.history;
         let job = &self.job;
         if job.may_write {
-            check_still_awaited(cx, job.request())?;
+            check_still_awaited(cx, job)?;
         }
         history.check_nodes(cx)?;
 

@@ -14,6 +14,7 @@ use dcache_core::session::PAUSE;
 use dcache_core::{Blocked, Fanout, FanoutOutcome, ForwardError, Served, Session, Settled, Step, SubRequest, Waited};
 use dcache_protocol::peer::DataStatus;
 use futures_util::future::join_all;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -218,14 +219,27 @@ impl Process {
         world.net.awake(self.index).await;
     }
 
-    /// Serves another node's request.
-    async fn serve(&self, world: &World, sub_request: &SubRequest, line: u64) -> Reply {
+    /// Runs a forwarded job, and abandons it if its sender dies.
+    async fn run_job_for(&self, world: &World, sender: Option<&Process>, job: &Arc<Job>) {
+        let mut running = pin!(self.run_job(world, job));
+        if let Some(sender) = sender
+            && sender.while_alive(&mut running).await.is_some()
+        {
+            return;
+        }
+
+        job.abandon();
+        running.await;
+    }
+
+    /// Serves another node's request. `sender` is `None` if that node has died.
+    async fn serve(&self, world: &World, sender: Option<&Process>, sub_request: &SubRequest, line: u64) -> Reply {
         let (header, mut out, mut waits) = (sub_request.header(request_id(line, false, 0)), Vec::new(), Vec::new());
         let served = self.with(|core| core.serve_peer(0, header, &sub_request.request, &mut out, &mut waits));
         let (status, out, mut waits) = match served {
             Served::Now(status) => (status, out, waits),
             Served::Later(mut job) => loop {
-                self.run_job(world, &job).await;
+                self.run_job_for(world, sender, &job).await;
                 match self.with(|core| core.settled(0, &job)) {
                     Settled::Replied(status, out, waits) => break (status, out, waits),
                     Settled::Again(again) => job = again,
@@ -262,12 +276,14 @@ impl Process {
 /// Carries a request to another node, serves it there, and carries the reply back.
 async fn exchange(world: Rc<World>, (from, to): (usize, usize), sub_request: SubRequest, line: u64) -> Reply {
     let (sent, congested_until) = (now(), world.net.congested_until[from].get());
+    let sender = world.process(from);
     if sent < congested_until {
         sleep(congested_until - sent).await;
     }
     transmit(&world, from, to).await?;
     let there = world.process(to).ok_or(ForwardError::LinkLost)?;
-    let reply = there.while_alive(there.serve(&world, &sub_request, line)).await.ok_or(ForwardError::LinkLost)?;
+    let serving = there.serve(&world, sender.as_deref(), &sub_request, line);
+    let reply = there.while_alive(serving).await.ok_or(ForwardError::LinkLost)?;
     if let Ok(reply) = &reply
         && world.setting.mixed.is_some()
     {

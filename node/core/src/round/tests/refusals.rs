@@ -1,9 +1,14 @@
 //! A write that the node refuses undoes the whole script or transaction, wherever its keys are.
 
 use crate::clients::listener_kind::ListenerKind::Gateway;
+use crate::gateway::Served;
+use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Cluster, key_of};
 use dcache_protocol::Eviction;
 use dcache_protocol::namespace::DEFAULT;
+use dcache_protocol::peer::DataHeader;
+use dcache_protocol::resp::value::encode_request;
+use std::sync::Arc;
 
 const NODES: usize = 2;
 
@@ -130,4 +135,27 @@ fn node_failure_before_a_flush_undoes_the_script() {
     let reply = client.finish(script);
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
     assert_eq!(client.request(&format!("EXISTS {key}")), ":0|");
+}
+
+#[test]
+fn script_of_a_failed_gateway_is_not_retried() {
+    let cluster = Cluster::new(NODES);
+    let (local, remote) = (key_of(0, NODES, 0), key_of(1, NODES, 0));
+    let script = "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1)";
+    let mut request = Vec::new();
+    encode_request(&["EVAL", script, "2", &local, &remote], &mut request);
+
+    cluster.broken.borrow_mut().insert(fixture::id(1), ForwardError::NotOwner);
+    let node = &cluster.nodes[0];
+    let served = node.serve_peer(0, DataHeader::default(), &request, &mut Vec::new(), &mut Vec::new());
+    let Served::Later(job) = served else { panic!("the script needs another node") };
+    node.submit(0, &job, Arc::new(|| {}));
+    cluster.run_until(|| true);
+    assert!(!job.reply.is_settled(), "the script waits for its second key");
+
+    job.abandon();
+    cluster.broken.borrow_mut().clear();
+    cluster.run_until(|| job.reply.is_settled());
+
+    assert_eq!(cluster.client(0, Gateway).request(&format!("EXISTS {local} {remote}")), ":0|");
 }

@@ -126,6 +126,14 @@ struct Responder<'a> {
     refused: RefusedChannels,
 }
 
+impl Drop for Responder<'_> {
+    fn drop(&mut self) {
+        for (_, job) in &self.jobs {
+            job.abandon();
+        }
+    }
+}
+
 impl Responder<'_> {
     fn is_full(&self) -> bool {
         self.replies.len() > self.replies_bytes_max
