@@ -369,6 +369,8 @@ impl<'a> Driver<'a> {
 
     /// Reads the cluster's keys once the requests that are in doubt have ended.
     fn observe_settled(&mut self) -> State {
+        // Such a request may be waiting for a failover, so its time counts from the moment that all keys are served.
+        self.observe();
         sleep(LATE_ARRIVAL);
         let mut previous = self.observe();
 
