@@ -472,7 +472,7 @@ impl Driver {
         self.has_refused_write |= matches!(outcome, Outcome::Refused(_)) && unit.writes() && self.causes.has_fault();
 
         // Without replicas, a node that is marked down can return with its part ("Failures" in `transactions.md`).
-        let may_keep_part = self.causes.newest.replica_count() == 0;
+        let may_keep_part = unit.keys.iter().any(|key| self.causes.has_no_replica(*key));
         let is_strong = |key: &KeyId| self.causes.spec(*key).consistency == Consistency::Strong;
         let is_spread = unit.keys.len() > 1 && !unit.keys.iter().all(is_strong);
         if may_keep_part && is_spread && unit.writes() && *outcome == Outcome::Unknown {

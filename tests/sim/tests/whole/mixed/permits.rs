@@ -70,6 +70,11 @@ impl Causes {
         self.newest.table.iter().any(|partition| partition.generation > 1)
     }
 
+    /// Returns whether the key's partition is meant to have no replica, as after a drain that leaves one node.
+    pub fn has_no_replica(&self, key: usize) -> bool {
+        self.newest.replica_count() == 0 || !self.newest.of_slot(self.slots[key]).is_replicated()
+    }
+
     /// Returns whether a partition lacks a replica, or has been reconfigured since the last audit and may have.
     pub fn has_lacked_a_replica(&self, world: &World) -> bool {
         let metadata = world.metadata();

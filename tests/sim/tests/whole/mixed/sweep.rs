@@ -174,6 +174,7 @@ fn regression_seeds_pass() {
         (320656, "FLUSHDB on one of two nodes empties that node, and reports that it has not run"),
         (901555, "a switchover just after a strong pipeline has committed makes its outcome unknown"),
         (904466, "a partition gains a replica during a round, and keeps the round's writes after its abort"),
+        (932595, "the checker expects atomicity for a key whose replica a drain has removed"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
