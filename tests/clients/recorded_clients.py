@@ -235,7 +235,6 @@ def rueidis(cluster, gateway):
     names(at, label, ("CLIENT", "SETINFO", "LIB-NAME", "rueidis"), ("CLIENT", "SETINFO", "LIB-VER", "1.0.60"))
     topology = at("CLUSTER", "SHARDS" if int(version.split(".")[0]) >= 8 else "SLOTS")
     owner = shards_map(topology, label) if int(version.split(".")[0]) >= 8 else slots_map(topology, label)
-    work(label, owner, 3)
     # Its cache of values on this side: MULTI around the time to live and the value, then the word that it changed.
     plain, other = Wire(gateway), Wire(gateway)
     hello(plain, label)
@@ -246,6 +245,8 @@ def rueidis(cluster, gateway):
     told = plain.read()
     check(told == ["invalidate", ["cached"]], label, f"told of a change: {told}")
     other("DEL", "cached")
+    # This flushes every node, and their invalidations could reach `plain` late, so it comes last.
+    work(label, owner, 3)
 
 
 def redis_client(cluster, gateway):
