@@ -1,14 +1,10 @@
 // Adds jobs and runs them with a handler that always succeeds, until standard input closes.
-// The arguments are a gateway, the number of crashes to come, and the key prefix of each queue.
+// The arguments are a gateway and the key prefix of each queue.
 const { Queue, Worker } = require("bullmq");
 const { setTimeout: sleep } = require("node:timers/promises");
 
 const [host, port] = process.argv[2].split(":");
 const connection = { host, port: Number(port) };
-
-// Any server's crash stalls a job whose worker misses the reply that assigns it. By default, BullMQ fails a job that
-// stalls twice, so allow one stall per crash.
-const maxStalledCount = Number(process.argv[3]);
 
 // Errors are expected while a node is down. The driver inspects the queue afterwards.
 const ignore = () => {};
@@ -20,9 +16,9 @@ async function produce(queue) {
   }
 }
 
-for (const prefix of process.argv.slice(4)) {
+for (const prefix of process.argv.slice(3)) {
   const queue = new Queue("mail", { connection, prefix }).on("error", ignore);
-  new Worker("mail", async () => {}, { connection, prefix, concurrency: 4, maxStalledCount }).on("error", ignore);
+  new Worker("mail", async () => {}, { connection, prefix, concurrency: 4 }).on("error", ignore);
 
   produce(queue);
   produce(queue);

@@ -150,7 +150,7 @@ def main():
 
     dice = random.Random(0)
     crashes = int(sys.argv[2])
-    bullmq = ["node", Path(__file__).with_name("bullmq.cjs"), gateways[0], str(crashes), *QUEUE_PREFIXES]
+    bullmq = ["node", Path(__file__).with_name("bullmq.cjs"), gateways[0], *QUEUE_PREFIXES]
     with subprocess.Popen(bullmq, stdin=subprocess.PIPE):
         for _ in range(crashes):
             target = counts.total() + 500
