@@ -6,18 +6,23 @@
 //! Single-key commands take no intent. Their thread *announces* the slot, checks that no intent conflicts, runs the
 //! command and withdraws the announcement. A claim is first entered in the table and then waits for the announced
 //! commands to finish, so at least one side sees the other. Without intents, this costs two stores and one load.
+//!
+//! A short request on one free slot takes a *thin* claim, which is a single word (`intent/counts.rs`) and does not lock
+//! the table. It is *inflated* into an ordinary claim if another request has to wait for it, or if it needs a second slot.
 
+mod counts;
 mod table;
 #[cfg(test)]
 mod tests;
 
-use parking_lot::Mutex;
+use counts::{Counts, Thin};
+use parking_lot::{Mutex, MutexGuard};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicU32, fence};
 use std::time::Duration;
-use table::{Counts, Table};
+use table::Table;
 
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
@@ -135,31 +140,71 @@ impl Drop for KeyGuard<'_> {
 pub(crate) struct Intents {
     counts: Arc<Counts>,
     announcements: Box<[Announcement]>,
-    /// LOCK: a leaf lock. Waiters are woken after it has been released.
-    table: Mutex<Table>,
+    /// A handle for each thread, so that their claims share no reference count.
+    handles: Box<[Arc<Handle>]>,
+    table: Arc<SharedTable>,
+}
+
+/// LOCK: a leaf lock. Waiters are woken after it has been released.
+#[derive(Debug)]
+#[repr(align(128))]
+struct SharedTable(Mutex<Table>);
+
+/// A claim's reference to the node's intents.
+#[derive(Debug)]
+#[repr(align(128))]
+struct Handle {
+    counts: Arc<Counts>,
+    table: Arc<SharedTable>,
+}
+
+impl SharedTable {
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.0.lock()
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
+        let mut table = self.lock();
+        let result = change(&mut table);
+        let woken = std::mem::take(&mut table.woken);
+        drop(table);
+
+        for wake in &woken {
+            wake();
+        }
+        result
+    }
 }
 
 impl Intents {
     pub fn new(threads: usize) -> Intents {
         let counts = Arc::new(Counts::new());
+        let table = Arc::new(SharedTable(Mutex::new(Table::new(Arc::clone(&counts)))));
+
+        let handle = |_| Arc::new(Handle { counts: Arc::clone(&counts), table: Arc::clone(&table) });
+        let handles = (0..threads).map(handle).collect();
         let announcements = (0..threads).map(|_| Announcement::default()).collect();
-        Intents { table: Mutex::new(Table::new(Arc::clone(&counts))), counts, announcements }
+
+        Intents { counts, announcements, handles, table }
     }
 
-    /// Returns whether any claim exists.
+    /// Returns whether the table has any claim. After [`Intents::close`], that includes the thin ones.
     pub fn are_used(&self) -> bool {
-        self.counts.claims.load(SeqCst) > 0
+        self.counts.may_be_used() && self.table.lock().has_claims()
     }
 
     /// Returns whether any claim holds or awaits an intent in `slot`. Takes no lock.
     #[inline]
     pub fn are_used_in(&self, slot: u16) -> bool {
-        self.are_used() && self.counts.of(slot).load(SeqCst) > 0
+        self.counts.may_be_used() && self.counts.is_used(slot)
     }
 
     /// Returns an upper bound on the age of the frozen clocks of the requests that hold intents in `slot`.
     pub fn clock_lag(&self, slot: u16, now: Duration) -> Duration {
-        self.table.lock().clock_lag(slot, now)
+        match self.counts.thin_in(slot) {
+            Some(thin) => table::clock_lag_since(thin.since(), now),
+            None => self.table.lock().clock_lag(slot, now),
+        }
     }
 
     #[inline]
@@ -171,8 +216,7 @@ impl Intents {
     #[inline]
     pub fn enter_free(&self, announcement: &Announcement, slot: u16) -> bool {
         announcement.slot.store(u32::from(slot) + 1, SeqCst);
-        // The slot's count is rarely in the CPU's cache.
-        !self.are_used() || self.counts.of(slot).load(SeqCst) == 0
+        !self.are_used_in(slot)
     }
 
     /// Announces a command, or returns `None` if one of its `intents` conflicts with a claim other than the one that
@@ -193,24 +237,34 @@ impl Intents {
         own.slot.store(if before == 0 { fresh } else { before | MANY }, SeqCst);
         let key_guard = KeyGuard { cell: &own.slot, before, _claim: None };
 
-        let has_intents = |slot| self.counts.of(slot).load(SeqCst) > 0;
-        if !only_slot.map_or_else(|| self.are_used(), has_intents) {
+        if !only_slot.map_or_else(|| self.counts.may_be_used(), |slot| self.are_used_in(slot)) {
             return Some(key_guard);
         }
-        let mut contended = intents.filter(|intent| has_intents(intent.slot));
-        contended.all(|intent| self.table.lock().admits_command(own.claim.load(Relaxed), intent)).then_some(key_guard)
+
+        let mut contended = intents.filter(|intent| self.counts.is_used(intent.slot));
+        contended.all(|intent| self.admits_command(own.claim.load(Relaxed), intent)).then_some(key_guard)
     }
 
-    /// Creates an empty claim.
-    pub fn claim(self: &Arc<Intents>, holder: Holder) -> Claim {
-        Claim { intents: Arc::clone(self), id: 0, holder }
+    /// Returns whether an announced command with `intent` may run, on a thread that acts for claim `id`.
+    fn admits_command(&self, id: u32, intent: Intent) -> bool {
+        if id == Thin::id_in(intent.slot) {
+            return true;
+        }
+        self.counts.thin_in(intent.slot).is_none() && self.table.lock().admits_command(id, intent)
+    }
+
+    /// Creates an empty claim for a request on `thread`.
+    #[inline]
+    pub fn claim(&self, thread: usize, holder: Holder) -> Claim {
+        let handle = Arc::clone(&self.handles[thread.min(self.handles.len() - 1)]);
+        Claim { handle, id: 0, thin: None, holder }
     }
 
     /// Lets `thread` use the keys of a granted claim.
     pub fn act_for(&self, thread: usize, claim: &Claim) -> KeyGuard<'_> {
         let cell = &self.announcement(thread).claim;
         let before = cell.load(Relaxed);
-        cell.store(claim.id, Relaxed);
+        cell.store(claim.thin.map_or(claim.id, |thin| Thin::id_in(thin.slot)), Relaxed);
         KeyGuard { cell, before, _claim: None }
     }
 
@@ -239,7 +293,7 @@ impl Intents {
             let first = other.slot.load(Acquire);
             let is_running = |now: u32| match now & MANY {
                 0 => false,
-                slot => now >> 16 == first >> 16 && (slot == MANY || self.counts.of(slot as u16 - 1).load(Relaxed) > 0),
+                slot => now >> 16 == first >> 16 && (slot == MANY || self.counts.is_used(slot as u16 - 1)),
             };
             let mut spins = 0u32;
             while first != 0 && is_running(other.slot.load(Acquire)) {
@@ -257,7 +311,7 @@ impl Intents {
 
     /// Denies the waiting claims that have passed their deadline, or that are behind one of the `overdue` scripts.
     pub fn sweep(&self, now: Duration, overdue: &[(Holder, &'static str)]) {
-        self.change(|table| table.sweep(now, overdue));
+        self.table.change(|table| table.sweep(now, overdue));
     }
 
     /// Makes `slots` drain before a switchover; call it repeatedly. Returns `true` once they have no intents. None are
@@ -289,27 +343,17 @@ impl Intents {
 
     /// Permanently denies the claims that hold nothing and are not queued yet. Returns the time of the first call.
     pub fn close(&self, now: Duration) -> Duration {
-        *self.table.lock().closed_at.get_or_insert(now)
-    }
-
-    fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
-        let mut table = self.table.lock();
-        let result = change(&mut table);
-        let woken = std::mem::take(&mut table.woken);
-        drop(table);
-
-        for wake in &woken {
-            wake();
-        }
-        result
+        self.table.lock().close(now)
     }
 }
 
 /// The intents of one request. Dropping the claim releases them.
 pub(crate) struct Claim {
-    intents: Arc<Intents>,
-    /// The claim's number in the table, or 0 until it first asks for intents.
+    handle: Arc<Handle>,
+    /// The claim's number in the table, or 0 until it first asks the table for intents.
     id: u32,
+    /// Set instead of `id` while the claim is thin, or does not know that it has been inflated.
+    thin: Option<Thin>,
     holder: Holder,
 }
 
@@ -320,10 +364,33 @@ impl std::fmt::Debug for Claim {
 }
 
 impl Claim {
+    /// Takes a whole slot as a thin claim, which must be the claim's first intent. Returns `false` if that needs the table.
+    /// Before the slot is used, call [`Intents::await_announced`].
+    #[inline]
+    pub fn try_thin(&mut self, slot: u16) -> bool {
+        debug_assert!(self.is_released(), "only an empty claim can become thin");
+
+        let counts = &self.handle.counts;
+        if counts.bars_thin() {
+            return false;
+        }
+
+        self.thin = counts.take_thin(slot, self.holder);
+        if counts.bars_thin() {
+            self.release();
+        }
+        self.thin.is_some()
+    }
+
     /// Asks for more intents. Before their keys are used, call [`Intents::await_announced`].
     pub fn acquire(&mut self, wanted: &[Intent], on_conflict: OnConflict) -> Grant {
         let merged = (wanted.len() > 2 * KEYS_PER_SLOT).then(|| merged(wanted));
-        self.intents.change(|table| {
+
+        self.handle.table.change(|table| {
+            if let Some(thin) = self.thin.take() {
+                self.id = table.register_thin(thin, self.holder);
+            }
+
             table.register(&mut self.id, self.holder);
             table.acquire(self.id, merged.as_deref().unwrap_or(wanted), on_conflict)
         })
@@ -331,7 +398,9 @@ impl Claim {
 
     /// Takes intents in order until one is unavailable, and returns how many it took.
     pub fn acquire_prefix(&mut self, wanted: &[Intent]) -> usize {
-        let mut table = self.intents.table.lock();
+        debug_assert!(self.thin.is_none(), "a pipeline's claim is never thin");
+
+        let mut table = self.handle.table.lock();
         table.register(&mut self.id, self.holder);
         if table.is_closed_to(self.id) {
             return 0;
@@ -341,7 +410,7 @@ impl Claim {
     }
 
     pub fn grant(&self) -> Grant {
-        if self.id == 0 { Grant::Granted } else { self.intents.table.lock().grant(self.id) }
+        if self.id == 0 { Grant::Granted } else { self.handle.table.lock().grant(self.id) }
     }
 
     /// Calls `wake` once the claim is no longer waiting, which may be now. The claim is denied at `deadline`. If
@@ -352,20 +421,28 @@ impl Claim {
 
     /// Returns [`Claim::wait`] as a function that does not borrow the claim. The claim must exist when it is called.
     pub fn waiter(&self) -> impl FnOnce(Duration, bool, Wake) + use<> {
-        let intents = Arc::clone(&self.intents);
+        let handle = Arc::clone(&self.handle);
         let id = self.id;
-        move |deadline, outlasts_scripts, wake| intents.change(|table| table.wait(id, deadline, outlasts_scripts, wake))
+        move |deadline, outlasts_scripts, wake| {
+            handle.table.change(|table| table.wait(id, deadline, outlasts_scripts, wake))
+        }
     }
 
     /// Returns whether the claim has been released, or has never asked for intents.
     pub fn is_released(&self) -> bool {
-        self.id == 0
+        self.id == 0 && self.thin.is_none()
     }
 
     /// Releases all intents.
+    #[inline]
     pub fn release(&mut self) {
+        let Handle { counts, table } = &*self.handle;
+
+        if let Some(thin) = self.thin.take().filter(|thin| !counts.release_thin(*thin)) {
+            self.id = table.lock().register_thin(thin, self.holder);
+        }
         if self.id != 0 {
-            self.intents.change(|table| table.release(std::mem::take(&mut self.id)));
+            table.change(|table| table.release(std::mem::take(&mut self.id)));
         }
     }
 }

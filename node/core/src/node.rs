@@ -77,7 +77,7 @@ pub struct Node {
     pub(crate) time: time::Time,
     pub(crate) keyspace: Keyspace,
     pub(crate) replication: Arc<Replication>,
-    view: Published,
+    pub(crate) view: Published,
     /// The epoch of the latest view that has been fully applied. All metadata changes up to this epoch are in effect.
     in_force: AtomicU64,
     namespace_ids: Mutex<NamespaceIds>,

@@ -23,6 +23,7 @@ mod relay;
 pub(crate) mod retry;
 mod samples;
 mod scratch;
+pub(crate) mod scripts;
 pub(crate) mod serve;
 mod shutdown;
 pub(crate) mod tasks;

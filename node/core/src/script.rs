@@ -8,6 +8,7 @@
 //! Lua state. While a script holds a slot, nothing else runs on that slot (see `attempt.rs`); other slots are unaffected.
 //! As a fast path, the worker that received a script runs it directly (`session/scripts.rs`) if its slots are free and
 //! it has repeatedly finished quickly. If it then takes too long or has to wait, it is undone and restarts on a thread.
+//! The scripts of a pipeline that spans nodes run on workers too, as calls of one round (`in_round.rs`).
 //!
 //! Scripts act through ordinary commands, so replication, events and memory limits apply as usual. Once a script
 //! exceeds the *busy limit*, requests that wait for its slots get `-BUSY`. `SCRIPT KILL` aborts a script that has not
@@ -26,12 +27,14 @@ pub(crate) mod declared;
 mod execute;
 pub(crate) mod functions;
 mod heap;
+pub(crate) mod in_round;
 pub(crate) mod library;
 pub(crate) mod loop_free;
 pub(crate) mod lualib;
 pub(crate) mod machine;
 mod publish;
 pub(crate) mod queue;
+mod recent;
 pub(crate) mod remote;
 mod repeats;
 pub(crate) mod run;
@@ -94,10 +97,11 @@ fn busy_with(job: &Job) -> &'static str {
 pub struct Scripts {
     pub(crate) queue: ScriptQueue,
     pub(crate) cache: Mutex<Cache>,
-    /// The cache's flush counter, readable without locking the cache.
+    /// The cache's counters of flushes and of all changes, readable without locking the cache.
     flushes: Arc<AtomicU64>,
+    changes: Arc<AtomicU64>,
     /// The job running on each script thread, followed by the job running on each worker.
-    running: Box<[Mutex<Option<Arc<Job>>>]>,
+    running: Box<[RunningJob]>,
     completed: Box<[Mutex<CompletedJobs>]>,
     wake: WakeCell,
     proposals: change::PendingProposals,
@@ -105,8 +109,14 @@ pub struct Scripts {
     pub(crate) remote_calls: remote::RemoteCalls,
     busy_ms: AtomicU64,
     time_max_ms: AtomicU64,
-    /// Memory used by each Lua state, in bytes.
-    pub(crate) memory_bytes: Box<[AtomicU64]>,
+}
+
+/// One thread's current job and the size of its Lua state, on a cache line of their own.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct RunningJob {
+    job: Mutex<Option<Arc<Job>>>,
+    lua_bytes: AtomicU64,
 }
 
 /// One thread's finished jobs, whose clients are woken in a batch.
@@ -145,8 +155,9 @@ impl Scripts {
         Scripts {
             queue: ScriptQueue::new(threads),
             flushes: Arc::clone(cache.flushes()),
+            changes: Arc::clone(cache.changes()),
             cache: Mutex::new(cache),
-            running: (0..workers).map(|_| Mutex::default()).collect(),
+            running: (0..workers).map(|_| RunningJob::default()).collect(),
             completed: (0..THREADS_MAX).map(|_| Mutex::default()).collect(),
             wake: WakeCell::default(),
             proposals: change::PendingProposals::default(),
@@ -154,7 +165,6 @@ impl Scripts {
             remote_calls: remote::RemoteCalls::default(),
             busy_ms: AtomicU64::new(BUSY_MS),
             time_max_ms: AtomicU64::new(TIME_MAX_MS),
-            memory_bytes: (0..workers).map(|_| AtomicU64::new(0)).collect(),
         }
     }
 
@@ -182,18 +192,18 @@ impl Scripts {
     pub(crate) fn begin(&self, thread: usize, job: &Arc<Job>, now: Duration) {
         job.begin(now);
         if let Some(place) = self.running.get(thread) {
-            *place.lock() = Some(Arc::clone(job));
+            *place.job.lock() = Some(Arc::clone(job));
         }
     }
 
     pub(crate) fn end(&self, thread: usize) {
         if let Some(place) = self.running.get(thread) {
-            *place.lock() = None;
+            *place.job.lock() = None;
         }
     }
 
     fn running(&self) -> Vec<Arc<Job>> {
-        self.running.iter().filter_map(|place| place.lock().clone()).collect()
+        self.running.iter().filter_map(|place| place.job.lock().clone()).collect()
     }
 
     /// Adds a finished job to its thread's wake-up batch, and wakes the batch if it is full or old enough.
@@ -320,7 +330,7 @@ impl Scripts {
     }
 
     pub(crate) fn lua_bytes(&self) -> u64 {
-        self.memory_bytes.iter().map(|bytes| bytes.load(Relaxed)).sum()
+        self.running.iter().map(|thread| thread.lua_bytes.load(Relaxed)).sum()
     }
 }
 

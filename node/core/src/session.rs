@@ -229,7 +229,7 @@ impl Session {
         let out = &mut buffer;
 
         node.mark_active();
-        let mut view = self.view_for_input(node, input);
+        let view = self.view_for_input(node, input);
         let stats = node.stats().worker(self.worker);
         let sampler = node.sampler.worker(self.worker);
 
@@ -304,18 +304,13 @@ impl Session {
                 && let Some(machine) = &mut machine
                 && let Some(script) = self.local_script(&common, &span, &input[cursor.consumed..])
             {
-                // The machine takes the worker's view for each command.
-                drop(view);
                 let (_, args) = self.batch.request(&input[cursor.consumed..]);
                 let reply = machine.run_in_batch(node, &script.job, script.command, args);
-                view = self.current_view(node);
-                let common = Common { node, view: &view, stats, sampler, bounds };
 
                 match self.finish_script(&common, &mut span, (script, reply), (input, &mut cursor.consumed), out) {
                     Some(fanout) => break Step::Forward(fanout),
                     None => self.log_slow_requests(node, &mut span, input),
                 }
-                self.batch.follow_pins(&view, &input[cursor.consumed..]);
                 continue;
             }
 
@@ -503,19 +498,14 @@ impl Session {
         self.client.waiting_bytes.store(u32::try_from(waiting_bytes).unwrap_or(u32::MAX), Relaxed);
     }
 
-    /// Takes the worker's view, and brings the client's database and permissions up to date with it.
-    #[inline(always)]
-    fn current_view<'a>(&mut self, node: &'a Node) -> MappedMutexGuard<'a, Arc<View>> {
-        let view = node.view_of_worker(self.worker);
-        self.state.context.database = view.database(self.state.context.database % DATABASES);
-        self.look_up(&view);
-        view
-    }
-
-    /// Like [`Session::current_view`], but also updates the slots of the requests in `input` that are already parsed.
+    /// Takes the worker's view. Updates the client's database and permissions to match it, and the slots of the requests in
+    /// `input` that are already parsed.
     #[inline(always)]
     fn view_for_input<'a>(&mut self, node: &'a Node, input: &[u8]) -> MappedMutexGuard<'a, Arc<View>> {
-        let view = self.current_view(node);
+        let view = node.view_of_worker(self.worker);
+
+        self.state.context.database = view.database(self.state.context.database % DATABASES);
+        self.look_up(&view);
         self.batch.follow_pins(&view, input);
         view
     }

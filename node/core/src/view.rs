@@ -531,12 +531,19 @@ pub(crate) struct Published {
 /// batch.
 #[derive(Debug)]
 #[repr(align(128))]
-struct WorkerView(Mutex<(u64, Arc<View>)>);
+struct WorkerView(Mutex<CachedView>);
+
+/// A view, and the number of replacements that it includes at the least.
+#[derive(Debug)]
+pub(crate) struct CachedView {
+    number: u64,
+    pub view: Arc<View>,
+}
 
 impl Published {
     pub fn new(view: View, workers: usize) -> Published {
         let view = Arc::new(view);
-        let held = || WorkerView(Mutex::new((0, Arc::clone(&view))));
+        let held = || WorkerView(Mutex::new(CachedView { number: 0, view: Arc::clone(&view) }));
         Published {
             workers: (0..workers.max(1)).map(|_| held()).collect(),
             newest: RwLock::new(view),
@@ -556,11 +563,21 @@ impl Published {
     /// Locks the worker's cached view, refreshing it if necessary. An out-of-range `worker` maps to the last worker.
     pub fn of_worker(&self, worker: usize) -> MappedMutexGuard<'_, Arc<View>> {
         let mut held = self.workers[worker.min(self.workers.len() - 1)].0.lock();
+        self.refresh(&mut held);
+        MutexGuard::map(held, |held| &mut held.view)
+    }
+
+    /// Returns a reference that one thread can keep, and pass to [`Published::refresh`] before each use.
+    pub fn cached(&self) -> CachedView {
         let number = self.number.load(Acquire);
-        if held.0 != number {
-            *held = (number, self.newest());
+        CachedView { number, view: self.newest() }
+    }
+
+    #[inline]
+    pub fn refresh(&self, cached: &mut CachedView) {
+        if cached.number != self.number.load(Acquire) {
+            *cached = self.cached();
         }
-        MutexGuard::map(held, |held| &mut held.1)
     }
 }
 

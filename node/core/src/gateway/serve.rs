@@ -11,7 +11,9 @@ use crate::job::Job;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::reply_buffer::ReplyBuffer;
+use crate::round::scripts::ScriptRunner;
 use crate::round::tasks::RoundContext;
+use crate::script::LuaVm;
 use crate::transaction::{LocalTransaction, with_args};
 use crate::view::View;
 use crate::{memcached, route, transaction};
@@ -21,6 +23,7 @@ use dcache_protocol::namespace::{DATABASES, Pins};
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::Reply;
+use std::cell::RefCell;
 use std::sync::Arc;
 
 /// Maximum key length for prefetching. Hashing a longer first argument, such as a script's source, costs more than the
@@ -61,9 +64,24 @@ impl Node {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Served {
+        self.serve_peer_with(worker, None, header, request, out, commit_waits)
+    }
+
+    /// Like [`Node::serve_peer`], but runs the scripts of pipelines on the worker's `machine` instead of refusing them.
+    pub fn serve_peer_with(
+        &self,
+        worker: usize,
+        machine: Option<&RefCell<LuaVm>>,
+        header: DataHeader,
+        request: &[u8],
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Served {
         self.mark_active();
         let view = self.view_of_worker(worker);
-        let cx = RoundContext::new(self, &view, worker);
+        let scripts = machine.map(|machine| machine as &dyn ScriptRunner);
+        let cx = RoundContext { scripts, ..RoundContext::new(self, &view, worker) };
+
         self.check_lease(cx.now);
         ReplyBuffer::with_parts(out, commit_waits, |out| admit_and_serve(&cx, (header, false), request, out))
     }

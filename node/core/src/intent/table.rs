@@ -7,13 +7,12 @@
 //! A waiting claim is granted when none of its entries has a conflicting entry ahead of it. A claim joins all of its
 //! queues at once, so two queued claims have the same order in every queue and cannot deadlock.
 
+use super::counts::{Counts, Thin};
 use super::{Denial, Grant, Holder, Intent, KEYS_PER_SLOT, OnConflict, Wake};
 use dcache_protocol::SLOTS;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 
 /// A draining partition refuses new claims for this part of every second. A long script therefore delays a switchover
@@ -30,24 +29,6 @@ const ALL_SLOTS: RangeInclusive<u16> = 0..=SLOTS - 1;
 
 /// Capacity that an unused queue or claim keeps allocated.
 const ENTRIES_KEPT: usize = 16;
-
-/// The number of claims, and of entries in each slot. Written under the table's lock and read without it.
-#[derive(Debug)]
-pub(super) struct Counts {
-    slots: [AtomicU32; SLOTS as usize],
-    pub claims: AtomicU32,
-}
-
-impl Counts {
-    pub fn new() -> Counts {
-        Counts { slots: [const { AtomicU32::new(0) }; SLOTS as usize], claims: AtomicU32::new(0) }
-    }
-
-    #[inline]
-    pub fn of(&self, slot: u16) -> &AtomicU32 {
-        &self.slots[usize::from(slot % SLOTS)]
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -102,12 +83,14 @@ pub(super) struct Table {
     /// The claims by number. Number 0 is not used.
     claims: Vec<ClaimState>,
     spare_claims: Vec<u32>,
+    /// The slot and number of each thin claim that has been inflated, until its owner learns of that.
+    inflated: Vec<(u16, u32)>,
     drains: Vec<Drain>,
     /// Whether all slots have been drained for a split.
     is_frozen: bool,
     swept_at: Duration,
     /// Time at which the node began to shut down.
-    pub closed_at: Option<Duration>,
+    closed_at: Option<Duration>,
     /// The callbacks to run once the table is unlocked.
     pub woken: Vec<Wake>,
 }
@@ -127,6 +110,7 @@ impl Table {
             spare_queues: Vec::new(),
             claims: vec![ClaimState::default()],
             spare_claims: Vec::new(),
+            inflated: Vec::new(),
             drains: Vec::new(),
             is_frozen: false,
             swept_at: Duration::ZERO,
@@ -146,8 +130,22 @@ impl Table {
             let claim = &mut self.claims[*id as usize];
             claim.holder = holder;
             claim.since = self.swept_at;
-            self.counts.claims.store(self.counts.claims.load(Relaxed) + 1, Relaxed);
+            self.counts.note_claim();
         }
+    }
+
+    /// Inflates a thin claim on behalf of its owner, unless that has happened already. Returns the claim's number.
+    pub fn register_thin(&mut self, thin: Thin, holder: Holder) -> u32 {
+        self.inflate_in(thin.slot..=thin.slot);
+
+        let at = self.inflated.iter().position(|(slot, _)| *slot == thin.slot);
+        let (_, id) = self.inflated.swap_remove(at.expect("a thin claim holds its slot until it is released"));
+        self.claims[id as usize].holder = holder;
+        id
+    }
+
+    pub fn has_claims(&self) -> bool {
+        self.claims.len() - self.spare_claims.len() > 1
     }
 
     pub fn grant(&self, id: u32) -> Grant {
@@ -165,12 +163,13 @@ impl Table {
             match claim.holder {
                 // A script on another node may have run for any time before it came here.
                 Holder::Round => Duration::MAX,
-                _ => now.saturating_sub(claim.since) + CLOCK_MARGIN,
+                _ => clock_lag_since(claim.since, now),
             }
         };
 
         let held = self.queue(slot).iter().take_while(|entry| entry.stage == Stage::Held);
-        held.map(lag_of).max().unwrap_or_default()
+        let thin_lag = self.counts.thin_in(slot).map(|thin| clock_lag_since(thin.since(), now));
+        held.map(lag_of).chain(thin_lag).max().unwrap_or_default()
     }
 
     /// Takes an intent if no other claim holds or awaits a conflicting one.
@@ -191,6 +190,10 @@ impl Table {
         }
 
         let takes_slot = own >= KEYS_PER_SLOT && own == queue.len();
+        if queue.is_empty() && !self.open_queue(intent.slot) {
+            return Err(Denial::Conflict);
+        }
+
         self.insert(id, if takes_slot { Intent::on_slot(intent.slot) } else { intent }, Stage::Held);
         Ok(())
     }
@@ -229,6 +232,8 @@ impl Table {
             if self.is_draining(intent.slot) {
                 return Err(Denial::Draining);
             }
+
+            self.open_queue(intent.slot);
             self.insert(id, *intent, Stage::Queued);
         }
         Ok(())
@@ -254,6 +259,10 @@ impl Table {
         if self.is_draining(intent.slot) && !self.drain_of(intent.slot).is_some_and(is_inside) {
             return Err(Denial::Draining);
         }
+        if !self.open_queue(intent.slot) {
+            return self.overtake(id, intent);
+        }
+
         self.insert(id, intent, stage);
         Ok(())
     }
@@ -281,12 +290,14 @@ impl Table {
         claim.busy = None;
 
         self.spare_claims.push(id);
-        self.counts.claims.store(self.counts.claims.load(Relaxed) - 1, Release);
     }
 
     pub fn sweep(&mut self, now: Duration, overdue: &[(Holder, &'static str)]) {
         self.swept_at = now;
         self.drains.retain(|drain| drain.is_empty || now.saturating_sub(drain.renewed) < DRAIN_TIMEOUT);
+        self.update_bar();
+        self.counts.sweep(now, self.has_claims());
+
         for (holder, text) in overdue {
             for claim in &mut self.claims {
                 if claim.holder == *holder {
@@ -314,8 +325,15 @@ impl Table {
 
     pub fn drain(&mut self, slots: RangeInclusive<u16>, now: Duration) -> bool {
         let since = self.drain_of(*slots.start()).map_or(now, |drain| drain.since);
+
+        // Once the slots have been found empty, a thin claim can only be one that is about to notice the bar.
+        self.counts.set_bars_thin(true);
+        if !self.drains.iter().any(|drain| drain.slots == slots && drain.is_empty) {
+            self.inflate_in(slots.clone());
+        }
+
         let is_empty = self.are_free(slots.clone());
-        self.reopen(&slots);
+        self.drains.retain(|drain| drain.slots != slots);
         self.drains.push(Drain { slots, since, renewed: now, is_empty });
         is_empty
     }
@@ -326,6 +344,7 @@ impl Table {
 
     pub fn reopen(&mut self, slots: &RangeInclusive<u16>) {
         self.drains.retain(|drain| drain.slots != *slots);
+        self.update_bar();
     }
 
     pub fn freeze(&mut self, now: Duration) -> bool {
@@ -336,6 +355,52 @@ impl Table {
     pub fn thaw(&mut self) {
         self.is_frozen = false;
         self.reopen(&ALL_SLOTS);
+    }
+
+    pub fn close(&mut self, now: Duration) -> Duration {
+        if self.closed_at.is_none() {
+            self.counts.set_bars_thin(true);
+            self.inflate_in(ALL_SLOTS);
+        }
+        *self.closed_at.get_or_insert(now)
+    }
+
+    fn update_bar(&self) {
+        self.counts.set_bars_thin(self.is_frozen || self.closed_at.is_some() || !self.drains.is_empty());
+    }
+
+    /// Prepares a slot for an entry. Returns `false` if a thin claim has just become the queue's first entry; otherwise
+    /// the caller must insert one.
+    #[inline]
+    fn open_queue(&mut self, slot: u16) -> bool {
+        if self.queue_of[usize::from(slot)] != 0 {
+            return true;
+        }
+
+        let Some(thin) = self.counts.take_for_table(slot) else { return true };
+        self.inflate(thin);
+        false
+    }
+
+    fn inflate_in(&mut self, slots: RangeInclusive<u16>) {
+        for slot in slots {
+            if let Some(thin) = self.counts.take_if_thin(slot) {
+                self.inflate(thin);
+            }
+        }
+    }
+
+    /// Turns a thin claim into an ordinary one, for which others can wait.
+    #[cold]
+    fn inflate(&mut self, thin: Thin) {
+        debug_assert!(self.queue(thin.slot).is_empty(), "a thin claim has its slot to itself");
+
+        let mut id = 0;
+        self.register(&mut id, thin.holder());
+        self.claims[id as usize].since = thin.since();
+
+        self.insert(id, Intent::on_slot(thin.slot), Stage::Held);
+        self.inflated.push((thin.slot, id));
     }
 
     fn drain_of(&self, slot: u16) -> Option<&Drain> {
@@ -393,7 +458,7 @@ impl Table {
             Stage::Overtaking => queue.insert(queue.partition_point(|other| other.stage != Stage::Queued), entry),
             Stage::Queued => queue.push_back(entry),
         }
-        self.counts.of(intent.slot).store(queue.len() as u32, Release);
+        self.counts.set_entries(intent.slot, queue.len());
 
         let claim = &mut self.claims[claim as usize];
         if stage == Stage::Held { claim.held.push(intent.slot) } else { claim.wanted.push(intent) }
@@ -409,7 +474,7 @@ impl Table {
             Some(at) => queue.remove(at),
             None => unreachable!("a claim lists exactly its entries"),
         };
-        self.counts.of(slot).store(queue.len() as u32, Release);
+        self.counts.set_entries(slot, queue.len());
 
         if queue.is_empty() {
             if queue.capacity() > ENTRIES_KEPT {
@@ -476,4 +541,9 @@ impl Table {
             self.remove(id, intent.slot, false);
         }
     }
+}
+
+/// Returns an upper bound on the age of the frozen clock of a local request that took its intents after `since`.
+pub(super) fn clock_lag_since(since: Duration, now: Duration) -> Duration {
+    now.saturating_sub(since) + CLOCK_MARGIN
 }

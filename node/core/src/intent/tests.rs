@@ -16,7 +16,7 @@ fn intents() -> Arc<Intents> {
 }
 
 fn queued(intents: &Arc<Intents>, holder: Holder, wanted: &[Intent]) -> Claim {
-    let mut claim = intents.claim(holder);
+    let mut claim = intents.claim(0, holder);
     claim.acquire(wanted, OnConflict::Queue);
     claim
 }
@@ -60,7 +60,7 @@ fn running_script_overtakes_claims_that_wait_for_it() {
     assert_eq!([script.grant(), behind.grant()], [Grant::Granted, Grant::Waiting]);
     drop(script);
     assert_eq!(behind.grant(), Grant::Granted);
-    let denied = intents.claim(Holder::Script(3)).acquire(&[write(7, 1)], OnConflict::Overtake);
+    let denied = intents.claim(0, Holder::Script(3)).acquire(&[write(7, 1)], OnConflict::Overtake);
     assert_eq!(denied, Grant::Denied(Denial::Conflict), "two scripts could wait for each other");
 }
 
@@ -136,4 +136,126 @@ fn claims_exclude_announced_commands_of_other_threads() {
         }
     });
     assert_eq!(counter.into_inner(), 2 * INCREMENTS);
+}
+
+fn thin(intents: &Intents, holder: Holder, slot: u16) -> Option<Claim> {
+    let mut claim = intents.claim(0, holder);
+    claim.try_thin(slot).then_some(claim)
+}
+
+#[test]
+fn thin_claim_never_locks_the_table() {
+    let intents = intents();
+    let _locked = intents.table.lock();
+
+    let claim = thin(&intents, Holder::Brief, 1).expect("the slot is free");
+    assert_eq!([admits(&intents, read(1, 1)), admits(&intents, write(2, 1))], [false, true]);
+    assert!(thin(&intents, Holder::Brief, 1).is_none());
+
+    let key_guard = intents.enter_claimed(0, claim);
+    assert!(admits(&intents, write(1, 1)), "the holder may use its slot");
+    drop(key_guard);
+    assert!(!intents.are_used_in(1));
+}
+
+#[test]
+fn others_wait_for_a_thin_claim() {
+    let intents = intents();
+    let holder = thin(&intents, Holder::Brief, 1).expect("the slot is free");
+
+    let waiter = queued(&intents, Holder::Round, &[write(2, 1), read(1, 1)]);
+    assert_eq!(waiter.grant(), Grant::Waiting);
+
+    let key_guard = intents.enter_claimed(0, holder);
+    assert!(admits(&intents, write(1, 1)), "the holder need not know of the inflation");
+    drop(key_guard);
+
+    assert_eq!(waiter.grant(), Grant::Granted);
+    assert!(thin(&intents, Holder::Brief, 1).is_none());
+    drop(waiter);
+    assert!(!intents.are_used());
+}
+
+#[test]
+fn thin_script_can_take_another_slot() {
+    let intents = intents();
+    let mut script = thin(&intents, Holder::Script(1), 1).expect("the slot is free");
+    let mut other = thin(&intents, Holder::Script(2), 2).expect("the slot is free");
+
+    assert_eq!(script.acquire(&[Intent::on_slot(3)], OnConflict::Overtake), Grant::Granted);
+    assert_eq!(script.acquire(&[Intent::on_slot(2)], OnConflict::Overtake), Grant::Denied(Denial::Conflict));
+
+    drop(script);
+    assert_eq!(other.acquire(&[Intent::on_slot(1)], OnConflict::Overtake), Grant::Granted);
+    drop(other);
+    assert!(!intents.are_used() && !(1..=3).any(|slot| intents.are_used_in(slot)));
+}
+
+#[test]
+fn switchover_and_shutdown_wait_for_thin_claims() {
+    let intents = intents();
+    let [inside, outside] = [1, 10].map(|slot| thin(&intents, Holder::Brief, slot));
+
+    assert!(!intents.drain(0..=9, Duration::ZERO));
+    assert!(thin(&intents, Holder::Brief, 2).is_none());
+    drop(inside);
+    assert!(intents.drain(0..=9, Duration::ZERO));
+
+    intents.reopen(&(0..=9));
+    assert!(thin(&intents, Holder::Brief, 2).is_some());
+
+    intents.close(Duration::ZERO);
+    assert!(intents.are_used() && thin(&intents, Holder::Brief, 2).is_none());
+    drop(outside);
+    assert!(!intents.are_used());
+}
+
+#[test]
+fn long_thin_claim_outlasts_sweeps() {
+    let intents = intents();
+    let sweep = |seconds: RangeInclusive<u64>| seconds.for_each(|now| intents.sweep(Duration::from_secs(now), &[]));
+
+    sweep(1..=5);
+    let claim = thin(&intents, Holder::Brief, 1);
+    sweep(6..=20);
+
+    assert!(!admits(&intents, read(1, 1)));
+    assert!(intents.clock_lag(1, Duration::from_secs(20)) >= Duration::from_secs(15));
+
+    drop(claim);
+    sweep(21..=22);
+    assert!(!intents.counts.may_be_used());
+}
+
+#[test]
+fn thin_claims_exclude_all_other_threads() {
+    const INCREMENTS: usize = 20_000;
+    let intents = intents();
+    let counter = AtomicUsize::new(0);
+
+    // This loses an update if two threads run it at once.
+    let increment = |_key_guard| counter.store(std::hint::black_box(counter.load(Relaxed)) + 1, Relaxed);
+    let enter = |thread| match thread {
+        0 => intents.enter(thread, Some(1), std::iter::once(write(1, 1))),
+        1 => {
+            let mut claim = intents.claim(thread, Holder::Brief);
+            let is_granted = claim.acquire(&[write(1, 1)], OnConflict::Fail) == Grant::Granted;
+            is_granted.then(|| intents.enter_claimed(thread, claim))
+        }
+        _ => thin(&intents, Holder::Brief, 1).map(|claim| intents.enter_claimed(thread, claim)),
+    };
+
+    std::thread::scope(|scope| {
+        for thread in 0..4 {
+            let key_guards = std::iter::repeat_with(move || enter(thread)).inspect(|entered| {
+                if entered.is_none() {
+                    std::thread::yield_now();
+                }
+            });
+            scope.spawn(move || key_guards.flatten().take(INCREMENTS).for_each(increment));
+        }
+    });
+
+    assert!(!intents.are_used() && !intents.are_used_in(1));
+    assert_eq!(counter.into_inner(), 4 * INCREMENTS);
 }

@@ -97,6 +97,8 @@ pub struct WorkerStats {
     pub queued_runs: Counter,
     /// Runs that were tried again alone, because their round had to wait or was refused.
     pub separated_runs: Counter,
+    /// Scripts that ran on this node as calls of a pipeline's round.
+    pub scripts_in_rounds: Counter,
     /// Requests served on behalf of other nodes.
     pub served_for_peers: Counter,
     /// Reads served from a local replica instead of the primary.
@@ -326,6 +328,7 @@ impl WorkerStats {
             shared_runs: Counter::default(),
             queued_runs: Counter::default(),
             separated_runs: Counter::default(),
+            scripts_in_rounds: Counter::default(),
             served_for_peers: Counter::default(),
             replica_reads: Counter::default(),
             cross_zone_reads: Counter::default(),

@@ -73,7 +73,7 @@ impl Barrier {
         self.until = now + self.wait();
 
         let wanted: Vec<Intent> = slots.map(|slot| Intent { is_shared: true, ..Intent::on_slot(slot) }).collect();
-        let mut claim = intents.claim(Holder::Save);
+        let mut claim = intents.claim(0, Holder::Save);
         claim.acquire(&wanted, OnConflict::Queue);
         claim
     }

@@ -177,7 +177,7 @@ impl AtomicRequest {
             _ => (Locking::Ordered, Holder::Round),
         };
 
-        let mut round = (!is_unlocked).then(|| Round::new(cx.node, holder, cx.now, self.retries.probe_timeout(cx)));
+        let mut round = (!is_unlocked).then(|| Round::new(cx, holder, self.retries.probe_timeout(cx)));
         if is_tentative && let Some(round) = &mut round {
             match anchor {
                 Some(partition) => round.anchor_in(cx, partition),

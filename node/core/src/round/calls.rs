@@ -53,14 +53,22 @@ pub(super) struct Calls {
     bytes: Vec<u8>,
     parser: Parser,
     pub list: Vec<ParsedCall>,
+    /// Whether a call is a script, which can only run tentatively.
+    pub has_scripts: bool,
 }
 
 impl Calls {
     /// Parses encoded calls. Returns `None` if one of them is not a command that can be forwarded.
     pub fn parse(cx: &RoundContext<'_>, encoded: &[u8]) -> Option<Calls> {
-        let empty = || Calls { bytes: Vec::new(), parser: Parser::new(Limits::default()), list: Vec::new() };
+        let empty = || Calls {
+            bytes: Vec::new(),
+            parser: Parser::new(Limits::default()),
+            list: Vec::new(),
+            has_scripts: false,
+        };
         let mut calls = SPARES.with_borrow_mut(Vec::pop).unwrap_or_else(empty);
         calls.bytes.extend_from_slice(encoded);
+        calls.has_scripts = false;
 
         let mut recent = None;
         for call in calls_in(encoded) {
@@ -75,6 +83,7 @@ impl Calls {
                 Some(command) if kept.is_alike => command,
                 _ => {
                     let command = command::find_call(args).filter(|command| is_forwardable(command))?;
+                    calls.has_scripts |= command.gateway == Gateway::Script;
                     recent = command.is_named_alone(args.len()).then_some(command);
                     command
                 }
@@ -242,6 +251,11 @@ fn returned_bytes(cx: &RoundContext<'_>, call: &ParsedCall, slot: Slot, key: &[u
 }
 
 impl ParsedCall {
+    #[inline]
+    pub fn is_script(&self) -> bool {
+        self.command.gateway == Gateway::Script
+    }
+
     /// Returns the place of the call's key if its command always has exactly one.
     #[inline]
     pub fn only_place(&self) -> Option<KeyPlace> {
@@ -250,8 +264,8 @@ impl ParsedCall {
 }
 
 fn is_forwardable(command: &Command) -> bool {
-    use Gateway::{Everywhere, SameSlot, Sequential, Single, Split};
-    matches!(command.gateway, Single | Split(_) | SameSlot | Sequential | Everywhere(_))
+    use Gateway::{Everywhere, SameSlot, Script, Sequential, Single, Split};
+    matches!(command.gateway, Single | Split(_) | SameSlot | Sequential | Everywhere(_) | Script)
 }
 
 /// Returns the state in which a client's calls run, or `None` if this node's metadata is too old for them.
@@ -295,7 +309,7 @@ pub(super) fn run_batch(
     encoded: &[u8],
     out: &mut ReplyBuffer,
 ) -> (Status, u64) {
-    let calls = Calls::parse(cx, encoded);
+    let calls = Calls::parse(cx, encoded).filter(|calls| !calls.has_scripts);
     let state = state_of(cx, header);
     let Some((calls, mut state)) = calls.zip(state) else { return (Status::NotServing, 0) };
 

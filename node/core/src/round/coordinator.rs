@@ -168,11 +168,11 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    pub fn new(node: &Node, holder: Holder, now: Duration, probe_timeout: Duration) -> Round {
+    pub fn new(cx: &RoundContext<'_>, holder: Holder, probe_timeout: Duration) -> Round {
         Round {
             id: None,
             deciders: None,
-            local: Participant::new(node, holder),
+            local: Participant::new(cx, holder),
             local_replies: Vec::new(),
             remotes: Vec::new(),
             stage: Stage::Open,
@@ -183,7 +183,7 @@ impl Round {
             has_ended_everywhere: false,
             has_ended_intact: false,
             allowance: Duration::ZERO,
-            since: now,
+            since: cx.now,
             doubt: None,
             abort_cause: None,
         }

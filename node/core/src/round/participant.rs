@@ -1,6 +1,7 @@
 //! One node's participant in a round: its intents, and the calls that it has deferred or run tentatively.
 
 use super::calls::{Calls, ParsedCall, REPLY_BYTES_MAX, put_reply, state_of};
+use super::scripts::ScriptCall;
 use super::tasks::{RoundContext, Task};
 use crate::blocking::WaitedKey;
 use crate::command::keys_of;
@@ -49,9 +50,9 @@ pub(crate) struct Participant {
 }
 
 impl Participant {
-    pub fn new(node: &Node, holder: Holder) -> Participant {
+    pub fn new(cx: &RoundContext<'_>, holder: Holder) -> Participant {
         Participant {
-            claim: node.intents.claim(holder),
+            claim: cx.node.intents.claim(cx.thread, holder),
             is_waiting: false,
             tenures: Vec::new(),
             stamped: Vec::new(),
@@ -121,6 +122,10 @@ impl Participant {
 
     pub fn has_changes(&self) -> bool {
         self.undo.as_ref().is_some_and(|undo| !undo.is_empty())
+    }
+
+    pub fn is_anchored(&self) -> bool {
+        self.undo.as_ref().is_some_and(|undo| matches!(undo.logged_as, Some((_, Some(_)))))
     }
 
     pub fn is_undo_full(&self) -> bool {
@@ -226,7 +231,8 @@ impl Participant {
             return Ok(None);
         }
 
-        let mut calls = Calls::parse(cx, work.calls).ok_or(WireError::Syntax)?;
+        let may_run = |calls: &Calls| !calls.has_scripts || (timing == Timing::Tentative && locking != Locking::Prefix);
+        let mut calls = Calls::parse(cx, work.calls).filter(may_run).ok_or(WireError::Syntax)?;
         let mut state = state_of(cx, header).ok_or(WireError::NotServing)?;
         if cx.view.has_changed_since(header.epoch) {
             return Err(WireError::NotServing);
@@ -272,7 +278,7 @@ impl Participant {
             return Ok(Some(Status::Changed));
         }
         // A script gets such errors as the replies to its calls.
-        for call in calls.list.iter().filter(|_| locking != Locking::Overtake) {
+        for call in calls.list.iter().filter(|call| locking != Locking::Overtake && !call.is_script()) {
             check(cx, &calls, call)?;
             if node.is_out_of_memory_for(cx.view, call.command, calls.args(call), call.database) {
                 return Err(WireError::OutOfMemory);
@@ -289,7 +295,7 @@ impl Participant {
             return Ok(Some(Status::Ready(cut)));
         }
 
-        let status = self.run_now(cx, &calls, timing, now_ms, &mut state, out)?;
+        let status = self.run_now(cx, (&calls, header), timing, now_ms, &mut state, out)?;
         calls.recycle();
         Ok(Some(status))
     }
@@ -299,7 +305,7 @@ impl Participant {
     fn run_now(
         &mut self,
         cx: &RoundContext<'_>,
-        calls: &Calls,
+        (calls, header): (&Calls, DataHeader),
         timing: Timing,
         now_ms: u64,
         state: &mut ClientState,
@@ -312,6 +318,7 @@ impl Participant {
         let start = out.len();
         let mut index = first.index;
         let mut awaited = 0;
+        let mut scripts = cx.scripts.filter(|_| calls.has_scripts).map(|runner| runner.begin_step(cx, header));
 
         for call in calls.prefetched(cx) {
             if std::mem::replace(&mut index, call.index) != call.index {
@@ -319,32 +326,51 @@ impl Participant {
             }
 
             // A blocked client must get an earlier unit's element first, but cannot before the commit.
+            let ParsedCall { command, database, .. } = *call;
+            let args = calls.args(call);
             let is_awaited = |key: &[u8]| self.ready[..awaited].iter().any(|(_, ready)| **ready == *key);
-            if awaited > 0 && keys_of(call.command, calls.args(call)).any(is_awaited) {
-                out.truncate(start);
-                return Ok(Status::TooLarge);
-            }
+            let may_overtake = awaited > 0 && (call.is_script() || keys_of(command, args).any(is_awaited));
 
-            let invocation = calls.invocation(cx.call_site(now_ms), call, RunMode::Admitted);
-            let mut refusal = None;
-            let run = |state: &mut ClientState, out: &mut Vec<u8>| {
-                let result = self.run(&invocation, timing, state, out);
-                refusal = result.as_ref().err().filter(|error| is_refusal(error)).cloned();
-                result
+            let has_run = if may_overtake {
+                false
+            } else if call.is_script() {
+                let call = ScriptCall { command, args, database, now_ms };
+                let reply = scripts.as_mut().and_then(|scripts| scripts.run(cx, self, call));
+                reply.inspect(|reply| put_bytes(reply, out)).is_some()
+            } else {
+                let invocation = calls.invocation(cx.call_site(now_ms), call, RunMode::Admitted);
+                self.run_call(&invocation, timing, state, out)?;
+                true
             };
 
-            if !put_reply(state, out, run) {
-                return Err(WireError::NotServing);
-            }
-            if let Some(refusal) = refusal.filter(|_| timing == Timing::Tentative) {
-                return Err(refusal);
-            }
-            if call.index != 0 && out.len() - start >= REPLY_BYTES_MAX {
+            if !has_run || (call.index != 0 && out.len() - start >= REPLY_BYTES_MAX) {
                 out.truncate(start);
                 return Ok(Status::TooLarge);
             }
         }
         Ok(Status::Ready(Cut::COMMIT))
+    }
+
+    /// Runs one of a step's commands, and appends its reply or error. Fails if the round must abort.
+    #[inline]
+    fn run_call(
+        &mut self,
+        invocation: &Invocation<'_>,
+        timing: Timing,
+        state: &mut ClientState,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
+        let mut refusal = None;
+        let run = |state: &mut ClientState, out: &mut Vec<u8>| {
+            let result = self.run(invocation, timing, state, out);
+            refusal = result.as_ref().err().filter(|error| is_refusal(error)).cloned();
+            result
+        };
+
+        if !put_reply(state, out, run) {
+            return Err(WireError::NotServing);
+        }
+        refusal.filter(|_| timing == Timing::Tentative).map_or(Ok(()), Err)
     }
 
     /// Takes the intents of a pipeline's leading calls, drops the other calls, and returns the first dropped index.
@@ -577,7 +603,12 @@ fn intents_for(cx: &RoundContext<'_>, work: Work<&[u8]>, calls: &Calls) -> Resul
     }
 
     for call in &calls.list {
-        intents.extend(node.intents_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine));
+        let declared = node.intents_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine);
+        if call.is_script() {
+            intents.extend(declared.map(|intent| Intent::on_slot(intent.slot)));
+        } else {
+            intents.extend(declared);
+        }
     }
     Ok(intents)
 }

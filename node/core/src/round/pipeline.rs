@@ -1,7 +1,7 @@
 //! Runs the pipelined requests of many clients with one message per node.
 //!
-//! A *run* is a sequence of one client's *units*: commands, or transactions without `WATCH`. Reads, and writes for a single
-//! node, are sent as batches. Any other run must take effect in the order sent, so it needs a round:
+//! A *run* is a sequence of one client's *units*: commands, scripts, or transactions without `WATCH`. Reads, and writes for
+//! a single node, are sent as batches. Any other run must take effect in the order sent, so it needs a round:
 //!
 //! ```text
 //! shared   the runs that a worker has gathered in one turn try to lock all their keys
@@ -42,10 +42,12 @@ pub(crate) const BYTES_MAX: usize = 256 << 10;
 /// The properties of a run that determine its round.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Needs {
-    /// Whether a unit is a transaction or a command with several keys.
+    /// Whether a unit is a transaction, a script or a command with several keys.
     pub has_compound: bool,
+    /// Whether a unit is a script, whose calls its owner must check against the client's permissions.
+    pub has_script: bool,
     pub is_strong: bool,
-    /// Whether the calls must run with undo data, because a refusal or a failover could otherwise tear a unit.
+    /// Whether the calls must run with undo data, for a script or because a refusal or a failover could tear a unit.
     pub is_tentative: bool,
     /// A slot of the partition that decides a tentative round, if it must stay whole through a failover.
     pub anchor: Option<Slot>,

@@ -4,6 +4,7 @@
 //! intents, and every 10 ms. The I/O layer calls [`Node::poll_rounds`] and sends the requests that it returns.
 
 use super::Rounds;
+use super::scripts::ScriptRunner;
 use crate::clients::Wake;
 use crate::clients::listener_kind::ListenerKind;
 use crate::commit::message::{Message, Response};
@@ -34,11 +35,18 @@ pub(crate) struct RoundContext<'a> {
     pub now: Duration,
     /// Has the caller polled again. `None` for a caller that never waits.
     pub wake: Option<&'a Wake>,
+    /// The worker's Lua state, if the caller can lend it for the scripts of a pipeline.
+    pub scripts: Option<&'a dyn ScriptRunner>,
 }
 
 impl<'a> RoundContext<'a> {
     pub fn new(node: &'a Node, view: &'a View, thread: usize) -> RoundContext<'a> {
-        RoundContext { node, view, thread, now: node.now(), wake: None }
+        RoundContext::at(node.now(), node, view, thread)
+    }
+
+    /// Like [`RoundContext::new`], for a caller that has just read the clock.
+    pub fn at(now: Duration, node: &'a Node, view: &'a View, thread: usize) -> RoundContext<'a> {
+        RoundContext { node, view, thread, now, wake: None, scripts: None }
     }
 
     pub fn waker(&self) -> Wake {
@@ -275,6 +283,10 @@ impl Node {
 
     /// Polls a worker's woken tasks, and returns the requests to send to other nodes. They need no ordering.
     pub fn poll_rounds(&self, worker: usize) -> Vec<Arc<RemoteCall>> {
+        self.poll_tasks(worker, None)
+    }
+
+    pub(crate) fn poll_tasks(&self, worker: usize, scripts: Option<&dyn ScriptRunner>) -> Vec<Arc<RemoteCall>> {
         let executor = self.rounds.executor(worker);
         let mut tasks = executor.tasks.lock();
         let mut mail = executor.inbox.mail.lock();
@@ -285,7 +297,7 @@ impl Node {
         let view = self.view();
         for index in woken.drain(..) {
             let (Some(task), wake) = &mut tasks.places[index] else { continue };
-            let cx = RoundContext { wake: Some(wake), ..RoundContext::new(self, &view, worker) };
+            let cx = RoundContext { wake: Some(wake), scripts, ..RoundContext::new(self, &view, worker) };
             self.check_lease(cx.now);
             if task.poll(&cx) {
                 tasks.places[index].0 = None;

@@ -4,6 +4,7 @@ mod clock;
 mod composed;
 mod pipelines;
 mod refusals;
+mod scripts;
 mod undo;
 
 use crate::clients::listener_kind::ListenerKind::Gateway;

@@ -10,6 +10,7 @@
 //! A job occupies a thread only while it runs, and then never waits for another job. Jobs therefore cannot deadlock,
 //! either on intents or on threads. The exception is a job without undo data, which waits until a timeout.
 
+use super::in_round::Confinement;
 use super::publish::Messages;
 use super::{PEER_WAITS, Scripts};
 use crate::command::{Gateway, keys_of};
@@ -74,11 +75,13 @@ pub(crate) struct Attempt {
     pub(super) scans: u32,
     /// The epoch that every node had reached when an exclusive attempt took its slots.
     pub(super) epoch: Option<u64>,
+    /// Set if the local participant belongs to a pipeline's round, which keeps the script's writes together.
+    pub(super) confinement: Option<Confinement>,
 }
 
 impl Attempt {
     fn new(cx: &RoundContext<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
-        let round = Round::new(cx.node, job.holder(), cx.now, history.retries.probe_timeout(cx));
+        let round = Round::new(cx, job.holder(), history.retries.probe_timeout(cx));
         let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
         let epoch = history.is_exclusive.then(|| cx.view.epoch_named());
 
@@ -91,7 +94,13 @@ impl Attempt {
             remote_calls: 0,
             scans: 0,
             epoch,
+            confinement: None,
         })
+    }
+
+    /// Returns an attempt whose own round is never used, because its scripts borrow the participant of another.
+    pub(super) fn for_step(cx: &RoundContext<'_>, job: &Job) -> Box<Attempt> {
+        Attempt::new(cx, job, History::default(), Vec::new(), Timing::Tentative)
     }
 
     /// Starts the first attempt by asking for the job's declared local slots.
@@ -113,6 +122,7 @@ impl Attempt {
         let claim = &mut attempt.round.local.claim;
         let grant = match attempt.held[..] {
             [] => Grant::Granted,
+            [slot] if on_conflict == OnConflict::Fail && claim.try_thin(slot) => Grant::Granted,
             [slot] => claim.acquire(&[Intent::on_slot(slot)], on_conflict),
             _ => claim.acquire(&attempt.held.iter().copied().map(Intent::on_slot).collect::<Vec<_>>(), on_conflict),
         };

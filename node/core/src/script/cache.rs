@@ -10,7 +10,8 @@ use data_encoding::HEXLOWER;
 use sha1::{Digest, Sha1};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 /// Maximum number of scripts cached by `EVAL` alone. Redis has the same limit.
@@ -32,16 +33,25 @@ pub(crate) const SCRIPT_BYTES_MAX: usize = 512 << 10;
 /// A SHA-1 digest in lowercase hexadecimal.
 pub(crate) type Sum = [u8; 40];
 
-#[derive(Debug)]
+/// A script's source and properties. Clones share them.
+#[derive(Clone, Debug)]
 pub(crate) struct Script {
     pub sum: Sum,
-    pub text: Box<[u8]>,
-    /// Whether an attempt has ever been made to add the script to the cache.
-    is_kept: AtomicBool,
+    pub text: Arc<[u8]>,
     /// Whether static analysis shows that the script neither repeats a statement nor waits for a slot.
     pub is_straight: bool,
+    history: Arc<History>,
+}
+
+/// The node's experience with a script. Updates that race may be lost.
+#[derive(Debug, Default)]
+struct History {
+    /// Whether an attempt has ever been made to add the script to the cache.
+    is_kept: AtomicBool,
     /// Number of short runs, reduced by [`LONG_COUNTS`] for each long run.
     short_runs: AtomicU32,
+    /// [`LONG_COUNTS`] for each long run or aborted round, reduced by one for each short run.
+    misfits: AtomicU32,
 }
 
 /// Maximum duration of a script run that counts as short. A script needs enough short runs before it may run on a
@@ -57,6 +67,9 @@ const SHORT_RUNS_MAX: u32 = 256;
 /// Penalty for a long run. It does not reset the counter, because the thread may merely have been preempted.
 const LONG_COUNTS: u32 = 32;
 
+/// Value of [`History::misfits`] above which a script no longer joins the round of a pipeline.
+const MISFITS_TOLERATED: u32 = 2 * LONG_COUNTS;
+
 #[derive(Debug)]
 pub(crate) struct Cache {
     scripts: BTreeMap<Sum, CachedScript>,
@@ -71,6 +84,8 @@ pub(crate) struct Cache {
     loaded_bytes: usize,
     /// Number of times the cache has been flushed. Read without the cache's lock.
     flushes: Arc<AtomicU64>,
+    /// Number of times that scripts have been added or removed. Read without the cache's lock.
+    changes: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
@@ -103,6 +118,7 @@ impl Cache {
             bytes_max: memory.buffer_limit().min(BYTES_MAX),
             loaded_bytes: 0,
             flushes: Arc::default(),
+            changes: Arc::default(),
         }
     }
 
@@ -160,10 +176,12 @@ impl Cache {
     fn add_new(&mut self, script: Arc<Script>, stays: bool) -> Option<Arc<Script>> {
         let sum = script.sum;
         let bytes = script.bytes();
-        script.is_kept.store(true, Relaxed);
+        script.history.is_kept.store(true, Relaxed);
         if self.loaded_bytes + bytes > self.bytes_max {
             return None;
         }
+
+        self.changes.fetch_add(1, Release);
         while self.by_use.len() >= EVALUATED_MAX || self.bytes() + bytes > self.bytes_max {
             let (_, oldest) = self.by_use.pop_first()?;
             self.forget(&oldest);
@@ -189,6 +207,8 @@ impl Cache {
 
     pub fn clear(&mut self) {
         self.flushes.fetch_add(1, Relaxed);
+        self.changes.fetch_add(1, Release);
+
         self.scripts.clear();
         self.by_use.clear();
         self.by_length.clear();
@@ -198,6 +218,10 @@ impl Cache {
 
     pub fn flushes(&self) -> &Arc<AtomicU64> {
         &self.flushes
+    }
+
+    pub fn changes(&self) -> &Arc<AtomicU64> {
+        &self.changes
     }
 
     pub fn count(&self) -> usize {
@@ -214,9 +238,8 @@ impl Script {
         Arc::new(Script {
             sum,
             text: text.into(),
-            is_kept: AtomicBool::new(false),
             is_straight: is_straight(text) && names_its_keys(text),
-            short_runs: AtomicU32::new(0),
+            history: Arc::default(),
         })
     }
 
@@ -225,24 +248,42 @@ impl Script {
     }
 
     pub fn is_kept(&self) -> bool {
-        self.is_kept.load(Relaxed)
+        self.history.is_kept.load(Relaxed)
     }
 
     /// Returns whether the script may run on a worker, because it is expected to take no longer than an ordinary
     /// command.
     pub fn is_short(&self) -> bool {
-        self.short_runs.load(Relaxed) >= SHORT_RUNS
+        self.history.short_runs.load(Relaxed) >= SHORT_RUNS
+    }
+
+    /// Returns whether the script may join the round of a pipeline. A new script may, because it can be undone there.
+    pub fn fits_rounds(&self) -> bool {
+        self.history.misfits.load(Relaxed) <= MISFITS_TOLERATED
     }
 
     /// Records the duration of one run.
     pub fn note_run(&self, took: Duration) {
-        let runs = self.short_runs.load(Relaxed);
-        match took <= SHORT {
-            // Threads share the counter, so avoid writing to it once it is saturated.
-            true if runs >= SHORT_RUNS_MAX => {}
-            true => self.short_runs.store(runs + 1, Relaxed),
-            false => self.short_runs.store(runs.saturating_sub(LONG_COUNTS), Relaxed),
+        let History { short_runs, misfits, .. } = &*self.history;
+        let runs = short_runs.load(Relaxed);
+        if took > SHORT {
+            short_runs.store(runs.saturating_sub(LONG_COUNTS), Relaxed);
+            return self.note_misfit();
         }
+
+        // Threads share the counters, so avoid writing to them once they are saturated.
+        if runs < SHORT_RUNS_MAX {
+            short_runs.store(runs + 1, Relaxed);
+        }
+        if let Some(fewer) = misfits.load(Relaxed).checked_sub(1) {
+            misfits.store(fewer, Relaxed);
+        }
+    }
+
+    /// Records that the script has aborted the round of a pipeline, or would have.
+    pub fn note_misfit(&self) {
+        let misfits = &self.history.misfits;
+        misfits.store((misfits.load(Relaxed) + LONG_COUNTS).min(SHORT_RUNS_MAX), Relaxed);
     }
 }
 

@@ -221,10 +221,10 @@ impl<'a> Execution<'a> {
     fn use_written_key(&mut self, database: u16, key: &[u8], slot: Slot) -> Result<(), WireError> {
         let node = &*self.host.node;
         let partition = self.view.partition_of(slot);
-        let Attempt { round, history, .. } = &mut *self.attempt;
+        let Attempt { round, history, confinement, .. } = &mut *self.attempt;
 
         let grouped = round.local.grouped();
-        if grouped == Some(partition) || round.anchor().is_some() || history.is_exclusive {
+        if grouped == Some(partition) || round.anchor().is_some() || history.is_exclusive || confinement.is_some() {
             return Ok(());
         }
         if grouped.is_none() && round.deciders.is_none() && round.local.open_group(node, partition) {
@@ -236,6 +236,9 @@ impl<'a> Execution<'a> {
 
     /// Makes the partition of `slot` the round's anchor, unless it has one or cannot be undone.
     fn anchor_at(&mut self, slot: Slot) -> Result<(), WireError> {
+        if let Some(confinement) = self.attempt.confinement {
+            return if confinement.allows_strong { Ok(()) } else { self.fail(AbortCause::CannotUndo) };
+        }
         if self.attempt.round.anchor().is_some() || !self.attempt.can_undo(self.job) {
             return Ok(());
         }
@@ -266,6 +269,10 @@ impl<'a> Execution<'a> {
         if !self.view.is_mine(slot) {
             return self.fail(AbortCause::NotServing(self.view.me));
         }
+        if self.attempt.confinement.is_some_and(|confinement| confinement.partition != self.view.partition_of(slot)) {
+            return self.fail(AbortCause::CannotUndo);
+        }
+
         self.attempt.held.binary_search(&slot.number()).map(drop).or_else(|at| self.acquire(slot.number(), at))
     }
 

@@ -111,9 +111,9 @@ impl LuaVm {
     }
 
     /// Resolves the function that `FCALL` names, along with its rules. The error is the message for the client.
-    pub(super) fn ready_function(&mut self, node: &Node, args: Args<'_>) -> std::result::Result<Ready, String> {
+    pub(super) fn ready_function(&mut self, args: Args<'_>) -> std::result::Result<Ready, String> {
         let name = std::str::from_utf8(args.get(1).unwrap_or_default()).map_err(|_| NOT_FOUND)?;
-        let metadata = node.view_of_worker(self.host.worker).metadata.clone();
+        let metadata = self.host.view().metadata.clone();
         let (library, known, name) = libraries::find(&metadata.libraries, name).ok_or(NOT_FOUND)?;
         let keys = count_of_keys(args, "ERR Bad number of keys provided")?;
         let rules = known.functions.get(name).map(rules_of).unwrap_or_default();

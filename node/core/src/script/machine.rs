@@ -31,13 +31,14 @@ use crate::job::{AbortReason, Job};
 use crate::node::Node;
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
+use crate::view::{CachedView, View};
 use dcache_lua as _;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::state::{GcIncParams, GcMode};
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, Result, StdLib, Table, Value, VmState};
 use request::ScriptRequest;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -115,6 +116,8 @@ pub(super) struct ScriptHost {
     /// This thread's index in the scripting numbering: script threads first, then workers.
     pub thread: usize,
     outside: Outside,
+    /// Separate from the worker's view, which the caller of a script may hold.
+    view: RefCell<CachedView>,
     pub running: RefCell<Option<RunningScript>>,
     /// The library that is being loaded, if any.
     pub loading: RefCell<Option<Loading>>,
@@ -172,6 +175,15 @@ impl ScriptHost {
         (self.outside.log)(level, text);
     }
 
+    /// Returns the current view, or the one that this thread is still using.
+    #[inline]
+    pub fn view(&self) -> Ref<'_, View> {
+        if let Ok(mut cached) = self.view.try_borrow_mut() {
+            self.node.view.refresh(&mut cached);
+        }
+        Ref::map(self.view.borrow(), |cached| &*cached.view)
+    }
+
     /// Calls `run` with the means to run commands for the current job.
     #[inline]
     pub(super) fn execution<T>(
@@ -180,7 +192,7 @@ impl ScriptHost {
         state: &mut ClientState,
         run: impl FnOnce(&mut Execution<'_>) -> T,
     ) -> T {
-        let view = self.node.view_of_worker(self.worker);
+        let view = self.view();
         let mut attempt = self.attempt.borrow_mut();
         let attempt = attempt.as_mut().expect("commands run only within a job");
         run(&mut Execution { host: self, view: &view, job, attempt, state })
@@ -236,7 +248,7 @@ impl ScriptHost {
         let Some(attempt) = attempt.as_mut().filter(|attempt| attempt.round.local.grouped().is_some()) else { return };
 
         if self.node.now().saturating_sub(job.began()) >= GROUP_TIMEOUT {
-            attempt.release_group(&RoundContext::new(&self.node, &self.node.view_of_worker(self.worker), self.worker));
+            attempt.release_group(&RoundContext::new(&self.node, &self.view(), self.worker));
         }
     }
 
@@ -394,6 +406,7 @@ impl LuaVm {
             worker,
             thread,
             outside,
+            view: RefCell::new(node.view.cached()),
             running: RefCell::default(),
             loading: RefCell::default(),
             is_abandoned: Cell::new(false),
@@ -559,8 +572,8 @@ impl LuaVm {
         }
 
         let used = self.state.as_ref().map_or(0, |state| state.heap.used_bytes());
-        if let Some(bytes) = self.host.node.scripts.memory_bytes.get(self.thread) {
-            bytes.store(used as u64, Relaxed);
+        if let Some(thread) = self.host.node.scripts.running.get(self.thread) {
+            thread.lua_bytes.store(used as u64, Relaxed);
         }
     }
 }

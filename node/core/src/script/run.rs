@@ -6,6 +6,7 @@
 use super::attempt::Attempt;
 use super::cache::{self, Script};
 use super::machine::{LuaVm, RunningScript, ScriptRules, ScriptTarget, first_line};
+use super::recent::{self, Name};
 use super::stack::ScriptArgs;
 use crate::access::Access;
 use crate::clients::memory::BufferCharge;
@@ -69,19 +70,24 @@ pub(super) struct Ready {
 
 /// Returns the script that a request runs, either from the cache or from the source in the request.
 pub(crate) fn script_of(node: &Node, command: &Command, args: Args<'_>) -> Option<Arc<Script>> {
+    if let Some(script) = cached_script_of(node, command, args) {
+        return Some(script);
+    }
+
+    let has_source = matches!(command.name, "eval" | "eval_ro");
+    let source = args.get(1).filter(|source| has_source && source.len() <= cache::SCRIPT_BYTES_MAX)?;
+    let sum = cache::sum_of(source);
+
+    let known = recent::find(&node.scripts, Name::Digest(&sum));
+    Some(known.unwrap_or_else(|| Script::new(sum, source)))
+}
+
+/// Like [`script_of`], but neither hashes nor analyses the source of an unknown script.
+pub(crate) fn cached_script_of(node: &Node, command: &Command, args: Args<'_>) -> Option<Arc<Script>> {
     let named = args.get(1)?;
     match command.name {
-        "evalsha" | "evalsha_ro" => node.scripts.cache.lock().find(&cache::parse_sum(named)?),
-        "eval" | "eval_ro" if named.len() <= cache::SCRIPT_BYTES_MAX => {
-            let known = node.scripts.cache.lock().find_by_source(named);
-            if known.is_some() {
-                return known;
-            }
-
-            let sum = cache::sum_of(named);
-            let known = node.scripts.cache.lock().find(&sum);
-            Some(known.unwrap_or_else(|| Script::new(sum, named)))
-        }
+        "evalsha" | "evalsha_ro" => recent::find(&node.scripts, Name::Digest(&cache::parse_sum(named)?)),
+        "eval" | "eval_ro" => recent::find(&node.scripts, Name::Source(named)),
         _ => None,
     }
 }
@@ -164,8 +170,8 @@ impl LuaVm {
             return None;
         }
 
-        let thread = self.host.worker;
-        let cx = RoundContext { node, view: &node.view_of_worker(thread), thread, now: job.submitted, wake: None };
+        let view = self.host.view();
+        let cx = RoundContext::at(job.submitted, node, &view, self.host.worker);
         let (attempt, grant) = Attempt::first(&cx, job, OnConflict::Fail);
         (grant == Grant::Granted && attempt.held.len() == job.slots.len()).then_some(attempt)
     }
@@ -187,9 +193,9 @@ impl LuaVm {
         let now = if in_batch.is_some() { job.submitted } else { node.now() };
         node.scripts.begin(self.thread, job, now);
 
-        let view = node.view_of_worker(thread);
+        let view = self.host.view();
         let database = job.request().context.database;
-        attempt.begin(&RoundContext { node, view: &view, thread, now, wake: None });
+        attempt.begin(&RoundContext::at(now, node, &view, thread));
         // The database may have been pinned or unpinned since the request was planned.
         let is_outdated = view.database(database % DATABASES) != database;
         drop(view);
@@ -200,7 +206,7 @@ impl LuaVm {
         self.host.attempt.replace(Some(attempt));
         let outcome = match in_batch {
             _ if is_outdated => Some(ScriptOutcome::Refused(WireError::NotServing)),
-            Some((command, args)) => Some(self.run_script(node, job, database, command, args)),
+            Some((command, args)) => Some(self.run_script(node, job, job.script.as_ref(), database, command, args)),
             None => with_args(&job.request().bytes, |args| self.run_request(node, job, args)),
         };
         node.scripts.end(self.thread);
@@ -213,9 +219,9 @@ impl LuaVm {
     fn finish_attempt(&self, node: &Node, job: &Arc<Job>, outcome: Option<ScriptOutcome>, started: Duration) -> bool {
         let Some(mut attempt) = self.host.attempt.take() else { return false };
         let thread = self.host.worker;
-        let view = node.view_of_worker(thread);
+        let view = self.host.view();
         let now = if self.host.is_worker() { started } else { node.now() };
-        let cx = RoundContext { node, view: &view, thread, now, wake: None };
+        let cx = RoundContext::at(now, node, &view, thread);
 
         let outcome = outcome.unwrap_or(ScriptOutcome::Refused(WireError::Syntax));
         if attempt.remote_calls > 0 || (self.host.is_worker() && matches!(outcome, ScriptOutcome::Refused(_))) {
@@ -264,7 +270,7 @@ impl LuaVm {
         match command::resolve(args) {
             Ok(command) if command.gateway == Gateway::Script => {
                 let started = job.began();
-                let came = self.run_script(node, job, request.context.database, command, args);
+                let came = self.run_script(node, job, job.script.as_ref(), request.context.database, command, args);
                 LuaVm::note_duration(node, job, command, args, started);
                 came
             }
@@ -361,7 +367,7 @@ impl LuaVm {
             _ => execution.run(command, args, out),
         })?;
 
-        match (command.gateway == Gateway::Script).then(|| self.run_script(node, job, database, command, args)) {
+        match (command.gateway == Gateway::Script).then(|| self.run_script(node, job, None, database, command, args)) {
             Some(ScriptOutcome::Replied(bytes)) => out.extend_from_slice(&bytes),
             Some(ScriptOutcome::Refused(error)) => return Err(error),
             // Scripts never change the metadata.
@@ -370,11 +376,12 @@ impl LuaVm {
         Ok(())
     }
 
-    /// Resolves a script or function, checks that it may run here, and runs it.
-    fn run_script(
+    /// Resolves a script or function, checks that it may run here, and runs it. `script` saves the lookup if it is known.
+    pub(super) fn run_script(
         &mut self,
         node: &Node,
         job: &Arc<Job>,
+        script: Option<&Arc<Script>>,
         database: u16,
         command: &'static Command,
         args: Args<'_>,
@@ -388,8 +395,8 @@ impl LuaVm {
 
         let is_function = command.internal_flags.has(InternalFlags::FUNCTION);
         let ready = match is_function {
-            true => self.ready_function(node, args),
-            false => self.ready_script(node, job, command, args),
+            true => self.ready_function(args),
+            false => self.ready_script(node, script, command, args),
         };
         let Ready { target, mut rules, name, keys } = match ready {
             Ok(ready) => ready,
@@ -401,7 +408,7 @@ impl LuaVm {
         }
 
         {
-            let view = node.view_of_worker(self.host.worker);
+            let view = self.host.view();
             if is_misrouted(&view, job, database, command, args) {
                 return ScriptOutcome::Refused(WireError::NotServing);
             }
@@ -428,16 +435,23 @@ impl LuaVm {
     }
 
     /// Resolves and compiles the script of an `EVAL` or `EVALSHA`. A new script is cached if it compiles and fits.
-    fn ready_script(&mut self, node: &Node, job: &Job, command: &Command, args: Args<'_>) -> Result<Ready, String> {
+    fn ready_script(
+        &mut self,
+        node: &Node,
+        known: Option<&Arc<Script>>,
+        command: &Command,
+        args: Args<'_>,
+    ) -> Result<Ready, String> {
         let keys = count_of_keys(args, "ERR value is not an integer or out of range")?;
-        let Some(script) = job.script.clone().or_else(|| script_of(node, command, args)) else {
+        let found = if known.is_none() { script_of(node, command, args) } else { None };
+        let Some(script) = known.or(found.as_ref()) else {
             let is_named = command.internal_flags.has(InternalFlags::BY_DIGEST);
             return Err(if is_named { NOSCRIPT } else { "ERR the script is too long" }.into());
         };
 
         let rules = self.compile(&script.sum, &script.text)?;
         if !script.is_kept() {
-            node.scripts.cache.lock().add_evaluated(&script);
+            node.scripts.cache.lock().add_evaluated(script);
         }
 
         let target = ScriptTarget::Script(script.sum);

@@ -9,7 +9,7 @@ use super::plain::Common;
 use super::request::Request;
 use super::survey::{Unit, Way};
 use super::{OUTPUT_BYTES_MAX, Replies, Session, Step};
-use crate::command::{Command, keys_of};
+use crate::command::{Command, Gateway, keys_of};
 use crate::commit::message::{Call, unit_index};
 use crate::gateway::{self, Fanout};
 use crate::job::{Job, JobState};
@@ -83,6 +83,8 @@ struct LaterWrites {
     any: BTreeSet<u64>,
     /// The keys of those that a repeated write must not overwrite, because they have a reply or other keys.
     lasting: BTreeSet<u64>,
+    /// Whether one of the writes is a script, which may use keys that it does not declare.
+    has_script: bool,
 }
 
 /// The result of [`Session::run_pipelined`].
@@ -224,10 +226,14 @@ impl Session {
         });
         sent.plan = self.plan_run(common, &sent, input).ok()?;
 
+        // The survey has checked all other requests, so runs without scripts can share a round with those of other users.
+        let has_script = needs.is_some_and(|needs| needs.has_script);
+        let user = if has_script { origin.context.user } else { 0 };
+
         let run = Run {
             job: Arc::clone(&job),
             // Each call names its database, and only a client that tracks keys needs its ID.
-            context: RequestContext { client: 0, database: 0, ..origin.header().context },
+            context: RequestContext { client: 0, database: 0, user, ..origin.context },
             parts: std::mem::take(&mut sent.plan.parts),
             units: sent.units.len(),
             needs: Needs { has_compound: sent.has_compound, ..needs.unwrap_or_default() },
@@ -395,7 +401,9 @@ impl Session {
             let is_repeatable = written.is_empty() || (!unit.is_transaction() && commands.clone().all(is_harmless));
 
             let overtaking = if written.is_empty() { &later.any } else { &later.lasting };
-            let is_overtaken = commands.flat_map(hashes).any(|hash| overtaking.contains(&hash));
+            let is_script = commands.clone().any(|(command, _)| command.gateway == Gateway::Script);
+            let may_share_keys = later.has_script || (is_script && !overtaking.is_empty());
+            let is_overtaken = may_share_keys || commands.flat_map(hashes).any(|hash| overtaking.contains(&hash));
 
             match sent.results[at.end - 1] {
                 Forwarded::NotRun => continue,
@@ -407,6 +415,7 @@ impl Session {
                 Forwarded::Unknown(_) if !unit.is_compound => {}
                 _ => later.lasting.extend(&written),
             }
+            later.has_script |= is_script && !written.is_empty();
             later.any.extend(written);
         }
 
@@ -430,6 +439,8 @@ impl Session {
             let Some(command) = parsed.command.filter(|_| *result != Forwarded::NotRun) else { continue };
             if command.is_write() {
                 node.note_remote_write(view, command, args, self.state.context.database, self.state.context.client);
+            } else if command.gateway == Gateway::Script {
+                self.note_script_writes(common, command, args, sent.since + stages.node);
             }
 
             // The time of a transaction counts towards its `EXEC`.

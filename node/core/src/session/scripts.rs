@@ -13,8 +13,10 @@ use crate::job::Job;
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
+use dcache_protocol::resp::parse::Args;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 /// A client's script that this node will run.
 pub(super) struct LocalScript {
@@ -62,7 +64,6 @@ impl Session {
         (input, consumed): (&[u8], &mut usize),
         out: &mut ReplyBuffer,
     ) -> Option<Box<Fanout>> {
-        let Common { node, view, .. } = *common;
         let state = &self.state;
         let started = span.since;
 
@@ -92,14 +93,28 @@ impl Session {
         span.after(command, CommandOutcome::Replied, at, out.commit_waits.len());
         job.note_run(span.since.saturating_sub(started));
         self.observe(common, parsed, args, &reply.bytes);
-
-        // The slot can move, and the client must then still read its own writes.
-        if node.replication().allows_replica_reads() && !command.is_read() {
-            if let Some(order) = &state.order {
-                order.note_script(span.since);
-            }
-            node.note_remote_write(view, command, args, state.context.database, state.context.client);
-        }
+        self.note_script_writes(common, command, args, span.since);
         None
+    }
+
+    /// Records that a script has ended at `now`, so that the client reads its writes even from a replica.
+    #[inline]
+    pub(super) fn note_script_writes(
+        &self,
+        common: &Common<'_>,
+        command: &'static Command,
+        args: Args<'_>,
+        now: Duration,
+    ) {
+        let Common { node, view, .. } = *common;
+        let state = &self.state;
+        if !node.replication().allows_replica_reads() || command.is_read() {
+            return;
+        }
+
+        if let Some(order) = &state.order {
+            order.note_script(now);
+        }
+        node.note_remote_write(view, command, args, state.context.database, state.context.client);
     }
 }

@@ -1,7 +1,8 @@
 //! Finds the *run* at the front of a client's input: the consecutive units that can be forwarded together.
 //!
-//! A unit is a single-key command, a command that can be split by key, or a complete `MULTI` block of such commands. Any
-//! other request ends the run, as does one that the ordinary path would reject or serve from a replica.
+//! A unit is a single-key command, a command that can be split by key, a complete `MULTI` block of such commands, or a
+//! script whose declared keys are in one partition. Any other request ends the run, as does one that the ordinary path
+//! would reject or serve from a replica.
 
 use super::Session;
 use super::batch::ParsedRequest;
@@ -13,6 +14,7 @@ use crate::isolation::{Spread, Writes, may_not_fit};
 use crate::node::Node;
 use crate::round::pipeline::{BYTES_MAX, Needs};
 use crate::round::plan::owner_of;
+use crate::script::run::cached_script_of;
 use crate::view::View;
 use dcache_protocol::level::SHARED_ROUNDS;
 use dcache_protocol::resp::parse::Args;
@@ -29,7 +31,7 @@ pub(super) struct Unit {
     pub requests: usize,
     /// The node that could run the unit without a round, if there is one.
     pub owner: Option<NodeId>,
-    /// Whether the unit is a transaction or a command with several keys.
+    /// Whether the unit is a transaction, a script or a command with several keys.
     pub is_compound: bool,
     pub is_strong: bool,
 }
@@ -69,7 +71,8 @@ struct Compound {
     spread: Spread,
     written: Writes,
     writes: bool,
-    may_not_fit: bool,
+    /// Whether the unit may have to be undone after it has begun to write.
+    needs_undo: bool,
     may_grow: bool,
 }
 
@@ -124,6 +127,10 @@ impl Survey<'_> {
         }
         if !self.admits_all_units {
             return None;
+        }
+
+        if command.gateway == Gateway::Script {
+            return self.add_script(command, args, parsed.place?.slot);
         }
 
         let mut compound = Compound::default();
@@ -192,6 +199,34 @@ impl Survey<'_> {
         Some(Unit { requests: 1, owner: Some(owner), is_compound: false, is_strong })
     }
 
+    /// Adds a script whose first key is in `slot`. Returns `None` if it is unlikely to stay in that partition, or to be short.
+    fn add_script(&mut self, command: &'static Command, args: Args<'_>, slot: Slot) -> Option<Unit> {
+        let Survey { node, view, database, .. } = *self;
+
+        let is_beside_first = |key| view.partition_of(view.slot_in(database, key)) == view.partition_of(slot);
+        if command.internal_flags.has(InternalFlags::FUNCTION) || !keys_of(command, args).skip(1).all(is_beside_first) {
+            return None;
+        }
+
+        let fits = match cached_script_of(node, command, args) {
+            Some(script) => script.fits_rounds(),
+            // An aborted round leaves its scripts cached, so a later `EVAL` could otherwise supply this one.
+            None => !command.internal_flags.has(InternalFlags::BY_DIGEST),
+        };
+        let owner = owner_of(view, slot).ok().filter(|_| fits)?;
+
+        self.needs.has_script = true;
+        let compound = Compound {
+            owner: Some(owner),
+            local: (owner == view.me).then_some(slot),
+            spread: node.spread_of(view, command, args, database),
+            writes: true,
+            needs_undo: true,
+            ..Compound::default()
+        };
+        Some(self.add_compound(&compound, 1))
+    }
+
     /// Adds a command to a compound unit. Returns `None` if it cannot be part of a run.
     fn extend(
         &self,
@@ -217,7 +252,7 @@ impl Survey<'_> {
 
         compound.written.add(node, view, command, args, database);
         compound.writes |= !command.is_read();
-        compound.may_not_fit |= may_not_fit(view, command, args, database, request.len());
+        compound.needs_undo |= may_not_fit(view, command, args, database, request.len());
         compound.may_grow |= may_grow_string(command);
         Some(())
     }
@@ -237,7 +272,7 @@ impl Survey<'_> {
         self.spread.strong = local_strong.or(spread.strong).or(self.spread.strong);
 
         self.needs.has_compound = true;
-        self.needs.is_tentative |= writes && (needs_anchor || compound.may_not_fit);
+        self.needs.is_tentative |= writes && (needs_anchor || compound.needs_undo);
         self.needs.anchor = self.needs.anchor.or(anchor);
         self.needs.may_grow |= compound.may_grow;
 

@@ -137,7 +137,7 @@ pub fn key_of(number: usize, nodes: usize, salt: usize) -> String {
 
 /// Takes a whole slot, or queues for it, until the claim is dropped.
 pub fn hold(node: &Node, key: &str) -> Claim {
-    let mut claim = node.intents.claim(Holder::Round);
+    let mut claim = node.intents.claim(0, Holder::Round);
     claim.acquire(&[Intent::on_slot(slot_of(key.as_bytes()).number())], OnConflict::Queue);
     claim
 }

@@ -49,7 +49,7 @@ fn keys_expire_in_a_constantly_held_slot() {
     cluster.client(0, Gateway).run("SET k v PX 10");
 
     for number in 0..5 {
-        let mut script = node.intents.claim(Holder::Script(number));
+        let mut script = node.intents.claim(0, Holder::Script(number));
         script.acquire(&[Intent::on_slot(slot_of(b"k").number())], OnConflict::Queue);
         items_after(node, 1);
     }
@@ -139,9 +139,9 @@ fn open_round(node: &Node) -> Participant {
     Call { index: 0, database: 0, request: &request }.encode(&mut work.calls);
 
     let chain = ChainId { number: 0, node: node.config().id, incarnation: node.config().incarnation };
-    let mut participant = Participant::new(node, Holder::Round);
     let view = node.view();
     let cx = RoundContext::new(node, &view, 0);
+    let mut participant = Participant::new(&cx, Holder::Round);
     assert_eq!(participant.log_as(&cx, RoundId { chain, seq: 1 }, None), Ok(()));
 
     let mode = (Locking::Try, Timing::Tentative);

@@ -431,7 +431,7 @@ async fn drive_rounds(worker: Rc<Worker>) {
     core.on_rounds(worker.index, Arc::new(move || notify.notify_one()));
 
     loop {
-        for call in core.poll_rounds(worker.index) {
+        for call in LuaVm::poll_rounds(&worker.machine, core, worker.index) {
             worker.links.call(call, &worker);
         }
         worker.flush_replication();

@@ -10,6 +10,7 @@ use dcache_core::gateway::{SCRIPTS, request_id};
 use dcache_core::job::Job;
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::replication::reply_buffer::ReplyBuffer;
+use dcache_core::script::LuaVm;
 use dcache_core::session::PAUSE;
 use dcache_core::{Blocked, Fanout, FanoutOutcome, ForwardError, Served, Session, Settled, Step, SubRequest, Waited};
 use dcache_protocol::peer::DataStatus;
@@ -36,7 +37,7 @@ pub async fn drive_rounds(process: Rc<Process>, world: Rc<World>) {
     let due = Signal::default();
     process.core.on_rounds(0, due.waker());
     loop {
-        for call in process.with(|core| core.poll_rounds(0)) {
+        for call in process.with(|core| LuaVm::poll_rounds(&process.machine, core, 0)) {
             if call.sub_request.request.starts_with(COMMIT_PREFIX)
                 && let Some(observer) = world.on_commit.take()
             {
@@ -235,7 +236,9 @@ impl Process {
     /// Serves another node's request. `sender` is `None` if that node has died.
     async fn serve(&self, world: &World, sender: Option<&Process>, sub_request: &SubRequest, line: u64) -> Reply {
         let (header, mut out, mut waits) = (sub_request.header(request_id(line, false, 0)), Vec::new(), Vec::new());
-        let served = self.with(|core| core.serve_peer(0, header, &sub_request.request, &mut out, &mut waits));
+        let machine = Some(&self.machine);
+        let served =
+            self.with(|core| core.serve_peer_with(0, machine, header, &sub_request.request, &mut out, &mut waits));
         let (status, out, mut waits) = match served {
             Served::Now(status) => (status, out, waits),
             Served::Later(mut job) => loop {

@@ -1,6 +1,7 @@
 //! One round for a sequence of runs: joins their calls, drives the round, and hands each run its replies.
 
 use super::Run;
+use crate::command::Gateway;
 use crate::commit::Cut;
 use crate::commit::message::{Call, Locking, Response, Status, Timing};
 use crate::commit::message::{calls_in, is_compound, take_bytes, unit_index, units_before};
@@ -9,6 +10,7 @@ use crate::round::coordinator::{Part, Round};
 use crate::round::plan::Plan;
 use crate::round::retry::{AbortCause, Retries};
 use crate::round::tasks::{Confirmation, RoundContext};
+use crate::transaction::with_call;
 use dcache_protocol::PartitionId;
 use dcache_protocol::peer::DataHeader;
 
@@ -45,7 +47,7 @@ impl Attempt {
         debug_assert!(!is_tentative || locking != Locking::Prefix, "tentative calls cannot be cut");
 
         let holder = if locking == Locking::Ordered { Holder::Round } else { Holder::Brief };
-        let mut round = Round::new(cx.node, holder, cx.now, retries.probe_timeout(cx));
+        let mut round = Round::new(cx, holder, retries.probe_timeout(cx));
         match anchor_of(cx, runs) {
             Some(partition) => round.anchor_in(cx, partition),
             None if is_tentative => round.log_undo(cx),
@@ -263,10 +265,13 @@ fn anchor_of(cx: &RoundContext<'_>, runs: &[Run]) -> Option<PartitionId> {
     local.or_else(|| anchors.next()).map(|slot| cx.view.partition_of(slot))
 }
 
-/// Returns whether a call of a compound unit has failed.
+/// Returns whether a command of a compound unit has failed. A script runs on one node, so its error is a reply like any other.
 fn has_compound_error(part: &Part) -> bool {
     let mut replies = part.replies();
+    let is_script = |call: Call<'_>| with_call(call.request, |command, _| command.gateway) == Some(Gateway::Script);
 
-    calls_in(&part.work.calls)
-        .any(|call| take_bytes(&mut replies).is_some_and(|reply| reply.starts_with(b"-") && is_compound(call.index)))
+    calls_in(&part.work.calls).any(|call| {
+        let has_failed = take_bytes(&mut replies).is_some_and(|reply| reply.starts_with(b"-"));
+        has_failed && is_compound(call.index) && !is_script(call)
+    })
 }

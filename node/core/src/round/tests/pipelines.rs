@@ -14,19 +14,19 @@ use dcache_protocol::namespace::DEFAULT;
 use std::time::Duration;
 
 /// A pipeline whose first run is in progress.
-struct Started<'a> {
+pub(super) struct Started<'a> {
     client: Caller<'a>,
     input: String,
-    fanout: Box<Fanout>,
+    pub fanout: Box<Fanout>,
 }
 
 impl<'a> Started<'a> {
     /// Sends `lines` to node 0 on a new connection.
-    fn new(cluster: &'a Cluster, lines: &str) -> Started<'a> {
+    pub fn new(cluster: &'a Cluster, lines: &str) -> Started<'a> {
         Started::with_client(cluster.client(0, Gateway), lines)
     }
 
-    fn with_client(mut client: Caller<'a>, lines: &str) -> Started<'a> {
+    pub fn with_client(mut client: Caller<'a>, lines: &str) -> Started<'a> {
         let input = lines.replace('|', "\r\n") + "\r\n";
         let advance = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new());
         let Step::Forward(fanout) = advance.step else { panic!("{advance:?}") };
@@ -36,7 +36,7 @@ impl<'a> Started<'a> {
     }
 
     /// Returns all replies, with `|` for each CRLF.
-    fn finish(mut self) -> String {
+    pub fn finish(mut self) -> String {
         self.client.finish(*self.fanout);
 
         let replies = String::from_utf8_lossy(&self.client.send(self.input.as_bytes())).replace("\r\n", "|");
@@ -49,7 +49,7 @@ fn cluster_of(metadata: &Metadata) -> Cluster {
 }
 
 /// Returns three nodes, each of which replicates its partitions to the next.
-fn replicated(consistency: Consistency) -> Cluster {
+pub(super) fn replicated(consistency: Consistency) -> Cluster {
     let mut metadata = fixture::metadata(3);
     metadata.namespaces.get_mut(DEFAULT).expect("it always exists").consistency = consistency;
     for partition in metadata.table.iter_mut() {
@@ -67,12 +67,12 @@ fn replicated(consistency: Consistency) -> Cluster {
 }
 
 /// Repeats `lines` 50 times, with a number for each `#`.
-fn repeated(lines: &str) -> String {
+pub(super) fn repeated(lines: &str) -> String {
     let each: Vec<String> = (0..50).map(|n| lines.replace('#', &n.to_string())).collect();
     each.join("|")
 }
 
-fn on_one_node(lines: &str) -> String {
+pub(super) fn on_one_node(lines: &str) -> String {
     pipeline(&mut Cluster::new(1).client(0, Gateway), lines)
 }
 

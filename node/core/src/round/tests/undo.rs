@@ -91,7 +91,7 @@ fn run_and_undo(client: &mut Caller<'_>, lines: &[&str], dump: &[u8]) -> bool {
         Call { index: 0, database: 0, request: &request }.encode(&mut work.calls);
     }
     let cx = RoundContext::new(node, &view, 0);
-    let mut participant = Participant::new(node, Holder::Brief);
+    let mut participant = Participant::new(&cx, Holder::Brief);
     let status =
         participant.step(&cx, DataHeader::default(), (Locking::Try, Timing::Tentative), work.borrow(), &mut vec![]);
     assert!(matches!(status, Some(Status::Ready(_))), "{lines:?}: {status:?}");

@@ -130,7 +130,7 @@ impl ScriptHost {
         args: Args<'_>,
         running: &mut RunningScript,
     ) -> Option<&'static str> {
-        let view = self.node.view_of_worker(self.worker);
+        let view = self.view();
         let rules = running.rules;
         for slot in command::keys_of(command, args).map(|key| view.slot_in(running.state.context.database, key)) {
             if !view.is_mine(slot) && !running.job.slots.contains(&slot.number()) {

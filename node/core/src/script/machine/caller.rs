@@ -12,7 +12,7 @@ impl ScriptHost {
     pub(super) fn denial(&self, command: &'static Command, args: Args<'_>, running: &RunningScript) -> Option<String> {
         let request = running.job.request();
         let permissions = request.permissions.as_ref()?;
-        let view = self.node.view_of_worker(self.worker);
+        let view = self.view();
         let scope = Scope::new(view.by_key(), running.state.context.database);
         let Err(denied) = permissions.check(command, args, scope) else {
             return permissions.refused_sort_option(command, args, scope).map(sort_text);
@@ -29,7 +29,7 @@ impl ScriptHost {
         let command = command::find(args)?;
         let running = self.running.borrow();
         let Some(running) = running.as_ref() else { return Some(true) };
-        let view = self.node.view_of_worker(self.worker);
+        let view = self.view();
         let scope = Scope::new(view.by_key(), running.state.context.database);
         let permissions = running.job.request().permissions.as_ref();
         Some(permissions.is_none_or(|permissions| permissions.check(command, args, scope).is_ok()))

@@ -179,7 +179,9 @@ impl Responder<'_> {
 
         let begin = self.replies.len();
         let mut commit_waits = Vec::new();
-        let status = match core.serve_peer(self.worker.index, header, request, &mut self.replies, &mut commit_waits) {
+        let Worker { index, machine, .. } = &**self.worker;
+        let served = core.serve_peer_with(*index, Some(machine), header, request, &mut self.replies, &mut commit_waits);
+        let status = match served {
             Served::Now(status) => status,
             Served::Later(job) => {
                 self.replies.truncate(start);

@@ -63,6 +63,8 @@ rare_events! {
     QueuedRun: SharedRounds Transactions,
     /// A run was tried alone, because its round had to wait or was refused.
     SeparatedRun: SharedRounds Transactions Scripts Crashes,
+    /// A participant ran a script as one unit of a pipeline.
+    ScriptInRound: Runs Scripts,
 }
 
 /// Values in the messages of rounds. `node/core/src/commit/message.rs` has the encoding.
@@ -86,8 +88,8 @@ pub struct Probes {
     primaries: BTreeMap<usize, Primary>,
     /// The newest metadata that any process has applied.
     newest: Option<Arc<Metadata>>,
-    /// The number of shared, queued and separated runs of each node at its last tick.
-    runs: BTreeMap<usize, [u64; 3]>,
+    /// The number of shared, queued and separated runs, and of scripts in rounds, of each node at its last tick.
+    runs: BTreeMap<usize, [u64; 4]>,
 }
 
 /// The latest primary of a partition. Its intents remain readable after it has crashed.
@@ -158,17 +160,19 @@ impl Probes {
         if features.has(Feature::Eviction) {
             self.observe_evictions(world, process);
         }
-        if features.has(Feature::SharedRounds) {
+        if features.has(Feature::SharedRounds) || features.has(Feature::Runs) {
             self.observe_runs(world, process);
         }
     }
 
     fn observe_runs(&mut self, world: &World, process: &Process) {
         let stats = process.core.stats().worker(0);
-        let counts = [stats.shared_runs.read(), stats.queued_runs.read(), stats.separated_runs.read()];
+        let counters = [&stats.shared_runs, &stats.queued_runs, &stats.separated_runs, &stats.scripts_in_rounds];
+        let counts = counters.map(|counter| counter.read());
         let before = self.runs.insert(process.index, counts).unwrap_or_default();
 
-        for (number, event) in [Rare::SharedRound, Rare::QueuedRun, Rare::SeparatedRun].into_iter().enumerate() {
+        let events = [Rare::SharedRound, Rare::QueuedRun, Rare::SeparatedRun, Rare::ScriptInRound];
+        for (number, event) in events.into_iter().enumerate() {
             if counts[number] > before[number] {
                 event.count(world);
             }

@@ -82,9 +82,13 @@ impl Workload {
         }
     }
 
-    /// Returns a command or transaction that does not end a pipeline's run: it needs no data from another node. If
-    /// `is_spread` is set, it is usually a transaction on several keys, which needs a round even on its own.
+    /// Returns a unit that rarely ends a pipeline's run: it needs no data from another node. If `is_spread` is set, it is
+    /// usually a transaction on several keys, which needs a round even on its own.
     pub fn unit_of_run(&mut self, is_spread: bool) -> Unit {
+        if self.features.has(Feature::Scripts) && self.random.chance(250) {
+            return self.script_of_run();
+        }
+
         let per_mille = if is_spread { 900 } else { 400 };
         let is_transaction = self.features.has(Feature::Transactions) && self.random.chance(per_mille);
         let count = if is_transaction { self.random.within(1 + u64::from(is_spread)..4) } else { 1 };
@@ -227,14 +231,39 @@ impl Workload {
         self.script_from(commands)
     }
 
+    /// Returns a script that declares one key. Most use no other, and the rest find out halfway that they cannot share a round.
+    fn script_of_run(&mut self) -> Unit {
+        let count = self.random.within(1..4) as usize;
+        let keeps_key = self.random.chance(850);
+
+        let mut commands = Vec::new();
+        let mut keys = BTreeSet::new();
+        while commands.len() < count {
+            let command = self.command();
+            let used = std::mem::take(&mut self.used);
+
+            if !keeps_key || (used.len() == 1 && keys.is_subset(&used)) {
+                commands.push(command);
+                keys.extend(used);
+            }
+        }
+
+        let declared = keys.first().map(|key| self.keys[*key].name.clone()).into_iter().collect();
+        self.script_with(commands, keys, declared, 0)
+    }
+
     fn script_from(&mut self, commands: Vec<Args>) -> Unit {
         let keys = std::mem::take(&mut self.used);
         let declared_per_mille = *self.random.pick(&[1000, 1000, 500, 0]);
         let declared = keys.iter().filter(|_| self.random.chance(declared_per_mille));
         let declared: Args = declared.map(|key| self.keys[*key].name.clone()).collect();
 
+        self.script_with(commands, keys, declared, u32::MAX)
+    }
+
+    fn script_with(&mut self, commands: Vec<Args>, keys: BTreeSet<KeyId>, declared: Args, pauses_max: u32) -> Unit {
         let is_interpreted = self.random.chance(400);
-        let source = if is_interpreted { INTERPRETER.into() } else { self.source(&commands) };
+        let source = if is_interpreted { INTERPRETER.into() } else { self.source(&commands, pauses_max) };
 
         let has_variants = self.features.has(Feature::ScriptVariants);
         let is_loaded = has_variants && is_interpreted && self.random.chance(500);
@@ -260,12 +289,12 @@ impl Workload {
     }
 
     /// Returns a script that contains its commands. A slow one reads other keys between them.
-    fn source(&mut self, commands: &[Args]) -> String {
+    fn source(&mut self, commands: &[Args], pauses_max: u32) -> String {
         // As in Redis, `pcall` can catch these refusals before the script's first write. The reference has none.
         let may_be_refused = [Feature::MemoryLimit, Feature::Eviction, Feature::MinInSync];
         let may_be_refused = may_be_refused.into_iter().any(|feature| self.features.has(feature));
         let call = if self.random.chance(500) && !may_be_refused { "pcall" } else { "call" };
-        let pauses = *self.random.pick(&[0, 0, 2, 8]);
+        let pauses = pauses_max.min(*self.random.pick(&[0, 0, 2, 8]));
 
         let mut source = String::from("local replies = {} ");
         for (number, command) in (1..).zip(commands) {
