@@ -63,6 +63,7 @@ mod inspect;
 mod invalidations;
 mod item;
 mod journal;
+mod listing;
 mod overdraft;
 mod pages;
 mod policy;

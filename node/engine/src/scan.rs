@@ -107,7 +107,7 @@ impl<'a> Visit<'a> {
 
     /// Returns whether key listings include the entry: it is live, or within its stale-while-revalidate window. A
     /// client that deletes the keys in a listing must not miss a value that reads can still return.
-    fn is_listed(&self, stripe: &Stripe, now_ms: u64) -> bool {
+    pub(crate) fn is_listed(&self, stripe: &Stripe, now_ms: u64) -> bool {
         if !self.is_over(now_ms) {
             return true;
         }
@@ -218,6 +218,19 @@ impl Engine {
         now_ms: u64,
         visit: &mut dyn FnMut(Visit<'_>),
     ) -> u64 {
+        self.scan_until(self.slots, wanted, database, (cursor, count), now_ms, visit)
+    }
+
+    /// Like [`Engine::scan_slots`], but ends before `end_slot`.
+    pub(crate) fn scan_until(
+        &self,
+        end_slot: u16,
+        wanted: &dyn Fn(u16) -> bool,
+        database: Option<u16>,
+        (cursor, count): (u64, usize),
+        now_ms: u64,
+        visit: &mut dyn FnMut(Visit<'_>),
+    ) -> u64 {
         let mut visits = count.max(1);
         let mut budget = visits.saturating_mul(VISITS_PER_ENTRY);
 
@@ -225,7 +238,7 @@ impl Engine {
         let mut order = (cursor >> TAG_BITS) as u8;
         let first = cursor >> (TAG_BITS + ORDER_BITS);
 
-        for slot in first..u64::from(self.slots) {
+        for slot in first..u64::from(end_slot) {
             let slot = slot as u16;
             if self.hints[usize::from(slot)].load(Relaxed) != 0 && wanted(slot) {
                 loop {
@@ -240,6 +253,10 @@ impl Engine {
                         order = 0;
                         tag = 0;
                         continue;
+                    }
+
+                    for word in words.iter().take(visits) {
+                        stripe.prefetch_key(*word);
                     }
 
                     let mut last = None;
@@ -276,7 +293,7 @@ impl Engine {
 
                 if visits == 0 || budget == 0 {
                     let next = u64::from(slot) + 1;
-                    return if next < u64::from(self.slots) { next << (TAG_BITS + ORDER_BITS) } else { 0 };
+                    return if next < u64::from(end_slot) { next << (TAG_BITS + ORDER_BITS) } else { 0 };
                 }
             }
             tag = 0;

@@ -356,6 +356,14 @@ impl Stripe {
         }
     }
 
+    /// Prefetches the head of an entry, and the start of its key.
+    #[inline]
+    pub fn prefetch_key(&self, word: Word) {
+        let first = self.bytes_at(word).as_ptr().addr();
+        pages::prefetch(first);
+        pages::prefetch(first + BUCKET_BYTES / 2);
+    }
+
     /// Returns the segment's bytes from the start of the entry onwards.
     #[inline]
     pub fn bytes_at(&self, word: Word) -> &[u8] {

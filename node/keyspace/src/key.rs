@@ -264,17 +264,27 @@ pub(crate) fn walk(
     cursor
 }
 
+/// Visits all keys of the selected database that this node serves and the client may see.
+fn each_shown(context: &Context<'_>, visit: &mut dyn FnMut(&[u8])) {
+    let shown = context.shown();
+
+    context.keyspace.engine.list(&|slot| context.is_mine(slot), context.database, context.now_ms, &mut |entry| {
+        if shown.has(entry.key) {
+            visit(entry.key);
+        }
+    });
+}
+
 /// Implements `KEYS pattern`. The result is deduplicated, because a key that is deleted and recreated during the scan
 /// may be visited twice.
 pub fn keys(context: &mut Context<'_>) -> Result<(), WireError> {
     let pattern = context.arg(1);
     let mut found = Vec::new();
-    let end = walk(context, 0, SLOTS, usize::MAX, &mut |key, _| {
+    each_shown(context, &mut |key| {
         if glob::matches(pattern, key, Case::Sensitive) {
             found.push(Box::<[u8]>::from(key));
         }
     });
-    debug_assert_eq!(end, 0, "a scan of usize::MAX entries reaches the end");
 
     found.sort_unstable();
     found.dedup();
@@ -343,7 +353,7 @@ pub fn clear_shown(context: &Context<'_>) -> Result<(), WireError> {
 /// Counts the keys of the selected database that the client may see.
 pub fn count_shown(context: &Context<'_>) -> u64 {
     let mut count = 0;
-    walk(context, 0, SLOTS, usize::MAX, &mut |_, _| count += 1);
+    each_shown(context, &mut |_| count += 1);
     count
 }
 

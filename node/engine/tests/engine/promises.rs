@@ -455,6 +455,37 @@ proptest! {
 }
 
 #[test]
+fn listing_agrees_with_a_scan() {
+    // The counts give slots that are listed together, scanned with a cursor, and split into several tables.
+    for count in [0u32, 1000, 3000, 30_000] {
+        let engine = engine(64 * MIB);
+        for number in 0..count {
+            let key = number.to_be_bytes();
+            let database = u16::from(number % 7 == 0);
+            let expires_at_ms = (number % 5 == 0).then_some(10);
+
+            let mut guard = engine.reserve_and_lock(slot_of(&key), NS0, charge(key.len(), 1), 0).unwrap();
+            guard.set(database, &key, ValueRef::String(b"v"), expires_at_ms, NS0, 0).unwrap();
+        }
+
+        for database in [0, 1] {
+            let wanted = |slot| slot != 3;
+            let mut listed = Vec::new();
+            let mut scanned = Vec::new();
+
+            engine.list(&wanted, database, 20, &mut |visit| listed.push(visit.key.to_vec()));
+            engine
+                .scan_slots(&wanted, Some(database), 0, usize::MAX, 20, &mut |visit| scanned.push(visit.key.to_vec()));
+
+            listed.sort();
+            scanned.sort();
+            assert_eq!(listed, scanned, "{count} keys");
+            assert_eq!(listed.is_empty(), count == 0);
+        }
+    }
+}
+
+#[test]
 fn slot_is_cleared_in_bounded_steps() {
     // The counts range from a single table to a slot that is split into many tables.
     for count in [10, 700, 30_000] {
