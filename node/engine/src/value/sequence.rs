@@ -13,11 +13,13 @@
 
 use super::allocated;
 use super::packed::{item_at, length_bytes, put_item, splice};
+use crate::pages;
 use std::ops::Range;
 
 const CHILDREN_MAX: usize = 64;
 const LEAF_BYTES: usize = 2048;
 const LEAF_ITEMS: usize = 128;
+const CACHE_LINE_BYTES: usize = 64;
 
 #[derive(Clone, Debug)]
 enum TreeNode {
@@ -79,6 +81,11 @@ impl TreeNode {
     fn partition_point(&self, is_before: &mut dyn FnMut(&[u8]) -> bool) -> usize {
         match self {
             TreeNode::Leaf { bytes, count } => {
+                // Each item's address depends on the previous item, so the CPU would wait for one line after the other.
+                for line in bytes[..bytes.len().min(LEAF_BYTES)].chunks(CACHE_LINE_BYTES) {
+                    pages::prefetch(line.as_ptr().addr());
+                }
+
                 let mut at = 0;
                 (0..*count)
                     .position(|_| {
@@ -261,14 +268,9 @@ impl TreeNode {
 
                 let Some(first) = touched else { return };
                 let before = allocated(children.capacity() * size_of::<TreeNode>());
-                let freed: usize = children[first..child].iter().filter(|c| c.is_empty()).map(TreeNode::own_heap).sum();
-                *heap -= freed;
-                let mut number = 0;
-                children.retain(|node| {
-                    let stays = number < first || number >= child || !node.is_empty();
-                    number += 1;
-                    stays
-                });
+                for empty in children.extract_if(first..child, |node| node.is_empty()) {
+                    *heap -= empty.own_heap();
+                }
 
                 for at in [first, first.saturating_sub(1)] {
                     join_at(children, at, heap);

@@ -248,6 +248,13 @@ fn raise_sparse(text: &mut Vec<u8>, seen: Observation) -> Result<bool, WireError
     let mut previous = HEAD;
     let mut at = HEAD;
     let (run, end) = loop {
+        if let Some(length) = length_of_eight_runs(&text[at..]).filter(|length| *length <= skipped) {
+            skipped -= length;
+            previous = at + 7;
+            at += 8;
+            continue;
+        }
+
         let (run, next) = Run::decode(text, at).ok_or_else(corrupt)?;
         if skipped < run.length {
             break (run, next);
@@ -270,6 +277,25 @@ fn raise_sparse(text: &mut Vec<u8>, seen: Observation) -> Result<bool, WireError
     text.splice(at..end, parts);
     join_runs(text, neighbours);
     Ok(true)
+}
+
+/// Returns the number of registers in the first eight runs, if there are that many and each takes one byte.
+#[inline]
+fn length_of_eight_runs(runs: &[u8]) -> Option<usize> {
+    const ONES: u64 = u64::MAX / 0xff;
+    const LOW_BYTES: u64 = 0x00ff_00ff_00ff_00ff;
+
+    let word = u64::from_le_bytes(*runs.first_chunk()?);
+    let values = word >> 7 & ONES;
+    let long_runs = word >> 6 & ONES & !values;
+    if long_runs != 0 {
+        return None;
+    }
+
+    // Each field holds its length less one. The multiplication adds up the four sums of pairs in the top 16 bits.
+    let fields = word & (0x3f * ONES - 0x3c * values);
+    let pairs = (fields & LOW_BYTES) + (fields >> 8 & LOW_BYTES);
+    Some((pairs.wrapping_mul(0x0001_0001_0001_0001) >> 48) as usize + 8)
 }
 
 /// Joins each run that starts in `starts` with the next one, if both have the same value and fit in one byte.
