@@ -45,6 +45,7 @@ use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{refused, string_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::NOTES_DATABASE;
+use dcache_protocol::resp::reply::push_integer;
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
@@ -84,7 +85,7 @@ impl ItemMeta {
     }
 
     fn is_plain(&self, value: &[u8]) -> bool {
-        *self == ItemMeta::plain(value)
+        self.flags == 0 && *self == ItemMeta::plain(value)
     }
 
     fn encode(&self, value: &[u8]) -> [u8; NOTE_BYTES] {
@@ -108,12 +109,15 @@ impl ItemMeta {
 /// Returns the default CAS ID of a value, which is never 0 and is the same on every node. The hash is FNV-1a over
 /// 8-byte words, with a splitmix64-style finalizer.
 fn id_of(value: &[u8]) -> u64 {
+    let (words, rest) = value.as_chunks::<8>();
+    let last = (!rest.is_empty()).then(|| rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)));
+
     let mut hash = 0xcbf2_9ce4_8422_2325_u64 ^ value.len() as u64;
-    for chunk in value.chunks(8) {
-        let word = chunk.iter().fold(0_u64, |word, byte| word << 8 | u64::from(*byte));
+    for word in words.iter().map(|word| u64::from_be_bytes(*word)).chain(last) {
         hash = (hash ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
         hash ^= hash >> 29;
     }
+
     hash = (hash ^ (hash >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     (hash ^ (hash >> 31)) >> 1 | 1
 }
@@ -161,6 +165,7 @@ pub(crate) const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format\r\n";
 pub(crate) const TOO_LARGE: &str = "SERVER_ERROR object too large for cache\r\n";
 
 const OUT_OF_MEMORY: &str = "SERVER_ERROR out of memory storing object\r\n";
+const NOT_A_STRING: &str = "SERVER_ERROR the key holds a Redis value that is not a string\r\n";
 const NOT_NUMERIC: &str = "CLIENT_ERROR cannot increment or decrement non-numeric value\r\n";
 
 /// The reason that a memcached request failed: a ready-made error line, or an error to translate.
@@ -316,10 +321,15 @@ impl<'a> Item<'a> {
     }
 
     fn note_at(&self, guard: &mut Guard<'_>, value: &[u8]) -> ItemMeta {
-        // The metadata may have expired along with a stale value, so include expired entries.
-        let entry = guard.peek_held(NOTES_DATABASE, self.key, self.context.now_ms);
-        let note = entry.and_then(|entry| ItemMeta::decode(entry.value().as_string()?, value));
+        let note = self.stored_note(guard).and_then(|bytes| ItemMeta::decode(&bytes, value));
         note.unwrap_or_else(|| ItemMeta::plain(value))
+    }
+
+    /// Returns the encoded metadata, which may belong to an earlier value.
+    fn stored_note(&self, guard: &mut Guard<'_>) -> Option<[u8; NOTE_BYTES]> {
+        // The metadata may have expired along with a stale value, so include expired entries.
+        let entry = guard.peek_held(NOTES_DATABASE, self.key, self.context.now_ms)?;
+        entry.value().as_string()?.try_into().ok()
     }
 
     fn count(&self, what: MemcachedCounter) {
@@ -368,7 +378,7 @@ impl<'a> Item<'a> {
             return Ok(None);
         };
         let Ok(value) = string_of(entry.value()) else {
-            return Err(MemcachedError::Client("SERVER_ERROR the key holds a Redis value that is not a string\r\n"));
+            return Err(MemcachedError::Client(NOT_A_STRING));
         };
 
         let value = value.to_vec();
@@ -459,30 +469,52 @@ impl<'a> Item<'a> {
         let expiry = expiry.map(|word| self.expiry(word)).transpose()?;
 
         let mut guard = self.lock();
-        let found = self.find(&mut guard, true)?;
-        if self.replica_view.is_some_and(|view| !view.is_mine(view.slot_in(0, self.key)))
-            && found.as_ref().is_some_and(|found| found.note.flags == 0)
-            && guard.peek_held(NOTES_DATABASE, self.key, self.context.now_ms).is_some()
-        {
+        let is_hit = self.write_item(&mut guard, shows_id)?;
+        self.count(if is_hit { hit } else { miss });
+        self.detail(DetailOp::Get { is_hit });
+
+        match expiry {
+            Some(expires_at_ms) if is_hit => self.set_expiry(&mut guard, expires_at_ms),
+            _ => self.expire_stale(&mut guard, expiry.flatten()),
+        }
+    }
+
+    /// Reads the item, and appends its `VALUE` line and its data. Returns `false` if it is missing.
+    fn write_item(&mut self, guard: &mut Guard<'_>, shows_id: bool) -> MemcachedResult<bool> {
+        let stored_note = self.stored_note(guard);
+        // Peek as of time 0, because the read removes an expired entry.
+        let expires_at_ms = guard.peek(0, self.key, 0).and_then(|entry| entry.expires_at_ms());
+
+        let Some(entry) = self.context.read(guard, self.key, self.namespace) else {
+            if expires_at_ms.is_some_and(|at| at <= self.context.now_ms) {
+                self.count(MemcachedCounter::GetExpired);
+            }
+            return Ok(false);
+        };
+        let value = string_of(entry.value()).map_err(|_| MemcachedError::Client(NOT_A_STRING))?;
+        let note = stored_note.and_then(|bytes| ItemMeta::decode(&bytes, value));
+        let flags = note.map_or(0, |note| note.flags);
+
+        let is_replica = || self.replica_view.is_some_and(|view| !view.is_mine(view.slot_in(0, self.key)));
+        if flags == 0 && stored_note.is_some() && is_replica() {
             // The metadata may be for another value, because this replica has applied only half of a write.
             return Err(WireError::NotServing.into());
         }
 
-        self.count(if found.is_some() { hit } else { miss });
-        self.detail(DetailOp::Get { is_hit: found.is_some() });
-        let Some(FoundItem { value, note, .. }) = found else { return self.expire_stale(&mut guard, expiry.flatten()) };
-        if let Some(expires_at_ms) = expiry {
-            self.set_expiry(&mut guard, expires_at_ms)?;
+        let mut numbers = Vec::with_capacity(48);
+        for number in [flags.into(), value.len() as i64] {
+            numbers.push(b' ');
+            push_integer(number, &mut numbers);
         }
-        drop(guard);
+        if shows_id {
+            let id = note.map_or_else(|| id_of(value), |note| note.id);
+            numbers.extend_from_slice(format!(" {id}").as_bytes());
+        }
 
-        let id = if shows_id { format!(" {}", note.id) } else { String::new() };
-        self.write_line("VALUE ");
-        self.write_line(self.key);
-        self.write_line(format!(" {} {}{id}\r\n", note.flags, value.len()));
-        self.write_line(&value);
-        self.write_line("\r\n");
-        Ok(())
+        for part in [b"VALUE ", self.key, &numbers, b"\r\n", value, b"\r\n"] {
+            self.write_line(part);
+        }
+        Ok(true)
     }
 
     /// Handles a storage command. The arguments are `flags exptime bytes [cas]`, followed by the data.

@@ -1,5 +1,6 @@
 //! Fan-out for memcached commands: concatenates the per-key replies in key order and appends the final line.
 
+use super::serve::dispatch;
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
 use crate::memcached;
 use crate::node::Node;
@@ -7,7 +8,12 @@ use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
-use dcache_protocol::resp::parse::{Limits, Parser};
+use dcache_protocol::namespace::NOTES_DATABASE;
+use dcache_protocol::peer::DataStatus;
+use dcache_protocol::resp::parse::{Args, Limits, Parser};
+
+/// Maximum number of a request's keys that are prefetched.
+const PREFETCHED_MAX: usize = 128;
 
 /// Per-key replies in key order, and the line that ends the response.
 #[derive(Debug)]
@@ -35,17 +41,37 @@ impl Fanout {
         tail: &'static str,
         out: &mut Vec<u8>,
     ) -> Result<Option<Fanout>, WireError> {
-        let mut fanout = Fanout::new(origin, FanoutPlan::Whole);
-        let mut fragments: Vec<OrderedReply> = Vec::new();
         // Check every key first, so that nothing runs if any slot is unavailable.
-        for key in keys {
+        let mut leading = 0;
+        for (index, key) in keys.iter().enumerate() {
             match view.owner(view.slot_in(0, key)) {
-                Owner::Me | Owner::Other(_) => {}
+                Owner::Me => leading += usize::from(leading == index),
+                Owner::Other(_) => {}
                 Owner::Down(owner) => return Err(route::down(owner)),
                 Owner::Unassigned => return Err(route::unassigned_slot()),
             }
         }
-        for key in keys {
+        if keys.len() > 1 {
+            prefetch(node, view, keys);
+        }
+
+        let start = out.len();
+        let mut commit_waits = Vec::new();
+        let served = ReplyBuffer::with_parts(out, &mut commit_waits, |out| {
+            run_leading(node, view, origin, &keys[..leading], &mut frame, out)
+        });
+        if served == keys.len() && commit_waits.is_empty() {
+            out.extend_from_slice(tail.as_bytes());
+            return Ok(None);
+        }
+
+        let mut fanout = Fanout { commit_waits, ..Fanout::new(origin, FanoutPlan::Whole) };
+        let mut fragments = Vec::new();
+        if served > 0 {
+            fragments.push(OrderedReply::Have(out.split_off(start)));
+        }
+
+        for key in &keys[served..] {
             frame[1] = key;
             // Coalesce adjacent local replies, because a client may request a million keys.
             match (fanout.place(node, view, &frame)?, fragments.last_mut()) {
@@ -87,6 +113,52 @@ impl Fanout {
             Owner::Unassigned => Err(route::unassigned_slot()),
         }
     }
+}
+
+/// Runs the requests for local `keys` until one cannot be served, and appends their replies. Returns the number that ran.
+fn run_leading<'a>(
+    node: &Node,
+    view: &View,
+    origin: Origin,
+    keys: &[&'a [u8]],
+    frame: &mut [&'a [u8]],
+    out: &mut ReplyBuffer,
+) -> usize {
+    let mut bytes = Vec::new();
+    let mut ranges = Vec::new();
+
+    for (index, key) in keys.iter().enumerate() {
+        frame[1] = key;
+        bytes.clear();
+        ranges.clear();
+        bytes.reserve(frame.iter().map(|word| word.len()).sum());
+        ranges.reserve(frame.len());
+
+        for word in &*frame {
+            let start = bytes.len() as u32;
+            bytes.extend_from_slice(word);
+            ranges.push(start..bytes.len() as u32);
+        }
+
+        if dispatch(node, view, origin.worker, origin.header(), Args::new(&bytes, &ranges), out) == DataStatus::NotOwner
+        {
+            return index;
+        }
+    }
+    keys.len()
+}
+
+/// Prefetches the values and the metadata of the first local keys.
+fn prefetch(node: &Node, view: &View, keys: &[&[u8]]) {
+    let mut places = Vec::with_capacity(2 * keys.len().min(PREFETCHED_MAX));
+
+    for key in keys.iter().take(PREFETCHED_MAX) {
+        let slot = view.slot_in(0, key);
+        if view.is_mine(slot) {
+            places.extend([0, NOTES_DATABASE].map(|database| (slot.number(), node.engine().hash(database, key))));
+        }
+    }
+    node.engine().prefetch(&places);
 }
 
 impl InOrder {

@@ -298,7 +298,7 @@ impl Session {
         if is_base64 && decoded.is_none() {
             return write_line("CLIENT_ERROR error decoding key\r\n");
         }
-        let as_sent = [b"K", keys[0]].concat();
+        let as_sent = is_base64.then(|| [b"K", keys[0]].concat());
         let one = [decoded.as_deref().unwrap_or(keys[0])];
         let keys: &[&[u8]] = if is_base64 { &one } else { keys };
         let (verb, tail): (&[u8], _) = match verb {
@@ -306,7 +306,7 @@ impl Session {
             _ if request.excess > 0 => (b"md", TOO_LARGE),
             _ => (verb, ""),
         };
-        let key_as_sent = is_base64.then_some(&as_sent[..]);
+        let key_as_sent = as_sent.as_deref();
         let command =
             KeyCommand { name: args[0], verb, keys, args: before, key_as_sent, data: request.data, tail, is_silent };
         self.run_on_keys(node, view, &command, begun, out)
@@ -327,7 +327,9 @@ impl Session {
             out.extend_from_slice(denial.as_bytes());
             return RequestOutcome::Done;
         }
-        let mut frame: Vec<&[u8]> = vec![PeerCommand::Memcached.word(), keys[0], verb];
+
+        let mut frame: Vec<&[u8]> = Vec::with_capacity(args.len() + 5);
+        frame.extend([PeerCommand::Memcached.word(), keys[0], verb]);
         frame.extend(args);
         frame.extend(key_as_sent);
         frame.extend(data);

@@ -60,8 +60,8 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a>
         return NextInInput::Wanted(1);
     };
     let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
-    let args = line.split(|byte| *byte == b' ').filter(|arg| !arg.is_empty());
-    let args: Vec<&[u8]> = args.take(ARGS_MAX + 1).collect();
+    let mut args: Vec<&[u8]> = Vec::with_capacity(8);
+    args.extend(line.split(|byte| *byte == b' ').filter(|arg| !arg.is_empty()).take(ARGS_MAX + 1));
     if args.len() > ARGS_MAX {
         return NextInInput::Closed(b"CLIENT_ERROR line too long\r\n".to_vec());
     }
