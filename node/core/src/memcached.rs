@@ -162,6 +162,7 @@ pub(crate) fn row_of<'w>(verb: &[u8], mut args: impl Iterator<Item = &'w [u8]>) 
 pub(crate) const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format\r\n";
 
 /// memcached's reply to an oversized value.
+pub(crate) const BAD_EXPIRY: &str = "CLIENT_ERROR invalid exptime argument\r\n";
 pub(crate) const TOO_LARGE: &str = "SERVER_ERROR object too large for cache\r\n";
 
 const OUT_OF_MEMORY: &str = "SERVER_ERROR out of memory storing object\r\n";
@@ -306,7 +307,7 @@ impl<'a> Item<'a> {
     }
 
     fn expiry(&self, word: &[u8]) -> MemcachedResult<Option<u64>> {
-        let seconds = parse_integer(word).ok_or(MemcachedError::Client("CLIENT_ERROR invalid exptime argument\r\n"))?;
+        let seconds = parse_integer(word).ok_or(MemcachedError::Client(BAD_EXPIRY))?;
         Ok(self.moment(seconds))
     }
 

@@ -580,3 +580,12 @@ fn dumps_escape_line_breaks_in_keys() {
     assert_eq!(client.send(b"stats cachedump 1 0\r\n"), b"ITEM a%0D%0A:b [1 b; 0 s]\r\nEND\r\n");
     assert_eq!(client.send(b"stats detail dump\r\n"), b"PREFIX a%0D%0A get 0 hit 0 set 1 del 0\r\nEND\r\n");
 }
+
+#[test]
+fn gat_checks_its_expiry_before_any_key() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+
+    assert_eq!(client.memcached("gat soon a b|"), "CLIENT_ERROR invalid exptime argument|");
+    assert_eq!(client.memcached("gats 5|"), "END|");
+}

@@ -22,12 +22,13 @@ use crate::gateway::zone::ZoneReader;
 use crate::gateway::{Fanout, Origin};
 use crate::memcached::binary::{Operation, PendingResponse, convert_reply};
 use crate::memcached::dump::Dump;
-use crate::memcached::{BAD_FORMAT, KEY_BYTES_MAX, TOO_LARGE, VERSION, error_line, row_of};
+use crate::memcached::{BAD_EXPIRY, BAD_FORMAT, KEY_BYTES_MAX, TOO_LARGE, VERSION, error_line, row_of};
 use crate::monitoring::memcached::MemcachedCounter;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::view::View;
+use dcache_keyspace::number::parse_integer;
 use dcache_protocol::encoding::from_base64;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
@@ -267,7 +268,9 @@ impl Session {
             (b"ms", [_, flags @ ..]) if request.excess > 0 && flags.contains(&&b"b"[..]) => (&rest[..1], &[b"q", b"b"]),
             (b"set" | b"ms", [_, ..]) if request.excess > 0 => (&rest[..1], &[b"q"]),
             (b"get" | b"gets", keys @ [_, ..]) => (keys, &[]),
-            (b"gat" | b"gats", [expiry, keys @ ..]) if !keys.is_empty() => (keys, std::slice::from_ref(expiry)),
+            (b"gat" | b"gats", [expiry, ..]) if parse_integer(expiry).is_none() => return write_line(BAD_EXPIRY),
+            (b"gat" | b"gats", [_]) => return write_line("END\r\n"),
+            (b"gat" | b"gats", [expiry, keys @ ..]) => (keys, std::slice::from_ref(expiry)),
             _ if request.excess > 0 => return write_line(TOO_LARGE),
             // One extra argument is ignored, as in memcached.
             (b"set" | b"add" | b"replace" | b"append" | b"prepend", [_, _, _, _] | [_, _, _, _, _]) => {

@@ -6,7 +6,7 @@ use crate::command;
 use crate::gateway::{self, Fanout};
 use crate::job::{EncodedRequest, Job};
 use crate::memcached::dump::Dump;
-use crate::memcached::{BAD_FORMAT, RELATIVE_SECONDS_MAX, error_line, number_of, stats};
+use crate::memcached::{BAD_EXPIRY, BAD_FORMAT, RELATIVE_SECONDS_MAX, error_line, number_of, stats};
 use crate::monitoring::memcached::MemcachedCounter;
 use crate::node::Node;
 use crate::view::View;
@@ -136,7 +136,7 @@ impl Session {
         };
         let seconds = match delay.map(|delay| parse_integer(delay)) {
             None => 0,
-            Some(None) => return write_line("CLIENT_ERROR invalid exptime argument\r\n"),
+            Some(None) => return write_line(BAD_EXPIRY),
             Some(Some(seconds)) if seconds > RELATIVE_SECONDS_MAX => seconds - (node.wall_ms() / 1000) as i64,
             Some(Some(seconds)) => seconds,
         };
