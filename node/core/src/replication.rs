@@ -431,8 +431,9 @@ impl Replication {
     fn trim(&self, partition: &Partition, replica: Option<&mut Replica>) {
         let LogBounds { backlog_bytes, bytes_max, bytes_max_each } = self.log_bounds;
         let partitions = self.partitions.get().map_or(1, |all| all.list.len() as u64);
+        let share = bytes_max / partitions;
+
         let now = replica.map_or(0, |replica| {
-            let share = bytes_max / partitions;
             let is_full = self.log_bytes.load(Relaxed) > bytes_max;
             // Old entries are not in the CPU cache, so dropping several at once is much cheaper.
             let backlog = backlog_bytes / partitions;
@@ -440,6 +441,13 @@ impl Replication {
             replica.trim(backlog, if is_full { share } else { share.max(bytes_max_each) });
             replica.log_bytes()
         });
+
+        // All workers share the total, so it follows only changes that matter. It is off by at most 1/32 of the limit.
+        let counted = partition.log_bytes.load(Relaxed);
+        if now == counted || (now > 0 && now.abs_diff(counted) < share / 32) {
+            return;
+        }
+
         let before = partition.log_bytes.swap(now, Relaxed);
         // If the log shrank, the wrapped difference makes this addition a subtraction.
         self.log_bytes.fetch_add(now.wrapping_sub(before), Relaxed);

@@ -329,7 +329,10 @@ impl Replicator<'_> {
         reservations.release(Some(replica), &self.replication.reserved_bytes);
 
         let is_drained = self.drain_intents(partition, replica, now, outputs);
-        self.replication.discarded.fetch_add(replica.discarded() - before.discarded, Relaxed);
+        if replica.discarded() > before.discarded {
+            self.replication.discarded.fetch_add(replica.discarded() - before.discarded, Relaxed);
+        }
+
         let term = replica.configuration().term;
         let serves = replica.serves(Duration::ZERO);
         let is_same = before.term == term && before.is_primary == replica.is_primary();
