@@ -58,6 +58,8 @@ pub(crate) struct Transaction {
     pub has_failed: bool,
     pub requests: Vec<Vec<u8>>,
     bytes: usize,
+    /// Whether every request involves only the owner of its one key.
+    pub is_plain: bool,
     /// The database chosen by the last queued `SELECT`, in which subsequently queued requests will run.
     pub selected: Option<u16>,
     pub watched: Watched,
@@ -72,6 +74,7 @@ impl Transaction {
             has_failed: false,
             requests: Vec::new(),
             bytes: 0,
+            is_plain: true,
             selected: None,
             watched: Watched::default(),
             charge,

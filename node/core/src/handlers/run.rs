@@ -10,7 +10,7 @@
 
 use super::{CommandContext, dispatch};
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Gateway, InternalFlags, Run, written_keys};
+use crate::command::{Command, Gateway, InternalFlags, Run, keys_of, written_keys};
 use crate::handlers::ClientState;
 use crate::isolation::is_refusal;
 use crate::node::Node;
@@ -24,6 +24,12 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::time::Duration;
+
+/// Number of arguments from which a command with several keys prefetches them itself.
+pub(crate) const PREFETCHING_ARGS: usize = 8;
+
+/// Maximum number of keys that a command prefetches. More could evict each other from the CPU's cache.
+const PREFETCHED_MAX: usize = 256;
 
 /// The place and time at which a command runs.
 #[derive(Clone, Copy)]
@@ -143,11 +149,26 @@ impl<'a> Invocation<'a> {
 
     #[inline(never)]
     fn run_several(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        if self.args.len() >= PREFETCHING_ARGS && matches!(self.command.gateway, Gateway::Split(_)) {
+            self.prefetch_keys();
+        }
+
         // As in Redis, consumers can drain a stream on a full node, although their pending entries need memory.
         if self.command.name == "xreadgroup" {
             return Overdraft::Small.allow(|| self.run_whole(client, out));
         }
         self.run_whole(client, out)
+    }
+
+    fn prefetch_keys(&self) {
+        let CallSite { node, view, .. } = self.site;
+
+        let mut places = Vec::with_capacity(self.args.len().min(PREFETCHED_MAX));
+        for key in keys_of(self.command, self.args).take(PREFETCHED_MAX) {
+            let place = KeyPlace::new(node.engine(), view.pins(), self.database, key);
+            places.push((place.slot.number(), place.hash));
+        }
+        node.engine().prefetch(&places);
     }
 
     /// Runs a command that may write several entries, so that neither a failover nor a refusal keeps only some of them.

@@ -5,7 +5,7 @@ use crate::command::{self, Categories, Command, Flags, Gateway};
 use crate::commit::Cut;
 use crate::commit::message::{Status, calls_in, is_compound};
 use crate::handlers::ClientState;
-use crate::handlers::run::{CallSite, Invocation, RunMode};
+use crate::handlers::run::{CallSite, Invocation, PREFETCHING_ARGS, RunMode};
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use dcache_engine::ValueRef;
@@ -129,7 +129,10 @@ impl Calls {
                 keys[count] = (place.slot.number(), place.hash);
                 count += 1;
             }
-            for call in calls.iter().filter(|call| call.command.gateway != Gateway::Single) {
+
+            let has_few_keys =
+                |call: &&ParsedCall| call.only_place().is_none() && self.args(call).len() < PREFETCHING_ARGS;
+            for call in calls.iter().filter(has_few_keys) {
                 for key in command::keys_of(call.command, self.args(call)).skip(1).take(PREFETCHED_MAX - count) {
                     let place = KeyPlace::new(cx.node.engine(), cx.view.pins(), call.database, key);
                     keys[count] = (place.slot.number(), place.hash);

@@ -7,7 +7,6 @@
 use super::library::{reply_error, text_of};
 use super::machine::{Interpreter, LuaVm, ScriptHost, ScriptRules, ScriptTarget};
 use super::run::{Ready, count_of_keys};
-use crate::node::Node;
 use dcache_cluster::metadata::libraries::{self, FUNCTIONS_MAX, Function, FunctionFlag, Libraries, Library, is_name};
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use mlua::{Lua, MultiValue, Result, Table, Value};

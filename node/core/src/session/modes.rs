@@ -124,6 +124,8 @@ impl Request<'_> {
         if let Err(error) = routed.and_then(|()| transaction.queue(self.args)) {
             return self.reject(command, &error, state, out);
         }
+
+        transaction.is_plain &= command.is_plain();
         transaction.selected = selected_by(self.view, command, self.args).or(transaction.selected);
         if let Some(client) = &state.client {
             client.queued.store(transaction.requests.len() as u32 + 1, Relaxed);

@@ -6,6 +6,8 @@
 
 use super::access::is_queued_refused;
 use super::request::Request;
+use crate::access::AccessChecks;
+use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Gateway};
 use crate::gateway::{Fanout, Origin};
 use crate::handlers::ClientState;
@@ -34,18 +36,18 @@ impl Request<'_> {
             state.end_transaction();
             return Err(WireError::Other("EXECABORT Transaction discarded because of previous errors.".into()));
         }
-        let mut place = match transaction::place_of(self.view, self.listener_kind, state.context.database, &transaction)
-        {
-            Ok(place) => place,
-            Err(error) => {
-                state.end_transaction();
-                return Err(error);
-            }
-        };
-        self.note_queued_writes(&transaction, state);
 
+        // The place of an inline transaction is known, but the cluster port also requires its keys to share a slot.
         let footprint = self.footprint(state, &transaction);
-        if footprint.is_inline(self.view) {
+        let is_inline = footprint.is_inline(self.view);
+        let placed = match is_inline && self.listener_kind != ListenerKind::Cluster {
+            true => Ok(TransactionPlace::Local),
+            false => transaction::place_of(self.view, self.listener_kind, state.context.database, &transaction),
+        };
+        let mut place = placed.inspect_err(|_| state.end_transaction())?;
+
+        self.note_queued_writes(&transaction, state);
+        if is_inline {
             return self.run_inline(transaction, state, out);
         }
 
@@ -114,6 +116,10 @@ impl Request<'_> {
         transaction: &Transaction,
     ) -> Vec<RequestPlace> {
         let requests = &transaction.requests;
+        if transaction.is_plain && matches!(state.access.limits, AccessChecks::None) {
+            return vec![RequestPlace::Together; requests.len()];
+        }
+
         let mut request_places = transaction::place_requests(
             self.view,
             self.listener_kind,
