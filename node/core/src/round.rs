@@ -58,6 +58,7 @@ pub(crate) struct Rounds {
     relays: relay::Relays,
     stamps: calls::Stamps,
     queues: pipeline::Queues,
+    hot_slot: pipeline::HotSlot,
     /// One reference for each read that holds large partial replies, and this one.
     large_reads: std::sync::Arc<()>,
 }
@@ -81,6 +82,7 @@ impl Rounds {
             relays: relay::Relays::default(),
             stamps: calls::Stamps::default(),
             queues: pipeline::Queues::new(workers.max(1)),
+            hot_slot: pipeline::HotSlot::default(),
             large_reads: Default::default(),
         }
     }

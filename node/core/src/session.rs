@@ -285,7 +285,7 @@ impl Session {
             }
 
             let common = Common { node, view: &view, stats, sampler, bounds };
-            if self.pipelining.is_active() || (forwards && self.batch.has_remote(node, &view)) {
+            if self.pipelining.is_active() || (forwards && self.may_start_run(node, &view)) {
                 match self.run_pipelined(&common, input, &mut cursor.consumed, out) {
                     Pipelined::No => {}
                     Pipelined::Replied => continue,

@@ -97,6 +97,8 @@ pub struct WorkerStats {
     pub queued_runs: Counter,
     /// Runs that were tried again alone, because their round had to wait or was refused.
     pub separated_runs: Counter,
+    /// Rounds of runs that queued only for the slot that all of them use.
+    pub hot_slot_rounds: Counter,
     /// Scripts that ran on this node as calls of a pipeline's round.
     pub scripts_in_rounds: Counter,
     /// Requests served on behalf of other nodes.
@@ -328,6 +330,7 @@ impl WorkerStats {
             shared_runs: Counter::default(),
             queued_runs: Counter::default(),
             separated_runs: Counter::default(),
+            hot_slot_rounds: Counter::default(),
             scripts_in_rounds: Counter::default(),
             served_for_peers: Counter::default(),
             replica_reads: Counter::default(),

@@ -15,8 +15,10 @@
 //! ordinary request, which waits for its own keys and gets its own errors.
 
 mod attempt;
+mod hot_slot;
 mod queues;
 
+pub(super) use hot_slot::HotSlot;
 pub(super) use queues::Queues;
 
 use super::Rounds;
@@ -53,6 +55,8 @@ pub(crate) struct Needs {
     pub anchor: Option<Slot>,
     /// Whether a short request may create a huge string, so that the size of later replies cannot be foreseen.
     pub may_grow: bool,
+    /// The node's [`HotSlot`], if a compound unit uses it.
+    pub hot_slot: Option<Slot>,
 }
 
 /// Consecutive units of one client.
@@ -103,7 +107,15 @@ impl Rounds {
         if cx.view.level() < SHARED_ROUNDS {
             return cx.spawn(Pipeline::alone(run));
         }
-        join(cx, Place::Worker(cx.thread), run);
+
+        let expects_conflict = run.needs.is_tentative && run.needs.hot_slot.is_some();
+        join(cx, if expects_conflict { Place::Node } else { Place::Worker(cx.thread) }, run);
+    }
+
+    /// Returns the slot for which the runs of many clients have recently waited.
+    #[inline]
+    pub fn hot_slot(&self, now: impl FnOnce() -> Duration) -> Option<Slot> {
+        self.hot_slot.get(now)
     }
 }
 
@@ -150,6 +162,8 @@ struct Pipeline {
     deadline: Duration,
     /// Whether runs have joined the round after it had queued for its keys. They do so in one attempt only.
     has_late_runs: bool,
+    /// Whether an attempt has met a conflict on a slot for which it had not queued.
+    is_repeated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -161,7 +175,15 @@ enum Stage {
 
 impl Pipeline {
     fn new(stage: Stage, queue: Option<(Place, Class)>, runs: Vec<Run>) -> Pipeline {
-        Pipeline { stage, queue, runs, attempt: None, deadline: Duration::MAX, has_late_runs: false }
+        Pipeline {
+            stage,
+            queue,
+            runs,
+            attempt: None,
+            deadline: Duration::MAX,
+            has_late_runs: false,
+            is_repeated: false,
+        }
     }
 
     fn alone(run: Run) -> Pipeline {
@@ -209,7 +231,9 @@ impl Pipeline {
             Stage::Queued => self.deadline = cx.now + cx.node.rounds.queues.lock_timeout(),
             Stage::Shared | Stage::Alone => self.pass_on_queue(cx),
         }
-        Attempt::new(cx, &self.runs, locking).map(Box::new)
+
+        let only_slot = hot_slot::shared_by(&self.runs).filter(|_| !self.is_repeated);
+        Attempt::new(cx, &self.runs, locking, only_slot).map(Box::new)
     }
 
     /// Returns the number of leading units that have or may have run, or the reason why none has.
@@ -241,6 +265,10 @@ impl Pipeline {
         attempt: Box<Attempt>,
         result: Result<usize, AbortCause>,
     ) -> Option<AbortCause> {
+        if self.stage == Stage::Queued && attempt.is_tentative() {
+            cx.node.rounds.hot_slot.observe(cx.view, &self.runs, cx.now);
+        }
+
         let stats = cx.node.stats().worker(cx.thread);
         let started = attempt.conclude(cx, *result.as_ref().unwrap_or(&0), &mut self.runs);
 
@@ -287,10 +315,10 @@ impl Task for Pipeline {
                 return false;
             };
 
-            // If a late run has met a conflict, the next attempt queues for its keys too.
-            let is_repeated = result == Err(AbortCause::Conflict) && attempt.has_unqueued_keys();
+            // The next attempt queues for all keys, including those of late runs.
+            self.is_repeated = result == Err(AbortCause::Conflict) && attempt.has_unqueued_keys();
             let abort_cause = self.conclude(cx, attempt, result);
-            if !is_repeated {
+            if !self.is_repeated {
                 break abort_cause;
             }
         };

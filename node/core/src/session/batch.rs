@@ -10,7 +10,7 @@
 //! runs. If the session stops partway, because the output is full or a request was forwarded, the next call resumes the
 //! batch. The input must then start at the first request that has not run; the batch keeps no other reference to it.
 
-use crate::command::{self, Command};
+use crate::command::{self, Command, Gateway};
 use crate::node::Node;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
@@ -187,6 +187,13 @@ impl Batch {
         self.next - 1
     }
 
+    /// Returns whether the batch is a single write that splits by key, such as `MSET`.
+    #[inline]
+    pub fn is_one_split_write(&self) -> bool {
+        let is_split_write = |command: &Command| matches!(command.gateway, Gateway::Split(_)) && command.is_write();
+        matches!(&self.requests[..], [only] if only.command.is_some_and(is_split_write))
+    }
+
     /// Returns whether the batch has several requests, and keys on other nodes.
     pub fn has_remote(&mut self, node: &Node, view: &View) -> bool {
         self.requests.len() > 1
@@ -194,7 +201,6 @@ impl Batch {
                 let count = self.keys.len();
                 self.keys.retain(|(slot, _)| Slot::new(*slot).is_some_and(|slot| view.is_mine(slot)));
                 node.engine().prefetch(&self.keys);
-                self.forwards_from = 0;
                 self.keys.len() < count
             })
     }
@@ -252,6 +258,7 @@ impl Batch {
         }
 
         self.next = 0;
+        self.forwards_from = 0;
         self.has_remote = None;
         self.parser.forget();
     }

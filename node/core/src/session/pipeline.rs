@@ -15,12 +15,14 @@ use crate::gateway::{self, Fanout};
 use crate::job::{Job, JobState};
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
+use crate::node::Node;
 use crate::round::coordinator::Part;
 use crate::round::pipeline::{Needs, PipelineReplies, Run, UNITS_MAX};
 use crate::round::plan::{Plan, Unread};
 use crate::round::tasks::RoundContext;
 use crate::route;
 use crate::sub_request::ForwardError;
+use crate::view::View;
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
@@ -121,6 +123,12 @@ impl Sent {
 }
 
 impl Session {
+    /// Returns whether the batch may contain a run. A single request is one only if it has other clients to share a round with.
+    #[inline]
+    pub(super) fn may_start_run(&mut self, node: &Node, view: &View) -> bool {
+        self.batch.has_remote(node, view) || (self.batch.is_one_split_write() && node.has_open_rounds(self.worker))
+    }
+
     /// Replies to the current request if it has been forwarded, or forwards it together with those behind it.
     pub(super) fn run_pipelined(
         &mut self,

@@ -53,6 +53,7 @@ struct Survey<'a> {
     reads_replicas: bool,
     /// Whether the cluster's rounds can run compound and strong units.
     admits_all_units: bool,
+    hot_slot: Option<Slot>,
     units: Vec<Unit>,
     bytes: usize,
     writes: bool,
@@ -74,6 +75,7 @@ struct Compound {
     /// Whether the unit may have to be undone after it has begun to write.
     needs_undo: bool,
     may_grow: bool,
+    uses_hot_slot: bool,
 }
 
 impl Unit {
@@ -98,6 +100,7 @@ impl Session {
             reads_replicas: state.reads_replicas,
             // The node's own sessions need a reply even if the outcome of a transaction is unknown.
             admits_all_units: common.view.level() >= SHARED_ROUNDS && !state.is_own,
+            hot_slot: common.node.rounds.hot_slot(|| common.node.now()),
             units: Vec::new(),
             bytes: 0,
             writes: false,
@@ -222,6 +225,7 @@ impl Survey<'_> {
             spread: node.spread_of(view, command, args, database),
             writes: true,
             needs_undo: true,
+            uses_hot_slot: self.hot_slot == Some(slot),
             ..Compound::default()
         };
         Some(self.add_compound(&compound, 1))
@@ -244,6 +248,7 @@ impl Survey<'_> {
             let owner = owner_of(view, slot).ok()?;
 
             compound.has_several_owners |= *compound.owner.get_or_insert(owner) != owner;
+            compound.uses_hot_slot |= self.hot_slot == Some(slot);
             compound.spread.add(node, view, database, key);
             if owner == view.me {
                 compound.local = Some(slot);
@@ -275,6 +280,9 @@ impl Survey<'_> {
         self.needs.is_tentative |= writes && (needs_anchor || compound.needs_undo);
         self.needs.anchor = self.needs.anchor.or(anchor);
         self.needs.may_grow |= compound.may_grow;
+        if compound.uses_hot_slot {
+            self.needs.hot_slot = self.hot_slot;
+        }
 
         Unit { requests, owner: compound.owner.filter(|_| !needs_round), is_compound: true, is_strong }
     }

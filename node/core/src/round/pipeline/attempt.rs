@@ -7,12 +7,12 @@ use crate::commit::message::{Call, Locking, Response, Status, Timing};
 use crate::commit::message::{calls_in, is_compound, take_bytes, unit_index, units_before};
 use crate::intent::Holder;
 use crate::round::coordinator::{Part, Round};
-use crate::round::plan::Plan;
+use crate::round::plan::{Plan, owner_of};
 use crate::round::retry::{AbortCause, Retries};
 use crate::round::tasks::{Confirmation, RoundContext};
 use crate::transaction::with_call;
-use dcache_protocol::PartitionId;
 use dcache_protocol::peer::DataHeader;
+use dcache_protocol::{PartitionId, Slot};
 
 pub(super) struct Attempt {
     round: Round,
@@ -25,7 +25,7 @@ pub(super) struct Attempt {
     is_strong: bool,
     /// The slots to queue for before any call runs. Empty once they are held, or if the calls take their own intents.
     locks: Vec<Part>,
-    /// Number of runs whose slots the round has queued for, if it takes them first.
+    /// Number of runs for all of whose slots the round has queued, if it takes slots first.
     queued_runs: Option<usize>,
     /// The outcome that the coordinator has asked for.
     cut: Cut,
@@ -35,7 +35,9 @@ pub(super) struct Attempt {
 
 impl Attempt {
     /// Opens a round for runs of one class. Returns `None` if one of their nodes is silent.
-    pub fn new(cx: &RoundContext<'_>, runs: &[Run], locking: Locking) -> Option<Attempt> {
+    ///
+    /// If a tentative round queues for its slots and `only_slot` is set, it merely tries to take the others.
+    pub fn new(cx: &RoundContext<'_>, runs: &[Run], locking: Locking, only_slot: Option<Slot>) -> Option<Attempt> {
         let first = runs.first()?;
         let mut retries = Retries::default();
         let nodes = runs.iter().flat_map(|run| &run.parts).map(|part| part.node);
@@ -71,10 +73,22 @@ impl Attempt {
 
         // A TTL that is set on one node must not run out while the round waits on the next.
         if is_tentative && locking == Locking::Ordered {
-            attempt.locks = attempt.plan.locking_parts(cx.view);
-            attempt.queued_runs = Some(runs.len());
+            attempt.plan_locks(cx, only_slot);
         }
         Some(attempt)
+    }
+
+    fn plan_locks(&mut self, cx: &RoundContext<'_>, only_slot: Option<Slot>) {
+        if let Some(slot) = only_slot
+            && let Ok(owner) = owner_of(cx.view, slot)
+        {
+            Part::work_of(&mut self.locks, owner).add_slot(slot.number());
+            self.queued_runs = Some(0);
+            cx.node.stats().worker(cx.thread).hot_slot_rounds.add(1);
+        } else {
+            self.locks = self.plan.locking_parts(cx.view);
+            self.queued_runs = Some(self.runs);
+        }
     }
 
     /// Adds the calls of those `runs` that follow the known ones. No call may have been sent yet.
@@ -96,7 +110,7 @@ impl Attempt {
         self.round.may_commit_early = self.units == 1;
     }
 
-    /// Returns whether runs were added after the round had queued for its slots.
+    /// Returns whether the round has queued for some of its slots, but not for all.
     pub fn has_unqueued_keys(&self) -> bool {
         self.queued_runs.is_some_and(|queued| queued < self.runs)
     }
@@ -215,7 +229,7 @@ impl Attempt {
         started
     }
 
-    fn is_tentative(&self) -> bool {
+    pub fn is_tentative(&self) -> bool {
         self.mode.1 == Timing::Tentative
     }
 

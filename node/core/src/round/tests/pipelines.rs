@@ -208,6 +208,69 @@ fn conflicting_runs_wait_in_one_round() {
     assert_eq!(round_trips(&cluster), 6);
 }
 
+/// Returns a cluster whose transactions need undo data, and in which node 0 has found the slot of `key` to be hot.
+fn with_hot_key(key: &str) -> Cluster {
+    let cluster = super::refusals::nodes_without_eviction(3);
+    let held = hold(&cluster.nodes[1], key);
+
+    let lines = |client| format!("MULTI|INCR {key}|INCR {}|EXEC", key_of(2, 3, client));
+    let clients = [1, 2].map(|client| Started::new(&cluster, &lines(client)));
+    cluster.hop();
+    cluster.hop();
+    drop(held);
+
+    for client in clients {
+        client.finish();
+    }
+    await_release(&cluster);
+    cluster
+}
+
+#[test]
+fn round_queues_only_for_a_hot_slot() {
+    let [a, b, c] = keys();
+    let cluster = with_hot_key(&b);
+    let trips = || {
+        let before = round_trips(&cluster);
+        Started::new(&cluster, &format!("MULTI|INCR {a}|INCR {b}|INCR {c}|EXEC")).finish();
+        round_trips(&cluster) - before
+    };
+
+    assert_eq!(trips(), 3, "the hot slot, the calls and the commit");
+
+    fixture::pass(Duration::from_secs(1));
+    assert_eq!(trips(), 2, "a single client does not keep the slot hot");
+}
+
+#[test]
+fn conflict_beside_a_hot_slot_is_waited_for() {
+    let [_, b, c] = keys();
+    let cluster = with_hot_key(&b);
+    let held = hold(&cluster.nodes[2], &c);
+
+    let started = Started::new(&cluster, &format!("MULTI|INCR {b}|INCR {c}|EXEC"));
+    while cluster.hop() {}
+    drop(held);
+
+    assert!(started.finish().ends_with("*2|:3|:1|"));
+    assert_eq!(cluster.nodes[0].stats().totals().separated_runs, 0);
+}
+
+#[test]
+fn concurrent_msets_share_a_round() {
+    let cluster = Cluster::new(3);
+    let [a, b, c] = keys();
+    let mut first = cluster.client(0, Gateway);
+    let alone = first.start(&["MSET", "x", "1", "y", "1", "z", "1"]);
+
+    let clients: Vec<_> = (0..20).map(|n| Started::new(&cluster, &format!("MSET {a} {n} {b} {n} {c} {n}"))).collect();
+    assert_eq!(first.finish(alone), "+OK|");
+    assert!(clients.into_iter().all(|client| client.finish() == "+OK|"));
+
+    assert_eq!(cluster.nodes[0].stats().totals().shared_runs, 20);
+    assert_eq!(first.request(&format!("MGET {a} {b} {c}")), "*3|$2|19|$2|19|$2|19|");
+}
+
 #[test]
 fn held_key_delays_other_clients_only_briefly() {
     for holder in 0..3 {

@@ -65,6 +65,8 @@ rare_events! {
     SeparatedRun: SharedRounds Transactions Scripts Crashes,
     /// A participant ran a script as one unit of a pipeline.
     ScriptInRound: Runs Scripts,
+    /// A round queued only for the slot on which earlier runs had met.
+    HotSlotRound: Replicas SharedRounds Transactions,
 }
 
 /// Values in the messages of rounds. `node/core/src/commit/message.rs` has the encoding.
@@ -88,8 +90,8 @@ pub struct Probes {
     primaries: BTreeMap<usize, Primary>,
     /// The newest metadata that any process has applied.
     newest: Option<Arc<Metadata>>,
-    /// The number of shared, queued and separated runs, and of scripts in rounds, of each node at its last tick.
-    runs: BTreeMap<usize, [u64; 4]>,
+    /// Each node's counters of runs and their rounds at its last tick.
+    runs: BTreeMap<usize, [u64; 5]>,
 }
 
 /// The latest primary of a partition. Its intents remain readable after it has crashed.
@@ -167,13 +169,17 @@ impl Probes {
 
     fn observe_runs(&mut self, world: &World, process: &Process) {
         let stats = process.core.stats().worker(0);
-        let counters = [&stats.shared_runs, &stats.queued_runs, &stats.separated_runs, &stats.scripts_in_rounds];
-        let counts = counters.map(|counter| counter.read());
-        let before = self.runs.insert(process.index, counts).unwrap_or_default();
+        let counters = [
+            (Rare::SharedRound, &stats.shared_runs),
+            (Rare::QueuedRun, &stats.queued_runs),
+            (Rare::SeparatedRun, &stats.separated_runs),
+            (Rare::ScriptInRound, &stats.scripts_in_rounds),
+            (Rare::HotSlotRound, &stats.hot_slot_rounds),
+        ];
+        let before = self.runs.insert(process.index, counters.map(|(_, counter)| counter.read())).unwrap_or_default();
 
-        let events = [Rare::SharedRound, Rare::QueuedRun, Rare::SeparatedRun, Rare::ScriptInRound];
-        for (number, event) in events.into_iter().enumerate() {
-            if counts[number] > before[number] {
+        for ((event, counter), before) in counters.into_iter().zip(before) {
+            if counter.read() > before {
                 event.count(world);
             }
         }
