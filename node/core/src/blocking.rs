@@ -54,7 +54,7 @@ use parking_lot::Mutex;
 use peers::Registration;
 pub(crate) use peers::Requester;
 pub(crate) use serve::WaitedKey;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -176,9 +176,15 @@ struct QueuePlace {
     waiter: WaiterRef,
     kind: Kind,
     when_gone: bool,
+    /// The time at which the wait times out.
+    until: Option<Duration>,
 }
 
 impl QueuePlace {
+    fn new(waiter: WaiterRef, waits_for: &WaitsFor) -> QueuePlace {
+        QueuePlace { waiter, kind: waits_for.kind, when_gone: waits_for.when_gone, until: waits_for.until }
+    }
+
     /// Returns `true` if serving this waiter consumes data that later waiters could have had. New stream entries are
     /// available to all waiters.
     fn takes_turns(&self) -> bool {
@@ -230,6 +236,8 @@ struct KeyQueues {
     bytes: usize,
     /// Keys to check in the next background step.
     soon: Vec<(u16, Box<[u8]>)>,
+    /// The requesters that have been notified, each with the time of its next check, earliest first.
+    notified: VecDeque<(Duration, (NodeId, u64))>,
     walk: peers::WaitedKeysWalk,
 }
 
@@ -341,11 +349,7 @@ impl Waiters {
         let mut queues = self.queues.lock();
         let mut placed = waiter.placed.lock();
         for key in &waits_for.keys {
-            let place = QueuePlace {
-                waiter: WaiterRef::Own(Arc::clone(waiter)),
-                kind: waits_for.kind,
-                when_gone: waits_for.when_gone,
-            };
+            let place = QueuePlace::new(WaiterRef::Own(Arc::clone(waiter)), waits_for);
             queues.put(self, (waiter.context.database, key), waiter.arrival(), place)?;
             placed.push(key.clone());
         }

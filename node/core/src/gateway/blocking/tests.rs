@@ -386,6 +386,30 @@ fn blocking_recovers_from_lost_messages() {
 }
 
 #[test]
+fn departed_waiter_makes_no_other_time_out() {
+    let cluster = Cluster::new(3);
+    cluster.exchange_interests();
+    let key = key_of(1, 3, 0);
+
+    // The owner does not learn that this client has left.
+    drop(waiting(&cluster, 0, &format!("BLPOP {key} 0")));
+    cluster.nodes[0].blocking.take_gone(id(1));
+    cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
+
+    let mut client = waiting(&cluster, 1, &format!("BLPOP {key} 0.6"));
+    let mut after = |ms| {
+        for _ in 0..ms / 50 {
+            fixture::pass(Duration::from_millis(50));
+            cluster.nodes[1].maintain(0, 1);
+        }
+        client.received()
+    };
+
+    assert_eq!(after(300), "", "the earlier client may still come");
+    assert_eq!(after(200), popped(&key, "a"));
+}
+
+#[test]
 fn blocked_client_follows_slot_move() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
