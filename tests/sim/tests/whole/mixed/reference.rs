@@ -216,7 +216,8 @@ impl Reference {
         }
         // The other fields depend on the representation or on the time.
         if let Some(info) = contents.get_mut(3) {
-            *info = field(info, "last-generated-id");
+            let counters = ["last-generated-id", "entries-added", "max-deleted-entry-id"];
+            *info = Value::Array(counters.iter().map(|name| field(info, name)).collect());
         }
         if let Some(Value::Array(consumers)) = contents.get_mut(4) {
             *consumers = consumers.iter().map(|info| field(info, "name")).collect();

@@ -176,6 +176,7 @@ fn regression_seeds_pass() {
         (904466, "a partition gains a replica during a round, and keeps the round's writes after its abort"),
         (932595, "the checker expects atomicity for a key whose replica a drain has removed"),
         (938382, "a pop times out, because its element is reserved for a client that has left"),
+        (1000248, "the checker takes two streams that differ only in their count of added entries for equal"),
     ] {
         assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
     }
