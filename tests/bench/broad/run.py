@@ -4,6 +4,7 @@
 node      one standalone node, against one Valkey server
 primary   three nodes with one partition and one replica, connected to the primary, against Valkey with a replica
 gateway   three nodes with one replica, connected to one gateway, against Valkey with a replica
+workers   one standalone node with two workers, against one with a single worker; measured only on request
 
 Both systems receive the same requests in alternating rounds. A ratio is the median of the rounds' ratios. The CPU time is
 that of all server processes, less what they use when idle. Needs Linux, openssl and a quiet machine.
@@ -27,7 +28,9 @@ SHAPES = {
     "node": lambda servers: (servers.start_standalone(), servers.start_valkey()),
     "primary": lambda servers: (servers.start_cluster(partitions=1), servers.start_valkey_with_replica()),
     "gateway": lambda servers: (servers.start_cluster(), servers.start_valkey_with_replica()),
+    "workers": lambda servers: (servers.start_standalone("--workers=2"), servers.start_standalone("--workers=1")),
 }
+DEFAULT_SHAPES = ("node", "primary", "gateway")
 
 # Time after the last reply that still belongs to a sample, because replicas are applying its writes.
 SETTLE_SECONDS = 0.03
@@ -128,7 +131,7 @@ def print_table(workloads, columns):
     def print_row(title, values):
         print("|", " | ".join([title, *(f"{value:.2f}" for value in values)]), "|")
 
-    print("|", " | ".join(["CPU against Valkey", *columns]), "|")
+    print("|", " | ".join(["relative CPU", *columns]), "|")
     print("|---|" + "--:|" * len(columns))
 
     for index, workload in enumerate(workloads):
@@ -157,7 +160,7 @@ def main():
     # Exiting normally stops the servers.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 
-    columns = {shape: measure_shape(shape, workloads, args) for shape in args.shape or SHAPES}
+    columns = {shape: measure_shape(shape, workloads, args) for shape in args.shape or DEFAULT_SHAPES}
     print_table(workloads, columns)
 
 

@@ -112,18 +112,18 @@ class Servers(contextlib.ExitStack):
 
         return System(primary.processes + replica.processes, primary.port, primary.tls_port)
 
-    def start_node(self, name):
+    def start_node(self, name, *flags):
         """Starts a standalone node. Returns its process, and its ports by flag."""
         ports = {flag: self.free_port() for flag in ("gateway", "listen", "control", "peers")}
         process = self.spawn(
             ports["gateway"], self.dcache, "node", "start", f"--name={name}", f"--memory={MEMORY}", "--data-dir=data",
             f"--tls-cert={self.certificate}", f"--tls-key={self.key}", "--tls-mode=optional",
-            *(f"--{flag}=127.0.0.1:{port}" for flag, port in ports.items()),
+            *(f"--{flag}=127.0.0.1:{port}" for flag, port in ports.items()), *flags,
         )
         return process, ports
 
-    def start_standalone(self):
-        process, ports = self.start_node("n1")
+    def start_standalone(self, *flags):
+        process, ports = self.start_node("n1", *flags)
         return System([process], ports["gateway"], ports["gateway"])
 
     def start_cluster(self, **settings):
