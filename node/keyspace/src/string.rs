@@ -339,8 +339,9 @@ pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
     let requested_ms = options.expiry.at_ms(context, "getex")?;
     context.reply.bulk(value);
 
-    if !matches!(options.expiry, Expiry::None) {
-        let expires_at_ms = context.expiry_within(namespace, requested_ms);
+    let expires_at_ms = context.expiry_within(namespace, requested_ms);
+    let stays_persistent = expires_at_ms.is_none() && entry.expires_at_ms().is_none();
+    if !matches!(options.expiry, Expiry::None) && !stays_persistent {
         context.expire(&mut guard, key, expires_at_ms)?;
         let event = if expires_at_ms.is_none() { "persist" } else { "expire" };
         context.notify(EventClass::GENERIC, context.event_of_expiry(expires_at_ms, event), key);
