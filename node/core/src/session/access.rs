@@ -98,8 +98,15 @@ impl Request<'_> {
         state: &mut ClientState,
         out: &mut Vec<u8>,
     ) -> Option<Executed> {
-        refusal(state, self.view_and_database(state), command, self.args)
-            .map(|refusal| self.refuse_for(&refusal, command, state, out))
+        let refusal = refusal(state, self.view_and_database(state), command, self.args)?;
+
+        // This is the command's own error in Redis, so `EXEC` reports it and still runs the other commands.
+        let is_queued = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
+        if is_queued && matches!(refusal, AccessRefusal::Sort(_)) {
+            return None;
+        }
+
+        Some(self.refuse_for(&refusal, command, state, out))
     }
 
     #[cold]

@@ -286,6 +286,23 @@ fn repeated_denials_share_one_log_entry() {
 }
 
 #[test]
+fn denied_sort_pattern_does_not_abort_its_transaction() {
+    let cluster = Cluster::new(2);
+    set(&mut cluster.client(0, ListenerKind::Gateway), "u on nopass ~l ~k +@all");
+
+    for gateway in 0..2 {
+        let mut client = cluster.client(gateway, ListenerKind::Gateway);
+        client.run("AUTH u x");
+        client.run("MULTI");
+        client.run("SET k 1");
+        assert_eq!(client.request("SORT l BY w_*"), "+QUEUED|");
+
+        let reply = client.request("EXEC");
+        assert_eq!(reply, "*2|+OK|-ERR BY option of SORT denied due to insufficient ACL permissions.|");
+    }
+}
+
+#[test]
 fn sort_patterns_require_access_to_all_keys() {
     let cluster = Cluster::new(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
