@@ -19,7 +19,6 @@ use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
 use dcache_engine::Overdraft;
 use dcache_keyspace::KeyPlace;
-use dcache_keyspace::events::hold_back;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
@@ -200,7 +199,7 @@ impl<'a> Invocation<'a> {
 
         let mut events = Vec::new();
         let run = |out: &mut ReplyBuffer| self.run_checked(client, out);
-        let result = hold_back(&mut events, || node.replicator().all_or_nothing(is_strong, out, run));
+        let result = node.run_with_undo(is_strong, &mut events, out, run);
 
         if !result.as_ref().is_err_and(is_refusal) {
             node.notifier().publish_held_events(events.into_iter());

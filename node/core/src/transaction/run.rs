@@ -11,7 +11,7 @@
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
 use crate::command::{Command, Gateway, InternalFlags, keys_of, written_keys};
-use crate::isolation::{LARGE_BYTES, is_refusal};
+use crate::isolation::{LARGE_BYTES, is_refusal, is_undone};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
@@ -19,7 +19,6 @@ use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::view::View;
-use dcache_keyspace::events::hold_back;
 use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -131,10 +130,9 @@ impl LocalTransaction<'_> {
 
         let mut events = Vec::new();
         let run = |out: &mut ReplyBuffer| self.run_requests(false, out, run_one);
-        let result = hold_back(&mut events, || self.node.replicator().all_or_nothing(is_logged, out, run));
+        let result = self.node.run_with_undo(is_logged, &mut events, out, run);
 
-        // Only these errors can follow changes that were not undone.
-        if matches!(result, Ok(()) | Err(WireError::TryAgain { .. } | WireError::NotConfirmed { .. })) {
+        if !is_undone(&result) {
             self.node.notifier().publish_held_events(events.into_iter());
         }
         result

@@ -100,19 +100,32 @@ fn refused_mset_on_one_node_sets_no_key() {
 
 #[test]
 fn undone_write_aborts_no_transaction() {
-    let cluster = cluster_without_eviction();
-    let counter = key_of(0, NODES, 0);
-    let other = key_of(1, NODES, 0);
-    let mut watcher = cluster.client(0, Gateway);
-    watcher.call(&["WATCH", &counter]);
+    let script = "redis.call('SET', KEYS[1], 0) redis.call('SET', KEYS[2], ARGV[1])";
+    let large = "x".repeat(512 << 10);
 
-    let script = "redis.call('INCR', KEYS[1]) redis.call('SET', KEYS[2], ARGV[1])";
-    let reply = cluster.client(0, Gateway).call(&["EVAL", script, "2", &counter, &other, &"x".repeat(512 << 10)]);
-    assert!(reply.starts_with("-OOM"), "{reply}");
+    for (owner, other_owner) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let counter = key_of(owner, NODES, 0);
+        let other = key_of(other_owner, NODES, 1);
+        let refused: [&[&[&str]]; 3] = [
+            &[&["EVAL", script, "2", &counter, &other, &large]],
+            &[&["MSET", &counter, "0", &other, &large]],
+            &[&["MULTI"], &["SET", &counter, "0"], &["SET", &other, &large], &["EXEC"]],
+        ];
 
-    watcher.call(&["MULTI"]);
-    watcher.call(&["INCR", &counter]);
-    assert_eq!(watcher.call(&["EXEC"]), "*1\r\n:1\r\n");
+        for requests in refused {
+            let cluster = cluster_without_eviction();
+            let mut watcher = cluster.client(0, Gateway);
+            watcher.call(&["WATCH", &counter]);
+
+            let mut writer = cluster.client(0, Gateway);
+            let replies: String = requests.iter().map(|request| writer.call(request)).collect();
+            assert!(replies.contains("OOM"), "{replies}");
+
+            watcher.call(&["MULTI"]);
+            watcher.call(&["INCR", &counter]);
+            assert_eq!(watcher.call(&["EXEC"]), "*1\r\n:1\r\n", "{} on {owner} and {other_owner}", requests[0][0]);
+        }
+    }
 }
 
 #[test]
