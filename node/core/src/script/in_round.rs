@@ -49,9 +49,7 @@ impl LuaVm {
 
 impl ScriptRunner for RefCell<LuaVm> {
     fn begin_step(&self, cx: &RoundContext<'_>, header: DataHeader) -> Box<dyn StepScripts + '_> {
-        let permissions = cx.view.users.numbered(header.context.user).cloned();
-        debug_assert!(permissions.is_some() || header.context.user == 0, "a step has checked its user");
-
+        let permissions = cx.view.users.of_scripts(header.context.user);
         let request = EncodedRequest { permissions, ..EncodedRequest::of_peer(header, &[]) };
         let job = Arc::new(Job::new(Kind::Thread, request, cx.now));
         let attempt = Attempt::for_step(cx, &job);
