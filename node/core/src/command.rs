@@ -456,6 +456,7 @@ impl Command {
 
     /// Returns `true` if the request is idempotent: it overwrites whole values unconditionally, so running it again
     /// leaves the same state and gives the same reply.
+    #[inline]
     pub fn is_absolute(&self, args: Args<'_>) -> bool {
         let units = ["ex", "px", "exat", "pxat"];
         let is_unit = |arg: &[u8]| units.iter().any(|unit| arg.eq_ignore_ascii_case(unit.as_bytes()));

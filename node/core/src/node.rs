@@ -542,6 +542,11 @@ impl Node {
         &self.keyspace.engine
     }
 
+    /// Returns `false` if [`Node::is_out_of_memory_for`] holds for no command.
+    pub(crate) fn is_any_full(&self, view: &View) -> bool {
+        self.replication().has_full_replicas() || view.namespaces().any(|(id, _)| self.is_full(id))
+    }
+
     /// Returns `true` if the command may allocate and the namespace of its first key is full and does not evict,
     /// here or on a replica.
     pub(crate) fn is_out_of_memory_for(

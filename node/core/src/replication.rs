@@ -567,7 +567,10 @@ impl Replication {
     /// the command's reply. Returns `true` if there were any entries.
     pub(crate) fn recorded(&self, range: std::ops::Range<usize>, commit_waits: &mut Vec<CommitWait>) -> bool {
         RECORDED.with_borrow_mut(|recorded| {
-            let any = !recorded.is_empty();
+            if recorded.is_empty() {
+                return false;
+            }
+
             for (partition, LogPosition { term, seq }) in recorded.drain(..) {
                 commit_waits.push(CommitWait {
                     partition,
@@ -579,7 +582,7 @@ impl Replication {
                     hangs_up: false,
                 });
             }
-            any
+            true
         })
     }
 

@@ -317,9 +317,7 @@ impl Session {
             if let Some(step) = self.run_general(&common, &mut span, input, &mut cursor, is_watched, out) {
                 break step;
             }
-            if !span.slow.is_empty() {
-                self.log_slow_requests(node, &mut span, input);
-            }
+            self.log_slow_requests(node, &mut span, input);
         };
 
         span.end();
@@ -470,6 +468,10 @@ impl Session {
     /// Passes the span's slow and traced requests to the slow log and the tracer.
     #[inline(always)]
     fn log_slow_requests(&self, node: &Node, span: &mut Span<'_>, input: &[u8]) {
+        if span.slow.is_empty() {
+            return;
+        }
+
         for slow in span.slow.drain(..) {
             note_slow(node, &self.client, slow, input);
         }

@@ -77,6 +77,9 @@ impl<'a> Work<&'a [u8]> {
     }
 }
 
+/// The size of an encoded [`Call`] without its request: the index, the database and the request's length.
+pub(crate) const CALL_HEADER_BYTES: usize = 10;
+
 /// A command whose keys are all on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Call<'a> {
@@ -107,10 +110,24 @@ pub(crate) fn units_before(cut: Cut) -> usize {
 impl Call<'_> {
     #[inline]
     pub fn encode(self, out: &mut Vec<u8>) {
-        out.reserve(10 + self.request.len());
+        out.reserve(CALL_HEADER_BYTES + self.request.len());
         out.extend_from_slice(&self.index.to_le_bytes());
         out.extend_from_slice(&self.database.to_le_bytes());
         put_bytes(self.request, out);
+    }
+}
+
+/// Appends encoded `calls` to `out`, and adds `shift` to their indexes.
+pub(crate) fn append_shifted(calls: &[u8], shift: u32, out: &mut Vec<u8>) {
+    let mut at = out.len();
+    out.extend_from_slice(calls);
+    if shift == 0 {
+        return;
+    }
+
+    for call in calls_in(calls) {
+        out[at..at + 4].copy_from_slice(&(call.index + shift).to_le_bytes());
+        at += CALL_HEADER_BYTES + call.request.len();
     }
 }
 

@@ -15,6 +15,7 @@ use crate::handlers::ClientState;
 use crate::isolation::is_refusal;
 use crate::node::Node;
 use crate::replication::disk_writes::Until;
+use crate::replication::guard::StrongKeys;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
 use dcache_engine::Overdraft;
@@ -210,7 +211,8 @@ impl<'a> Invocation<'a> {
     fn run_guarded(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
         let Invocation { site: CallSite { node, view, now, .. }, command, args, database, place, .. } = *self;
         let guarded = node.replicator().guard(view, now, command, args, database, place);
-        let begun = guarded.begin()?;
+        let mut begun = StrongKeys::default();
+        guarded.begin(&mut begun)?;
         if begun.count() > 1 && command.is_write() && !dcache_engine::saves_undo() {
             return node.replicator().all_or_nothing(true, out, |out| self.run_guarded(client, out));
         }

@@ -57,7 +57,7 @@ impl Backpressure {
 impl Replication {
     /// Fails if the command may add data to a partition that has a replica on a full node. Call this once before a
     /// request, and not between the writes of a transaction or script.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn check_replica_memory(
         &self,
         engine: &Engine,
@@ -67,11 +67,21 @@ impl Replication {
         database: u16,
     ) -> Result<(), WireError> {
         match self.has_full_replicas() && command.may_allocate() {
-            true => {
-                command::keys_of(command, args).try_for_each(|key| self.check_replicas_of(engine, view, database, key))
-            }
+            true => self.check_replicas_of_keys(engine, view, command, args, database),
             false => Ok(()),
         }
+    }
+
+    #[cold]
+    fn check_replicas_of_keys(
+        &self,
+        engine: &Engine,
+        view: &View,
+        command: &'static Command,
+        args: Args<'_>,
+        database: u16,
+    ) -> Result<(), WireError> {
+        command::keys_of(command, args).try_for_each(|key| self.check_replicas_of(engine, view, database, key))
     }
 
     /// Returns whether any other node has reported that it is full.

@@ -110,24 +110,27 @@ impl<'a> Replicator<'a> {
 
 impl GuardedRequest<'_> {
     /// Checks whether the request may run. Must be called immediately before it runs, on the same thread.
-    pub fn begin(&self) -> Result<StrongKeys, WireError> {
+    ///
+    /// Records the request's keys in `begun`, which must be empty.
+    pub fn begin(&self, begun: &mut StrongKeys) -> Result<(), WireError> {
+        debug_assert!(begun.first.is_none() && begun.read.is_none(), "a request begins once");
+
         Replication::begin_command();
-        let mut begun = StrongKeys::default();
         if let [spec] = self.command.keys
             && let Some(place) = self.place
             && let Some(key) = self.args.get(1)
             && spec.is_first_argument()
             && place.database == self.database
         {
-            return self.begin_key(key, place, &mut begun).map(|()| begun);
+            return self.begin_key(key, place, begun);
         }
 
         for (index, key) in command::keys_of(self.command, self.args).enumerate() {
             let known = self.place.filter(|place| index == 0 && place.database == self.database);
             let place = known.unwrap_or_else(|| KeyPlace::new(self.engine, self.view.pins(), self.database, key));
-            self.begin_key(key, place, &mut begun)?;
+            self.begin_key(key, place, begun)?;
         }
-        Ok(begun)
+        Ok(())
     }
 
     #[inline]

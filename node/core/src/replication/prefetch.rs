@@ -5,13 +5,36 @@
 
 use super::{Partition, PartitionState, Replication};
 use dcache_engine::prefetch_address;
+use dcache_protocol::PartitionId;
 
 const CACHE_LINE_BYTES: usize = 64;
+
+/// A set of partitions. It confuses numbers that are equal modulo 256, which at worst omits a prefetch.
+#[derive(Clone, Copy, Default)]
+struct SeenPartitions([u64; 4]);
+
+impl SeenPartitions {
+    /// Returns `false` if the partition was already in the set.
+    #[inline]
+    fn insert(&mut self, partition: PartitionId) -> bool {
+        let word = &mut self.0[partition.index() / 64 % 4];
+        let bit = 1 << (partition.index() % 64);
+
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        is_new
+    }
+}
 
 impl Replication {
     /// Prefetches the state that requests for these slots use.
     pub(crate) fn prefetch_slots(&self, slots: impl Iterator<Item = u16> + Clone, writes: bool) {
-        let partitions = slots.filter_map(|slot| Some(self.of_slot(slot)?.1));
+        let mut seen = SeenPartitions::default();
+        let partitions = slots.filter_map(move |slot| {
+            let (number, partition) = self.of_slot(slot)?;
+            seen.insert(number).then_some(partition)
+        });
+
         match writes {
             true => prefetch(partitions),
             false => {

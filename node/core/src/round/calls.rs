@@ -6,6 +6,7 @@ use crate::commit::Cut;
 use crate::commit::message::{Status, calls_in, is_compound};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, PREFETCHING_ARGS, RunMode};
+use crate::intent::Intent;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use dcache_engine::ValueRef;
@@ -32,7 +33,8 @@ const SPARES_MAX: usize = 64;
 const SPARE_BYTES_MAX: usize = 4 << 10;
 
 thread_local! {
-    static SPARES: RefCell<Vec<Calls>> = const { RefCell::new(Vec::new()) };
+    #[allow(clippy::vec_box, reason = "the calls are moved several times for each message")]
+    static SPARES: RefCell<Vec<Box<Calls>>> = const { RefCell::new(Vec::new()) };
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -59,14 +61,8 @@ pub(super) struct Calls {
 
 impl Calls {
     /// Parses encoded calls. Returns `None` if one of them is not a command that can be forwarded.
-    pub fn parse(cx: &RoundContext<'_>, encoded: &[u8]) -> Option<Calls> {
-        let empty = || Calls {
-            bytes: Vec::new(),
-            parser: Parser::new(Limits::default()),
-            list: Vec::new(),
-            has_scripts: false,
-        };
-        let mut calls = SPARES.with_borrow_mut(Vec::pop).unwrap_or_else(empty);
+    pub fn parse(cx: &RoundContext<'_>, encoded: &[u8]) -> Option<Box<Calls>> {
+        let mut calls = SPARES.with_borrow_mut(Vec::pop).unwrap_or_else(Calls::empty);
         calls.bytes.extend_from_slice(encoded);
         calls.has_scripts = false;
 
@@ -105,8 +101,13 @@ impl Calls {
         Some(calls)
     }
 
+    fn empty() -> Box<Calls> {
+        let parser = Parser::new(Limits::default());
+        Box::new(Calls { bytes: Vec::new(), parser, list: Vec::new(), has_scripts: false })
+    }
+
     /// Keeps the buffers for the next message.
-    pub fn recycle(mut self) {
+    pub fn recycle(mut self: Box<Calls>) {
         if self.bytes.capacity() <= SPARE_BYTES_MAX {
             self.bytes.clear();
             self.list.clear();
@@ -161,6 +162,18 @@ impl Calls {
         is_mine && cx.view.database(call.database % DATABASES) == call.database
     }
 
+    /// Returns the intent on the first key of a call, which is at `place`.
+    #[inline]
+    pub fn first_intent(&self, cx: &RoundContext<'_>, call: &ParsedCall, place: KeyPlace) -> Intent {
+        // An intent covers the same name in every database.
+        let key = match place.database {
+            0 => place.hash,
+            _ => cx.node.engine().hash(0, call.command.first_key(self.args(call)).unwrap_or_default()),
+        };
+
+        Intent { slot: place.slot.number(), key, is_shared: call.command.is_read() }
+    }
+
     /// Prepares to run a call.
     #[inline]
     pub fn invocation<'a>(&'a self, site: CallSite<'a>, call: &ParsedCall, mode: RunMode) -> Invocation<'a> {
@@ -196,7 +209,9 @@ impl Calls {
             count += unit.len();
 
             for call in unit.iter().filter(|call| call.index != last_index) {
-                reply_bytes += self.reply_bytes(cx, call, request_bytes, now_ms);
+                if !call.command.is_absolute(self.args(call)) {
+                    reply_bytes += self.reply_bytes(cx, call, request_bytes, now_ms);
+                }
                 request_bytes = request_bytes.max(call.length);
             }
         }
@@ -225,7 +240,7 @@ impl Calls {
     fn reply_bytes(&self, cx: &RoundContext<'_>, call: &ParsedCall, stored_bytes: usize, now_ms: u64) -> usize {
         let args = self.args(call);
         let command = call.command;
-        if command.is_absolute(args) || (command.groups.has(Categories::KEYSPACE) && command.name != "dump") {
+        if command.groups.has(Categories::KEYSPACE) && command.name != "dump" {
             return 0;
         }
 

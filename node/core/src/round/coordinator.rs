@@ -30,6 +30,9 @@ const BYTES_PER_MS: usize = 16 << 10;
 /// The lowest assumed rate for the keys of a split command. Locking and deleting a short key costs more than its bytes.
 const KEYS_PER_MS: usize = 20;
 
+/// The initial capacity of a part's calls, if their size is unknown.
+const CALL_BYTES_RESERVED: usize = 1024;
+
 /// One node's work in one round trip, and its result.
 #[derive(Debug)]
 pub(crate) struct Part {
@@ -45,12 +48,22 @@ impl Part {
     /// Returns the part of `node`, adding it if necessary.
     #[inline]
     pub fn of(parts: &mut Vec<Part>, node: NodeId) -> &mut Part {
-        let index = parts.iter().position(|part| part.node == node).unwrap_or_else(|| {
-            let work = Work { calls: Vec::with_capacity(1024), ..Work::default() };
-            parts.push(Part { node, work, split_keys: 0, sent: None, result: None });
-            parts.len() - 1
-        });
-        &mut parts[index]
+        Part::with_capacity(parts, node, CALL_BYTES_RESERVED)
+    }
+
+    /// Like [`Part::of`], but a new part has room for `bytes` of calls.
+    #[inline]
+    pub fn with_capacity(parts: &mut Vec<Part>, node: NodeId, bytes: usize) -> &mut Part {
+        match parts.iter().position(|part| part.node == node) {
+            Some(index) => &mut parts[index],
+            None => Part::add(parts, node, bytes),
+        }
+    }
+
+    #[inline(never)]
+    fn add(parts: &mut Vec<Part>, node: NodeId, bytes: usize) -> &mut Part {
+        let work = Work { calls: Vec::with_capacity(bytes), ..Work::default() };
+        parts.push_mut(Part { node, work, split_keys: 0, sent: None, result: None })
     }
 
     /// Like [`Part::of`], but returns the part's work.

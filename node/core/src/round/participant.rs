@@ -15,6 +15,7 @@ use crate::isolation::{after_partial_run, is_refusal};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::groups::Group;
+use crate::replication::guard::StrongKeys;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::undo::{Ending, UndoLog};
 use crate::transaction::number_of;
@@ -25,6 +26,12 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{PartitionId, Slot};
 
+/// The number of partitions for which a step makes room at once, if it has that many intents.
+const TENURES_RESERVED: usize = 32;
+
+/// The size of a short reply with its length prefix, such as `+OK` or a counter.
+const SHORT_REPLY_BYTES: usize = 16;
+
 #[derive(Debug)]
 pub(crate) struct Participant {
     pub claim: Claim,
@@ -34,7 +41,7 @@ pub(crate) struct Participant {
     tenures: Vec<(PartitionId, u64)>,
     /// The slots to stamp if the round commits.
     pub stamped: Vec<u16>,
-    deferred: Option<(Calls, DataHeader)>,
+    deferred: Option<(Box<Calls>, DataHeader)>,
     undo: Option<Box<UndoLog>>,
     /// The hold on the log of the partition that a script has written, until its undo data is logged.
     group: Option<Group>,
@@ -231,8 +238,9 @@ impl Participant {
             return Ok(None);
         }
 
-        let may_run = |calls: &Calls| !calls.has_scripts || (timing == Timing::Tentative && locking != Locking::Prefix);
-        let mut calls = Calls::parse(cx, work.calls).filter(may_run).ok_or(WireError::Syntax)?;
+        let admits_scripts = timing == Timing::Tentative && locking != Locking::Prefix;
+        let calls = Calls::parse(cx, work.calls).filter(|calls| admits_scripts || !calls.has_scripts);
+        let mut calls = calls.ok_or(WireError::Syntax)?;
         let mut state = state_of(cx, header).ok_or(WireError::NotServing)?;
         if cx.view.has_changed_since(header.epoch) {
             return Err(WireError::NotServing);
@@ -264,6 +272,7 @@ impl Participant {
             return Err(WireError::NotServing);
         }
 
+        self.tenures.reserve(intents.len().min(TENURES_RESERVED));
         for intent in &intents {
             self.touch(node, cx.view, intent.slot);
         }
@@ -278,11 +287,8 @@ impl Participant {
             return Ok(Some(Status::Changed));
         }
         // A script gets such errors as the replies to its calls.
-        for call in calls.list.iter().filter(|call| locking != Locking::Overtake && !call.is_script()) {
-            check(cx, &calls, call)?;
-            if node.is_out_of_memory_for(cx.view, call.command, calls.args(call), call.database) {
-                return Err(WireError::OutOfMemory);
-            }
+        if locking != Locking::Overtake {
+            check_all(cx, &calls)?;
         }
 
         if timing == Timing::Deferred {
@@ -379,16 +385,7 @@ impl Participant {
         let fitting = &calls.list[..calls.count_fitting(cx, now_ms)];
         for call in fitting.iter().take_while(|call| calls.is_mine(cx, call)) {
             let Some(place) = call.place else { break };
-            let is_shared = call.command.is_read();
-            intents.push(match call.database {
-                0 => Intent { slot: place.slot.number(), key: place.hash, is_shared },
-                other => cx.node.intent_on(
-                    cx.view,
-                    other,
-                    call.command.first_key(calls.args(call)).unwrap_or_default(),
-                    is_shared,
-                ),
-            });
+            intents.push(calls.first_intent(cx, call, place));
         }
 
         let held = self.claim.acquire_prefix(&intents);
@@ -506,6 +503,8 @@ impl Participant {
         let tenures = (!self.is_intact(node)).then_some(&self.tenures[..]);
         let _key_guard = node.intents.act_for(cx.thread, &self.claim);
 
+        out.reserve(calls.list.len() * SHORT_REPLY_BYTES);
+
         let mut prefetched = calls.prefetched(cx);
         for unit in calls.units().take_while(|unit| unit[0].index < cut.0) {
             let mut run = |out: &mut ReplyBuffer| {
@@ -594,7 +593,8 @@ impl Task for Participant {
 /// Returns the intents that a step needs. Fails if this node does not own all of its slots and keys.
 fn intents_for(cx: &RoundContext<'_>, work: Work<&[u8]>, calls: &Calls) -> Result<Vec<Intent>, WireError> {
     let node = cx.node;
-    let mut intents: Vec<Intent> = work.slots().map(Intent::on_slot).collect();
+    let mut intents = Vec::with_capacity(calls.list.len());
+    intents.extend(work.slots().map(Intent::on_slot));
     intents.extend(work.watched().map(|(database, key, _)| node.intent_on(cx.view, database, key, true)));
 
     let is_mine = |intent: &Intent| Slot::new(intent.slot).is_some_and(|slot| cx.view.is_mine(slot));
@@ -603,6 +603,11 @@ fn intents_for(cx: &RoundContext<'_>, work: Work<&[u8]>, calls: &Calls) -> Resul
     }
 
     for call in &calls.list {
+        if let Some(place) = call.only_place() {
+            intents.push(calls.first_intent(cx, call, place));
+            continue;
+        }
+
         let declared = node.intents_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine);
         if call.is_script() {
             intents.extend(declared.map(|intent| Intent::on_slot(intent.slot)));
@@ -613,10 +618,23 @@ fn intents_for(cx: &RoundContext<'_>, work: Work<&[u8]>, calls: &Calls) -> Resul
     Ok(intents)
 }
 
+/// Checks that the node would refuse none of a step's commands.
+fn check_all(cx: &RoundContext<'_>, calls: &Calls) -> Result<(), WireError> {
+    let is_any_full = cx.node.is_any_full(cx.view);
+
+    for call in calls.list.iter().filter(|call| !call.is_script()) {
+        check(cx, calls, call)?;
+        if is_any_full && cx.node.is_out_of_memory_for(cx.view, call.command, calls.args(call), call.database) {
+            return Err(WireError::OutOfMemory);
+        }
+    }
+    Ok(())
+}
+
 /// Checks the lease, the term and the replicas for a call, without running it.
 fn check(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), WireError> {
     let RoundContext { node, view, now, .. } = *cx;
     let ParsedCall { command, database, place, .. } = *call;
     node.replication().check_replica_memory(node.engine(), view, command, calls.args(call), database)?;
-    node.replicator().guard(view, now, command, calls.args(call), database, place).begin().map(drop)
+    node.replicator().guard(view, now, command, calls.args(call), database, place).begin(&mut StrongKeys::default())
 }

@@ -39,12 +39,13 @@ enum Sources {
 /// A cursor over the replies of each part.
 pub(crate) struct Unread<'a> {
     parts: &'a [Part],
-    offsets: Vec<usize>,
+    /// The remaining replies of each part.
+    rests: Vec<&'a [u8]>,
 }
 
 impl<'a> Unread<'a> {
     pub fn new(parts: &'a [Part]) -> Unread<'a> {
-        Unread { parts, offsets: vec![0; parts.len()] }
+        Unread { parts, rests: parts.iter().map(Part::replies).collect() }
     }
 
     /// Passes over the next reply of `node`, and returns the index of its part and its place among that part's replies.
@@ -52,12 +53,10 @@ impl<'a> Unread<'a> {
     #[inline]
     pub fn locate_next(&mut self, node: NodeId) -> Option<(usize, Range<usize>)> {
         let number = self.parts.iter().position(|part| part.node == node)?;
-        let replies = self.parts[number].replies();
-        let mut rest = &replies[self.offsets[number]..];
-        let length = take_bytes(&mut rest)?.len();
+        let rest = &mut self.rests[number];
+        let length = take_bytes(rest)?.len();
 
-        let end = replies.len() - rest.len();
-        self.offsets[number] = end;
+        let end = self.parts[number].replies().len() - rest.len();
         (length > 0).then_some((number, end - length..end))
     }
 

@@ -187,6 +187,11 @@ impl Batch {
         self.next - 1
     }
 
+    /// Returns the number of requests from the current one on.
+    pub fn count_remaining(&self) -> usize {
+        self.requests.len() - self.position()
+    }
+
     /// Returns whether the batch is a single write that splits by key, such as `MSET`.
     #[inline]
     pub fn is_one_split_write(&self) -> bool {

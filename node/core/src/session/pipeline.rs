@@ -10,7 +10,7 @@ use super::request::Request;
 use super::survey::{Unit, Way};
 use super::{OUTPUT_BYTES_MAX, Replies, Session, Step};
 use crate::command::{Command, Gateway, keys_of};
-use crate::commit::message::{Call, unit_index};
+use crate::commit::message::{CALL_HEADER_BYTES, Call, unit_index};
 use crate::gateway::{self, Fanout};
 use crate::job::{Job, JobState};
 use crate::monitoring::stages::Stages;
@@ -36,6 +36,9 @@ use std::time::Duration;
 
 /// The smallest limit on the units of a run. As many run in the ordinary way if a run was refused as a whole.
 const UNITS_MIN: usize = 16;
+
+/// The largest initial capacity of one node's calls.
+const PART_BYTES_RESERVED: usize = 4 << 10;
 
 /// A session's forwarded requests, and its limit for the next ones.
 #[derive(Debug, Default)]
@@ -263,6 +266,7 @@ impl Session {
         let database = self.state.context.database;
         let mut plan = Plan::default();
         let mut requests = self.batch.remaining(input);
+        let part_bytes = (input.len() + sent.units.len() * CALL_HEADER_BYTES).min(PART_BYTES_RESERVED);
 
         for (position, unit) in sent.units.iter().enumerate() {
             let index = unit_index(position, unit.is_compound);
@@ -272,12 +276,17 @@ impl Session {
                 // `MULTI` and `EXEC` have no place.
                 let Some(place) = parsed.place else { continue };
                 let Some(command) = parsed.command else { continue };
-                self.state.written.note(view, command, args, (database, Some(place.slot)));
 
                 if unit.is_compound {
+                    self.state.written.note(view, command, args, (database, Some(place.slot)));
                     plan.add(view, database, command, args, request)?;
-                } else if let Some(owner) = unit.owner.filter(|_| !sent.keeps(unit, view.me)) {
-                    Call { index, database, request }.encode(&mut Part::work_of(&mut plan.parts, owner).calls);
+                    continue;
+                }
+
+                self.state.written.note_single(view, command, place.slot);
+                if let Some(owner) = unit.owner.filter(|_| !sent.keeps(unit, view.me)) {
+                    let part = Part::with_capacity(&mut plan.parts, owner, part_bytes);
+                    Call { index, database, request }.encode(&mut part.work.calls);
                 }
             }
         }

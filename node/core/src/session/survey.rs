@@ -101,7 +101,7 @@ impl Session {
             // The node's own sessions need a reply even if the outcome of a transaction is unknown.
             admits_all_units: common.view.level() >= SHARED_ROUNDS && !state.is_own,
             hot_slot: common.node.rounds.hot_slot(|| common.node.now()),
-            units: Vec::new(),
+            units: Vec::with_capacity(self.batch.count_remaining().min(units_max)),
             bytes: 0,
             writes: false,
             needs: Needs::default(),
@@ -180,7 +180,7 @@ impl Survey<'_> {
 
     #[inline]
     fn add_single(&mut self, command: &'static Command, args: Args<'_>, slot: Slot) -> Option<Unit> {
-        let key = &args[1];
+        let key = args.get(1)?;
         let owner = owner_of(self.view, slot).ok()?;
         let replication = self.node.replication();
 

@@ -238,13 +238,11 @@ impl LocalTransaction<'_> {
     /// Returns `true` if any request would be rejected for lack of memory. As in Redis, this rejects the whole
     /// transaction.
     fn is_out_of_memory(&self) -> bool {
-        let is_any_full =
-            self.node.replication().has_full_replicas() || self.view.namespaces().any(|(id, _)| self.node.is_full(id));
         let has_capacity = |command: &'static Command, args: Args<'_>, database| {
             !self.node.is_out_of_memory_for(self.view, command, args, database)
                 || !route::is_all_mine(self.view, command, args, database)
         };
-        is_any_full && !self.all(has_capacity)
+        self.node.is_any_full(self.view) && !self.all(has_capacity)
     }
 
     /// Returns `true` if the predicate holds for every request, given the database that the request runs in.

@@ -4,7 +4,7 @@ use super::Run;
 use crate::command::Gateway;
 use crate::commit::Cut;
 use crate::commit::message::{Call, Locking, Response, Status, Timing};
-use crate::commit::message::{calls_in, is_compound, take_bytes, unit_index, units_before};
+use crate::commit::message::{append_shifted, calls_in, is_compound, take_bytes, unit_index, units_before};
 use crate::intent::Holder;
 use crate::round::coordinator::{Part, Round};
 use crate::round::plan::{Plan, owner_of};
@@ -96,12 +96,9 @@ impl Attempt {
         for run in &runs[self.runs..] {
             let shift = unit_index(self.units, false) - unit_index(0, false);
             for part in &run.parts {
-                let joined = Part::of(&mut self.plan.parts, part.node);
+                let joined = Part::with_capacity(&mut self.plan.parts, part.node, part.work.calls.len());
                 joined.split_keys += part.split_keys;
-
-                for call in calls_in(&part.work.calls) {
-                    Call { index: call.index + shift, ..call }.encode(&mut joined.work.calls);
-                }
+                append_shifted(&part.work.calls, shift, &mut joined.work.calls);
             }
             self.units += run.units;
         }

@@ -5,6 +5,7 @@
 use super::held::primary;
 use crate::command;
 use crate::node::Node;
+use crate::replication::guard::StrongKeys;
 use crate::tests::fixture::{self, pass};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser};
@@ -18,7 +19,8 @@ fn read(node: &Node, meanwhile: impl FnOnce()) -> Result<bool, WireError> {
     let (args, view) = (parser.args(input), node.view());
     let command = command::find(args).expect("a command");
     let request = node.replicator().guard(&view, node.now(), command, args, 0, None);
-    let begun = request.begin()?;
+    let mut begun = StrongKeys::default();
+    request.begin(&mut begun)?;
     meanwhile();
     let is_shown = !node.engine().invalidations().hides();
     request.end(&begun, Ok(()), 0..0, &mut Vec::new()).map(|()| is_shown)
