@@ -11,6 +11,9 @@
 //!
 //! The first case is in [`serve`], and the second in [`crate::gateway::blocking`].
 //!
+//! A pop *yields* an element that is reserved for an older waiter, although that waiter may have left. It has then never
+//! seen the key empty, so a null would be wrong. At its timeout, it makes a last attempt that ignores reservations.
+//!
 //! A waiter's connection sleeps until it is woken or times out; only `XREADGROUP … CLAIM` polls. While there are no
 //! waiters, a write costs one extra relaxed load. No wakeup is lost, because a waiter joins the queues before it rechecks
 //! its keys under their locks, and a writer changes a key under its lock before it checks the queues.
@@ -54,7 +57,7 @@ use parking_lot::Mutex;
 use peers::Registration;
 pub(crate) use peers::Requester;
 pub(crate) use serve::WaitedKey;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -176,15 +179,9 @@ struct QueuePlace {
     waiter: WaiterRef,
     kind: Kind,
     when_gone: bool,
-    /// The time at which the wait times out.
-    until: Option<Duration>,
 }
 
 impl QueuePlace {
-    fn new(waiter: WaiterRef, waits_for: &WaitsFor) -> QueuePlace {
-        QueuePlace { waiter, kind: waits_for.kind, when_gone: waits_for.when_gone, until: waits_for.until }
-    }
-
     /// Returns `true` if serving this waiter consumes data that later waiters could have had. New stream entries are
     /// available to all waiters.
     fn takes_turns(&self) -> bool {
@@ -236,8 +233,6 @@ struct KeyQueues {
     bytes: usize,
     /// Keys to check in the next background step.
     soon: Vec<(u16, Box<[u8]>)>,
-    /// The requesters that have been notified, each with the time of its next check, earliest first.
-    notified: VecDeque<(Duration, (NodeId, u64))>,
     walk: peers::WaitedKeysWalk,
 }
 
@@ -341,7 +336,17 @@ impl Waiters {
         let registry = Arc::clone(self);
         let poll_interval = poll_interval(origin.command, &waiter.request.lock());
         let retry_at = poll_interval.map(|interval| origin.started + interval);
-        Ok(Blocked { registry, waiter, origin, until: None, retry_at, poll_interval, has_waited: false })
+        Ok(Blocked {
+            registry,
+            waiter,
+            origin,
+            until: None,
+            retry_at,
+            poll_interval,
+            has_waited: false,
+            has_yielded: false,
+            is_last_attempt: false,
+        })
     }
 
     /// Adds a waiter to the queues of its keys, all of which must be local.
@@ -349,7 +354,11 @@ impl Waiters {
         let mut queues = self.queues.lock();
         let mut placed = waiter.placed.lock();
         for key in &waits_for.keys {
-            let place = QueuePlace::new(WaiterRef::Own(Arc::clone(waiter)), waits_for);
+            let place = QueuePlace {
+                waiter: WaiterRef::Own(Arc::clone(waiter)),
+                kind: waits_for.kind,
+                when_gone: waits_for.when_gone,
+            };
             queues.put(self, (waiter.context.database, key), waiter.arrival(), place)?;
             placed.push(key.clone());
         }
@@ -478,6 +487,10 @@ pub struct Blocked {
     poll_interval: Option<Duration>,
     /// Whether the request has been tried on all its keys at least once.
     pub(crate) has_waited: bool,
+    /// Whether an attempt has left an element to an older waiter.
+    pub(crate) has_yielded: bool,
+    /// Whether the client's timeout has passed. `until` then limits the retries of the last attempt.
+    pub(crate) is_last_attempt: bool,
 }
 
 /// The result of polling a [`Blocked`] request.
@@ -585,11 +598,18 @@ impl Blocked {
                 drop(state);
                 return self.over(node, end);
             }
-            if self.until.is_some_and(|until| until <= now) {
+
+            let has_timed_out = self.until.is_some_and(|until| until <= now);
+            if has_timed_out && (!self.has_yielded || self.is_last_attempt) {
                 drop(state);
                 return self.over(node, WaitEnd::TimedOut);
             }
-            let is_due = self.retry_at.is_some_and(|at| at <= now);
+            if has_timed_out {
+                self.is_last_attempt = true;
+                self.until = Some(now + node.failure_timeout().gateway_retry());
+            }
+
+            let is_due = has_timed_out || self.retry_at.is_some_and(|at| at <= now);
             if !state.again && !is_due {
                 drop(state);
                 return Waited::Pending(self);

@@ -11,8 +11,7 @@
 //!
 //! A registered waiter is called a requester. Once a requester has been notified, an element is reserved for it, and
 //! later waiters on any node cannot take that element. If the requester does not retry in time, it is notified again,
-//! and so is the next waiter. It has less time if a later waiter is about to time out, because the requester may have
-//! left long ago. A client that waits for both local and remote keys is also a requester on its own node.
+//! and so is the next waiter. A client that waits for both local and remote keys is also a requester on its own node.
 
 use super::serve::WaitedKey;
 use super::{Arrival, KeyQueues, QueuePlace, WaiterRef, Waiters};
@@ -28,15 +27,6 @@ use std::time::Duration;
 
 /// Time for which an element stays reserved for a remote waiter after it is notified of its turn.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1000);
-
-/// Interval at which the reservation of a silent requester is checked, and the least time that it lasts.
-const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// Remaining time at which a waiter no longer yields to a silent requester. It covers one check and a round trip.
-const TIMEOUT_MARGIN: Duration = Duration::from_millis(250);
-
-/// Number of waiters behind a silent requester whose timeouts are considered.
-const FOLLOWERS_CHECKED: usize = 64;
 
 /// Interval at which a gateway sends each owner the list of its waiters there.
 const LIST_INTERVAL: Duration = Duration::from_millis(1000);
@@ -92,30 +82,6 @@ impl KeyQueues {
                 let in_time = |at| now.saturating_sub(at) < CLAIM_TIMEOUT;
                 !registration.is_late && registration.notified_at.is_none_or(in_time)
             }),
-        }
-    }
-
-    /// Ends the reservations of silent requesters that could make another waiter time out, and schedules their keys.
-    fn check_reservations(&mut self, now: Duration) {
-        while let Some((_, at)) = self.notified.pop_front_if(|(due, _)| *due <= now) {
-            let is_silent = |since| (CLAIM_CHECK_INTERVAL..CLAIM_TIMEOUT).contains(&now.saturating_sub(since));
-            let Some(registration) = self.requesters.get_mut(&at) else { continue };
-            if registration.is_late || !registration.notified_at.is_some_and(is_silent) {
-                continue;
-            }
-
-            let keys: Vec<WaitedKey> =
-                registration.keys.iter().map(|key| (registration.database, key.clone())).collect();
-            let behind = (Bound::Excluded(registration.age), Bound::Unbounded);
-            let queues = keys.iter().filter_map(|key| self.keys.get(key));
-            let mut followers = queues.flat_map(|queue| queue.places.range(behind).take(FOLLOWERS_CHECKED));
-
-            if followers.any(|(_, place)| place.until.is_some_and(|until| until <= now + TIMEOUT_MARGIN)) {
-                registration.is_late = true;
-                self.soon.extend(keys);
-            } else {
-                self.notified.push_back((now + CLAIM_CHECK_INTERVAL, at));
-            }
         }
     }
 
@@ -207,7 +173,7 @@ impl Waiters {
                 continue;
             }
             let who = WaiterRef::Remote(requester.node, requester.token);
-            let place = QueuePlace::new(who, waits_for);
+            let place = QueuePlace { waiter: who, kind: waits_for.kind, when_gone: waits_for.when_gone };
             put = queues.put(self, (database, key), registration.age, place);
             if put.is_ok() {
                 registration.keys.insert(key.clone());
@@ -229,9 +195,8 @@ impl Waiters {
     /// Updates a requester's notification state. Returns whether to notify it now, and whether an element is reserved
     /// for it. `is_behind` is `true` if older waiters are ahead of it.
     fn record_notification(&self, node: NodeId, token: u64, is_behind: bool, now: Duration) -> (bool, bool) {
-        let KeyQueues { requesters, notified, .. } = &mut *self.queues.lock();
-        let Some(registration) = requesters.get_mut(&(node, token)) else { return (false, false) };
-
+        let mut queues = self.queues.lock();
+        let Some(registration) = queues.requesters.get_mut(&(node, token)) else { return (false, false) };
         match registration.notified_at.map(|at| now.saturating_sub(at)) {
             None if registration.is_early && is_behind => (false, true),
             Some(since) if since < CLAIM_TIMEOUT => (false, !registration.is_late),
@@ -240,9 +205,6 @@ impl Waiters {
             late => {
                 registration.notified_at = Some(now);
                 registration.is_late = late.is_some();
-                if late.is_none() && notified.len() < REQUESTERS_MAX {
-                    notified.push_back((now + CLAIM_CHECK_INTERVAL, (node, token)));
-                }
                 (true, late.is_none())
             }
         }
@@ -330,8 +292,6 @@ impl Waiters {
     /// Stale registrations are removed at the end of each pass.
     fn due(&self, me: NodeId, now: Duration) -> Vec<WaitedKey> {
         let mut queues = self.queues.lock();
-        queues.check_reservations(now);
-
         let mut due = std::mem::take(&mut queues.soon);
         if now < queues.walk.not_before {
             return due;

@@ -138,6 +138,11 @@ impl Node {
         ahead.into_iter().map(|((_, key), _)| key).collect()
     }
 
+    /// Returns whether one of the keys from [`Node::promised`] has an element.
+    pub(crate) fn yields_element(&self, database: u16, promised: &[Box<[u8]>]) -> bool {
+        promised.iter().any(|key| self.inspect_key(&(database, key.clone())).is_some())
+    }
+
     fn serve_key(&self, view: &View, worker: usize, key: &WaitedKey, from: Arrival, ready: &mut VecDeque<WaitedKey>) {
         let slot = view.slot_in(key.0, &key.1);
         let is_mine = view.is_mine(slot);

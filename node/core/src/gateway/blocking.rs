@@ -50,6 +50,9 @@ use std::time::Duration;
 /// no timeout. An optional second line holds the rewritten request to use for later attempts.
 const NOTHING: &[u8] = b"+dcache.waits ";
 
+/// Suffix of the timeout in such a reply, if the node has left an element to an older waiter.
+const YIELDED: &[u8] = b" yielded";
+
 /// Maximum number of fragments (groups of keys with the same owner) that a request is split into to preserve key order.
 /// Beyond it, each remaining key joins an existing fragment of its owner, if there is one.
 const FRAGMENTS_MAX: usize = 64;
@@ -433,7 +436,7 @@ impl BlockingAttempt {
     fn requester(&self, node: &Node) -> Requester {
         let config = node.config();
         // The client does not block if there is already data to return.
-        let waits = self.blocked.as_ref().filter(|_| self.found.is_empty());
+        let waits = self.blocked.as_ref().filter(|blocked| self.found.is_empty() && !blocked.is_last_attempt);
         Requester { node: config.id, incarnation: config.incarnation, token: waits.map_or(0, Blocked::token) }
     }
 
@@ -458,8 +461,12 @@ impl BlockingAttempt {
             self.request = with_ids_of(&self.request, rewritten);
             blocked.rewrite(self.request.clone());
         }
+
+        let timeout = line[..end].strip_suffix(YIELDED);
+        blocked.has_yielded |= timeout.is_some();
         if !blocked.has_waited {
-            let ms = parse_integer(&line[..end]).and_then(|ms| u64::try_from(ms).ok());
+            let timeout = timeout.unwrap_or(&line[..end]);
+            let ms = parse_integer(timeout).and_then(|ms| u64::try_from(ms).ok());
             // Measure from the arrival of the reply, so that the timeout never expires earlier here than on the owner.
             blocked.until = ms.and_then(|ms| node.now().checked_add(Duration::from_millis(ms)));
         }
@@ -473,6 +480,9 @@ impl BlockingAttempt {
                 NextAttempt::Done
             }
             Some(mut blocked) => {
+                if blocked.is_last_attempt {
+                    blocked.until = Some(Duration::ZERO);
+                }
                 blocked.has_waited = true;
                 blocked.park();
                 NextAttempt::Wait(blocked)
@@ -545,7 +555,10 @@ impl BlockingAttempt {
             }
             Some(_) if self.has_consumed(origin) => drop(self.fragments.pop_front()),
             Some(Ok(reply)) => {
-                if let (Some(blocked), Some(owner)) = (&self.blocked, owner) {
+                // The last attempt does not name its waiter, so the owner keeps the registration.
+                if let (Some(blocked), Some(owner)) = (&self.blocked, owner)
+                    && !blocked.is_last_attempt
+                {
                     blocked.is_unknown_at(owner);
                 }
                 out.extend_from_slice(&reply);

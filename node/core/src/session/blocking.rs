@@ -96,7 +96,7 @@ impl Request<'_> {
             state.promised = self.node.promised(state.context.database, command, self.args, Arrival::LAST);
         }
         let ran = self.invocation(command, state, RunMode::Standalone).run(state, out);
-        state.promised = Vec::new();
+        let promised = std::mem::take(&mut state.promised);
 
         if state.waits_for.is_some() {
             // The command found no data, so it changed nothing.
@@ -118,6 +118,7 @@ impl Request<'_> {
         let keys = waits_for.keys.iter().map(|key| (state.context.database, key.clone())).collect();
         // A non-empty stream may have nothing new for its existing waiters, so check only this client.
         let from = if waits_for.kind == Kind::Stream { blocked.arrival() } else { Arrival::FIRST };
+        blocked.has_yielded = self.node.yields_element(state.context.database, &promised);
         blocked.wait_here(*waits_for)?;
         blocked.park();
         // Catch writes that happened between the attempt and the registration.

@@ -3,7 +3,7 @@
 //! A `BLMOVE` whose destination is on another node waits on the owner of its source, holding nothing. When its turn
 //! comes, that node runs it as a round.
 
-use super::NOTHING;
+use super::{NOTHING, YIELDED};
 use crate::blocking::Requester;
 use crate::command::{self, Command, Flags, Gateway};
 use crate::handlers::ClientState;
@@ -16,6 +16,7 @@ use crate::transaction::with_request;
 use crate::view::View;
 use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::YIELDED_ELEMENTS;
 use dcache_protocol::peer::{DataHeader, RequestContext};
 use dcache_protocol::resp::parse::Args;
 use std::sync::Arc;
@@ -45,11 +46,25 @@ pub(crate) fn move_job(
 ) -> Option<Arc<Job>> {
     let source = (header.context.database, Box::from(&args[1]));
     command::blocking::timeout_of(args.iter().next_back()?).ok().and(node.inspect_key(&source))?;
-    if node.promised(header.context.database, command, args, node.blocking.age_of(requester)).contains(&source.1) {
+    if promised_before(node, requester, header.context.database, command, args).contains(&source.1) {
         return None;
     }
     node.blocking.withdraw(requester.node, requester.token);
     Some(Job::of(node, view, EncodedRequest::of_peer(header, &args.encoded()), command, args))
+}
+
+/// Returns the keys whose elements the requester must leave to older waiters. One that cannot wait leaves none.
+fn promised_before(
+    node: &Node,
+    requester: Requester,
+    database: u16,
+    command: &'static Command,
+    args: Args<'_>,
+) -> Vec<Box<[u8]>> {
+    match requester.token {
+        0 => Vec::new(),
+        _ => node.promised(database, command, args, node.blocking.age_of(requester)),
+    }
 }
 
 /// Decodes a [`dcache_protocol::peer::PeerCommand::Block`] into the waiter and its request.
@@ -101,12 +116,11 @@ pub(super) fn try_or_wait(
     let _key_guard = if only_waits { None } else { Some(enter().ok_or(WireError::NotServing)?) };
     let may_wait = requester.token != 0;
     let mut state = ClientState::new(context);
-    if may_wait {
-        state.promised = node.promised(database, command, args, node.blocking.age_of(requester));
-    }
+    state.promised = promised_before(node, requester, database, command, args);
 
     let start = out.len();
     let is_early = !state.promised.is_empty();
+    let has_yielded = node.yields_element(database, &state.promised);
     state.promised.extend(only_waits.then(|| Box::from(&args[1])));
     let mut run = |command: &'static Command, args: Args<'_>, out: &mut ReplyBuffer| {
         let mode = if only_waits { RunMode::Unowned } else { RunMode::Standalone };
@@ -144,10 +158,13 @@ pub(super) fn try_or_wait(
     }
     // Round up, so that the timeout never expires early.
     let ms = waits_for.until.map(|until| until.saturating_sub(node.now()).as_nanos().div_ceil(1_000_000));
-    match ms {
-        None => out.extend_from_slice(&[NOTHING, b"-1\r\n"].concat()),
-        Some(ms) => out.extend_from_slice(&[NOTHING, ms.to_string().as_bytes(), b"\r\n"].concat()),
+    out.extend_from_slice(NOTHING);
+    out.extend_from_slice(ms.map_or_else(|| "-1".into(), |ms| ms.to_string()).as_bytes());
+    if has_yielded && view.level() >= YIELDED_ELEMENTS {
+        out.extend_from_slice(YIELDED);
     }
+
+    out.extend_from_slice(b"\r\n");
     out.extend_from_slice(waits_for.request.as_deref().unwrap_or_default());
     Ok(())
 }

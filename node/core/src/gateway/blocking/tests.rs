@@ -385,28 +385,54 @@ fn blocking_recovers_from_lost_messages() {
     assert!(!cluster.nodes[1].blocking.has_waiters());
 }
 
-#[test]
-fn departed_waiter_makes_no_other_time_out() {
+/// Returns a cluster in which node 1 reserves the only element of `key` for a client that has left.
+fn cluster_with_departed_waiter(key: &str) -> Cluster {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
-    let key = key_of(1, 3, 0);
 
-    // The owner does not learn that this client has left.
     drop(waiting(&cluster, 0, &format!("BLPOP {key} 0")));
     cluster.nodes[0].blocking.take_gone(id(1));
     cluster.client(1, ListenerKind::Gateway).run(&format!("RPUSH {key} a"));
+    cluster
+}
 
-    let mut client = waiting(&cluster, 1, &format!("BLPOP {key} 0.6"));
-    let mut after = |ms| {
-        for _ in 0..ms / 50 {
+#[test]
+fn departed_waiter_makes_no_other_time_out() {
+    let key = key_of(1, 3, 0);
+    let requests = [
+        (format!("BLPOP {key} 0.1"), popped(&key, "a")),
+        (format!("BLPOP {} {key} 0.1", key_of(2, 3, 0)), popped(&key, "a")),
+        (format!("BLMOVE {key} {} LEFT LEFT 0.1", key_of(1, 3, 1)), "$1|a|".into()),
+        (format!("BLMOVE {key} {} LEFT LEFT 0.1", key_of(2, 3, 0)), "$1|a|".into()),
+    ];
+
+    for gateway in [1, 2] {
+        for (request, reply) in &requests {
+            let cluster = cluster_with_departed_waiter(&key);
+            let mut client = waiting(&cluster, gateway, request);
+
             fixture::pass(Duration::from_millis(50));
-            cluster.nodes[1].maintain(0, 1);
-        }
-        client.received()
-    };
+            assert_eq!(client.received(), "", "the earlier client may still come");
 
-    assert_eq!(after(300), "", "the earlier client may still come");
-    assert_eq!(after(200), popped(&key, "a"));
+            fixture::pass(Duration::from_millis(60));
+            assert_eq!(client.received(), *reply, "{request} on node {gateway}");
+        }
+    }
+}
+
+#[test]
+fn last_attempt_times_out_on_an_empty_key() {
+    let key = key_of(1, 3, 0);
+
+    for gateway in [1, 2] {
+        let cluster = cluster_with_departed_waiter(&key);
+        let mut client = waiting(&cluster, gateway, &format!("BLPOP {key} 0.1"));
+        cluster.client(1, ListenerKind::Gateway).run(&format!("LPOP {key}"));
+
+        // The first poll may end with the attempt, and leave the reply to the next one.
+        fixture::pass(Duration::from_millis(110));
+        assert_eq!(client.received() + &client.received(), "*-1|", "on node {gateway}");
+    }
 }
 
 #[test]
