@@ -31,6 +31,7 @@ mod reference;
 mod scans;
 mod sweep;
 mod unit;
+mod users;
 mod workload;
 
 use crate::world::World;

@@ -12,6 +12,7 @@ use super::rare::{Rare, round_retries};
 use super::reference::{Reference, enable_events, parse_all};
 use super::scans::Scans;
 use super::unit::{Args, Form, KeyId, Outcome, Unit, Watch, args, show};
+use super::users;
 use super::workload::{BLOCK_TIMEOUT, Workload};
 use crate::client::Connection;
 use crate::net::{MS, now};
@@ -134,10 +135,18 @@ impl Client {
 
         let mut outcomes = Vec::new();
         for unit in units {
-            let reply = replies.nth(unit.requests.len() - 1);
+            let is_denial = |reply: &Value| matches!(reply, Value::Error(text) if text.starts_with("NOPERM"));
+            let denials = replies.by_ref().take(unit.requests.len() - 1).filter(is_denial).count();
+
+            let reply = replies.next();
             let shown = reply.as_ref().map_or("no reply".into(), show);
             world.note(&format!("client {} at node {} since {start:?}: {unit} => {shown}", self.id, self.node()));
-            outcomes.push(Outcome::new(reply.as_ref()));
+
+            // A single server also discards a transaction with a denied command.
+            outcomes.push(match reply {
+                Some(reply) if unit.is_restricted && denials > 0 => Outcome::Replied(reply),
+                reply => Outcome::new(reply.as_ref()),
+            });
         }
         (outcomes, Span { start, end: now() })
     }
@@ -205,6 +214,9 @@ impl Driver {
         if self.features.has(Feature::ScriptTimeLimit) {
             let values = [("script-time-max".into(), Some("15".into()))].into();
             changes.push(Command::ChangeSettings { values, by: "simulator".into(), revision: None });
+        }
+        if self.features.has(Feature::Users) {
+            changes.push(users::create(&self.workload.names()));
         }
 
         let first = self.world.process(0).expect("the first node is running");
@@ -308,6 +320,7 @@ impl Driver {
             29..39 if has(Feature::Tracking) => self.fill_cache(&mut client).await?,
             39..49 if has(Feature::Scans) => self.continue_scans().await?,
             49..55 if has(Feature::MemoryLimit) || has(Feature::Eviction) => self.change_ballast(&mut client).await,
+            62..74 if has(Feature::Users) => self.run_restricted().await?,
             55..70 if has(Feature::Wait) => self.wait_for_replicas(&mut client).await?,
             76..86 | 97..100 if has(Feature::SharedRounds) => self.burst_of_runs(&mut client).await?,
             70..82 if has(Feature::Concurrent) => self.burst(&mut client).await?,

@@ -101,6 +101,8 @@ features! {
     Runs: 500,
     /// Bursts of such pipelines, most of them through one gateway.
     SharedRounds: 500,
+    /// Pipelines of a user whose ACL denies some keys and commands.
+    Users: 300,
 }
 
 impl Feature {

@@ -12,7 +12,7 @@ use dcache_core::Node;
 use dcache_core::command::lookup;
 use dcache_protocol::NodeState;
 use dcache_protocol::resp::parse::Limits;
-use dcache_protocol::resp::value::parse_value;
+use dcache_protocol::resp::value::{Value, parse_value};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -42,6 +42,8 @@ rare_events! {
     UnknownWriteOutcome: Crashes,
     RefusedWithOom: MemoryLimit,
     RefusedWithNoReplicas: Replicas MinInSync Crashes,
+    /// An ACL stopped a script at one of its calls.
+    DeniedInScript: Users Scripts,
     WatchAborted: Watches,
     WaitConfirmed: Replicas Wait,
     /// A scan finished although a partition that it covers got a new primary after its first page.
@@ -109,6 +111,7 @@ impl Rare {
             Outcome::Refused(text) if text.contains("OOM") => Some(Rare::RefusedWithOom),
             Outcome::Refused(text) if text.contains("NOREPLICAS") => Some(Rare::RefusedWithNoReplicas),
             Outcome::Refused(text) if text.contains("Script stopped") => Some(Rare::ScriptStoppedAtTimeLimit),
+            Outcome::Replied(Value::Error(text)) if text.contains("ACL failure") => Some(Rare::DeniedInScript),
             _ => None,
         }
     }

@@ -41,6 +41,7 @@ impl Run {
         self.span == span
             && unit.keys.iter().all(|&key| self.entries[key] == entries[key])
             && self.unit.form == unit.form
+            && self.unit.is_restricted == unit.is_restricted
             && self.unit.keys == unit.keys
             && self.unit.commands == unit.commands
             && self.unit.requests == unit.requests

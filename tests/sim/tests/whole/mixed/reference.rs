@@ -4,7 +4,8 @@
 use super::memcached;
 use super::model::{Entry, Expiry, Span};
 use super::recent_runs::RecentRuns;
-use super::unit::{Form, KeyId, Unit, args, normalize};
+use super::unit::{Args, Form, KeyId, Unit, args, normalize};
+use super::users;
 use crate::script_threads::OUTSIDE;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::script::LuaVm;
@@ -32,6 +33,8 @@ pub struct Reference {
     client: Session,
     listener: Session,
     memcached: Session,
+    /// The connection of the user with a restrictive ACL.
+    restricted: Session,
     names: Vec<String>,
     recent: RecentRuns,
 }
@@ -91,6 +94,7 @@ impl Reference {
         let mut metadata = Metadata::standalone(record);
         let core = Arc::new(Node::new(config, Arc::new(metadata.clone())));
         metadata.apply(&enable_events(), 0).expect("the setting is valid");
+        metadata.apply(&users::create(&names), 0).expect("the rules are valid");
         core.publish(Arc::new(metadata), None);
 
         let session = |port| Session::new(&core, port, 0, "client:1".into(), "node:1".into(), Arc::new(|| {}));
@@ -99,6 +103,7 @@ impl Reference {
             client: session(ListenerKind::Gateway),
             listener: session(ListenerKind::Gateway),
             memcached: session(ListenerKind::Memcached),
+            restricted: session(ListenerKind::Gateway),
             core,
             names,
             recent: RecentRuns::default(),
@@ -106,7 +111,10 @@ impl Reference {
 
         reference.send(&[args(&["PSUBSCRIBE", EVENT_PATTERN])]);
         std::mem::swap(&mut reference.client, &mut reference.listener);
-        reference.send(&[args(&["HELLO", &version.number().to_string()])]);
+
+        let hello = args(&["HELLO", &version.number().to_string()]);
+        reference.send_restricted(&[hello.clone(), users::login()]);
+        reference.send(&[hello]);
         reference
     }
 
@@ -135,6 +143,7 @@ impl Reference {
             Form::Memcached => {
                 memcached::parse(&self.exchange(ListenerKind::Memcached, &memcached::encode(&unit.commands[0])))
             }
+            _ if unit.is_restricted => self.send_restricted(&unit.requests).pop().expect("a reply"),
             _ => self.send(&unit.requests).pop().expect("a reply"),
         };
         let events = self.take_events();
@@ -244,6 +253,13 @@ impl Reference {
             encode_request(request, &mut input);
         }
         parse_all(&self.exchange(ListenerKind::Gateway, &input))
+    }
+
+    fn send_restricted(&mut self, requests: &[Args]) -> Vec<Value> {
+        std::mem::swap(&mut self.client, &mut self.restricted);
+        let replies = self.send(requests);
+        std::mem::swap(&mut self.client, &mut self.restricted);
+        replies
     }
 
     fn exchange(&mut self, port: ListenerKind, input: &[u8]) -> Vec<u8> {

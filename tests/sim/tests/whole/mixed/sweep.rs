@@ -178,6 +178,8 @@ fn regression_seeds_pass() {
         (938382, "a pop times out, because its element is reserved for a client that has left"),
         (1000248, "the checker takes two streams that differ only in their count of added entries for equal"),
     ] {
-        assert_eq!(run(seed, Features::from_seed(seed), false).violation, None, "seed {seed}: {fault}");
+        // This feature is newer than the seeds, and would change their requests.
+        let features = Features::from_seed(seed).without(super::features::Feature::Users);
+        assert_eq!(run(seed, features, false).violation, None, "seed {seed}: {fault}");
     }
 }

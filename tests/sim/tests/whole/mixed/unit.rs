@@ -32,6 +32,8 @@ pub struct Unit {
     pub requests: Vec<Args>,
     pub keys: BTreeSet<KeyId>,
     pub watch: Option<Watch>,
+    /// Whether the user with a restrictive ACL sends the unit.
+    pub is_restricted: bool,
 }
 
 /// The keys that a connection watches.
@@ -89,8 +91,12 @@ impl Outcome {
 }
 
 impl Unit {
+    pub fn new(form: Form, commands: Vec<Args>, requests: Vec<Args>, keys: BTreeSet<KeyId>) -> Unit {
+        Unit { form, commands, requests, keys, watch: None, is_restricted: false }
+    }
+
     pub fn command(command: Args, keys: BTreeSet<KeyId>) -> Unit {
-        Unit { form: Form::Command, requests: vec![command.clone()], commands: vec![command], keys, watch: None }
+        Unit::new(Form::Command, vec![command.clone()], vec![command], keys)
     }
 
     pub fn memcached(command: Args, keys: BTreeSet<KeyId>) -> Unit {
@@ -99,7 +105,7 @@ impl Unit {
 
     pub fn transaction(commands: Vec<Args>, keys: BTreeSet<KeyId>) -> Unit {
         let requests = [&[args(&["MULTI"])], &commands[..], &[args(&["EXEC"])]].concat();
-        Unit { form: Form::Transaction, commands, requests, keys, watch: None }
+        Unit::new(Form::Transaction, commands, requests, keys)
     }
 
     pub fn writes(&self) -> bool {

@@ -285,7 +285,7 @@ impl Workload {
 
         let load = is_loaded.then(|| args(&["SCRIPT", "LOAD", INTERPRETER]));
         let requests = load.into_iter().chain([request]).collect();
-        Unit { form: Form::Script, commands, requests, keys, watch: None }
+        Unit::new(Form::Script, commands, requests, keys)
     }
 
     /// Returns a script that contains its commands. A slow one reads other keys between them.
