@@ -229,11 +229,19 @@ impl EventLoop {
             }
         }
 
-        let yielded = std::mem::take(&mut tasks.yielded);
+        if tasks.yielded.is_empty() {
+            return;
+        }
+
+        let mut yielded = std::mem::take(&mut tasks.yielded);
         drop(tasks);
-        for waker in yielded {
+        for waker in yielded.drain(..) {
             waker.wake();
         }
+
+        // Keep the allocation for the next turn.
+        let replaced = std::mem::replace(&mut self.tasks.borrow_mut().yielded, yielded);
+        debug_assert!(replaced.is_empty(), "a task yields only while it is polled");
     }
 
     #[inline]

@@ -17,6 +17,12 @@ use dcache_protocol::resp::parse::Args;
 const BLOCK_HEADER_ARGS: usize = 4;
 
 impl Node {
+    /// Returns `false` if [`Node::note_remote_write`] has nothing to do for any command.
+    #[inline]
+    pub(crate) fn notes_remote_writes(&self) -> bool {
+        self.replication().allows_replica_reads() || self.notifier().has_trackers()
+    }
+
     /// Records that a command of the local client `by` may have written keys on other nodes. Call this before the client
     /// gets its reply.
     #[inline]

@@ -123,37 +123,45 @@ impl Calls {
 
     /// Iterates over the calls, and prefetches their keys a few calls ahead.
     pub fn prefetched<'a>(&'a self, cx: &'a RoundContext<'_>) -> impl Iterator<Item = &'a ParsedCall> {
-        let prefetch = |calls: &&[ParsedCall]| {
-            let mut keys = [(0, 0); PREFETCHED_MAX];
-            let mut count = 0;
-            for place in calls.iter().filter_map(|call| call.place) {
+        self.list.iter().enumerate().map(move |(position, call)| {
+            if position % PREFETCHED_MAX == 0 {
+                self.prefetch_from(cx, position);
+            }
+            call
+        })
+    }
+
+    #[inline(never)]
+    fn prefetch_from(&self, cx: &RoundContext<'_>, first: usize) {
+        let calls = &self.list[first..self.list.len().min(first + PREFETCHED_MAX)];
+
+        let mut keys = [(0, 0); PREFETCHED_MAX];
+        let mut count = 0;
+        for place in calls.iter().filter_map(|call| call.place) {
+            keys[count] = (place.slot.number(), place.hash);
+            count += 1;
+        }
+
+        let has_few_keys = |call: &&ParsedCall| call.only_place().is_none() && self.args(call).len() < PREFETCHING_ARGS;
+        for call in calls.iter().filter(has_few_keys) {
+            for key in command::keys_of(call.command, self.args(call)).skip(1).take(PREFETCHED_MAX - count) {
+                let place = KeyPlace::new(cx.node.engine(), cx.view.pins(), call.database, key);
                 keys[count] = (place.slot.number(), place.hash);
                 count += 1;
             }
+        }
+        if count <= 1 {
+            return;
+        }
 
-            let has_few_keys =
-                |call: &&ParsedCall| call.only_place().is_none() && self.args(call).len() < PREFETCHING_ARGS;
-            for call in calls.iter().filter(has_few_keys) {
-                for key in command::keys_of(call.command, self.args(call)).skip(1).take(PREFETCHED_MAX - count) {
-                    let place = KeyPlace::new(cx.node.engine(), cx.view.pins(), call.database, key);
-                    keys[count] = (place.slot.number(), place.hash);
-                    count += 1;
-                }
-            }
-
-            if count > 1 {
-                if cx.view.has_replicas() {
-                    cx.node
-                        .replication()
-                        .prefetch_slots(keys[..count].iter().map(|key| key.0), calls[0].command.is_write());
-                }
-                cx.node.engine().prefetch(&keys[..count]);
-            }
-        };
-        self.list.chunks(PREFETCHED_MAX).inspect(prefetch).flatten()
+        if cx.view.has_replicas() {
+            let slots = keys[..count].iter().map(|key| key.0);
+            cx.node.replication().prefetch_slots(slots, calls[0].command.is_write());
+        }
+        cx.node.engine().prefetch(&keys[..count]);
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn is_mine(&self, cx: &RoundContext<'_>, call: &ParsedCall) -> bool {
         let is_mine = match call.only_place() {
             Some(place) => cx.view.is_mine(place.slot),

@@ -276,7 +276,8 @@ impl Participant {
         for intent in &intents {
             self.touch(node, cx.view, intent.slot);
         }
-        if !calls.are_independent() {
+        let are_independent = calls.are_independent();
+        if !are_independent {
             self.stamped.extend(intents.iter().filter(|intent| !intent.is_shared).map(|intent| intent.slot));
         }
         if !self.is_intact(node) || !self.is_served(node) || !self.is_current(cx) {
@@ -292,7 +293,7 @@ impl Participant {
         }
 
         if timing == Timing::Deferred {
-            if calls.units().any(|unit| calls.is_large_unit(cx, unit, now_ms)) {
+            if !are_independent && calls.units().any(|unit| calls.is_large_unit(cx, unit, now_ms)) {
                 return Ok(Some(Status::TooLarge));
             }
 
@@ -632,9 +633,12 @@ fn check_all(cx: &RoundContext<'_>, calls: &Calls) -> Result<(), WireError> {
 }
 
 /// Checks the lease, the term and the replicas for a call, without running it.
+#[inline]
 fn check(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), WireError> {
     let RoundContext { node, view, now, .. } = *cx;
     let ParsedCall { command, database, place, .. } = *call;
-    node.replication().check_replica_memory(node.engine(), view, command, calls.args(call), database)?;
-    node.replicator().guard(view, now, command, calls.args(call), database, place).begin(&mut StrongKeys::default())
+    let args = calls.args(call);
+
+    node.replication().check_replica_memory(node.engine(), view, command, args, database)?;
+    node.replicator().guard(view, now, command, args, database, place).begin(&mut StrongKeys::default())
 }

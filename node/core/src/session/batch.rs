@@ -212,15 +212,24 @@ impl Batch {
 
     /// Returns the current request and those behind it, each with its arguments and its bytes.
     #[inline]
-    pub fn remaining<'a>(
-        &'a self,
-        mut input: &'a [u8],
-    ) -> impl Iterator<Item = (&'a ParsedRequest, Args<'a>, &'a [u8])> {
+    pub fn remaining<'a>(&'a self, input: &'a [u8]) -> impl Iterator<Item = (&'a ParsedRequest, Args<'a>, &'a [u8])> {
+        self.remaining_bytes(input).map(|(parsed, request)| (parsed, self.args_of(parsed, request), request))
+    }
+
+    /// Like [`Batch::remaining`], for a caller that rarely needs the arguments.
+    #[inline]
+    pub fn remaining_bytes<'a>(&'a self, mut input: &'a [u8]) -> impl Iterator<Item = (&'a ParsedRequest, &'a [u8])> {
         self.requests[self.position()..].iter().map(move |parsed| {
             let request = &input[parsed.skipped..parsed.bytes()];
             input = &input[parsed.bytes()..];
-            (parsed, self.parser.args_of(parsed.kept, request), request)
+            (parsed, request)
         })
+    }
+
+    /// Returns the arguments of a request from [`Batch::remaining_bytes`].
+    #[inline]
+    pub fn args_of<'a>(&'a self, parsed: &ParsedRequest, request: &'a [u8]) -> Args<'a> {
+        self.parser.args_of(parsed.kept, request)
     }
 
     /// Keeps the fast path from running the remaining requests for which `has_reply` yields `true`.

@@ -265,19 +265,20 @@ impl Session {
         let view = common.view;
         let database = self.state.context.database;
         let mut plan = Plan::default();
-        let mut requests = self.batch.remaining(input);
+        let mut requests = self.batch.remaining_bytes(input);
         let part_bytes = (input.len() + sent.units.len() * CALL_HEADER_BYTES).min(PART_BYTES_RESERVED);
 
         for (position, unit) in sent.units.iter().enumerate() {
             let index = unit_index(position, unit.is_compound);
             plan.index = index;
 
-            for (parsed, args, request) in requests.by_ref().take(unit.requests) {
+            for (parsed, request) in requests.by_ref().take(unit.requests) {
                 // `MULTI` and `EXEC` have no place.
                 let Some(place) = parsed.place else { continue };
                 let Some(command) = parsed.command else { continue };
 
                 if unit.is_compound {
+                    let args = self.batch.args_of(parsed, request);
                     self.state.written.note(view, command, args, (database, Some(place.slot)));
                     plan.add(view, database, command, args, request)?;
                     continue;
@@ -450,14 +451,17 @@ impl Session {
             stats.time(command.id.into(), &stages, count);
         };
 
+        let notes_writes = node.notes_remote_writes();
         let mut is_slow = stages.total() >= bounds.took;
         let mut alike: Option<(&Command, u64)> = None;
-        for (result, (parsed, args, _)) in sent.results.iter().zip(self.batch.remaining(input)) {
+        for (result, (parsed, request)) in sent.results.iter().zip(self.batch.remaining_bytes(input)) {
             let Some(command) = parsed.command.filter(|_| *result != Forwarded::NotRun) else { continue };
-            if command.is_write() {
-                node.note_remote_write(view, command, args, self.state.context.database, self.state.context.client);
+            let args = || self.batch.args_of(parsed, request);
+
+            if command.is_write() && notes_writes {
+                node.note_remote_write(view, command, args(), self.state.context.database, self.state.context.client);
             } else if command.gateway == Gateway::Script {
-                self.note_script_writes(common, command, args, sent.since + stages.node);
+                self.note_script_writes(common, command, args(), sent.since + stages.node);
             }
 
             // The time of a transaction counts towards its `EXEC`.
@@ -469,7 +473,7 @@ impl Session {
             // The requests were slow together, so the first stands for all.
             if std::mem::take(&mut is_slow) {
                 node.note_spike(command, stages.total());
-                node.note_slow(&self.client, command, args, stages);
+                node.note_slow(&self.client, command, args(), stages);
             }
 
             if let Some(finished) = alike.take_if(|(last, _)| last.id != command.id) {
@@ -485,17 +489,25 @@ impl Session {
     }
 
     /// Reports a completed request to the error counters, the large-request log and the sampler.
-    #[inline]
+    #[inline(always)]
     pub(super) fn observe(&self, common: &Common<'_>, parsed: &ParsedRequest, args: Args<'_>, reply: &[u8]) {
+        let is_large = parsed.bytes() >= common.bounds.request_bytes || reply.len() >= common.bounds.reply_bytes;
+        if is_large || reply.starts_with(b"-") {
+            self.observe_unusual(common, parsed, args, reply);
+        }
+        if let Some(weight) = common.sampler.sample() {
+            self.request_of(common, parsed, args).keep_sampled(&self.state, weight, reply);
+        }
+    }
+
+    #[cold]
+    fn observe_unusual(&self, common: &Common<'_>, parsed: &ParsedRequest, args: Args<'_>, reply: &[u8]) {
         if let (Some(b'-'), Some(command)) = (reply.first(), parsed.command) {
             common.stats.fail(command.id.into(), 1);
             common.node.record_error(self.worker, reply, Some(command), Some(&self.client));
         }
         if parsed.bytes() >= common.bounds.request_bytes || reply.len() >= common.bounds.reply_bytes {
             self.request_of(common, parsed, args).note_large(&self.client, parsed.bytes(), reply.len());
-        }
-        if let Some(weight) = common.sampler.sample() {
-            self.request_of(common, parsed, args).keep_sampled(&self.state, weight, reply);
         }
     }
 

@@ -154,7 +154,7 @@ impl Survey<'_> {
     }
 
     /// Returns a request's command if the client may run it and the run has room for it.
-    #[inline]
+    #[inline(always)]
     fn admit(&mut self, (parsed, args, request): Pending<'_>) -> Option<&'static Command> {
         let command = parsed.command?;
         self.bytes += request.len();

@@ -5,6 +5,9 @@ use crate::net::stream::Stream;
 use dcache_protocol::peer::FRAME_BYTES_MAX;
 use std::io;
 
+/// The number of frames for which one read makes room at first.
+const USUAL_FRAMES: usize = 16;
+
 pub(super) fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "malformed frame")
 }
@@ -74,7 +77,7 @@ impl Frames {
 
     /// Calls `take` once with all complete frames, then removes as many as it returns. Returns `true` if some remain.
     pub fn leading(&mut self, take: impl FnOnce(&[&[u8]]) -> io::Result<usize>) -> io::Result<bool> {
-        let mut frames = Vec::new();
+        let mut frames = Vec::with_capacity(USUAL_FRAMES);
         let mut at = 0;
         while let Some((length, rest)) = self.buffer[at..].split_first_chunk::<4>() {
             let length = u32::from_le_bytes(*length) as usize;
