@@ -4,7 +4,7 @@ use crate::clients::listener_kind::ListenerKind::{self, Gateway};
 use crate::session::Step;
 use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Caller, Cluster, id, key_of, pass};
-use dcache_cluster::metadata::Metadata;
+use dcache_cluster::metadata::{InvalidationClock, Metadata};
 use dcache_protocol::NodeState;
 use std::sync::Arc;
 use std::time::Duration;
@@ -149,6 +149,37 @@ fn node_that_was_down_disconnects_its_subscribers() {
     returned.epoch.0 += 2;
     cluster.nodes[1].publish(Arc::new(returned), None);
     assert!(subscriber.session.is_killed());
+}
+
+#[test]
+fn starting_node_disconnects_no_subscribers() {
+    let clock = InvalidationClock { end: 1 << 19, ..InvalidationClock::default() };
+    let metadata = Metadata { invalidation_clock: Some(clock), ..with_down(2, 1, 0) };
+    let cluster = Cluster::of(vec![fixture::node(0, &metadata), fixture::node(1, &Metadata::empty())]);
+    fixture::lease(&cluster.nodes[0]);
+
+    let mut listener = cluster.client(0, Gateway);
+    assert_eq!(listener.request("CONFIG SET notify-keyspace-events KA"), "+OK|");
+    assert!(listener.request("PSUBSCRIBE __keyspace@0__:*").ends_with(":1|"));
+
+    // The node skips a version before its first lease.
+    let mut metadata = (*cluster.nodes[0].view().metadata).clone();
+    metadata.nodes.get_mut(&id(1)).expect("a member").state = NodeState::Up;
+    for epochs in [1, 2] {
+        metadata.epoch.0 += epochs;
+        cluster.publish(&metadata);
+        run_for(&cluster, 100);
+    }
+
+    cluster.lease();
+    run_for(&cluster, 1000);
+    assert!(!listener.session.is_killed());
+
+    assert_eq!(cluster.client(1, Gateway).request(&format!("SET {} v", key_of(1, 2, 0))), "+OK|");
+    run_for(&cluster, 100);
+
+    let pushes = listener.pushes();
+    assert!(pushes.ends_with("|set|"), "{pushes}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The clients that receive push messages: a subscriber, a listener for keyspace events, and a client-side cache.
 //!
 //! While one stays connected, it must not miss anything. A node that cannot ensure that must disconnect it.
+//! Planned changes to other nodes must leave the subscribers connected.
 
 use super::driver::{Checked, Client, Driver};
 use super::features::Feature;
@@ -249,6 +250,7 @@ impl Driver {
             return Ok(());
         }
 
+        self.check_subscribers_are_connected()?;
         self.check_cache(DELIVERY_TIMEOUT).await?;
         self.until_no_problem(DELIVERY_TIMEOUT, |driver| driver.observers.message_problem()).await?;
         // The events of a write that was lost may or may not have been sent.
@@ -271,6 +273,21 @@ impl Driver {
         let Observers { subscriber, listener, tracker, target, cache, .. } = std::mem::take(&mut self.observers);
         self.observers = Observers { subscriber, listener, tracker, target, cache, ..Observers::default() };
         self.connect_observers().await
+    }
+
+    /// Checks that no subscriber was disconnected, except by a fault or by a stop of its own node.
+    fn check_subscribers_are_connected(&self) -> Checked {
+        let incidents = &self.causes.incidents;
+        if self.causes.has_fault() || incidents.contains(&Incident::FullStop) {
+            return Ok(());
+        }
+
+        for client in self.observers.subscriber.iter().chain(&self.observers.listener) {
+            if client.connection.is_closed() && !incidents.contains(&Incident::Restart(client.node())) {
+                return Err(format!("subscriber {} was disconnected after {incidents:?}", client.id));
+            }
+        }
+        Ok(())
     }
 
     async fn connect_observers(&mut self) -> Checked {
