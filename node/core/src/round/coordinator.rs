@@ -168,8 +168,6 @@ pub(crate) struct Round {
     pub may_commit_early: bool,
     /// Whether the round is closed, and every participant has confirmed its end.
     pub has_ended_everywhere: bool,
-    /// Whether the local participant still had all its partitions when it ended. A switchover may follow at once.
-    has_ended_intact: bool,
     /// Additional time for the largest step so far.
     allowance: Duration,
     /// Time at which the round began or, later, was asked to commit.
@@ -194,7 +192,6 @@ impl Round {
             is_anchor_alone: false,
             may_commit_early: true,
             has_ended_everywhere: false,
-            has_ended_intact: false,
             allowance: Duration::ZERO,
             since: cx.now,
             doubt: None,
@@ -521,7 +518,6 @@ impl Round {
         if matches!(self.stage, Stage::Decided(_))
             && self.local.end(cx, cut, self.deciders.is_some(), &mut self.local_replies)
         {
-            self.has_ended_intact = self.local.is_intact(cx.node);
             self.doubt = self.doubt.or(self.local.has_leaked(cx).then_some(cx.view.me));
 
             let waits =
@@ -540,7 +536,7 @@ impl Round {
 
                 let has_ended =
                     |remote: &Remote| matches!(remote.answer, Some(Ok(Response { status: Status::Ended(_), .. })));
-                let is_over = is_durable && self.remotes.iter().all(has_ended) && self.has_ended_intact;
+                let is_over = is_durable && self.remotes.iter().all(has_ended) && self.local.has_ended_intact;
                 self.has_ended_everywhere = is_over;
 
                 if let Some(id) = self.id {
@@ -561,7 +557,7 @@ impl Round {
         let is_durable = !self.is_anchor_alone || self.remotes.iter().all(Remote::knows_outcome);
 
         // Without deciders, only the end record commits the round, and a former primary has not written it.
-        has_ended && is_durable && (self.deciders.is_some() || self.has_ended_intact)
+        has_ended && is_durable && (self.deciders.is_some() || self.local.has_ended_intact)
     }
 
     /// Returns whether the client has waited long enough for the outcome.

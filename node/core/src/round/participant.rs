@@ -25,6 +25,7 @@ use dcache_keyspace::events::{KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{PartitionId, Slot};
+use std::collections::BTreeSet;
 
 /// The number of partitions for which a step makes room at once, if it has that many intents.
 const TENURES_RESERVED: usize = 32;
@@ -54,6 +55,8 @@ pub(crate) struct Participant {
     now_ms: Option<u64>,
     /// The log entries on which the results so far depend.
     pub commit_waits: Vec<CommitWait>,
+    /// Whether the participant still had all its partitions when it ended. A switchover may follow at once.
+    pub has_ended_intact: bool,
 }
 
 impl Participant {
@@ -71,6 +74,7 @@ impl Participant {
             counted: Vec::new(),
             now_ms: None,
             commit_waits: Vec::new(),
+            has_ended_intact: false,
         }
     }
 
@@ -161,11 +165,13 @@ impl Participant {
         cx.node.has_lease(cx.now) || !may_fail_over() || cx.view.allows_minority_writes()
     }
 
-    /// Returns whether a new primary may have kept changes that this participant can no longer undo.
+    /// Returns whether a new primary may have kept changes that this participant could not undo when it ended.
     pub fn has_leaked(&self, cx: &RoundContext<'_>) -> bool {
+        debug_assert!(self.claim.is_released(), "the participant has ended");
+
         let is_lost = |slot| !Participant::holds(&self.tenures, cx.node, cx.view.partition_of(slot));
 
-        !self.is_intact(cx.node) && self.undo.as_ref().is_some_and(|undo| undo.unlogged_slots().any(is_lost))
+        !self.has_ended_intact && self.undo.as_ref().is_some_and(|undo| undo.unlogged_slots().any(is_lost))
     }
 
     fn holds(tenures: &[(PartitionId, u64)], node: &Node, partition: PartitionId) -> bool {
@@ -397,7 +403,21 @@ impl Participant {
             self.touch(cx.node, cx.view, intent.slot);
         }
 
-        let count = calls.list[..held].iter().take_while(|call| check(cx, calls, call).is_ok()).count();
+        // A participant cannot end while it uses a paused partition, so the replies to all its calls would be lost.
+        let mut used = BTreeSet::new();
+        let mut count = 0;
+        for call in &calls.list[..held] {
+            let Some(place) = call.place else { break };
+            let partition = cx.view.partition_of(place.slot);
+            if !cx.node.replication().is_open(partition) || check(cx, calls, call).is_err() {
+                break;
+            }
+
+            used.insert(partition);
+            count += 1;
+        }
+
+        self.tenures.retain(|(partition, _)| used.contains(partition));
         calls.cut_after(count)
     }
 
@@ -485,6 +505,7 @@ impl Participant {
             node.wake_blocked(cx.view, cx.thread, &mut self.ready);
         }
 
+        self.has_ended_intact = self.is_intact(node);
         self.claim.release();
         true
     }

@@ -233,7 +233,7 @@ impl Chain {
             debug_assert!(held.participant.claim.is_released(), "an ended participant holds no intents");
 
             out.commit_waits.extend(&held.participant.commit_waits);
-            if held.participant.is_intact(cx.node) {
+            if held.participant.has_ended_intact {
                 return Status::Ended(cut);
             }
         }

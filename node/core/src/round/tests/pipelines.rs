@@ -8,9 +8,9 @@ use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Caller, Cluster, hold, id, key_of};
 use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::Consistency;
 use dcache_protocol::level::SHARED_ROUNDS;
 use dcache_protocol::namespace::DEFAULT;
+use dcache_protocol::{Consistency, slot_of};
 use std::time::Duration;
 
 /// A pipeline whose first run is in progress.
@@ -127,6 +127,24 @@ fn unconfirmed_strong_write_is_no_success() {
     let replies = Started::new(&cluster, &format!("SET {b} 1|SET {a} 1|SET {c} 1")).finish();
 
     assert!(replies.starts_with("+OK|-TIMEOUT ") && replies.ends_with("|+OK|"), "{replies}");
+}
+
+#[test]
+fn parked_partition_loses_no_earlier_reply() {
+    let [_, b, c] = keys();
+    let view = Cluster::new(3).nodes[0].view();
+    let partition_of = |key: &str| view.partition_of(slot_of(key.as_bytes()));
+    let mut neighbours = (0..).map(|salt| key_of(2, 3, salt));
+    let parked = neighbours.find(|key| partition_of(key) != partition_of(&c)).expect("an endless sequence");
+    let writes = repeated(&format!("INCR {b}|INCR {c}"));
+
+    for last in ["GET", "INCR"] {
+        let cluster = replicated(Consistency::Eventual);
+        cluster.nodes[2].replicator().hand_over(partition_of(&parked));
+
+        let replies = Started::new(&cluster, &format!("{writes}|{last} {parked}")).finish();
+        assert!(replies.starts_with(&on_one_node(&writes)), "{last}: {replies}");
+    }
 }
 
 #[test]

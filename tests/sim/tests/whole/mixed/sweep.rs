@@ -177,6 +177,7 @@ fn regression_seeds_pass() {
         (932595, "the checker expects atomicity for a key whose replica a drain has removed"),
         (938382, "a pop times out, because its element is reserved for a client that has left"),
         (1000248, "the checker takes two streams that differ only in their count of added entries for equal"),
+        (1040824, "a pipeline is cut at a parked partition, and loses the replies to its earlier writes"),
     ] {
         // This feature is newer than the seeds, and would change their requests.
         let features = Features::from_seed(seed).without(super::features::Feature::Users);
