@@ -7,3 +7,4 @@
 
 mod growing;
 mod killed;
+mod pipelines;

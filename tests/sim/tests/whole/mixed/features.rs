@@ -103,6 +103,8 @@ features! {
     SharedRounds: 500,
     /// Pipelines of a user whose ACL denies some keys and commands.
     Users: 300,
+    /// A switchover takes one partition at a time, so a request can meet both parked and open ones on a node.
+    GradualSwitchovers: 500,
 }
 
 impl Feature {

@@ -207,9 +207,12 @@ async fn start_after(world: &Rc<World>, nodes: &[usize], downtime: Duration) {
 async fn switch_over(world: &World, node: usize) {
     let Some(process) = world.process(node) else { return };
 
+    let is_gradual = world.setting.mixed.is_some_and(|features| features.has(Feature::GradualSwitchovers));
+    let partitions_per_step = if is_gradual { 1 } else { usize::MAX };
+
     for _ in 0..20 {
         let metadata = process.core.view().metadata.clone();
-        for partition in metadata.partitions_of(process.record.id) {
+        for partition in metadata.partitions_of(process.record.id).take(partitions_per_step) {
             process.with(|core| core.replicator().hand_over(partition));
         }
         process.flush();

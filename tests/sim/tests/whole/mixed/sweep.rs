@@ -135,6 +135,8 @@ fn cluster_behaves_like_one_server() {
 #[cfg(feature = "sweeps")]
 #[test]
 fn regression_seeds_pass() {
+    use super::features::Feature;
+
     for (seed, fault) in [
         (10116, "a restarted replica evicts keys of its file, and never completes a sync"),
         (11047, "SMOVE into a full namespace loses the member"),
@@ -179,8 +181,8 @@ fn regression_seeds_pass() {
         (1000248, "the checker takes two streams that differ only in their count of added entries for equal"),
         (1040824, "a pipeline is cut at a parked partition, and loses the replies to its earlier writes"),
     ] {
-        // This feature is newer than the seeds, and would change their requests.
-        let features = Features::from_seed(seed).without(super::features::Feature::Users);
+        // These features are newer than the seeds, and would change their runs.
+        let features = Features::from_seed(seed).without(Feature::Users).without(Feature::GradualSwitchovers);
         assert_eq!(run(seed, features, false).violation, None, "seed {seed}: {fault}");
     }
 }
