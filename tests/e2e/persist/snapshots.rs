@@ -43,6 +43,20 @@ fn create(home: &Home, node: &Node, dir: &Path) -> PathBuf {
     done["snapshot"].as_str().unwrap().into()
 }
 
+/// Returns a snapshot with a key whose TTL has since passed. The TTL doubles until it outlasts the snapshot.
+fn create_with_expired_key(home: &Home, node: &Node, client: &mut RespClient) -> PathBuf {
+    for ttl in ["8", "16", "32"] {
+        assert_eq!(client.request(&["SET", "short", "v", "EX", ttl]), "+OK\r\n");
+        let snapshot = create(home, node, &snapshot_dir(home, &format!("backup-{ttl}")));
+
+        if client.request(&["EXISTS", "short"]) == ":1\r\n" {
+            wait_until("the key expires", || (client.request(&["EXISTS", "short"]) == ":0\r\n").then_some(()));
+            return snapshot;
+        }
+    }
+    panic!("the snapshot took longer than every TTL");
+}
+
 fn operation(home: &Home, node: &Node) -> Option<Value> {
     let shown = node.run(home, &["op", "list", "-o", "json"]);
     (shown.code == 0).then(|| shown.json()["items"][0].clone())
@@ -98,9 +112,7 @@ fn snapshot_restores_into_a_different_topology() {
     assert_eq!(client.request(&["SET", "long", &"x".repeat(700_000), "EX", "5000"]), "+OK\r\n");
     assert_eq!(client.request(&["SELECT", "3"]), "+OK\r\n");
     assert_eq!(client.request(&["RPUSH", "of three", "a", "b"]), ":2\r\n");
-    assert_eq!(client.request(&["SET", "short", "v", "PX", "8000"]), "+OK\r\n");
-    let snapshot = create(&home, &nodes[1], &snapshot_dir(&home, "backup"));
-    wait_until("a key expires", || (client.request(&["EXISTS", "short"]) == ":0\r\n").then_some(()));
+    let snapshot = create_with_expired_key(&home, &nodes[1], &mut client);
     let verified = home.ok(&["snapshot", "verify", path(&snapshot), "--deep", "-o", "json"]).json();
     assert_eq!((&verified["partitions"], &verified["damaged"]), (&64.into(), &Value::Array(Vec::new())), "{verified}");
 
