@@ -88,17 +88,22 @@ impl Notifier<'_> {
         self.review_tracking();
     }
 
-    /// Handles a marker from `peer` for entries that it has dropped.
-    pub(super) fn on_loss(&self, peer: NodeId, missed: Missed) {
+    /// Sends this node's interest to `peer` again. Until that arrives, the peer reports no key changes.
+    pub(super) fn repeat_interest(&self, peer: NodeId) {
         if let Some(peer) = self.interests.peers.lock().get_mut(&peer) {
             peer.unconfirm();
         }
 
         self.all_stale_here();
         self.stale_for_targets(Some(peer));
+        self.interests.wake();
+    }
+
+    /// Handles a marker from `peer` for entries that it has dropped.
+    pub(super) fn on_loss(&self, peer: NodeId, missed: Missed) {
         self.disconnect_subscribers(missed);
         self.blocking.may_have_turns(peer);
-        self.interests.wake();
+        self.repeat_interest(peer);
     }
 
     pub(super) fn on_silence(&self, peer: NodeId, silence: Silence) {

@@ -4,7 +4,7 @@
 
 use super::contact::{Contact, lapse_timeout};
 use super::interest::{Addition, Interest};
-use super::queue::{Kind, Queue};
+use super::queue::{Entry, Kind, Queue};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::notifications::receipt::Receipt;
 use dcache_protocol::{FailureTimeout, Incarnation};
@@ -147,10 +147,10 @@ impl Peer {
         }
     }
 
-    /// Forgets the peer's interest. The marker makes the peer send it again.
+    /// Forgets the peer's interest, and asks for it again. Until it arrives, the peer gets all messages and events.
     pub fn forget_interest(&mut self) {
         if std::mem::take(&mut self.advertised).interest.is_some() {
-            self.queue.lose(Kind::LostEvents);
+            self.queue.put(Entry::new(Kind::InterestForgotten, b"", b""));
         }
     }
 

@@ -43,6 +43,8 @@ pub(super) enum Kind {
     RedirectedAll,
     /// The ID of this node's target that has disconnected.
     RedirectBroken,
+    /// A request that the peer send its interest again. Nothing has been lost.
+    InterestForgotten,
     /// A marker for dropped entries, none of which was a message.
     LostEvents,
     /// A marker for dropped entries of any kind.
@@ -90,6 +92,7 @@ impl Kind {
         (Kind::RedirectedKey, "d"),
         (Kind::RedirectedAll, "D"),
         (Kind::RedirectBroken, "b"),
+        (Kind::InterestForgotten, "r"),
         (Kind::LostEvents, "l"),
         (Kind::LostMessages, "L"),
     ];

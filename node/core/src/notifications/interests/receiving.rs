@@ -67,8 +67,8 @@ impl Notifier<'_> {
         Ok(())
     }
 
-    /// Stores a peer's interest. Refuses it if the sender's process is not up in this node's view, or if this node awaits
-    /// its first lease, because a later view could discard what this node has acknowledged.
+    /// Stores a peer's interest. Refuses it if the sender's process is not up in this node's view, because a later view
+    /// would discard what this node has acknowledged.
     fn receive_interest(&self, from: NodeId, args: Args<'_>) -> Result<(), WireError> {
         let process: Incarnation = parse(args, 3)?;
         let generation = number(args, 4)?;
@@ -81,11 +81,6 @@ impl Notifier<'_> {
         }
         let prefixes = args.iter().skip(9).map(Box::from).collect();
         let interest = Interest { bits: bits.to_vec(), prefixes, tracks };
-
-        // A starting node forgets all interests if it skips a view. Their senders would then disconnect their subscribers.
-        if self.lease.is_first() && !self.has_lease(&self.view()) {
-            return Err(WireError::NotServing);
-        }
 
         let mut peers = self.interests.peers.lock();
         let peer = peers.get_mut(&from).filter(|peer| peer.process == Some(process)).ok_or(WireError::NotServing)?;
@@ -204,6 +199,7 @@ impl Notifier<'_> {
             Kind::RedirectedKey => self.notify_target(from, id_of(subject), Invalidated::Keys(&[payload])),
             Kind::RedirectedAll => self.notify_target(from, id_of(subject), Invalidated::Everything),
             Kind::RedirectBroken => self.on_broken_redirect(from, id_of(subject)),
+            Kind::InterestForgotten => self.repeat_interest(from),
             Kind::LostEvents => self.on_loss(from, Missed::RemoteEvents),
             Kind::LostMessages => self.on_loss(from, Missed::Messages),
         }

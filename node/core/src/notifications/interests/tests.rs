@@ -152,6 +152,25 @@ fn node_that_was_down_disconnects_its_subscribers() {
 }
 
 #[test]
+fn stopping_node_disconnects_no_subscribers() {
+    let cluster = cluster(2);
+    cluster.lease();
+
+    let mut listener = cluster.client(0, Gateway);
+    assert_eq!(listener.request("CONFIG SET notify-keyspace-events KA"), "+OK|");
+    assert!(listener.request("PSUBSCRIBE __keyspace@0__:*").ends_with(":1|"));
+
+    // The node skips a version after it has given up its lease.
+    cluster.nodes[1].lease.revoke();
+    let mut metadata = (*cluster.nodes[0].view().metadata).clone();
+    metadata.epoch.0 += 2;
+    cluster.publish(&metadata);
+
+    run_for(&cluster, 1000);
+    assert!(!listener.session.is_killed());
+}
+
+#[test]
 fn starting_node_disconnects_no_subscribers() {
     let clock = InvalidationClock { end: 1 << 19, ..InvalidationClock::default() };
     let metadata = Metadata { invalidation_clock: Some(clock), ..with_down(2, 1, 0) };
