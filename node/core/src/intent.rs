@@ -433,6 +433,15 @@ impl Claim {
         self.id == 0 && self.thin.is_none()
     }
 
+    /// Releases the intents in the slots for which `is_released` is true. The claim must be in the table, and not waiting.
+    pub fn release_where(&mut self, is_released: impl Fn(u16) -> bool) {
+        debug_assert!(self.thin.is_none(), "a thin claim has only one slot");
+
+        if self.id != 0 {
+            self.handle.table.change(|table| table.drop_held_where(self.id, is_released));
+        }
+    }
+
     /// Releases all intents.
     #[inline]
     pub fn release(&mut self) {

@@ -65,6 +65,11 @@ impl Work<Vec<u8>> {
 }
 
 impl<'a> Work<&'a [u8]> {
+    /// Returns whether the work neither reads nor writes.
+    pub fn only_takes_slots(self) -> bool {
+        self.calls.is_empty() && self.watched.is_empty()
+    }
+
     pub fn slots(mut self) -> impl Iterator<Item = u16> {
         std::iter::from_fn(move || self.slots.try_get_u16_le().ok())
     }
@@ -168,6 +173,8 @@ pub(crate) enum Message<'a> {
     Step(Step<'a>),
     /// Asks a decider to commit.
     Commit(RoundId, Option<Anchor>, Cut),
+    /// Like `Commit`, and lets the anchor's primary release that partition's keys at once. Needs protocol level 10.
+    CommitAndRelease(RoundId, Anchor),
     /// Announces the outcome.
     Finish(RoundId, Cut),
     /// Asks a decider for the outcome, or else for a promise not to commit.
@@ -197,6 +204,7 @@ impl<'a> Message<'a> {
             Message::Query(id, anchor) => (4, *id, *anchor, 0, Work::default()),
             Message::Probe(id) => (5, *id, None, 0, Work::default()),
             Message::Relay(id, anchor, _) => (6, *id, *anchor, 0, Work::default()),
+            Message::CommitAndRelease(id, anchor) => (7, *id, Some(*anchor), 0, Work::default()),
         };
 
         let mut out = Vec::with_capacity(96 + work.calls.len());
@@ -239,6 +247,7 @@ impl<'a> Message<'a> {
             4 => Some(Message::Query(id, anchor)),
             5 => Some(Message::Probe(id)),
             6 => Some(Message::Relay(id, anchor, NodeId(rest.try_get_u64_le().ok()?))),
+            7 => Some(Message::CommitAndRelease(id, anchor?)),
             _ => None,
         }
     }

@@ -365,6 +365,18 @@ impl Table {
         *self.closed_at.get_or_insert(now)
     }
 
+    pub fn drop_held_where(&mut self, id: u32, is_dropped: impl Fn(u16) -> bool) {
+        debug_assert_ne!(self.grant(id), Grant::Waiting, "a waiting claim keeps its intents");
+
+        let held = &mut self.claims[id as usize].held;
+        let mut slots: Vec<u16> = held.extract_if(.., |slot| is_dropped(*slot)).collect();
+
+        slots.retain(|slot| self.remove(id, *slot, true));
+        for slot in slots {
+            self.advance(slot);
+        }
+    }
+
     fn update_bar(&self) {
         self.counts.set_bars_thin(self.is_frozen || self.closed_at.is_some() || !self.drains.is_empty());
     }

@@ -99,6 +99,8 @@ pub struct WorkerStats {
     pub separated_runs: Counter,
     /// Rounds of runs that queued only for the slot that all of them use.
     pub hot_slot_rounds: Counter,
+    /// Rounds whose anchor on this node released its keys before the replicas had the commit record.
+    pub released_anchors: Counter,
     /// Scripts that ran on this node as calls of a pipeline's round.
     pub scripts_in_rounds: Counter,
     /// Requests served on behalf of other nodes.
@@ -331,6 +333,7 @@ impl WorkerStats {
             queued_runs: Counter::default(),
             separated_runs: Counter::default(),
             hot_slot_rounds: Counter::default(),
+            released_anchors: Counter::default(),
             scripts_in_rounds: Counter::default(),
             served_for_peers: Counter::default(),
             replica_reads: Counter::default(),

@@ -81,6 +81,10 @@ impl RoundRecords {
         Some(())
     }
 
+    fn has_commit(&self, id: RoundId) -> bool {
+        self.committed.get(&id.chain).is_some_and(|(seq, _)| *seq == id.seq)
+    }
+
     /// Returns whether any round has records but no end.
     pub fn has_open(&self) -> bool {
         !self.open.is_empty()
@@ -287,6 +291,14 @@ impl Replication {
         self.log(anchor.partition, record(COMMIT, id, None), Some(anchor.term), false)
     }
 
+    /// Returns whether this node serves the anchor in its term, and has logged the commit record of a round.
+    pub(super) fn has_commit_record(&self, anchor: Anchor, id: RoundId) -> bool {
+        self.of(anchor.partition).is_some_and(|partition| {
+            let state = partition.state.lock();
+            partition.serving.load(Relaxed) == anchor.term && state.rounds.has_commit(id)
+        })
+    }
+
     /// Returns whether the anchor's log has the commit record of a round, and the entry that makes this answer final.
     pub(crate) fn is_committed(&self, anchor: Anchor, id: RoundId) -> Result<(bool, Option<CommitWait>), WireError> {
         let table = self.table().ok_or(WireError::NotServing)?;
@@ -298,7 +310,7 @@ impl Replication {
         let term = partition.serving.load(Acquire).max(anchor.term);
         let wait = self.log(number, Vec::new(), Some(term), false)?;
         let state = partition.state.lock();
-        let is_committed = state.rounds.committed.get(&id.chain).is_some_and(|(seq, _)| *seq == id.seq);
+        let is_committed = state.rounds.has_commit(id);
         if partition.serving.load(Acquire) == term { Ok((is_committed, wait)) } else { Err(WireError::NotServing) }
     }
 

@@ -236,6 +236,23 @@ impl UndoLog {
         })
     }
 
+    /// Makes the changes in the anchor's partition final, and returns that partition. Returns `None` unless its log has the
+    /// commit record and an in-sync replica, or if an abort would have to undo changes that are not logged.
+    pub fn end_in_anchor(&mut self, replication: &Replication, waits: &mut Vec<CommitWait>) -> Option<PartitionId> {
+        let (id, Some(anchor)) = self.logged_as? else { return None };
+        let number = anchor.partition;
+
+        if !self.effects.is_empty() || replication.in_sync(number) < 2 || !replication.has_commit_record(anchor, id) {
+            return None;
+        }
+
+        if self.logged.contains_key(&number) {
+            waits.extend(replication.log_end(number, id, true).ok()?);
+            self.logged.remove(&number);
+        }
+        Some(number)
+    }
+
     /// Makes the changes final, or undoes them, in the partitions for which `is_held` is true. Fails if one of those
     /// accepts no changes now, and must then be called again.
     pub fn end(

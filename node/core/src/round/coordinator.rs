@@ -166,6 +166,8 @@ pub(crate) struct Round {
     is_anchor_alone: bool,
     /// Whether a step may carry the commit. The round then cannot be cut, or aborted if that step's node is silent.
     pub may_commit_early: bool,
+    /// Whether the anchor may release its keys with the commit record. The round must have no messages to publish.
+    pub may_release_anchor: bool,
     /// Whether the round is closed, and every participant has confirmed its end.
     pub has_ended_everywhere: bool,
     /// Additional time for the largest step so far.
@@ -191,6 +193,7 @@ impl Round {
             is_tentative: false,
             is_anchor_alone: false,
             may_commit_early: true,
+            may_release_anchor: false,
             has_ended_everywhere: false,
             allowance: Duration::ZERO,
             since: cx.now,
@@ -415,6 +418,24 @@ impl Round {
         self.stage = Stage::Deciding(inquiry);
     }
 
+    /// Starts the commit of an anchored round. `holder` is the anchor's primary.
+    fn ask_anchor(&mut self, cx: &RoundContext<'_>, id: RoundId, anchor: Anchor, holder: NodeId) {
+        let call = if !self.may_release_anchor {
+            cx.send(holder, &Message::Commit(id, Some(anchor), Cut::COMMIT))
+        } else if holder == cx.view.me {
+            let call = cx.serve_now(&Message::Commit(id, Some(anchor), Cut::COMMIT));
+            self.local.release_anchor(cx);
+            call
+        } else {
+            cx.send(holder, &Message::CommitAndRelease(id, anchor))
+        };
+        cx.count_round_trip();
+
+        let mut inquiry = Inquiry::new(cx, id, &Deciders::Anchor(anchor));
+        inquiry.calls.push(call);
+        self.stage = Stage::Deciding(inquiry);
+    }
+
     fn decide(&mut self, cx: &RoundContext<'_>, cut: Cut) {
         debug_assert!(
             matches!(self.stage, Stage::Open | Stage::Confirming(_) | Stage::Deciding(_)),
@@ -439,11 +460,8 @@ impl Round {
             Stage::Open => return None,
             Stage::Confirming(confirmation) => {
                 let holder = confirmation.poll(cx)?.then(|| holder_of(cx, anchor?)).flatten();
-                if let (Some(holder), Some(id), Some(deciders)) = (holder, self.id, &self.deciders) {
-                    let mut inquiry = Inquiry::new(cx, id, deciders);
-                    inquiry.calls.push(cx.send(holder, &Message::Commit(id, anchor, Cut::COMMIT)));
-                    cx.count_round_trip();
-                    self.stage = Stage::Deciding(inquiry);
+                if let (Some(holder), Some(id), Some(anchor)) = (holder, self.id, anchor) {
+                    self.ask_anchor(cx, id, anchor, holder);
                     return None;
                 }
                 Cut::ABORT

@@ -455,6 +455,27 @@ impl Participant {
         }
     }
 
+    /// Ends the round in its anchor's partition and releases the intents there, if that log has the commit record.
+    ///
+    /// The replicas may not have the record yet. If a failover loses it, it also loses all later changes to these keys.
+    pub fn release_anchor(&mut self, cx: &RoundContext<'_>) {
+        let node = cx.node;
+
+        // Events and blocked clients wait for the outcome, and later writes must not overtake them.
+        let has_pending_work = self.deferred.is_some() || !self.events.is_empty() || !self.ready.is_empty();
+        if has_pending_work || !self.is_intact(node) {
+            return;
+        }
+
+        let Some(undo) = &mut self.undo else { return };
+        let Some(anchor) = undo.end_in_anchor(node.replication(), &mut self.commit_waits) else { return };
+
+        node.rounds.stamps.set(&self.stamped, node.now());
+        self.tenures.retain(|(partition, _)| *partition != anchor);
+        self.claim.release_where(|slot| Slot::new(slot).is_some_and(|slot| cx.view.partition_of(slot) == anchor));
+        node.stats().worker(cx.thread).released_anchors.add(1);
+    }
+
     /// Applies the round's outcome and releases the intents. Appends the replies of the deferred calls before `cut`.
     /// Returns `false` if a partition accepts no changes at the moment, in which case it must be called again.
     pub fn end(&mut self, cx: &RoundContext<'_>, cut: Cut, has_deciders: bool, out: &mut Vec<u8>) -> bool {

@@ -86,6 +86,13 @@ pub(crate) fn serve(
         }),
         Some(Message::Commit(id, None, cut)) => in_chain(id, &mut |chain| chain.commit(cx, cut, out)),
         Some(Message::Commit(id, Some(anchor), _)) => in_chain(id, &mut |chain| chain.record(cx, id, anchor, out)),
+        Some(Message::CommitAndRelease(id, anchor)) => in_chain(id, &mut |chain| {
+            let status = chain.record(cx, id, anchor, out);
+            if let Some(held) = &mut chain.held {
+                held.participant.release_anchor(cx);
+            }
+            status
+        }),
         Some(Message::Finish(id, cut)) => in_chain(id, &mut |chain| {
             chain.ballot.learn(cut);
             chain.end(cx, out)
@@ -168,7 +175,10 @@ impl Chain {
 
             if let Status::Ready(cut) = status {
                 held.is_ready = true;
-                out.commit_waits.append(&mut held.participant.commit_waits);
+                // Nothing depends on a slot until a later step uses it, so that step can wait for the replicas.
+                if !step.work.only_takes_slots() {
+                    out.commit_waits.append(&mut held.participant.commit_waits);
+                }
                 return Some(if step.commits { self.commit(cx, cut, out) } else { status });
             }
         }

@@ -15,7 +15,7 @@ use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::{ForwardError, SubRequest};
 use crate::view::View;
 use dcache_protocol::NodeId;
-use dcache_protocol::peer::DataHeader;
+use dcache_protocol::peer::{DataHeader, RequestContext};
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -80,12 +80,26 @@ impl<'a> RoundContext<'a> {
     }
 
     pub fn call(&self, sub_request: SubRequest) -> Arc<RemoteCall> {
-        let call = Arc::new(RemoteCall { sub_request, reply: Mutex::default(), wake: self.wake.cloned() });
+        let call = self.new_call(sub_request);
         match call.sub_request.to == self.view.me {
-            true => self.spawn(Loopback { call: Arc::clone(&call), response: None }),
+            true => self.spawn(Loopback::new(&call)),
             false => self.node.rounds.executor(self.thread).inbox.post(|mail| mail.calls.push(Arc::clone(&call))),
         }
         call
+    }
+
+    /// Like [`RoundContext::send`] to this node, but the message takes effect at once. The caller must not hold a chain.
+    pub fn serve_now(&self, message: &Message<'_>) -> Arc<RemoteCall> {
+        let call = self.new_call(SubRequest::new(self.view.me, RequestContext::default(), message.encode()));
+
+        let mut loopback = Loopback::new(&call);
+        loopback.serve(self);
+        self.spawn(loopback);
+        call
+    }
+
+    fn new_call(&self, sub_request: SubRequest) -> Arc<RemoteCall> {
+        Arc::new(RemoteCall { sub_request, reply: Mutex::default(), wake: self.wake.cloned() })
     }
 
     /// Counts one wait for other nodes.
@@ -167,19 +181,34 @@ impl Confirmation {
 /// Delivers a message from this node to itself, as the holder of an anchor.
 struct Loopback {
     call: Arc<RemoteCall>,
-    response: Option<(Vec<u8>, Confirmation)>,
+    response: Option<ReplyBuffer>,
+    confirmation: Option<Confirmation>,
+}
+
+impl Loopback {
+    fn new(call: &Arc<RemoteCall>) -> Loopback {
+        Loopback { call: Arc::clone(call), response: None, confirmation: None }
+    }
+
+    /// Serves the message, unless that has happened already.
+    fn serve(&mut self, cx: &RoundContext<'_>) -> &mut ReplyBuffer {
+        self.response.get_or_insert_with(|| {
+            let request = &self.call.sub_request;
+            let mut out = ReplyBuffer::default();
+            super::serve::serve(cx, request.header(0), &request.request, &mut out);
+            out
+        })
+    }
 }
 
 impl Task for Loopback {
     fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
-        let (response, confirmation) = self.response.get_or_insert_with(|| {
-            let request = &self.call.sub_request;
-            let mut out = ReplyBuffer::default();
-            super::serve::serve(cx, request.header(0), &request.request, &mut out);
-            (out.bytes, Confirmation::new(cx, out.commit_waits))
-        });
+        let waits = std::mem::take(&mut self.serve(cx).commit_waits);
+        let confirmation = self.confirmation.get_or_insert_with(|| Confirmation::new(cx, waits));
         let Some(is_confirmed) = confirmation.poll(cx) else { return false };
-        self.call.settle(if is_confirmed { Ok(std::mem::take(response)) } else { Err(ForwardError::TimedOut) });
+
+        let response = self.response.take().filter(|_| is_confirmed);
+        self.call.settle(response.map(|response| response.bytes).ok_or(ForwardError::TimedOut));
         true
     }
 }

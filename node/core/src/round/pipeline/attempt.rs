@@ -50,7 +50,8 @@ impl Attempt {
 
         let holder = if locking == Locking::Ordered { Holder::Round } else { Holder::Brief };
         let mut round = Round::new(cx, holder, retries.probe_timeout(cx));
-        match anchor_of(cx, runs) {
+        round.may_release_anchor = locking == Locking::Ordered;
+        match anchor_of(cx, runs, only_slot) {
             Some(partition) => round.anchor_in(cx, partition),
             None if is_tentative => round.log_undo(cx),
             None => {}
@@ -268,12 +269,15 @@ impl Attempt {
     }
 }
 
-/// Returns the anchor of one of the runs. A local one saves the commit a round trip.
-fn anchor_of(cx: &RoundContext<'_>, runs: &[Run]) -> Option<PartitionId> {
-    let mut anchors = runs.iter().filter_map(|run| run.needs.anchor);
-    let local = anchors.clone().find(|slot| cx.view.is_mine(*slot));
+/// Returns an anchor if one of the runs needs it. An anchor releases its keys first, so a hot slot is best. Otherwise, a
+/// local one saves the commit a round trip.
+fn anchor_of(cx: &RoundContext<'_>, runs: &[Run], hot_slot: Option<Slot>) -> Option<PartitionId> {
+    let mut anchors = runs.iter().filter_map(|run| run.needs.anchor).peekable();
+    let first = *anchors.peek()?;
 
-    local.or_else(|| anchors.next()).map(|slot| cx.view.partition_of(slot))
+    let hot = hot_slot.filter(|slot| cx.view.metadata.of_slot(*slot).in_sync.len() > 1);
+    let slot = hot.or_else(|| anchors.find(|slot| cx.view.is_mine(*slot))).unwrap_or(first);
+    Some(cx.view.partition_of(slot))
 }
 
 /// Returns whether a command of a compound unit has failed. A script runs on one node, so its error is a reply like any other.

@@ -4,6 +4,7 @@ use super::{await_release, keys, pipeline, round_trips};
 use crate::Step;
 use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::gateway::Fanout;
+use crate::node::Node;
 use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Caller, Cluster, hold, id, key_of};
 use dcache_cluster::failover::Configuration;
@@ -272,6 +273,36 @@ fn conflict_beside_a_hot_slot_is_waited_for() {
 
     assert!(started.finish().ends_with("*2|:3|:1|"));
     assert_eq!(cluster.nodes[0].stats().totals().separated_runs, 0);
+}
+
+#[test]
+fn queued_round_releases_its_anchor_before_the_outcome() {
+    let [a, b, c] = keys();
+
+    for (anchor, other) in [(&a, &c), (&b, &c)] {
+        let cluster = replicated(Consistency::Eventual);
+        let owner = &cluster.nodes[usize::from(anchor == &b)];
+        let is_held = |node: &Node, key: &str| node.intents.are_used_in(slot_of(key.as_bytes()).number());
+
+        let held = hold(owner, anchor);
+        let started = Started::new(&cluster, &format!("MULTI|INCR {anchor}|SET {other} 1|EXEC"));
+        while cluster.hop() {}
+        drop(held);
+
+        for _ in 0..10 {
+            let is_stuck = is_held(owner, anchor) && !cluster.hop();
+            if is_stuck {
+                cluster.replicate();
+            }
+        }
+        assert!(!is_held(owner, anchor) && is_held(&cluster.nodes[2], other), "{anchor}");
+
+        cluster.run_until(|| {
+            cluster.replicate();
+            started.fanout.is_ready()
+        });
+        assert!(started.finish().ends_with("*2|:1|+OK|"));
+    }
 }
 
 #[test]

@@ -69,6 +69,8 @@ rare_events! {
     ScriptInRound: Runs Scripts,
     /// A round queued only for the slot on which earlier runs had met.
     HotSlotRound: Replicas SharedRounds Transactions,
+    /// An anchor released its keys before its replicas had the commit record.
+    ReleasedAnchor: Replicas SharedRounds Transactions,
 }
 
 /// Values in the messages of rounds. `node/core/src/commit/message.rs` has the encoding.
@@ -93,7 +95,7 @@ pub struct Probes {
     /// The newest metadata that any process has applied.
     newest: Option<Arc<Metadata>>,
     /// Each node's counters of runs and their rounds at its last tick.
-    runs: BTreeMap<usize, [u64; 5]>,
+    runs: BTreeMap<usize, [u64; 6]>,
 }
 
 /// The latest primary of a partition. Its intents remain readable after it has crashed.
@@ -178,6 +180,7 @@ impl Probes {
             (Rare::SeparatedRun, &stats.separated_runs),
             (Rare::ScriptInRound, &stats.scripts_in_rounds),
             (Rare::HotSlotRound, &stats.hot_slot_rounds),
+            (Rare::ReleasedAnchor, &stats.released_anchors),
         ];
         let before = self.runs.insert(process.index, counters.map(|(_, counter)| counter.read())).unwrap_or_default();
 
