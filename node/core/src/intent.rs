@@ -9,11 +9,13 @@
 //!
 //! A short request on one free slot takes a *thin* claim, which is a single word (`intent/counts.rs`) and does not lock
 //! the table. It is *inflated* into an ordinary claim if another request has to wait for it, or if it needs a second slot.
+//! A request that writes to a few free slots takes one for each (`intent/thin_set.rs`).
 
 mod counts;
 mod table;
 #[cfg(test)]
 mod tests;
+mod thin_set;
 
 use counts::{Counts, Thin};
 use parking_lot::{Mutex, MutexGuard};
@@ -23,6 +25,7 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 use std::sync::atomic::{AtomicU32, fence};
 use std::time::Duration;
 use table::Table;
+use thin_set::{HeldSlots, SET_ID, ThinSet};
 
 type Wake = Arc<dyn Fn() + Send + Sync>;
 
@@ -111,6 +114,7 @@ pub(crate) struct Announcement {
     commands: AtomicU32,
     /// The claim that the thread acts for, or 0.
     claim: AtomicU32,
+    thin_set: HeldSlots,
 }
 
 impl Announcement {
@@ -126,7 +130,15 @@ impl Announcement {
 pub(crate) struct KeyGuard<'a> {
     cell: &'a AtomicU32,
     before: u32,
-    _claim: Option<Claim>,
+    _holding: Holding<'a>,
+}
+
+/// The intents that are released with a [`KeyGuard`].
+#[expect(dead_code, reason = "the fields release their intents when they are dropped")]
+enum Holding<'a> {
+    Nothing,
+    Claim(Claim),
+    Set(ThinSet<'a>),
 }
 
 impl Drop for KeyGuard<'_> {
@@ -235,19 +247,20 @@ impl Intents {
 
         let fresh = number << 16 | only_slot.map_or(MANY, |slot| u32::from(slot) + 1);
         own.slot.store(if before == 0 { fresh } else { before | MANY }, SeqCst);
-        let key_guard = KeyGuard { cell: &own.slot, before, _claim: None };
+        let key_guard = KeyGuard { cell: &own.slot, before, _holding: Holding::Nothing };
 
         if !only_slot.map_or_else(|| self.counts.may_be_used(), |slot| self.are_used_in(slot)) {
             return Some(key_guard);
         }
 
         let mut contended = intents.filter(|intent| self.counts.is_used(intent.slot));
-        contended.all(|intent| self.admits_command(own.claim.load(Relaxed), intent)).then_some(key_guard)
+        contended.all(|intent| self.admits_command(own, intent)).then_some(key_guard)
     }
 
-    /// Returns whether an announced command with `intent` may run, on a thread that acts for claim `id`.
-    fn admits_command(&self, id: u32, intent: Intent) -> bool {
-        if id == Thin::id_in(intent.slot) {
+    /// Returns whether an announced command with `intent` may run on the thread that made the announcement.
+    fn admits_command(&self, own: &Announcement, intent: Intent) -> bool {
+        let id = own.claim.load(Relaxed);
+        if id == Thin::id_in(intent.slot) || (id == SET_ID && own.thin_set.contains(intent.slot)) {
             return true;
         }
         self.counts.thin_in(intent.slot).is_none() && self.table.lock().admits_command(id, intent)
@@ -265,14 +278,14 @@ impl Intents {
         let cell = &self.announcement(thread).claim;
         let before = cell.load(Relaxed);
         cell.store(claim.thin.map_or(claim.id, |thin| Thin::id_in(thin.slot)), Relaxed);
-        KeyGuard { cell, before, _claim: None }
+        KeyGuard { cell, before, _holding: Holding::Nothing }
     }
 
     /// Waits for announced commands and acts for a granted claim, which is released with the guard.
     pub fn enter_claimed(&self, thread: usize, claim: Claim) -> KeyGuard<'_> {
         self.await_announced(thread);
         let mut key_guard = self.act_for(thread, &claim);
-        key_guard._claim = Some(claim);
+        key_guard._holding = Holding::Claim(claim);
         key_guard
     }
 

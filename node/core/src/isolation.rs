@@ -278,15 +278,11 @@ impl Node {
 
     /// Admits a request that needs `intents`.
     pub(crate) fn admit_with(&self, thread: usize, intents: &[Intent]) -> Admission<'_> {
-        let mut claim = self.intents.claim(thread, Holder::Brief);
-
-        // Readers would exclude each other with a thin claim.
-        let written = intents.iter().find(|intent| !intent.is_shared).map(|intent| intent.slot);
-        let only_slot = written.filter(|slot| intents.iter().all(|intent| intent.slot == *slot));
-        if only_slot.is_some_and(|slot| claim.try_thin(slot)) {
-            return Admission::Now(self.intents.enter_claimed(thread, claim));
+        if let Some(key_guard) = self.intents.enter_thin_set(thread, intents) {
+            return Admission::Now(key_guard);
         }
 
+        let mut claim = self.intents.claim(thread, Holder::Brief);
         match claim.acquire(intents, OnConflict::Queue) {
             Grant::Granted => Admission::Now(self.intents.enter_claimed(thread, claim)),
             _ => self.resume(thread, claim),

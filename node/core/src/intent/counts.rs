@@ -54,6 +54,14 @@ impl Thin {
         (word & THIN != 0).then_some(Thin { slot, word })
     }
 
+    pub fn to_bits(self) -> u64 {
+        u64::from(self.slot) << 32 | u64::from(self.word)
+    }
+
+    pub fn from_bits(bits: u64) -> Thin {
+        Thin { slot: (bits >> 32) as u16, word: bits as u32 }
+    }
+
     /// Returns the number with which a thread acts for the thin claim on `slot`. No claim in the table has it.
     pub fn id_in(slot: u16) -> u32 {
         THIN | u32::from(slot)

@@ -177,6 +177,35 @@ fn others_wait_for_a_thin_claim() {
 }
 
 #[test]
+fn thin_set_holds_each_written_slot() {
+    let intents = intents();
+    let other_thread = |intent: Intent| intents.enter(1, Some(intent.slot), std::iter::once(intent)).is_some();
+
+    let key_guard = intents.enter_thin_set(0, &[write(1, 1), write(2, 1), read(2, 2)]).expect("the slots are free");
+    assert!(!intents.are_used(), "the table has no claim");
+    assert_eq!([read(1, 2), read(2, 1), read(3, 1)].map(other_thread), [false, false, true]);
+
+    let waiter = queued(&intents, Holder::Round, &[write(2, 1), write(3, 1)]);
+    assert_eq!([write(1, 1), write(2, 1)].map(|intent| admits(&intents, intent)), [true, true]);
+
+    drop(key_guard);
+    assert_eq!(waiter.grant(), Grant::Granted);
+    assert!(!intents.are_used_in(1));
+}
+
+#[test]
+fn refused_thin_set_keeps_no_slot() {
+    let intents = intents();
+    let _holder = thin(&intents, Holder::Script(1), 100);
+    let too_many: Vec<Intent> = (1..=17).map(|slot| write(slot, 1)).collect();
+
+    for wanted in [&[write(1, 1), write(100, 1)][..], &[write(1, 1), read(2, 1)], &too_many] {
+        assert!(intents.enter_thin_set(0, wanted).is_none());
+        assert!(!(1..=17).any(|slot| intents.are_used_in(slot)));
+    }
+}
+
+#[test]
 fn thin_script_can_take_another_slot() {
     let intents = intents();
     let mut script = thin(&intents, Holder::Script(1), 1).expect("the slot is free");
@@ -242,7 +271,8 @@ fn thin_claims_exclude_all_other_threads() {
             let is_granted = claim.acquire(&[write(1, 1)], OnConflict::Fail) == Grant::Granted;
             is_granted.then(|| intents.enter_claimed(thread, claim))
         }
-        _ => thin(&intents, Holder::Brief, 1).map(|claim| intents.enter_claimed(thread, claim)),
+        2 => thin(&intents, Holder::Brief, 1).map(|claim| intents.enter_claimed(thread, claim)),
+        _ => intents.enter_thin_set(thread, &[write(2, 1), write(1, 1)]),
     };
 
     std::thread::scope(|scope| {
