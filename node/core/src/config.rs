@@ -13,6 +13,8 @@ pub struct Config {
     pub incarnation: Incarnation,
     /// Number of threads that drive sessions. Workers are numbered from 0 to `workers - 1`.
     pub workers: usize,
+    /// Number of replication streams to each other node. The receiver applies each stream on one worker.
+    pub replication_streams: usize,
     /// The cache's memory limit, including keys and overhead.
     pub memory_bytes: u64,
     /// The source of time.
@@ -30,7 +32,16 @@ pub struct Config {
     pub process_id: u32,
 }
 
+/// Each further stream costs system calls, so there is only one for this many workers.
+const WORKERS_PER_STREAM: usize = 4;
+const STREAMS_MAX: usize = 8;
+
 impl Config {
+    /// Returns the number of replication streams that suits a node with `workers`.
+    pub fn streams_for(workers: usize) -> usize {
+        workers.div_ceil(WORKERS_PER_STREAM).clamp(1, STREAMS_MAX)
+    }
+
     /// Returns this process's identity in the cluster.
     pub fn member(&self) -> Member {
         Member { node: self.id, incarnation: self.incarnation }

@@ -161,8 +161,7 @@ impl Node {
         let events = Arc::new(Events::default());
         let intents = Arc::new(Intents::new(threads));
         let replication = Arc::new(Replication::new(
-            config.clock,
-            config.memory_bytes,
+            &config,
             engine.shared_invalidations(),
             Arc::clone(&events),
             Arc::clone(&intents),

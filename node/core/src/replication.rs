@@ -68,6 +68,7 @@ pub use warm_restart::FoundFile;
 pub use wire::decode as decode_frame;
 
 use crate::clients::Wake;
+use crate::config::Config;
 use crate::intent::Intents;
 use crate::time::Clock;
 use bytes::BytesMut;
@@ -200,7 +201,7 @@ pub struct Replication {
     unreplicated: Mutex<VecDeque<UnreplicatedChunk>>,
     /// Limits the transfer rate of moving partitions.
     throttle: Throttle,
-    /// The outgoing message queue for each other node.
+    /// The outgoing message queues for the other nodes.
     pub queues: Queues,
     freshness: ReplicaFreshness,
     pub(crate) avoided: avoided::AvoidedNodes,
@@ -381,12 +382,13 @@ struct LogPosition {
 
 impl Replication {
     pub(crate) fn new(
-        clock: Clock,
-        memory_bytes: u64,
+        config: &Config,
         invalidations: Arc<Invalidations>,
         events: Arc<Events>,
         intents: Arc<Intents>,
     ) -> Replication {
+        let Config { clock, memory_bytes, replication_streams, .. } = *config;
+
         Replication {
             clock,
             invalidations,
@@ -415,7 +417,7 @@ impl Replication {
             chunks: Mutex::default(),
             unreplicated: Mutex::default(),
             throttle: Throttle::default(),
-            queues: Queues::new(memory_bytes),
+            queues: Queues::new(memory_bytes, replication_streams),
             freshness: ReplicaFreshness::default(),
             avoided: avoided::AvoidedNodes::default(),
             taken_over: AtomicU64::new(0),
@@ -546,7 +548,7 @@ impl Replication {
                 continue;
             };
 
-            replica.defer_resends(now, |peer| self.queues.of(peer.node).is_congested());
+            replica.defer_resends(now, |peer| self.queues.of_partition(peer.node, number).is_congested());
             replica.flush(now, outputs);
             stats::add_checkpoint(checkpoints, now, replica);
             self.hand_out(number, outputs, |_| unreachable!("flush only produces messages to send"));
@@ -593,7 +595,8 @@ impl Replication {
             match output {
                 ReplicaOutput::Send(to, message) => {
                     let logical_time = self.invalidations.are_used().then(|| self.invalidations.clock());
-                    self.queues.of(to.node).push(|out| wire::encode(number, &message, logical_time, out));
+                    let queue = self.queues.of_partition(to.node, number);
+                    queue.push(|out| wire::encode(number, &message, logical_time, out));
                 }
                 ReplicaOutput::Propose { version, change } => {
                     let mut newest = self.proposals.newest.lock();

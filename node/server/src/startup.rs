@@ -321,6 +321,7 @@ fn new_core(
             id: me.id,
             incarnation: me.incarnation,
             workers: config.workers,
+            replication_streams: dcache_core::Config::streams_for(config.workers),
             memory_bytes: config.memory_bytes,
             clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
             clients_max,

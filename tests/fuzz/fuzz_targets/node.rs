@@ -20,6 +20,7 @@ pub fn node() -> &'static Arc<Node> {
             id,
             incarnation,
             workers: 1,
+            replication_streams: 1,
             memory_bytes: MEMORY_BYTES,
             clock,
             clients_max: 16,

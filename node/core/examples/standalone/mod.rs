@@ -12,6 +12,7 @@ pub fn start(memory_bytes: u64, clock: Clock) -> (Arc<Node>, Session) {
         id: NodeId(1),
         incarnation: Incarnation(1),
         workers: 1,
+        replication_streams: 1,
         memory_bytes,
         clock,
         clients_max: 10,

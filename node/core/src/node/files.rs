@@ -23,6 +23,7 @@ impl Node {
             id: NodeId(1),
             incarnation: Incarnation(1),
             workers: 1,
+            replication_streams: 1,
             memory_bytes,
             clock: CLOCK,
             clients_max: 1,

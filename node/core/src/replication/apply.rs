@@ -396,7 +396,7 @@ impl Replicator<'_> {
         // Without a lease, this node may be missing invalidation records. It could then send invalidated entries that
         // would be treated as valid at the destination.
         let has_invalidations = || !self.engine.invalidations().are_used() || self.lease.is_held(self.now());
-        !self.replication.queues.of(to).is_busy() && is_open() && has_invalidations()
+        !self.replication.queues.of_partition(to, number).is_busy() && is_open() && has_invalidations()
     }
 
     /// Updates a moving partition's progress, and charges `bytes` to the move rate limit.

@@ -326,7 +326,8 @@ impl Comparing {
         let Some(inventory) = &mut self.inventory else { return };
         for output in out {
             if let ReplicaOutput::Send(primary, Message { body: Body::Behind { attempt, .. }, .. }) = output {
-                let bytes = inventory.send(&replication.queues.of(primary.node), number, *primary, *attempt);
+                let queue = replication.queues.of_partition(primary.node, number);
+                let bytes = inventory.send(&queue, number, *primary, *attempt);
                 replication.syncs.bytes.fetch_add(bytes, Relaxed);
             }
         }

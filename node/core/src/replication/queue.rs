@@ -1,4 +1,6 @@
-//! The outgoing replication queues, one byte buffer per peer.
+//! The outgoing replication queues, one byte buffer for each stream to a peer.
+//!
+//! A partition always uses the same stream. Messages that concern the whole node use the first one.
 //!
 //! A thread appends a message while holding the partition's lock, so each partition's messages stay in order even if
 //! they come from different threads. The I/O layer moves the bytes to the socket.
@@ -6,13 +8,13 @@
 //! Each queue is bounded. A message that does not fit is dropped, and the state machine retransmits it as it would
 //! after a network loss.
 
-use dcache_protocol::NodeId;
+use dcache_protocol::{NodeId, PartitionId};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// The range to which a queue's size limit, 1/16 of the node's memory, is clamped.
+/// The range to which a queue's size limit is clamped. The queues for one peer share 1/16 of the node's memory.
 const BYTES_MAX: std::ops::RangeInclusive<u64> = 4 << 20..=16 << 20;
 
 /// Queue length above which resends wait.
@@ -21,7 +23,16 @@ const CONGESTED_BYTES: usize = 128 << 10;
 /// A buffer with a larger capacity is freed when it is emptied.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
-/// The replication messages waiting to be sent to one node.
+/// One of the replication streams to another node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StreamId {
+    /// The receiving node.
+    pub node: NodeId,
+    /// The stream's number, from 0.
+    pub index: usize,
+}
+
+/// The replication messages waiting to be sent on one stream.
 #[derive(Debug)]
 pub struct ReplicationQueue {
     bytes: Mutex<Vec<u8>>,
@@ -107,19 +118,41 @@ pub fn empty(bytes: &mut Vec<u8>) {
 /// The outgoing queues for all other nodes.
 #[derive(Debug)]
 pub struct Queues {
-    all: RwLock<BTreeMap<NodeId, Arc<ReplicationQueue>>>,
+    all: RwLock<BTreeMap<StreamId, Arc<ReplicationQueue>>>,
+    streams: usize,
     bytes_max: usize,
 }
 
 impl Queues {
-    pub(crate) fn new(memory_bytes: u64) -> Queues {
-        let bytes_max = (memory_bytes / 16).clamp(*BYTES_MAX.start(), *BYTES_MAX.end()) as usize;
-        Queues { all: RwLock::default(), bytes_max }
+    pub(crate) fn new(memory_bytes: u64, streams: usize) -> Queues {
+        assert!(streams > 0, "a node needs a replication stream");
+
+        let bytes_max = (memory_bytes / 16 / streams as u64).clamp(*BYTES_MAX.start(), *BYTES_MAX.end()) as usize;
+        Queues { all: RwLock::default(), streams, bytes_max }
     }
 
-    /// Returns the queue for `node`, creating it if necessary.
-    pub fn of(&self, node: NodeId) -> Arc<ReplicationQueue> {
-        if let Some(queue) = self.all.read().get(&node) {
+    /// Returns the streams to `node`.
+    pub fn streams_to(&self, node: NodeId) -> impl Iterator<Item = StreamId> + use<> {
+        (0..self.streams).map(move |index| StreamId { node, index })
+    }
+
+    /// Returns the queue for messages to `node` that concern no single partition.
+    pub(crate) fn of(&self, node: NodeId) -> Arc<ReplicationQueue> {
+        self.of_stream(StreamId { node, index: 0 })
+    }
+
+    /// Returns the queue for a partition's messages to `node`.
+    pub(crate) fn of_partition(&self, node: NodeId, partition: PartitionId) -> Arc<ReplicationQueue> {
+        // Placement repeats with a short period, so a remainder could give all of a peer's partitions the same stream.
+        let hash = u32::from(partition.0).wrapping_mul(0x9e37_79b9);
+        let index = ((u64::from(hash) * self.streams as u64) >> 32) as usize;
+
+        self.of_stream(StreamId { node, index })
+    }
+
+    /// Returns the queue of `stream`, creating it if necessary.
+    pub fn of_stream(&self, stream: StreamId) -> Arc<ReplicationQueue> {
+        if let Some(queue) = self.all.read().get(&stream) {
             return Arc::clone(queue);
         }
 
@@ -132,7 +165,7 @@ impl Queues {
                 clearings: Default::default(),
             })
         };
-        Arc::clone(self.all.write().entry(node).or_insert_with(empty))
+        Arc::clone(self.all.write().entry(stream).or_insert_with(empty))
     }
 
     /// Returns the total number of messages dropped because a queue was full.
@@ -140,11 +173,11 @@ impl Queues {
         self.all.read().values().map(|queue| queue.lost()).sum()
     }
 
-    /// Returns the non-empty queues and their nodes.
-    pub fn filled(&self) -> Vec<(NodeId, Arc<ReplicationQueue>)> {
+    /// Returns the non-empty queues and their streams.
+    pub fn filled(&self) -> Vec<(StreamId, Arc<ReplicationQueue>)> {
         let queues = self.all.read();
         let filled = queues.iter().filter(|(_, queue)| queue.is_filled());
-        filled.map(|(node, queue)| (*node, Arc::clone(queue))).collect()
+        filled.map(|(stream, queue)| (*stream, Arc::clone(queue))).collect()
     }
 }
 
@@ -154,7 +187,7 @@ mod tests {
 
     #[test]
     fn queue_preserves_order_and_is_bounded() {
-        let queues = Queues::new(1 << 40);
+        let queues = Queues::new(1 << 40, 1);
         let queue = queues.of(NodeId(1));
         assert!(queues.filled().is_empty());
         queue.push(|out| out.extend_from_slice(b"ab"));
@@ -171,5 +204,17 @@ mod tests {
         out.clear();
         queue.drain_into(&mut out);
         assert!(out.len() < 18 << 20);
+    }
+
+    #[test]
+    fn regular_placement_uses_every_stream() {
+        for (streams, period) in [(2, 2), (3, 3), (4, 4), (8, 8), (4, 6)] {
+            let queues = Queues::new(1 << 30, streams);
+            for partition in (0..256).step_by(period) {
+                queues.of_partition(NodeId(1), PartitionId(partition)).push(|_| ());
+            }
+
+            assert_eq!(queues.filled().len(), streams, "every {period}th partition");
+        }
     }
 }

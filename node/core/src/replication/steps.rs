@@ -625,7 +625,9 @@ impl Replicator<'_> {
             is_busy = true;
             if now >= Duration::from_micros(partition.tick_after.load(Relaxed)) {
                 self.step(number, partition, |replica, now, out| {
-                    replica.defer_resends(now, |peer| self.replication.queues.of(peer.node).is_congested());
+                    replica.defer_resends(now, |peer| {
+                        self.replication.queues.of_partition(peer.node, number).is_congested()
+                    });
                     replica.tick(now, out);
                 });
             }

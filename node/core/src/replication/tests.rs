@@ -690,7 +690,7 @@ fn inventory_is_resent_only_when_possibly_lost() {
     assert!(target.part(KEY, 0, b"0123456789"));
     let inventory = Inventory::take(&target.engine, &target.partition, member(1), 0);
     let mut inventory = inventory.expect("the partition has an entry");
-    let queue = Queues::new(0).of(member(2).node);
+    let queue = Queues::new(0, 1).of(member(2).node);
     let mut send = |to, attempt| inventory.send(&queue, PartitionId(0), member(to), attempt);
     assert_eq!([send(2, 0), send(2, 0)], [8, 0]);
     queue.clear();

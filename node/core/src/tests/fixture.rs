@@ -108,6 +108,7 @@ pub fn config(number: usize) -> Config {
         id: id(number),
         incarnation: record(number).incarnation,
         workers: 1,
+        replication_streams: 1,
         memory_bytes: 64 << 20,
         clock: clock(),
         clients_max: 100,

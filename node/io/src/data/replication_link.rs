@@ -1,7 +1,7 @@
 //! Replication links, which carry replication messages between nodes.
 //!
-//! Each node opens one stream to every other node. It uses that stream both for the messages of its own partitions and
-//! for its replies to the other node's partitions.
+//! Each node opens one stream to every other node, or several if it has many workers. It uses them both for the messages of
+//! its own partitions and for its replies to the other node's partitions.
 //!
 //! Any thread with data to send takes the link's lock and writes as much as the socket accepts. A task on one worker
 //! opens the connection, writes the remainder, and detects when the stream breaks. Messages for a disconnected node are
@@ -14,6 +14,7 @@ use crate::net::stream::Stream;
 use crate::state::replica_links::ReplicationLink;
 use crate::sys::sockets;
 use dcache_cluster::failover::Member;
+use dcache_core::replication::queue::StreamId;
 use dcache_protocol::peer::{LinkKind, ReplicationHello};
 use dcache_protocol::{Incarnation, NodeId};
 use std::collections::BTreeMap;
@@ -36,13 +37,16 @@ pub async fn tend(worker: Rc<Worker>, workers: usize) {
         };
         drop(view);
 
-        carried.retain(|_, task: &mut Weak<NodeId>| task.strong_count() > 0);
-        for node in others.into_iter().filter(|node| worker_of(*node, workers) == worker.index) {
-            carried.entry(node).or_insert_with(|| {
-                let node = Rc::new(node);
+        let queues = &worker.shared.core.replication().queues;
+        let streams = others.into_iter().flat_map(|node| queues.streams_to(node));
+
+        carried.retain(|_, task: &mut Weak<StreamId>| task.strong_count() > 0);
+        for id in streams.filter(|id| worker_of(*id, workers) == worker.index) {
+            carried.entry(id).or_insert_with(|| {
+                let id = Rc::new(id);
                 let worker = worker.clone();
-                let task = Rc::downgrade(&node);
-                event_loop::spawn(async move { carry(*node, worker).await });
+                let task = Rc::downgrade(&id);
+                event_loop::spawn(async move { carry(*id, worker).await });
                 task
             });
         }
@@ -51,19 +55,21 @@ pub async fn tend(worker: Rc<Worker>, workers: usize) {
     }
 }
 
-/// Returns the index of the worker that owns the link to `node`.
+/// Returns the index of the worker that owns the link for stream `id`.
 ///
 /// The result must not depend on which other nodes exist. Otherwise a membership change could leave two workers with a
 /// link to the same node, each replacing the other's stream.
-fn worker_of(node: NodeId, workers: usize) -> usize {
-    (node.0 % workers.max(1) as u64) as usize
+fn worker_of(id: StreamId, workers: usize) -> usize {
+    (id.node.0.wrapping_add(id.index as u64) % workers.max(1) as u64) as usize
 }
 
-/// Keeps the link to `node` connected for as long as that node is a cluster member.
-async fn carry(node: NodeId, worker: Rc<Worker>) {
+/// Keeps a link connected for as long as its node is a cluster member.
+async fn carry(id: StreamId, worker: Rc<Worker>) {
     let shared = &worker.shared;
-    let queue = shared.core.replication().queues.of(node);
-    let link = shared.replication_links.of(node, &queue);
+    let node = id.node;
+    let queue = shared.core.replication().queues.of_stream(id);
+    let link = shared.replication_links.of(id, &queue);
+
     while shared.core.view().node(node).is_some() {
         match carry_once(node, &link, &worker).await {
             // Replication continues on the old stream until the new one is connected.

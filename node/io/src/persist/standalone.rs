@@ -138,6 +138,7 @@ mod tests {
             id,
             incarnation,
             workers: 1,
+            replication_streams: 1,
             memory_bytes: 64 << 20,
             clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
             clients_max: 10,

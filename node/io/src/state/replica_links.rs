@@ -4,8 +4,7 @@
 
 use super::zone_traffic::PeerBytes;
 use crate::net::stream::Stream;
-use dcache_core::replication::queue::{ReplicationQueue, empty};
-use dcache_protocol::NodeId;
+use dcache_core::replication::queue::{ReplicationQueue, StreamId, empty};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -18,7 +17,7 @@ use tokio::sync::Notify;
 
 /// The outgoing replication links to all other nodes.
 #[derive(Default)]
-pub struct ReplicationLinks(RwLock<BTreeMap<NodeId, Arc<ReplicationLink>>>);
+pub struct ReplicationLinks(RwLock<BTreeMap<StreamId, Arc<ReplicationLink>>>);
 
 pub(crate) struct ReplicationLink {
     pub queue: Arc<ReplicationQueue>,
@@ -39,12 +38,12 @@ pub(crate) struct Carrier {
 }
 
 impl ReplicationLinks {
-    pub(crate) fn of(&self, node: NodeId, queue: &Arc<ReplicationQueue>) -> Arc<ReplicationLink> {
-        if let Some(link) = self.0.read().get(&node) {
+    pub(crate) fn of(&self, id: StreamId, queue: &Arc<ReplicationQueue>) -> Arc<ReplicationLink> {
+        if let Some(link) = self.0.read().get(&id) {
             return link.clone();
         }
         let link = || ReplicationLink { queue: queue.clone(), carrier: Mutex::default(), is_full: Notify::new() };
-        self.0.write().entry(node).or_insert_with(|| Arc::new(link())).clone()
+        self.0.write().entry(id).or_insert_with(|| Arc::new(link())).clone()
     }
 
     /// Writes the pending replication messages of all partitions to their links. Returns the bytes that the sockets
@@ -57,7 +56,7 @@ impl ReplicationLinks {
     /// Writes the messages that are already queued, such as acknowledgements, without adding new log entries. Returns
     /// the bytes that the sockets did not accept.
     pub fn write_queued(&self, core: &dcache_core::Node) -> usize {
-        core.replication().queues.filled().into_iter().map(|(node, queue)| self.of(node, &queue).write()).sum()
+        core.replication().queues.filled().into_iter().map(|(id, queue)| self.of(id, &queue).write()).sum()
     }
 }
 

@@ -7,6 +7,7 @@
 //! keep running.
 
 use crate::disk::SimDisk;
+use crate::mixed::features::Feature;
 use crate::net::{self, MS, NodeClock, now};
 use crate::persistence::{decide_recoveries, run_disk, run_journal};
 use crate::requests::drive_rounds;
@@ -21,6 +22,7 @@ use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::repair::{Repair, Task};
 use dcache_cluster::replication::Body;
 use dcache_core::clients::Wake;
+use dcache_core::replication::queue::StreamId;
 use dcache_core::replication::{decode_frame, effect};
 use dcache_core::script::LuaVm;
 use dcache_core::{Clock, Config, Node};
@@ -54,7 +56,8 @@ pub struct Process {
     pending: RefCell<BTreeMap<u64, oneshot::Sender<Option<Epoch>>>>,
     next_request_id: Cell<u64>,
     is_proposing: Cell<bool>,
-    links: Vec<Link>,
+    /// The streams to each node.
+    links: Vec<Vec<Link>>,
     flush_due: Signal,
     is_flush_scheduled: Cell<bool>,
     /// The worker's machine for short scripts.
@@ -83,7 +86,7 @@ impl Signal {
     }
 }
 
-/// The state of the replication link to one other node.
+/// The state of one replication stream.
 #[derive(Default)]
 struct Link {
     is_connected: Cell<bool>,
@@ -127,10 +130,13 @@ impl Process {
     ) -> Rc<Process> {
         net::use_clock(clock.get());
         let metadata = Arc::new(Metadata::empty());
+        let has_streams = world.setting.mixed.is_some_and(|features| features.has(Feature::Streams));
+        let streams = if has_streams { 1 + (index + 1) % 3 } else { 1 };
         let config = Config {
             id: record.id,
             incarnation: record.incarnation,
             workers: 1,
+            replication_streams: streams,
             memory_bytes: record.memory_bytes,
             clock: Clock { monotonic: net::monotonic, unix_ms: net::unix_ms },
             clients_max: 1000,
@@ -174,7 +180,7 @@ impl Process {
             pending: RefCell::default(),
             next_request_id: Cell::new(0),
             is_proposing: Cell::new(false),
-            links: world.nodes().map(|_| Link::default()).collect(),
+            links: world.nodes().map(|_| (0..streams).map(|_| Link::default()).collect()).collect(),
             world: Rc::downgrade(world),
             record,
         });
@@ -213,7 +219,9 @@ impl Process {
             process.task(decide_recoveries);
         }
         for other in world.nodes().filter(|other| *other != index) {
-            process.task(move |process, world| run_replication_link(process, world, other));
+            for stream in 0..streams {
+                process.task(move |process, world| run_replication_link(process, world, other, stream));
+            }
         }
         process
     }
@@ -288,8 +296,8 @@ impl Process {
 
     fn send_queued(&self) {
         let Some(world) = self.world.upgrade() else { return };
-        for (node, queue) in self.core.replication().queues.filled() {
-            let Some(link) = world.index_of(node).map(|index| &self.links[index]) else { continue };
+        for (stream, queue) in self.core.replication().queues.filled() {
+            let Some(link) = world.index_of(stream.node).map(|to| &self.links[to][stream.index]) else { continue };
             if link.is_connected.get() { link.is_filled.notify_one() } else { queue.clear() }
         }
     }
@@ -551,11 +559,11 @@ async fn operate(process: Rc<Process>, world: Rc<World>) {
     }
 }
 
-/// Runs the replication link to one other node: an ordered stream that can break.
-async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize) {
-    let link = &process.links[to];
+/// Runs a replication link to another node: an ordered stream that can break.
+async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize, index: usize) {
+    let link = &process.links[to][index];
     loop {
-        let queue = process.core.replication().queues.of(world.id_of(to));
+        let queue = process.core.replication().queues.of_stream(StreamId { node: world.id_of(to), index });
         link.is_connected.set(false);
         queue.clear();
         sleep(MS * 50).await;

@@ -105,6 +105,8 @@ features! {
     Users: 300,
     /// A switchover takes one partition at a time, so a request can meet both parked and open ones on a node.
     GradualSwitchovers: 500,
+    /// Nodes have one to three replication streams to each peer, so the messages of partitions overtake each other.
+    Streams: 300,
 }
 
 impl Feature {

@@ -82,6 +82,7 @@ impl Reference {
             id: record.id,
             incarnation: record.incarnation,
             workers: 1,
+            replication_streams: 1,
             memory_bytes: 1 << 30,
             clock: Clock { monotonic: || Duration::from_secs(1), unix_ms: || 1_700_000_000_000 },
             clients_max: 10,

@@ -180,9 +180,14 @@ fn regression_seeds_pass() {
         (938382, "a pop times out, because its element is reserved for a client that has left"),
         (1000248, "the checker takes two streams that differ only in their count of added entries for equal"),
         (1040824, "a pipeline is cut at a parked partition, and loses the replies to its earlier writes"),
+        (1107725, "a stopping node skips a view, and another node disconnects its subscriber to events"),
     ] {
-        // These features are newer than the seeds, and would change their runs.
-        let features = Features::from_seed(seed).without(Feature::Users).without(Feature::GradualSwitchovers);
+        // A feature that is newer than the seed would change its run.
+        let first_seeds =
+            [(Feature::Users, 1_100_000), (Feature::GradualSwitchovers, 1_100_000), (Feature::Streams, 1_120_000)];
+        let newer = first_seeds.into_iter().filter(|(_, first)| seed < *first);
+        let features = newer.fold(Features::from_seed(seed), |features, (feature, _)| features.without(feature));
+
         assert_eq!(run(seed, features, false).violation, None, "seed {seed}: {fault}");
     }
 }
