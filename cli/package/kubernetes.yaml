@@ -40,7 +40,6 @@ data:
   # The initial cluster. Later edits have no effect.
   cluster.yaml: |
     name: dcache
-    partitions: 1024
     replicas: 1
     failure-timeout: 1500ms
     auto-rebalance: true

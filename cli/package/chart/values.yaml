@@ -17,7 +17,7 @@ resources:
 
 cluster:
   replicasPerPartition: 1  # besides the primary
-  partitions: 1024         # only at the install; `dcache rebalance --partitions` raises it
+  partitions: 0            # 0 suits the number of nodes. Only at the install; `dcache rebalance --partitions` raises it
   failureTimeout: 1500ms   # cannot be changed later
 
 auth:

@@ -17,7 +17,8 @@
 {{- end }}
 {{- with (lookup "v1" "ConfigMap" .Release.Namespace $name).data }}
   {{- $old := get . "cluster.yaml" | fromYaml }}
-  {{- if or (ne (int ($old.partitions | default 1024)) (int $.Values.cluster.partitions)) (ne (get $old "failure-timeout" | default "1500ms") $.Values.cluster.failureTimeout) }}
+  {{- $partitions := int $.Values.cluster.partitions }}
+  {{- if or (and $partitions (ne (int $old.partitions) $partitions)) (ne (get $old "failure-timeout" | default "1500ms") $.Values.cluster.failureTimeout) }}
     {{- fail "cluster.partitions and cluster.failureTimeout cannot be changed after the install" }}
   {{- end }}
 {{- end }}

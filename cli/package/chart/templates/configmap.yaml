@@ -30,7 +30,9 @@ data:
   # The initial cluster. Later edits have no effect.
   cluster.yaml: |
     name: {{ $name }}
-    partitions: {{ .Values.cluster.partitions }}
+    {{- with .Values.cluster.partitions }}
+    partitions: {{ . }}
+    {{- end }}
     replicas: {{ .Values.cluster.replicasPerPartition }}
     failure-timeout: {{ .Values.cluster.failureTimeout }}
     auto-rebalance: true
