@@ -11,6 +11,7 @@
 pub mod differences;
 mod handler;
 mod internal_flags;
+mod key_indexes;
 pub mod manual;
 #[cfg(test)]
 mod replies;
@@ -28,6 +29,8 @@ pub use internal_flags::InternalFlags;
 pub use table::COMMANDS;
 pub use uses::KeyUses;
 pub(crate) use uses::actual_flags;
+
+use key_indexes::KeyIndexes;
 
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
@@ -711,11 +714,13 @@ impl KeySpec {
 }
 
 /// Returns the indexes of a request's keys, ascending within each key spec.
+#[inline]
 pub fn key_indexes<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<Item = usize> + Clone + use<'a> {
-    command.keys.iter().flat_map(move |spec| spec.indexes(args))
+    KeyIndexes::new(command.keys, args)
 }
 
 /// Returns the keys of a request. The arity must already have been checked.
+#[inline]
 pub fn keys_of<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + Clone {
     key_indexes(command, args).filter_map(move |index| args.get(index))
 }

@@ -129,11 +129,28 @@ pub fn slot_in(database: u16, key: &[u8]) -> Slot {
 /// Returns whether `key` contains a `{`. Most keys do not, and this is cheaper than looking for its position.
 #[inline]
 fn has_brace(key: &[u8]) -> bool {
-    // The last word may overlap the one before it.
-    let Some(last) = key.last_chunk() else { return key.contains(&b'{') };
-    let (words, _) = key[..key.len() - 1].as_chunks();
+    let (head, words) = split_into_words(key);
+    matches_in(b'{', &head) != 0 || words.iter().any(|word| matches_in(b'{', word) != 0)
+}
 
-    words.iter().any(|word| matches_in(b'{', word) != 0) || matches_in(b'{', last) != 0
+/// Splits `bytes` into words, of which the first is padded with leading zeros.
+///
+/// The lengths of keys vary, so the CPU would mispredict a loop over the odd bytes.
+#[inline(always)]
+fn split_into_words(bytes: &[u8]) -> ([u8; 8], &[[u8; 8]]) {
+    let (odd, words) = bytes.as_rchunks::<8>();
+
+    let head = if let Some(first) = bytes.first_chunk() {
+        u64::from_be_bytes(*first).unbounded_shr(64 - 8 * odd.len() as u32)
+    } else if let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk()) {
+        // The two halves may overlap.
+        let high = u64::from(u32::from_be_bytes(*first)) << (8 * (odd.len() - 4));
+        high | u64::from(u32::from_be_bytes(*last))
+    } else {
+        odd.iter().fold(0, |head, byte| head << 8 | u64::from(*byte))
+    };
+
+    (head.to_be_bytes(), words)
 }
 
 /// Returns the hash tag of `key`, if it has one that is not empty.
@@ -175,22 +192,26 @@ fn matches_in(wanted: u8, word: &[u8; 8]) -> u64 {
 
 /// Computes the CRC16 with slicing-by-8. The eight table lookups of a step are independent, so the CPU runs them in
 /// parallel.
+#[inline]
 fn crc16(bytes: &[u8]) -> u16 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    let mut crc = 0u16;
-    for word in words {
-        let [high, low] = crc.to_be_bytes();
-        let at = |zeros: usize, byte: u8| CRC16_TABLES[zeros][usize::from(byte)];
-        crc = at(7, word[0] ^ high)
-            ^ at(6, word[1] ^ low)
-            ^ at(5, word[2])
-            ^ at(4, word[3])
-            ^ at(3, word[4])
-            ^ at(2, word[5])
-            ^ at(1, word[6])
-            ^ at(0, word[7]);
-    }
-    rest.iter().fold(crc, |crc, &b| (crc << 8) ^ CRC16_TABLES[0][usize::from((crc >> 8) as u8 ^ b)])
+    // The initial value is 0, so leading zeros do not change the result.
+    let (head, words) = split_into_words(bytes);
+    words.iter().fold(crc16_step(0, &head), crc16_step)
+}
+
+#[inline(always)]
+fn crc16_step(crc: u16, word: &[u8; 8]) -> u16 {
+    let [high, low] = crc.to_be_bytes();
+    let at = |zeros: usize, byte: u8| CRC16_TABLES[zeros][usize::from(byte)];
+
+    at(7, word[0] ^ high)
+        ^ at(6, word[1] ^ low)
+        ^ at(5, word[2])
+        ^ at(4, word[3])
+        ^ at(3, word[4])
+        ^ at(2, word[5])
+        ^ at(1, word[6])
+        ^ at(0, word[7])
 }
 
 /// Lookup tables for slicing-by-8. `CRC16_TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
