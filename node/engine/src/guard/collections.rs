@@ -207,21 +207,14 @@ impl Guard<'_> {
 
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled || saves_undo();
         let mut expires_at_ms = if_new_expires_at_ms.unwrap_or(NEVER);
-        let mut body = EditedCollection::empty(kind);
-        if let Some(found) = &mut found {
-            self.stripe.touch(hash, found, tick_of(now_ms));
-            let bytes = self.stripe.bytes_at(found.word);
-            expires_at_ms = found.layout.expires_at_ms(bytes);
-            body = match handle.and_then(|handle| self.stripe.lend_large(handle)) {
-                Some(large) => EditedCollection::Large(large),
-                None => {
-                    let block = &self.stripe.bytes_at(found.word)[found.layout.value()];
-                    let mut copy = Vec::with_capacity(block.len() + reserve.min(256));
-                    copy.extend_from_slice(block);
-                    EditedCollection::Packed(copy)
-                }
-            };
-        }
+        let body = match &mut found {
+            None => EditedCollection::empty(kind),
+            Some(found) => {
+                self.stripe.touch(hash, found, tick_of(now_ms));
+                expires_at_ms = found.layout.expires_at_ms(self.stripe.bytes_at(found.word));
+                self.load_collection(found, handle, reserve)
+            }
+        };
 
         let heap_before = if let EditedCollection::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
         let mut edit = Edit::new(body, self.engine.hasher(), self.engine.fits(kind), now_ms, is_journaled);
@@ -230,6 +223,18 @@ impl Guard<'_> {
 
         self.close((database, key, hash), found, handle, edit, heap_before, expires_at_ms, namespace, now_ms)?;
         Ok(result)
+    }
+
+    /// Borrows a large collection by its `handle`, or copies a packed one with room for some of `added` bytes.
+    fn load_collection(&mut self, found: &Found, handle: Option<u32>, added: usize) -> EditedCollection {
+        if let Some(large) = handle.and_then(|handle| self.stripe.lend_large(handle)) {
+            return EditedCollection::Large(large);
+        }
+
+        let block = &self.stripe.bytes_at(found.word)[found.layout.value()];
+        let mut copy = Vec::with_capacity(block.len() + added.min(256));
+        copy.extend_from_slice(block);
+        EditedCollection::Packed(copy)
     }
 
     /// Stores the result of an edit.
@@ -469,13 +474,8 @@ impl Guard<'_> {
         let namespace = self.stripe.namespace_of(found.word);
         let handle = self.stripe.handle_at(&found);
 
-        let bytes = self.stripe.bytes_at(found.word);
-        let expires_at_ms = found.layout.expires_at_ms(bytes);
-        let block = bytes[found.layout.value()].to_vec();
-        let body = match handle.and_then(|handle| self.stripe.lend_large(handle)) {
-            Some(large) => EditedCollection::Large(large),
-            None => EditedCollection::Packed(block),
-        };
+        let expires_at_ms = found.layout.expires_at_ms(self.stripe.bytes_at(found.word));
+        let body = self.load_collection(&found, handle, 0);
         let heap_before = if let EditedCollection::Large(large) = &body { large.heap_bytes() as u64 } else { 0 };
 
         let fits = self.engine.fits(Kind::Hash);

@@ -211,7 +211,7 @@ impl Edit {
                 *block = with_expiries(block);
             }
 
-            let found = packed::elements(block).find(|place| &block[item_at(block, place.start)] == field);
+            let found = packed::find_keyed(block, field);
             let is_too_large = field.len().max(value.len()) > self.fits.element_bytes
                 || block.len() + field.len() + value.len() > self.fits.block_bytes
                 || (found.is_none() && packed::count(block) >= self.fits.elements);
@@ -265,7 +265,7 @@ impl Edit {
     /// Removes a hash field. Returns `false` if it did not exist.
     pub fn remove_field(&mut self, field: &[u8]) -> bool {
         if let EditedCollection::Packed(block) = &mut self.body {
-            let found = packed::elements(block).find(|place| &block[item_at(block, place.start)] == field);
+            let found = packed::find_keyed(block, field);
             return self.remove_element(found);
         }
 
@@ -358,7 +358,7 @@ impl Edit {
                 return found.is_some();
             }
 
-            let found = packed::elements(block).find(|place| &block[item_at(block, place.start)] == member);
+            let found = packed::find_keyed(block, member);
             return self.remove_element(found);
         }
 

@@ -73,11 +73,13 @@ fn expiry_parts(item: &[u8]) -> (u64, &[u8]) {
 }
 
 /// Splits an item of a sorted set's sequence into its score and member.
+#[inline(always)]
 pub(super) fn scored_parts(item: &[u8]) -> (f64, &[u8]) {
     (f64::from_bits(word(item)), &item[8..])
 }
 
 /// Compares sorted set elements by score, then by the member's bytes.
+#[inline(always)]
 pub(super) fn compare(one: (f64, &[u8]), other: (f64, &[u8])) -> Ordering {
     one.0.partial_cmp(&other.0).unwrap_or(Ordering::Equal).then_with(|| one.1.cmp(other.1))
 }

@@ -86,20 +86,27 @@ pub fn put_item(item: &[u8], out: &mut Vec<u8>) {
 }
 
 /// Decodes the length at offset `at`. Returns it and the offset that follows it.
-#[inline]
+#[inline(always)]
 pub fn length_at(bytes: &[u8], at: usize) -> (usize, usize) {
     match bytes[at] {
-        MIDDLE => (usize::from(u16::from_le_bytes([bytes[at + 1], bytes[at + 2]])), at + 3),
-        LONG => {
-            let word = [bytes[at + 1], bytes[at + 2], bytes[at + 3], bytes[at + 4]];
-            (u32::from_le_bytes(word) as usize, at + 5)
-        }
+        MIDDLE | LONG => long_length_at(bytes, at),
         short => (usize::from(short), at + 1),
     }
 }
 
+/// Decodes a length of several bytes. It is separate so that scans, which mostly meet short items, stay tight loops.
+#[cold]
+fn long_length_at(bytes: &[u8], at: usize) -> (usize, usize) {
+    if bytes[at] == MIDDLE {
+        return (usize::from(u16::from_le_bytes([bytes[at + 1], bytes[at + 2]])), at + 3);
+    }
+
+    let word = [bytes[at + 1], bytes[at + 2], bytes[at + 3], bytes[at + 4]];
+    (u32::from_le_bytes(word) as usize, at + 5)
+}
+
 /// Returns the byte range of the contents of the item at offset `at`.
-#[inline]
+#[inline(always)]
 pub fn item_at(bytes: &[u8], at: usize) -> Range<usize> {
     let (length, start) = length_at(bytes, at);
     start..start + length
@@ -142,8 +149,42 @@ pub fn splice(block: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
 pub fn insert_item(block: &mut Vec<u8>, at: usize, item: &[u8]) {
     let end = block.len();
     put_item(item, block);
+    if at == end {
+        return;
+    }
+
+    // Shifting the later items overwrites the appended copy, so its length prefix is saved first.
     let length = block.len() - end;
-    block[at..].rotate_right(length);
+    let prefix_bytes = length - item.len();
+    let mut prefix = [0; 5];
+    prefix[..prefix_bytes].copy_from_slice(&block[end..end + prefix_bytes]);
+
+    block.copy_within(at..end, at + length);
+    block[at..at + prefix_bytes].copy_from_slice(&prefix[..prefix_bytes]);
+    block[at + prefix_bytes..at + length].copy_from_slice(item);
+}
+
+/// Returns the byte range of the element that starts with `key`, in the block of a hash or of a set of strings.
+pub fn find_keyed(block: &[u8], key: &[u8]) -> Option<Range<usize>> {
+    let has_values = block[0] != SET;
+    let expiry_bytes = if block[0] == HASH_WITH_EXPIRIES { 8 } else { 0 };
+
+    let mut at = HEAD;
+    while at < block.len() {
+        let found = item_at(block, at);
+        let end = if has_values { item_at(block, found.end).end + expiry_bytes } else { found.end };
+        if is_same(&block[found], key) {
+            return Some(at..end);
+        }
+        at = end;
+    }
+    None
+}
+
+/// Compares two keys. Those of one collection tend to differ at the end, which saves most calls of `memcmp`.
+#[inline(always)]
+fn is_same(one: &[u8], other: &[u8]) -> bool {
+    one.last() == other.last() && one == other
 }
 
 /// Returns the byte range of a member's element in a sorted set block.
@@ -152,7 +193,7 @@ pub fn find_scored(block: &[u8], member: &[u8]) -> Option<Range<usize>> {
     while at < block.len() {
         let found = item_at(block, at + score_bytes(block, at));
         let start = std::mem::replace(&mut at, found.end);
-        if found.len() == member.len() && block[found] == *member {
+        if is_same(&block[found], member) {
             return Some(start..at);
         }
     }

@@ -50,13 +50,18 @@ fn walk_table(table: &Buckets, cursor: u64, count: usize, mut visit: impl FnMut(
 
 /// Returns the fields of a packed hash, with their values and expiries.
 pub(super) fn fields(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
+    packed::elements(block).map(move |place| field_at(block, place.start))
+}
+
+/// Returns the field, the value and the expiry of the element at offset `at` of a packed hash.
+#[inline(always)]
+fn field_at(block: &[u8], at: usize) -> (&[u8], &[u8], Option<u64>) {
+    let field = item_at(block, at);
+    let value = item_at(block, field.end);
     let has_expiries = block[0] == packed::HASH_WITH_EXPIRIES;
-    packed::elements(block).map(move |place| {
-        let field = item_at(block, place.start);
-        let value = item_at(block, field.end);
-        let expires_at_ms = has_expiries.then(|| word(&block[value.end..])).filter(|at| *at != 0);
-        (&block[field], &block[value], expires_at_ms)
-    })
+    let expires_at_ms = has_expiries.then(|| word(&block[value.end..])).filter(|at| *at != 0);
+
+    (&block[field], &block[value], expires_at_ms)
 }
 
 /// Returns the scores and members of a packed sorted set.
@@ -146,7 +151,10 @@ impl<'a> HashRef<'a> {
     /// Returns a field's value and expiry time.
     pub fn find(&self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
         let found = match self.of {
-            StoredValue::Packed(block) => fields(block).find(|found| found.0 == field).map(|found| (found.1, found.2)),
+            StoredValue::Packed(block) => packed::find_keyed(block, field).map(|place| {
+                let (_, value, expires_at_ms) = field_at(block, place.start);
+                (value, expires_at_ms)
+            }),
             StoredValue::Large(Large(Collection::Hash(fields), _)) => fields.table.get(field).map(field_parts),
             StoredValue::Large(_) => None,
         };
@@ -332,9 +340,7 @@ impl<'a> SetRef<'a> {
             StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
                 packed::integer_of(member).is_some_and(|number| packed::find_integer(block, number).is_ok())
             }
-            StoredValue::Packed(block) => {
-                packed::elements(block).any(|place| &block[item_at(block, place.start)] == member)
-            }
+            StoredValue::Packed(block) => packed::find_keyed(block, member).is_some(),
             StoredValue::Large(Large(Collection::Set(members), _)) => members.get(member).is_some(),
             StoredValue::Large(_) => false,
         }

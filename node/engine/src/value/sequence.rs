@@ -12,7 +12,7 @@
 //! two or three, plus one leaf. The sequence does not define an ordering; searches take a predicate.
 
 use super::allocated;
-use super::packed::{item_at, length_bytes, put_item, splice};
+use super::packed::{insert_item, item_at, length_bytes, splice};
 use crate::pages;
 use std::ops::Range;
 
@@ -78,7 +78,7 @@ impl TreeNode {
     }
 
     /// Returns the number of leading items for which `is_before` is true.
-    fn partition_point(&self, is_before: &mut dyn FnMut(&[u8]) -> bool) -> usize {
+    fn partition_point(&self, is_before: &mut impl FnMut(&[u8]) -> bool) -> usize {
         match self {
             TreeNode::Leaf { bytes, count } => {
                 // Each item's address depends on the previous item, so the CPU would wait for one line after the other.
@@ -147,7 +147,7 @@ impl TreeNode {
                     bytes.reserve_exact(length.max(bytes.len() / 2).max(16));
                 }
 
-                insert_at(bytes, at, item);
+                insert_item(bytes, at, item);
                 *count += 1;
                 *heap = *heap + allocated(bytes.capacity()) - before;
                 None
@@ -217,7 +217,7 @@ impl TreeNode {
             if goes_right { (&mut right, &mut right_count, index - cut) } else { (bytes, count, index) };
         let at = offset_of(to, index);
         to.reserve_exact(length_bytes(item.len()) + item.len());
-        insert_at(to, at, item);
+        insert_item(to, at, item);
         *to_count += 1;
 
         let right = TreeNode::Leaf { bytes: right, count: right_count };
@@ -371,22 +371,6 @@ impl TreeNode {
             }
         }
     }
-}
-
-fn insert_at(bytes: &mut Vec<u8>, at: usize, item: &[u8]) {
-    if at == bytes.len() {
-        return put_item(item, bytes);
-    }
-
-    let length = length_bytes(item.len());
-    let mut head = Vec::with_capacity(5);
-    super::packed::put_length(item.len(), &mut head);
-
-    let tail = bytes.len() - at;
-    bytes.resize(bytes.len() + length + item.len(), 0);
-    bytes.copy_within(at..at + tail, at + length + item.len());
-    bytes[at..at + length].copy_from_slice(&head);
-    bytes[at + length..at + length + item.len()].copy_from_slice(item);
 }
 
 /// Merges child `at` with the next one, if either is underfull and they fit together.
