@@ -15,6 +15,7 @@
 //! A lock is held for only part of one slot at a time. A scan skips empty slots without locking.
 
 use crate::item::Layout;
+use crate::listing::SLOTS_AHEAD;
 use crate::stripe::Stripe;
 use crate::table::{Word, order_of};
 use crate::value::{Large, PLACE_BITS, ValueRef};
@@ -240,6 +241,8 @@ impl Engine {
 
         for slot in first..u64::from(end_slot) {
             let slot = slot as u16;
+            self.prefetch_slot(usize::from(slot) + SLOTS_AHEAD);
+
             if self.hints[usize::from(slot)].load(Relaxed) != 0 && wanted(slot) {
                 loop {
                     let stripe = self.stripes[self.stripe_of(slot)].lock();

@@ -264,27 +264,19 @@ pub(crate) fn walk(
     cursor
 }
 
-/// Visits all keys of the selected database that this node serves and the client may see.
-fn each_shown(context: &Context<'_>, visit: &mut dyn FnMut(&[u8])) {
+/// Visits the keys of the selected database that match `pattern`, if this node serves them and the client may see them.
+fn each_shown(context: &Context<'_>, pattern: &[u8], visit: &mut dyn FnMut(&[u8])) {
     let shown = context.shown();
+    let is_match = |key: &[u8]| glob::matches(pattern, key, Case::Sensitive) && shown.has(key);
 
-    context.keyspace.engine.list(&|slot| context.is_mine(slot), context.database, context.now_ms, &mut |entry| {
-        if shown.has(entry.key) {
-            visit(entry.key);
-        }
-    });
+    context.keyspace.engine.list(|slot| context.is_mine(slot), is_match, context.database, context.now_ms, visit);
 }
 
 /// Implements `KEYS pattern`. The result is deduplicated, because a key that is deleted and recreated during the scan
 /// may be visited twice.
 pub fn keys(context: &mut Context<'_>) -> Result<(), WireError> {
-    let pattern = context.arg(1);
     let mut found = Vec::new();
-    each_shown(context, &mut |key| {
-        if glob::matches(pattern, key, Case::Sensitive) {
-            found.push(Box::<[u8]>::from(key));
-        }
-    });
+    each_shown(context, context.arg(1), &mut |key| found.push(Box::<[u8]>::from(key)));
 
     found.sort_unstable();
     found.dedup();
@@ -353,7 +345,7 @@ pub fn clear_shown(context: &Context<'_>) -> Result<(), WireError> {
 /// Counts the keys of the selected database that the client may see.
 pub fn count_shown(context: &Context<'_>) -> u64 {
     let mut count = 0;
-    each_shown(context, &mut |_| count += 1);
+    each_shown(context, b"*", &mut |_| count += 1);
     count
 }
 

@@ -33,7 +33,22 @@ pub fn glob_of_prefix(prefix: &[u8]) -> Vec<u8> {
 }
 
 /// Returns `true` if all of `text` matches `pattern`. Returns `false` if the step budget runs out.
+#[inline]
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
+    // Most patterns start with literal bytes, which rule out most keys.
+    for (wanted, byte) in pattern.iter().zip(text) {
+        if matches!(wanted, b'*' | b'?' | b'[' | b'\\') {
+            break;
+        }
+        if !is_same(*wanted, *byte, case) {
+            return false;
+        }
+    }
+
+    matches_with_backtracking(pattern, text, case)
+}
+
+fn matches_with_backtracking(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let mut budget = STEPS + STEPS_PER_BYTE * (pattern.len() + text.len());
     let mut at = 0;
     let mut taken = 0;
@@ -121,10 +136,12 @@ fn in_range(first: u8, last: u8, byte: u8, case: Case) -> bool {
     (first.min(last)..=first.max(last)).contains(&byte)
 }
 
+#[inline]
 fn is_same(one: u8, other: u8, case: Case) -> bool {
     folded(one, case) == folded(other, case)
 }
 
+#[inline]
 fn folded(byte: u8, case: Case) -> u8 {
     match case {
         Case::Sensitive => byte,

@@ -144,9 +144,10 @@ impl Stripe {
 
     /// Returns the number of entries in one slot and database.
     pub fn slot_items(&self, slot: u16, database: u16) -> u64 {
-        let others = self.others.range((slot, 0)..=(slot, u16::MAX));
+        let others = || self.others.range((slot, 0)..=(slot, u16::MAX));
         match database {
-            0 => self.slot_items_of_all(slot) - others.map(|(_, count)| u64::from(*count)).sum::<u64>(),
+            0 if self.others.is_empty() => self.slot_items_of_all(slot),
+            0 => self.slot_items_of_all(slot) - others().map(|(_, count)| u64::from(*count)).sum::<u64>(),
             _ => self.others.get(&(slot, database)).map_or(0, |count| u64::from(*count)),
         }
     }
