@@ -17,7 +17,11 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+/// Whether an accepted socket has the TCP options of its listener, which saves five system calls.
+const SOCKETS_INHERIT_OPTIONS: bool = cfg!(target_os = "linux");
 
 /// A non-blocking TCP or Unix socket on which clients connect.
 #[derive(Debug)]
@@ -52,15 +56,12 @@ async fn accept(
     shared: Arc<Shared>,
 ) {
     let ClientListener { socket, kind, tls, keepalive } = listener;
-    let socket = match Registered::new(socket) {
+    let mut socket = match Registered::new(socket, keepalive) {
         Ok(socket) => socket,
         Err(error) => return tracing::error!("cannot accept clients: {error}"),
     };
 
     let pass_on = |client: Socket| -> io::Result<()> {
-        if let Registered::Tcp(_) = socket {
-            sockets::tune_client(&client, keepalive)?;
-        }
         match acceptor.clone().filter(|_| tls != TlsMode::Off).map(|acceptor| (acceptor, pool.arrive())) {
             None => admit(Incoming::plain(client.into()), kind, &pool, &shared),
             Some((_, None)) => shared.core.clients().refuse(),
@@ -85,7 +86,7 @@ async fn accept(
             accepted = socket.accept() => accepted,
             _ = stop.wait_for(|stop| *stop >= StopPhase::Orderly) => return,
         };
-        match accepted.map(pass_on) {
+        match accepted.map(|client| socket.prepare(&client).and_then(|()| pass_on(client))) {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!("client disconnected immediately after connecting: {error}"),
             Err(error) => {
@@ -97,24 +98,72 @@ async fn accept(
     }
 }
 
-/// A listener that is registered with this thread's runtime.
-enum Registered {
-    Tcp(TcpListener),
-    Unix(UnixListener),
+/// A listener that is registered with this thread's runtime. The sockets that it returns are not.
+struct Registered {
+    socket: AsyncFd<Socket>,
+    /// The keepalive time to set on each new socket, or `None` if they need no TCP options or inherit them.
+    keepalive: Option<Duration>,
 }
 
 impl Registered {
-    fn new(socket: Socket) -> io::Result<Registered> {
-        match socket.local_addr()?.is_unix() {
-            true => UnixListener::from_std(socket.into()).map(Registered::Unix),
-            false => TcpListener::from_std(socket.into()).map(Registered::Tcp),
+    fn new(socket: Socket, keepalive: Duration) -> io::Result<Registered> {
+        let is_tcp = !socket.local_addr()?.is_unix();
+        if is_tcp {
+            sockets::tune_client(&socket, keepalive)?;
         }
+
+        #[allow(unsafe_code)]
+        // SAFETY: the socket owns its descriptor, and is never replaced or borrowed mutably.
+        let socket = unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?;
+        Ok(Registered { socket, keepalive: is_tcp.then_some(keepalive) })
     }
 
-    async fn accept(&self) -> io::Result<Socket> {
-        Ok(match self {
-            Registered::Tcp(listener) => listener.accept().await?.0.into_std()?.into(),
-            Registered::Unix(listener) => listener.accept().await?.0.into_std()?.into(),
-        })
+    async fn accept(&mut self) -> io::Result<Socket> {
+        let accept = |socket: &Socket| {
+            let accepted = socket.accept();
+
+            // Once the backlog is empty, all further connections are made after the listener got its options.
+            let is_empty = matches!(&accepted, Err(error) if error.kind() == io::ErrorKind::WouldBlock);
+            if is_empty && SOCKETS_INHERIT_OPTIONS {
+                self.keepalive = None;
+            }
+            accepted
+        };
+
+        let (client, _) = self.socket.async_io(Interest::READABLE, accept).await?;
+        Ok(client)
+    }
+
+    /// Makes an accepted socket non-blocking, and gives it the TCP options of a client.
+    fn prepare(&self, client: &Socket) -> io::Result<()> {
+        rustix::io::ioctl_fionbio(client, true)?;
+        self.keepalive.map_or(Ok(()), |keepalive| sockets::tune_client(client, keepalive))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpStream;
+
+    #[tokio::test]
+    async fn early_and_late_clients_get_tcp_options() {
+        let keepalive = Duration::from_secs(77);
+        let listener = sockets::listen(([127, 0, 0, 1], 0).into(), false).expect("a free port");
+        let address = listener.local_addr().expect("bound");
+
+        let _early = TcpStream::connect(address).expect("connected");
+        let mut listener = Registered::new(listener.into(), keepalive).expect("registered");
+
+        for _ in 0..2 {
+            let client = listener.accept().await.expect("accepted");
+            listener.prepare(&client).expect("prepared");
+
+            assert!(client.tcp_nodelay().expect("set") && client.keepalive().expect("set"));
+            assert_eq!(client.tcp_keepalive_time().expect("set"), keepalive);
+
+            assert!(listener.accept().now_or_never().is_none());
+            TcpStream::connect(address).expect("connected");
+        }
     }
 }

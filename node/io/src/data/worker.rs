@@ -479,9 +479,9 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
 /// Passes a client to a worker, or rejects it with an error because of protected mode or the client limit.
 pub fn admit(incoming: Incoming, listener_kind: ListenerKind, pool: &WorkerPool, shared: &Shared) {
     shared.connections.of(listener_kind).accept(incoming.session.is_some());
-    let ends = (incoming.stream.peer_addr(), incoming.stream.local_addr());
-    let is_remote = matches!(ends, (Ok(remote), Ok(local)) if protected_mode::is_remote(remote, local));
-    if let Some(refusal) = protected_mode::refusal(shared, listener_kind).filter(|_| is_remote) {
+    let ends = || (incoming.stream.peer_addr(), incoming.stream.local_addr());
+    let is_remote = || matches!(ends(), (Ok(remote), Ok(local)) if protected_mode::is_remote(remote, local));
+    if let Some(refusal) = protected_mode::refusal(shared, listener_kind).filter(|_| is_remote()) {
         shared.core.clients().refuse();
         return incoming.refuse(refusal.as_bytes());
     }
