@@ -54,7 +54,13 @@ impl CompletedFanout<'_> {
                 {
                     return Ok(Some(search));
                 }
-                out.extend_from_slice(&reply);
+
+                // Adopting the buffer saves copying a large value.
+                if out.is_empty() && out.capacity() < reply.len() {
+                    out.bytes = reply;
+                } else {
+                    out.extend_from_slice(&reply);
+                }
                 Ok(None)
             }
             Err(error) if self.may_retry(0, error) => self.retry_whole(out),

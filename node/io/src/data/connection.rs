@@ -411,8 +411,18 @@ impl Connection {
             false => {}
         }
 
-        let mut stream = (&mut self.stream).take(length as u64);
-        pin!(stream.read_buf(&mut self.input)).poll(context)
+        if is_crowded {
+            let mut stream = (&mut self.stream).take(length as u64);
+            return pin!(stream.read_buf(&mut self.input)).poll(context);
+        }
+
+        loop {
+            match self.stream.try_append(&mut self.input) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                read => return Poll::Ready(read),
+            }
+            ready!(self.stream.poll_read_ready(context))?;
+        }
     }
 
     /// Returns the number of bytes to add to a large input buffer. Growing by at least 1/16 of its length limits how

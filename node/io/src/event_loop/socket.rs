@@ -10,6 +10,7 @@ use super::{TaskHandle, poll_budget, with_current};
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Interest, Token};
+use rustix::buffer::spare_capacity;
 use rustix::net::{RecvFlags, SendFlags, recv, send};
 use std::io::{self, IoSlice, Write};
 use std::net::TcpStream;
@@ -77,10 +78,22 @@ impl LoopSocket {
     /// that would find nothing. The exception is an end of stream whose event has already arrived.
     #[inline]
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.read_with(bytes.len(), |stream| Ok(recv(stream, bytes, RecvFlags::empty())?.0))
+    }
+
+    /// Like [`LoopSocket::try_read`], but appends to `bytes` without zeroing its spare capacity first.
+    pub fn try_append(&mut self, bytes: &mut Vec<u8>) -> io::Result<usize> {
+        let spare = bytes.capacity() - bytes.len();
+        debug_assert!(spare > 0, "an empty read would look like the end of the stream");
+
+        self.read_with(spare, |stream| Ok(recv(stream, spare_capacity(bytes), RecvFlags::empty())?.0))
+    }
+
+    #[inline(always)]
+    fn read_with(&mut self, capacity: usize, read: impl FnOnce(&TcpStream) -> io::Result<usize>) -> io::Result<usize> {
         let readiness = &self.task.readiness;
-        let read = || Ok(recv(&self.stream, &mut *bytes, RecvFlags::empty())?.0);
-        let length = attempt(&readiness.readable, &mut self.drained_at, read)?;
-        if (1..bytes.len()).contains(&length) && !readiness.is_closed.load(Relaxed) {
+        let length = attempt(&readiness.readable, &mut self.drained_at, || read(&self.stream))?;
+        if (1..capacity).contains(&length) && !readiness.is_closed.load(Relaxed) {
             self.drained_at = Some(readiness.readable.load(Relaxed));
         }
         super::count_received(length);

@@ -8,7 +8,7 @@ use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 
 /// Maximum number of bytes of an uninitialized buffer that are zeroed for one read.
-const ZEROED_BYTES_MAX: usize = 256 << 10;
+pub(super) const ZEROED_BYTES_MAX: usize = 256 << 10;
 
 /// A non-blocking TCP or Unix socket.
 pub enum Socket {

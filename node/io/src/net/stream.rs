@@ -4,7 +4,7 @@
 //! because it needs the same system calls. Only its addresses and TCP options differ.
 
 use crate::event_loop::LoopSocket;
-use crate::net::socket::Socket;
+use crate::net::socket::{Socket, ZEROED_BYTES_MAX};
 use crate::net::tls::common_name;
 use crate::net::tls::encrypted::Encrypted;
 use crate::net::tls::links::peer_of;
@@ -147,6 +147,19 @@ impl Stream {
             Stream::Plain(stream) => stream.try_read(bytes),
             Stream::Tls(encrypted) => encrypted.try_read(bytes),
         }
+    }
+
+    /// Appends to the spare capacity of `bytes` without blocking. Returns 0 at end of stream.
+    pub fn try_append(&mut self, bytes: &mut Vec<u8>) -> io::Result<usize> {
+        if let Stream::Plain(Socket::Worker(socket)) = self {
+            return socket.try_append(bytes);
+        }
+
+        let start = bytes.len();
+        bytes.resize(bytes.capacity().min(start + ZEROED_BYTES_MAX), 0);
+        let read = self.try_read(&mut bytes[start..]);
+        bytes.truncate(start + read.as_ref().map_or(0, |length| *length));
+        read
     }
 
     /// Writes without blocking. After `WouldBlock`, the next write must start with the same bytes.

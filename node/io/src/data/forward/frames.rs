@@ -26,7 +26,7 @@ pub(super) fn consume(buffer: &mut Vec<u8>, done: usize) {
 #[derive(Default)]
 pub struct Frames {
     buffer: Vec<u8>,
-    /// Whether the last read filled its buffer. More data is then likely to be waiting, so the task yields before
+    /// Whether the last read was large. More data is then likely to be waiting, so the task yields before
     /// reading again.
     is_flooded: bool,
 }
@@ -43,11 +43,17 @@ impl Frames {
 
     /// Reads from `stream` once, without blocking. Returns `false` at end of stream.
     pub fn read(&mut self, stream: &mut Stream, scratch: &mut [u8]) -> io::Result<bool> {
-        match stream.try_read(scratch) {
+        // A link that has needed a large buffer keeps it, and saves the copy. The others stay small.
+        let is_direct = !stream.is_encrypted() && self.buffer.capacity() - self.buffer.len() >= scratch.len();
+        let read = match is_direct {
+            true => stream.try_append(&mut self.buffer),
+            false => stream.try_read(scratch).inspect(|length| self.buffer.extend_from_slice(&scratch[..*length])),
+        };
+
+        match read {
             Ok(0) => Ok(false),
             Ok(length) => {
-                self.is_flooded = length == scratch.len();
-                self.buffer.extend_from_slice(&scratch[..length]);
+                self.is_flooded = length >= scratch.len();
                 Ok(true)
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
@@ -55,7 +61,7 @@ impl Frames {
         }
     }
 
-    /// Yields to the worker's other tasks if the last read filled its buffer.
+    /// Yields to the worker's other tasks if the last read was large.
     ///
     /// Awaiting a socket that is already ready does not yield, so a peer that sends continuously would otherwise
     /// monopolise the worker.
