@@ -48,15 +48,15 @@ impl Part {
     /// Returns the part of `node`, adding it if necessary.
     #[inline]
     pub fn of(parts: &mut Vec<Part>, node: NodeId) -> &mut Part {
-        Part::with_capacity(parts, node, CALL_BYTES_RESERVED)
+        Part::with_capacity(parts, node, || CALL_BYTES_RESERVED)
     }
 
     /// Like [`Part::of`], but a new part has room for `bytes` of calls.
     #[inline]
-    pub fn with_capacity(parts: &mut Vec<Part>, node: NodeId, bytes: usize) -> &mut Part {
+    pub fn with_capacity(parts: &mut Vec<Part>, node: NodeId, bytes: impl FnOnce() -> usize) -> &mut Part {
         match parts.iter().position(|part| part.node == node) {
             Some(index) => &mut parts[index],
-            None => Part::add(parts, node, bytes),
+            None => Part::add(parts, node, bytes()),
         }
     }
 
@@ -234,6 +234,11 @@ impl Round {
         if self.local.log_as(cx, id, self.anchor()).is_err() {
             self.abort_cause.get_or_insert(AbortCause::NotServing(cx.view.me));
         }
+    }
+
+    /// Sends `node` a message that it answers at once, and that has no effect.
+    pub fn probe(&mut self, cx: &RoundContext<'_>, node: NodeId) -> Arc<RemoteCall> {
+        cx.send(node, &Message::Probe(self.id(cx.node)))
     }
 
     pub fn involves(&self, node: NodeId) -> bool {

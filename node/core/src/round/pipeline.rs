@@ -41,6 +41,9 @@ use std::time::Duration;
 pub(crate) const UNITS_MAX: usize = 1024;
 pub(crate) const BYTES_MAX: usize = 256 << 10;
 
+/// Time after which a shared round no longer delays the next one. No round does so if commits usually take longer.
+const GATHER_TIMEOUT: Duration = Duration::from_millis(5);
+
 /// The properties of a run that determine its round.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Needs {
@@ -158,10 +161,12 @@ struct Pipeline {
     queue: Option<(Place, Class)>,
     runs: Vec<Run>,
     attempt: Option<Box<Attempt>>,
-    /// Time after which a queued round no longer holds up its runs or its queue.
-    deadline: Duration,
+    /// Time at which the current attempt began, until it has reached its time limit.
+    began: Option<Duration>,
     /// Whether runs have joined the round after it had queued for its keys. They do so in one attempt only.
     has_late_runs: bool,
+    /// Whether the current attempt has been aborted so that late runs can join.
+    is_restarting: bool,
     /// Whether an attempt has met a conflict on a slot for which it had not queued.
     is_repeated: bool,
 }
@@ -180,8 +185,9 @@ impl Pipeline {
             queue,
             runs,
             attempt: None,
-            deadline: Duration::MAX,
+            began: None,
             has_late_runs: false,
+            is_restarting: false,
             is_repeated: false,
         }
     }
@@ -227,13 +233,21 @@ impl Pipeline {
             Stage::Shared | Stage::Alone => Locking::Try,
         };
 
-        match self.stage {
-            Stage::Queued => self.deadline = cx.now + cx.node.rounds.queues.lock_timeout(),
-            Stage::Shared | Stage::Alone => self.pass_on_queue(cx),
+        self.began = Some(cx.now);
+        if self.stage == Stage::Shared && self.should_gather(cx) {
+            cx.node.stats().worker(cx.thread).gathering_rounds.add(1);
+        } else if self.stage != Stage::Queued {
+            self.pass_on_queue(cx);
         }
 
         let only_slot = hot_slot::shared_by(&self.runs).filter(|_| !self.is_repeated);
         Attempt::new(cx, &self.runs, locking, only_slot).map(Box::new)
+    }
+
+    /// Returns whether the worker's next round should wait until this one has prepared. That round then has more runs, and
+    /// its steps travel with this one's commit. Only a busy worker finds several runs in one turn.
+    fn should_gather(&self, cx: &RoundContext<'_>) -> bool {
+        self.runs.len() > 1 && cx.node.rounds.queues.commit_time().is_some_and(|time| time < GATHER_TIMEOUT)
     }
 
     /// Returns the number of leading units that have or may have run, or the reason why none has.
@@ -246,16 +260,57 @@ impl Pipeline {
             attempt.extend(&self.runs);
         }
 
-        attempt.poll_prepare(cx);
-        if cx.now >= self.deadline {
-            self.deadline = Duration::MAX;
-            self.pass_on_queue(cx);
+        if self.should_restart(cx, attempt) {
+            self.has_late_runs = true;
+            self.is_restarting = attempt.stop_waiting(cx);
+            cx.node.stats().worker(cx.thread).restarted_rounds.add(1);
+        }
 
-            if attempt.stop_waiting(cx) {
-                cx.node.rounds.queues.note_timeout();
-            }
+        attempt.poll_prepare(cx);
+        match self.stage {
+            Stage::Shared => self.limit_gathering(cx, attempt),
+            Stage::Queued => self.limit_waiting(cx, attempt),
+            Stage::Alone => {}
         }
         attempt.poll_result(cx)
+    }
+
+    /// Returns whether a queued round should give up its place, because many more runs have arrived behind it. Otherwise,
+    /// the first client to return from a round would get the next one to itself, and the others would wait for both.
+    fn should_restart(&self, cx: &RoundContext<'_>, attempt: &Attempt) -> bool {
+        let Some((place, class)) = self.queue else { return false };
+
+        !self.has_late_runs
+            && attempt.is_waiting_for_first_node()
+            && cx.node.rounds.queues.has_batch(place, class, &self.runs)
+    }
+
+    /// Starts the worker's next round once a shared round has prepared, or has taken too long.
+    fn limit_gathering(&mut self, cx: &RoundContext<'_>, attempt: &Attempt) {
+        let is_late = self.began.is_some_and(|began| cx.since(began) >= GATHER_TIMEOUT);
+        if is_late || !attempt.is_preparing() {
+            self.pass_on_queue(cx);
+        }
+    }
+
+    /// Ends a queued round's wait for its keys, and starts the node's next round, once the wait has taken too long.
+    fn limit_waiting(&mut self, cx: &RoundContext<'_>, attempt: &mut Attempt) {
+        let queues = &cx.node.rounds.queues;
+        let is_late = || self.began.is_some_and(|began| cx.since(began) >= queues.lock_timeout());
+        if self.is_restarting || !is_late() {
+            return;
+        }
+
+        // The timeout depends on the latency, which a node does not know before its first commit.
+        if !attempt.poll_latency(cx) || !is_late() {
+            return;
+        }
+
+        self.began = None;
+        self.pass_on_queue(cx);
+        if attempt.stop_waiting(cx) {
+            queues.note_timeout();
+        }
     }
 
     /// Completes the runs that an attempt has started. Returns the reason if it has started none.
@@ -318,7 +373,7 @@ impl Task for Pipeline {
             // The next attempt queues for all keys, including those of late runs.
             self.is_repeated = result == Err(AbortCause::Conflict) && attempt.has_unqueued_keys();
             let abort_cause = self.conclude(cx, attempt, result);
-            if !self.is_repeated {
+            if !self.is_repeated && !std::mem::take(&mut self.is_restarting) {
                 break abort_cause;
             }
         };

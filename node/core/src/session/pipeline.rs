@@ -129,7 +129,13 @@ impl Session {
     /// Returns whether the batch may contain a run. A single request is one only if it has other clients to share a round with.
     #[inline]
     pub(super) fn may_start_run(&mut self, node: &Node, view: &View) -> bool {
-        self.batch.has_remote(node, view) || (self.batch.is_one_split_write() && node.has_open_rounds(self.worker))
+        if self.batch.is_one_split_write() {
+            return node.has_open_rounds(self.worker);
+        }
+
+        // A local transaction that queued for a hot slot on its own would take a whole turn with it.
+        let may_use_hot_slot = || node.rounds.hot_slot(|| node.now()).is_some();
+        self.batch.has_remote(node, view) || (self.batch.count_remaining() > 1 && may_use_hot_slot())
     }
 
     /// Replies to the current request if it has been forwarded, or forwards it together with those behind it.
@@ -286,7 +292,7 @@ impl Session {
 
                 self.state.written.note_single(view, command, place.slot);
                 if let Some(owner) = unit.owner.filter(|_| !sent.keeps(unit, view.me)) {
-                    let part = Part::with_capacity(&mut plan.parts, owner, part_bytes);
+                    let part = Part::with_capacity(&mut plan.parts, owner, || part_bytes);
                     Call { index, database, request }.encode(&mut part.work.calls);
                 }
             }

@@ -1,6 +1,7 @@
 //! One round for a sequence of runs: joins their calls, drives the round, and hands each run its replies.
 
 use super::Run;
+use super::queues::COMMIT_TIME_MAX;
 use crate::command::Gateway;
 use crate::commit::Cut;
 use crate::commit::message::{Call, Locking, Response, Status, Timing};
@@ -9,10 +10,12 @@ use crate::intent::Holder;
 use crate::round::coordinator::{Part, Round};
 use crate::round::plan::{Plan, owner_of};
 use crate::round::retry::{AbortCause, Retries};
-use crate::round::tasks::{Confirmation, RoundContext};
+use crate::round::tasks::{Confirmation, RemoteCall, RoundContext};
 use crate::transaction::with_call;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{PartitionId, Slot};
+use std::sync::Arc;
+use std::time::Duration;
 
 pub(super) struct Attempt {
     round: Round,
@@ -31,6 +34,8 @@ pub(super) struct Attempt {
     cut: Cut,
     /// The wait for the log entries on which the local replies depend.
     confirmation: Option<Confirmation>,
+    /// The message that measures the latency, and the time at which it was sent.
+    probe: Option<(Arc<RemoteCall>, Duration)>,
 }
 
 impl Attempt {
@@ -69,6 +74,7 @@ impl Attempt {
             queued_runs: None,
             cut: Cut::ABORT,
             confirmation: None,
+            probe: None,
         };
         attempt.extend(runs);
 
@@ -94,10 +100,16 @@ impl Attempt {
 
     /// Adds the calls of those `runs` that follow the known ones. No call may have been sent yet.
     pub fn extend(&mut self, runs: &[Run]) {
-        for run in &runs[self.runs..] {
+        let added = &runs[self.runs..];
+        let bytes_for = |node| {
+            let parts = added.iter().flat_map(|run| &run.parts);
+            parts.filter(|part| part.node == node).map(|part| part.work.calls.len()).sum()
+        };
+
+        for run in added {
             let shift = unit_index(self.units, false) - unit_index(0, false);
             for part in &run.parts {
-                let joined = Part::with_capacity(&mut self.plan.parts, part.node, part.work.calls.len());
+                let joined = Part::with_capacity(&mut self.plan.parts, part.node, || bytes_for(part.node));
                 joined.split_keys += part.split_keys;
                 append_shifted(&part.work.calls, shift, &mut joined.work.calls);
             }
@@ -111,6 +123,34 @@ impl Attempt {
     /// Returns whether the round has queued for some of its slots, but not for all.
     pub fn has_unqueued_keys(&self) -> bool {
         self.queued_runs.is_some_and(|queued| queued < self.runs)
+    }
+
+    /// Returns whether the round has not asked for its outcome yet.
+    pub fn is_preparing(&self) -> bool {
+        self.round.is_open()
+    }
+
+    /// Returns whether the round queues with its calls, and no node has granted it any keys yet.
+    pub fn is_waiting_for_first_node(&self) -> bool {
+        let has_result = self.plan.parts.iter().any(|part| part.result.is_some());
+        self.round.is_open() && self.mode == (Locking::Ordered, Timing::Deferred) && !has_result
+    }
+
+    /// Measures the latency to one of the round's nodes, unless commits have shown it. Returns `false` while that is in
+    /// progress.
+    pub fn poll_latency(&mut self, cx: &RoundContext<'_>) -> bool {
+        let queues = &cx.node.rounds.queues;
+        let remote = self.plan.parts.iter().map(|part| part.node).find(|node| *node != cx.view.me);
+        let Some(node) = remote.filter(|_| queues.commit_time().is_none()) else { return true };
+
+        let (call, sent) = self.probe.get_or_insert_with(|| (self.round.probe(cx, node), cx.now));
+        let waited = cx.since(*sent);
+        match call.take() {
+            Some(Ok(_)) => queues.note_commit(waited),
+            Some(Err(_)) => {}
+            None => return waited >= COMMIT_TIME_MAX,
+        }
+        true
     }
 
     /// Queues for the slots of a tentative round. Returns whether it has got them, once, when the wait ends.

@@ -20,7 +20,7 @@ const LOCK_TIMEOUT_COMMITS: u32 = 24;
 const DOUBLINGS_MAX: u32 = 4;
 
 /// The longest commit that counts in full towards the average.
-const COMMIT_TIME_MAX: Duration = Duration::from_millis(100);
+pub(super) const COMMIT_TIME_MAX: Duration = Duration::from_millis(100);
 
 /// The properties that runs must have in common to share a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +89,6 @@ impl Queues {
 
     /// Moves runs from the front of a queue to `runs`, for as long as all fit in one round.
     pub(super) fn take(&self, place: Place, class: Class, runs: &mut Vec<Run>) {
-        let bytes_of = |run: &Run| run.parts.iter().map(|part| part.work.calls.len()).sum::<usize>();
         let mut units: usize = runs.iter().map(|run| run.units).sum();
         let mut bytes: usize = runs.iter().map(bytes_of).sum();
 
@@ -108,6 +107,20 @@ impl Queues {
         }
     }
 
+    /// Returns whether at least twice as many runs wait as there are in `runs`, and would fit in their round.
+    pub(super) fn has_batch(&self, place: Place, class: Class, runs: &[Run]) -> bool {
+        let queues = self.at(place).lock();
+        let Some((_, queue)) = queues.iter().find(|(other, _)| *other == class) else { return false };
+
+        let count = 2 * runs.len();
+        let joined = || runs.iter().chain(queue.iter().take(count));
+
+        queue.len() >= count
+            && joined().all(|run| !run.needs.may_grow)
+            && joined().map(|run| run.units).sum::<usize>() <= UNITS_MAX
+            && joined().map(bytes_of).sum::<usize>() <= BYTES_MAX
+    }
+
     /// Removes a queue and returns `true` if it is empty. Otherwise the caller must start another task for it.
     pub(super) fn close_if_empty(&self, place: Place, class: Class) -> bool {
         let mut queues = self.at(place).lock();
@@ -118,15 +131,21 @@ impl Queues {
 
     /// Returns the time for which a queued round may wait for its keys.
     pub(super) fn lock_timeout(&self) -> Duration {
-        let commit = Duration::from_micros(self.commit_micros.load(Relaxed));
+        let commit = self.commit_time().unwrap_or_default();
         let usual = LOCK_TIMEOUT_MIN + commit * LOCK_TIMEOUT_COMMITS;
 
         (usual * (1 << self.doublings.load(Relaxed))).min(LOCK_TIMEOUT_MAX)
     }
 
+    /// Returns the usual duration of a commit, or `None` if there has been none.
+    pub(super) fn commit_time(&self) -> Option<Duration> {
+        let micros = self.commit_micros.load(Relaxed);
+        (micros > 0).then(|| Duration::from_micros(micros))
+    }
+
     /// Records the duration of a commit. Updates that race may be lost.
     pub fn note_commit(&self, took: Duration) {
-        let micros = took.min(COMMIT_TIME_MAX).as_micros() as u64;
+        let micros = (took.min(COMMIT_TIME_MAX).as_micros() as u64).max(1);
         let average = self.commit_micros.load(Relaxed);
 
         self.commit_micros.store(if average == 0 { micros } else { (3 * average + micros) / 4 }, Relaxed);
@@ -149,4 +168,8 @@ impl Queues {
             Place::Node => &self.conflicting,
         }
     }
+}
+
+fn bytes_of(run: &Run) -> usize {
+    run.parts.iter().map(|part| part.work.calls.len()).sum()
 }

@@ -223,8 +223,74 @@ fn conflicting_runs_wait_in_one_round() {
         assert!(client.finish().ends_with(&format!("*3|:{n}|:{n}|:{n}|")), "client {n}");
     }
 
-    // The first client has a round of its own. Each round visits two nodes in turn, and commits.
-    assert_eq!(round_trips(&cluster), 6);
+    // The first client's round restarts for the others. It then visits two nodes in turn, and commits.
+    assert_eq!(round_trips(&cluster), 3);
+    assert_eq!(cluster.nodes[0].stats().worker(0).restarted_rounds.read(), 1);
+}
+
+#[test]
+fn busy_worker_gathers_runs_behind_its_round() {
+    let cluster = Cluster::new(3);
+    let start = |client: usize| {
+        let [a, b, c] = [0, 1, 2].map(|node| key_of(node, 3, client));
+        Started::new(&cluster, &format!("INCR {a}|INCR {b}|INCR {c}"))
+    };
+    start(0).finish();
+
+    // The steps of the first two clients stay in flight while the others arrive, each in a turn of its own.
+    let mut clients = vec![start(1), start(2)];
+    assert_eq!(cluster.poll_rounds(), 2);
+    for client in 3..10 {
+        clients.push(start(client));
+        assert_eq!(cluster.poll_rounds(), 0, "client {client}");
+    }
+
+    assert!(clients.into_iter().all(|client| client.finish() == ":1|:1|:1|"));
+    assert_eq!(cluster.nodes[0].stats().totals().shared_runs, 9);
+}
+
+#[test]
+fn first_queued_round_allows_for_the_latency() {
+    let [a, b, c] = keys();
+    let cluster = Cluster::new(3);
+    let held = hold(&cluster.nodes[0], &a);
+    let clients = [1, 2].map(|_| Started::new(&cluster, &format!("MULTI|INCR {a}|INCR {b}|INCR {c}|EXEC")));
+
+    for _ in 0..10 {
+        cluster.nodes[0].maintain_rounds(0);
+        cluster.poll_rounds();
+        fixture::pass(Duration::from_millis(20));
+        cluster.hop();
+    }
+    drop(held);
+
+    assert!(clients.into_iter().all(|client| client.finish().contains("*3|")));
+    assert_eq!(cluster.nodes[0].stats().totals().separated_runs, 0);
+}
+
+#[test]
+fn local_transaction_joins_the_hot_slot_queue() {
+    let [a, _, c] = keys();
+    let cluster = replicated(Consistency::Eventual);
+    let view = cluster.nodes[0].view();
+    let partition_of = |key: &str| view.partition_of(slot_of(key.as_bytes()));
+    let beside = (1..).map(|n| key_of(0, 3, n)).find(|key| partition_of(key) != partition_of(&a)).expect("a key");
+    let finish = |started: Started<'_>| {
+        cluster.run_until(|| {
+            cluster.replicate();
+            started.fanout.is_ready()
+        });
+        started.finish()
+    };
+
+    let held = hold(&cluster.nodes[0], &a);
+    let clients = [1, 2].map(|_| Started::new(&cluster, &format!("MULTI|INCR {a}|INCR {c}|EXEC")));
+    while cluster.hop() {}
+    drop(held);
+    assert!(clients.into_iter().all(|client| finish(client).contains("*2|")));
+
+    let local = Started::new(&cluster, &format!("MULTI|INCR {a}|INCR {beside}|EXEC"));
+    assert!(finish(local).ends_with("*2|:3|:1|"));
 }
 
 /// Returns a cluster whose transactions need undo data, and in which node 0 has found the slot of `key` to be hot.

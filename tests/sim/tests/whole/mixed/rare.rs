@@ -71,6 +71,10 @@ rare_events! {
     HotSlotRound: Replicas SharedRounds Transactions,
     /// An anchor released its keys before its replicas had the commit record.
     ReleasedAnchor: Replicas SharedRounds Transactions,
+    /// A shared round delayed its worker's next round.
+    GatheringRound: SharedRounds Transactions,
+    /// A queued round gave up its place, so that later runs could join it.
+    RestartedRound: SharedRounds Transactions,
 }
 
 /// Values in the messages of rounds. `node/core/src/commit/message.rs` has the encoding.
@@ -95,7 +99,7 @@ pub struct Probes {
     /// The newest metadata that any process has applied.
     newest: Option<Arc<Metadata>>,
     /// Each node's counters of runs and their rounds at its last tick.
-    runs: BTreeMap<usize, [u64; 6]>,
+    runs: BTreeMap<usize, [u64; 8]>,
 }
 
 /// The latest primary of a partition. Its intents remain readable after it has crashed.
@@ -181,6 +185,8 @@ impl Probes {
             (Rare::ScriptInRound, &stats.scripts_in_rounds),
             (Rare::HotSlotRound, &stats.hot_slot_rounds),
             (Rare::ReleasedAnchor, &stats.released_anchors),
+            (Rare::GatheringRound, &stats.gathering_rounds),
+            (Rare::RestartedRound, &stats.restarted_rounds),
         ];
         let before = self.runs.insert(process.index, counters.map(|(_, counter)| counter.read())).unwrap_or_default();
 
