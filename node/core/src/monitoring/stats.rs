@@ -99,8 +99,6 @@ pub struct WorkerStats {
     pub separated_runs: Counter,
     /// Rounds of runs that queued only for the slot that all of them use.
     pub hot_slot_rounds: Counter,
-    /// Shared rounds that delayed their worker's next round, so that it had more runs.
-    pub gathering_rounds: Counter,
     /// Queued rounds that gave up their place, so that later runs could join them.
     pub restarted_rounds: Counter,
     /// Rounds whose anchor on this node released its keys before the replicas had the commit record.
@@ -337,7 +335,6 @@ impl WorkerStats {
             queued_runs: Counter::default(),
             separated_runs: Counter::default(),
             hot_slot_rounds: Counter::default(),
-            gathering_rounds: Counter::default(),
             restarted_rounds: Counter::default(),
             released_anchors: Counter::default(),
             scripts_in_rounds: Counter::default(),

@@ -41,9 +41,6 @@ use std::time::Duration;
 pub(crate) const UNITS_MAX: usize = 1024;
 pub(crate) const BYTES_MAX: usize = 256 << 10;
 
-/// Time after which a shared round no longer delays the next one. No round does so if commits usually take longer.
-const GATHER_TIMEOUT: Duration = Duration::from_millis(5);
-
 /// The properties of a run that determine its round.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Needs {
@@ -161,7 +158,7 @@ struct Pipeline {
     queue: Option<(Place, Class)>,
     runs: Vec<Run>,
     attempt: Option<Box<Attempt>>,
-    /// Time at which the current attempt began, until it has reached its time limit.
+    /// Time at which a queued round's attempt began, until it has reached its time limit.
     began: Option<Duration>,
     /// Whether runs have joined the round after it had queued for its keys. They do so in one attempt only.
     has_late_runs: bool,
@@ -233,21 +230,13 @@ impl Pipeline {
             Stage::Shared | Stage::Alone => Locking::Try,
         };
 
-        self.began = Some(cx.now);
-        if self.stage == Stage::Shared && self.should_gather(cx) {
-            cx.node.stats().worker(cx.thread).gathering_rounds.add(1);
-        } else if self.stage != Stage::Queued {
-            self.pass_on_queue(cx);
+        match self.stage {
+            Stage::Queued => self.began = Some(cx.now),
+            Stage::Shared | Stage::Alone => self.pass_on_queue(cx),
         }
 
         let only_slot = hot_slot::shared_by(&self.runs).filter(|_| !self.is_repeated);
         Attempt::new(cx, &self.runs, locking, only_slot).map(Box::new)
-    }
-
-    /// Returns whether the worker's next round should wait until this one has prepared. That round then has more runs, and
-    /// its steps travel with this one's commit. Only a busy worker finds several runs in one turn.
-    fn should_gather(&self, cx: &RoundContext<'_>) -> bool {
-        self.runs.len() > 1 && cx.node.rounds.queues.commit_time().is_some_and(|time| time < GATHER_TIMEOUT)
     }
 
     /// Returns the number of leading units that have or may have run, or the reason why none has.
@@ -267,11 +256,7 @@ impl Pipeline {
         }
 
         attempt.poll_prepare(cx);
-        match self.stage {
-            Stage::Shared => self.limit_gathering(cx, attempt),
-            Stage::Queued => self.limit_waiting(cx, attempt),
-            Stage::Alone => {}
-        }
+        self.limit_waiting(cx, attempt);
         attempt.poll_result(cx)
     }
 
@@ -283,14 +268,6 @@ impl Pipeline {
         !self.has_late_runs
             && attempt.is_waiting_for_first_node()
             && cx.node.rounds.queues.has_batch(place, class, &self.runs)
-    }
-
-    /// Starts the worker's next round once a shared round has prepared, or has taken too long.
-    fn limit_gathering(&mut self, cx: &RoundContext<'_>, attempt: &Attempt) {
-        let is_late = self.began.is_some_and(|began| cx.since(began) >= GATHER_TIMEOUT);
-        if is_late || !attempt.is_preparing() {
-            self.pass_on_queue(cx);
-        }
     }
 
     /// Ends a queued round's wait for its keys, and starts the node's next round, once the wait has taken too long.

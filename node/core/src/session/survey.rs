@@ -125,7 +125,7 @@ impl Survey<'_> {
         let first @ (parsed, args, _) = requests.next()?;
         let command = self.admit(first)?;
 
-        if command.is_plain() || (is_split(command) && args.len() == 2) {
+        if command.is_plain() || has_one_of_many_keys(command, args) {
             return self.add_single(command, args, parsed.place?.slot);
         }
         if !self.admits_all_units {
@@ -327,6 +327,13 @@ impl Survey<'_> {
 
 fn is_split(command: &Command) -> bool {
     matches!(command.gateway, Gateway::Split(_))
+}
+
+/// Returns whether a request gives only one key to a command that takes a list of them, as `DEL key` or `PFCOUNT key` do.
+#[inline]
+fn has_one_of_many_keys(command: &Command, args: Args<'_>) -> bool {
+    let is_simple_read = || command.is_read() && command.internal_flags == InternalFlags::NONE;
+    args.len() == 2 && (is_split(command) || (command.gateway == Gateway::SameSlot && is_simple_read()))
 }
 
 fn may_grow_string(command: &Command) -> bool {

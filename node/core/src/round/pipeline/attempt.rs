@@ -125,11 +125,6 @@ impl Attempt {
         self.queued_runs.is_some_and(|queued| queued < self.runs)
     }
 
-    /// Returns whether the round has not asked for its outcome yet.
-    pub fn is_preparing(&self) -> bool {
-        self.round.is_open()
-    }
-
     /// Returns whether the round queues with its calls, and no node has granted it any keys yet.
     pub fn is_waiting_for_first_node(&self) -> bool {
         let has_result = self.plan.parts.iter().any(|part| part.result.is_some());

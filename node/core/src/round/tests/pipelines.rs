@@ -86,6 +86,8 @@ fn compound_units_do_not_end_a_run() {
         ("SET a# x|MULTI|INCR a#|MSET b# 1 c# 2|GET b#|EXEC|INCR c#", 2),
         ("MULTI|GET a#|GET b#|EXEC", 2),
         ("GET a#|MGET a# b# c#|EXISTS b# c#", 1),
+        ("PFCOUNT a#|SUNION b#", 1),
+        ("PFADD a# x|PFCOUNT a#|SADD b# x|PFCOUNT b#|SINTER b#", 2),
     ] {
         let cluster = Cluster::new(3);
         let lines = repeated(unit);
@@ -226,27 +228,6 @@ fn conflicting_runs_wait_in_one_round() {
     // The first client's round restarts for the others. It then visits two nodes in turn, and commits.
     assert_eq!(round_trips(&cluster), 3);
     assert_eq!(cluster.nodes[0].stats().worker(0).restarted_rounds.read(), 1);
-}
-
-#[test]
-fn busy_worker_gathers_runs_behind_its_round() {
-    let cluster = Cluster::new(3);
-    let start = |client: usize| {
-        let [a, b, c] = [0, 1, 2].map(|node| key_of(node, 3, client));
-        Started::new(&cluster, &format!("INCR {a}|INCR {b}|INCR {c}"))
-    };
-    start(0).finish();
-
-    // The steps of the first two clients stay in flight while the others arrive, each in a turn of its own.
-    let mut clients = vec![start(1), start(2)];
-    assert_eq!(cluster.poll_rounds(), 2);
-    for client in 3..10 {
-        clients.push(start(client));
-        assert_eq!(cluster.poll_rounds(), 0, "client {client}");
-    }
-
-    assert!(clients.into_iter().all(|client| client.finish() == ":1|:1|:1|"));
-    assert_eq!(cluster.nodes[0].stats().totals().shared_runs, 9);
 }
 
 #[test]

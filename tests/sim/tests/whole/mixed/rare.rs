@@ -71,8 +71,6 @@ rare_events! {
     HotSlotRound: Replicas SharedRounds Transactions,
     /// An anchor released its keys before its replicas had the commit record.
     ReleasedAnchor: Replicas SharedRounds Transactions,
-    /// A shared round delayed its worker's next round.
-    GatheringRound: SharedRounds Transactions,
     /// A queued round gave up its place, so that later runs could join it.
     RestartedRound: SharedRounds Transactions,
 }
@@ -99,7 +97,7 @@ pub struct Probes {
     /// The newest metadata that any process has applied.
     newest: Option<Arc<Metadata>>,
     /// Each node's counters of runs and their rounds at its last tick.
-    runs: BTreeMap<usize, [u64; 8]>,
+    runs: BTreeMap<usize, [u64; 7]>,
 }
 
 /// The latest primary of a partition. Its intents remain readable after it has crashed.
@@ -185,7 +183,6 @@ impl Probes {
             (Rare::ScriptInRound, &stats.scripts_in_rounds),
             (Rare::HotSlotRound, &stats.hot_slot_rounds),
             (Rare::ReleasedAnchor, &stats.released_anchors),
-            (Rare::GatheringRound, &stats.gathering_rounds),
             (Rare::RestartedRound, &stats.restarted_rounds),
         ];
         let before = self.runs.insert(process.index, counters.map(|(_, counter)| counter.read())).unwrap_or_default();
