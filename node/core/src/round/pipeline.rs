@@ -41,6 +41,10 @@ use std::time::Duration;
 pub(crate) const UNITS_MAX: usize = 1024;
 pub(crate) const BYTES_MAX: usize = 256 << 10;
 
+/// Number of times that a queued round may give up its place. Runs arrive in two waves: those that met their conflict on
+/// this node, and a round trip later those that met it on another.
+const RESTARTS_MAX: u32 = 2;
+
 /// The properties of a run that determine its round.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Needs {
@@ -164,6 +168,7 @@ struct Pipeline {
     has_late_runs: bool,
     /// Whether the current attempt has been aborted so that late runs can join.
     is_restarting: bool,
+    restarts: u32,
     /// Whether an attempt has met a conflict on a slot for which it had not queued.
     is_repeated: bool,
 }
@@ -185,6 +190,7 @@ impl Pipeline {
             began: None,
             has_late_runs: false,
             is_restarting: false,
+            restarts: 0,
             is_repeated: false,
         }
     }
@@ -250,7 +256,7 @@ impl Pipeline {
         }
 
         if self.should_restart(cx, attempt) {
-            self.has_late_runs = true;
+            self.restarts += 1;
             self.is_restarting = attempt.stop_waiting(cx);
             cx.node.stats().worker(cx.thread).restarted_rounds.add(1);
         }
@@ -260,12 +266,12 @@ impl Pipeline {
         attempt.poll_result(cx)
     }
 
-    /// Returns whether a queued round should give up its place, because many more runs have arrived behind it. Otherwise,
+    /// Returns whether a queued round should give up its place, because as many runs have arrived behind it. Otherwise,
     /// the first client to return from a round would get the next one to itself, and the others would wait for both.
     fn should_restart(&self, cx: &RoundContext<'_>, attempt: &Attempt) -> bool {
         let Some((place, class)) = self.queue else { return false };
 
-        !self.has_late_runs
+        self.restarts < RESTARTS_MAX
             && attempt.is_waiting_for_first_node()
             && cx.node.rounds.queues.has_batch(place, class, &self.runs)
     }

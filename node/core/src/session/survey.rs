@@ -332,8 +332,8 @@ fn is_split(command: &Command) -> bool {
 /// Returns whether a request gives only one key to a command that takes a list of them, as `DEL key` or `PFCOUNT key` do.
 #[inline]
 fn has_one_of_many_keys(command: &Command, args: Args<'_>) -> bool {
-    let is_simple_read = || command.is_read() && command.internal_flags == InternalFlags::NONE;
-    args.len() == 2 && (is_split(command) || (command.gateway == Gateway::SameSlot && is_simple_read()))
+    let is_combining_read = command.gateway == Gateway::SameSlot && command.is_read();
+    args.len() == 2 && (is_split(command) || is_combining_read)
 }
 
 fn may_grow_string(command: &Command) -> bool {

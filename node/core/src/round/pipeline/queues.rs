@@ -107,15 +107,14 @@ impl Queues {
         }
     }
 
-    /// Returns whether at least twice as many runs wait as there are in `runs`, and would fit in their round.
+    /// Returns whether at least as many runs wait as there are in `runs`, and would fit in their round.
     pub(super) fn has_batch(&self, place: Place, class: Class, runs: &[Run]) -> bool {
         let queues = self.at(place).lock();
         let Some((_, queue)) = queues.iter().find(|(other, _)| *other == class) else { return false };
 
-        let count = 2 * runs.len();
-        let joined = || runs.iter().chain(queue.iter().take(count));
+        let joined = || runs.iter().chain(queue.iter().take(runs.len()));
 
-        queue.len() >= count
+        queue.len() >= runs.len()
             && joined().all(|run| !run.needs.may_grow)
             && joined().map(|run| run.units).sum::<usize>() <= UNITS_MAX
             && joined().map(bytes_of).sum::<usize>() <= BYTES_MAX
