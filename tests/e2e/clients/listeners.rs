@@ -67,6 +67,35 @@ fn sentinels_agree_and_announce_the_next_gateway() {
 }
 
 #[test]
+fn sentinels_name_the_primary_of_one_partition() {
+    let home = Home::for_failover();
+    let args = ["--sentinel", &format!("{}:0", home.host())];
+    let nodes: Vec<Node> = (1..=3).map(|n| Node::start(&home, &format!("n{n}"), &args)).collect();
+    let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
+    let file = home.file("cluster.yaml", format!("name: trio\npartitions: 1\nreplicas: 2\nnodes:\n{list}"));
+    nodes[0].ok(&home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
+
+    let primary = || {
+        let is_served = |node: &&Node| RespClient::connect(&node.cluster).request(&["EXISTS", "k"]).starts_with(':');
+        nodes.iter().find(is_served)
+    };
+    let is_named =
+        |named: &Node| nodes.iter().all(|node| master(&mut sentinel_of(node)) == Some(named.gateway.clone()));
+    nodes[0].ok(&home, &["config", "set", "sentinel-names=cache"]);
+
+    let first = wait_until("the Sentinels name the primary", || primary().filter(|node| is_named(node)));
+    let name = format!("n{}", nodes.iter().position(|node| node.gateway == first.gateway).unwrap() + 1);
+    wait_until("the replicas are in sync", || {
+        (nodes[0].ok(&home, &["cluster", "status", "-o", "json"]).json()["partitionsInSync"] == 1).then_some(())
+    });
+    nodes[0].ok(&home, &["cluster", "failover", &name, "--yes"]);
+
+    wait_until("the Sentinels name its successor", || {
+        primary().filter(|node| node.gateway != first.gateway && is_named(node))
+    });
+}
+
+#[test]
 fn sentinel_password_is_required_if_set() {
     let home = Home::new();
     let file = home.file("password", "secret\n");

@@ -2,8 +2,9 @@
 //!
 //! Clients ask several Sentinels, and reconnect whenever the answer changes. The choice is therefore a rendezvous hash
 //! of the client's IP address, which is the same on every node and in every release. A change of one node moves only
-//! the clients of that node.
+//! the clients of that node. If the cluster has one partition, all clients get its primary, so that nothing is forwarded.
 
+use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::ring::hash;
 use dcache_protocol::settings::{SENTINEL_NAMES, SENTINEL_NAMES_DEFAULT};
@@ -49,9 +50,13 @@ impl Topology {
         is_current: bool,
     ) -> Topology {
         let up = || metadata.nodes.values().filter(|node| is_current && node.state == NodeState::Up);
+        let only_primary = metadata.table.get(0).filter(|_| metadata.partitions == 1).and_then(Configuration::holder);
+
         // A node that is about to leave is used only if there is no other.
-        let reluctance =
-            |node: &NodeRecord| (node.is_stopping, node.share == Share::Drained || node.maintenance_until_unix_ms > 0);
+        let reluctance = |node: &NodeRecord| {
+            let is_resting = node.share == Share::Drained || node.maintenance_until_unix_ms > 0;
+            (node.is_stopping, is_resting, only_primary != Some(node.id))
+        };
         let best = up().map(reluctance).min();
         let gateways = up().filter(|node| Some(reluctance(node)) == best);
         let sentinel = |node: &NodeRecord| Some(Instance::new(node, sentinels.get(&node.incarnation)?.as_ref()?));
