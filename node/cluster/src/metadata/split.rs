@@ -145,7 +145,11 @@ impl Metadata {
         let children_of = |parent: &Configuration| {
             // A split loses no write, so it counts as no failover.
             let switchovers = term - parent.failovers();
-            std::iter::repeat_n(Configuration { term, version, switchovers, ..parent.clone() }, factor)
+            let mut child = Configuration { term, version, switchovers, ..parent.clone() };
+
+            // The operation's moves are planned for the current primaries, so a failback would undo their balance.
+            child.replicas.sort_by_key(|node| Some(*node) != parent.holder());
+            std::iter::repeat_n(child, factor)
         };
         self.table = self.table.iter().flat_map(children_of).collect();
 

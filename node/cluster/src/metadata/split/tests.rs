@@ -159,3 +159,15 @@ fn planner_rejects_impossible_counts() {
     let older = Metadata { level: dcache_protocol::LEVEL_OLDEST, ..metadata.clone() };
     assert!(plan(&older, &Load::default(), &request(16384)).is_err());
 }
+
+#[test]
+fn children_prefer_their_current_primary() {
+    let mut metadata = splitting();
+    for config in metadata.table.iter_mut() {
+        config.replicas.reverse();
+    }
+    assert!(metadata.table.iter().any(|config| config.replicas.first().copied() != config.holder()));
+
+    metadata.split_table(metadata.partitions * 2);
+    assert!(metadata.table.iter().all(|config| config.replicas.first().copied() == config.holder()));
+}
