@@ -20,7 +20,7 @@ impl Engine {
     pub fn list(
         &self,
         wanted: impl Fn(u16) -> bool,
-        filter: impl Fn(&[u8]) -> bool,
+        filter: impl Fn(u16, &[u8]) -> bool,
         database: u16,
         now_ms: u64,
         visit: &mut dyn FnMut(&[u8]),
@@ -54,7 +54,7 @@ impl Engine {
                     let layout = Layout::read(bytes);
                     let key = &bytes[layout.key()];
 
-                    let is_match = layout.database(bytes) == database && filter(key);
+                    let is_match = layout.database(bytes) == database && filter(slot, key);
                     if is_match && Visit::of(&stripe, slot, word).is_listed(&stripe, now_ms) {
                         visit(key);
                     }
@@ -64,7 +64,7 @@ impl Engine {
 
         for slot in large_slots {
             self.list_large_slot(slot, database, now_ms, &mut |seen| {
-                if filter(seen.key) {
+                if filter(slot, seen.key) {
                     visit(seen.key);
                 }
             });

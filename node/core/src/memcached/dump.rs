@@ -59,7 +59,8 @@ impl Dump {
         let mut found = Vec::new();
         let is_served = |slot| Slot::new(slot).is_some_and(|slot| view.is_mine(slot));
         self.cursor = node.engine().scan_slots(&is_served, None, self.cursor, STEP, now_ms, &mut |entry| {
-            if entry.database == 0 && entry.value.kind() == dcache_engine::Kind::String {
+            let is_item = entry.database == 0 && entry.value.kind() == dcache_engine::Kind::String;
+            if is_item && view.slot_in(0, entry.key).number() == entry.slot {
                 let key = entry.key.to_vec();
                 let value_bytes = entry.value.bytes() as usize;
                 found.push(DumpedEntry { key, slot: entry.slot, value_bytes, expires_at_ms: entry.expires_at_ms });

@@ -4,22 +4,25 @@
 //! dropped, the stale value would be served again. The background pass of `upkeep.rs` usually comes first. A further
 //! change completes that work before it takes effect.
 //!
-//! Only a slot's primary drops entries. Replicas follow it, because their view may be older than its writes.
+//! Only a slot's primary drops entries. Replicas follow it, because their view may be older than its writes. Any
+//! other node may still receive such entries, from a primary or from its disk, so it checks a slot once it serves it.
 
 use super::Node;
 use crate::view::View;
 use dcache_protocol::namespace::DATABASES;
-use dcache_protocol::{SLOTS, Slot};
+use dcache_protocol::{Epoch, SLOTS, Slot};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 
-/// Maximum number of slots that one call of [`Misplaced::retry`] checks.
-const RETRIES_MAX: usize = 64;
+/// A call of [`Misplaced::retry`] stops after the slot in which it reaches this number of entries.
+const RETRIED_ENTRIES_MAX: u64 = 50_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Misplaced {
     /// The slots that may have misplaced entries. LOCK: taken before the view.
     suspects: Mutex<BTreeSet<u16>>,
+    /// The epoch of a view in which this node was the primary of no suspect slot. LOCK: taken before `suspects`.
+    clean_in: Mutex<Option<Epoch>>,
 }
 
 impl Misplaced {
@@ -41,10 +44,11 @@ impl Misplaced {
     pub fn published(&self, before: &View, next: &View) {
         if before.pins() != next.pins() {
             *self.suspects.lock() = (0..SLOTS).collect();
+            *self.clean_in.lock() = None;
         }
     }
 
-    /// Drops the misplaced entries of `slot`. If some remain, as on a replica, the slot stays suspect.
+    /// Drops the misplaced entries of `slot`. If some may remain, as on a replica, the slot stays suspect.
     pub fn check(&self, node: &Node, slot: u16) {
         let view = node.view();
         let is_clean = drop_entries(node, slot);
@@ -56,14 +60,26 @@ impl Misplaced {
         }
     }
 
-    /// Checks slots that a pass could not clean, because this node was their replica or they accepted no changes.
+    /// Checks slots that a pass could not clean, because this node was not their primary or they accepted no changes.
     pub fn retry(&self, node: &Node) {
         let view = node.view();
-        let due: Vec<u16> =
-            self.suspects.lock().iter().copied().filter(|slot| is_mine(&view, *slot)).take(RETRIES_MAX).collect();
+        let mut clean_in = self.clean_in.lock();
+        if *clean_in == Some(view.epoch()) {
+            return;
+        }
 
+        let due: Vec<u16> = self.suspects.lock().iter().copied().filter(|slot| is_mine(&view, *slot)).collect();
+        *clean_in = due.is_empty().then(|| view.epoch());
+        drop(clean_in);
+
+        let mut entries = 0;
         for slot in due {
             self.check(node, slot);
+
+            entries += node.engine().count_in_slot_of_all(slot);
+            if entries >= RETRIED_ENTRIES_MAX {
+                break;
+            }
         }
     }
 }
@@ -76,12 +92,11 @@ fn is_mine(view: &View, slot: u16) -> bool {
 fn drop_entries(node: &Node, slot: u16) -> bool {
     let is_misplaced = |view: &View, database, key: &[u8]| view.slot_in(database, key).number() != slot;
     let view = node.view();
-
-    let keys = node.engine().keys_where(slot, &|database, key| is_misplaced(&view, database, key));
     if !is_mine(&view, slot) {
-        return keys.is_empty();
+        return false;
     }
 
+    let keys = node.engine().keys_where(slot, &|database, key| is_misplaced(&view, database, key));
     let mut is_clean = true;
     for (database, key) in keys {
         // The key may have been written under a newer view.

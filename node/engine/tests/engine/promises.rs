@@ -473,7 +473,7 @@ fn listing_agrees_with_a_scan() {
             let mut listed = Vec::new();
             let mut scanned = Vec::new();
 
-            engine.list(wanted, |_| true, database, 20, &mut |key| listed.push(key.to_vec()));
+            engine.list(wanted, |_, _| true, database, 20, &mut |key| listed.push(key.to_vec()));
             engine
                 .scan_slots(&wanted, Some(database), 0, usize::MAX, 20, &mut |visit| scanned.push(visit.key.to_vec()));
 

@@ -251,3 +251,54 @@ fn unpinning_a_database_revives_no_value() {
     cluster.publish(&unpinned);
     assert_eq!(client.request("GET key"), "$-1|");
 }
+
+#[test]
+fn listings_leave_out_misplaced_keys() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    client.run("MSET q:lost 1 q:rewritten 1");
+    pin(&cluster, Some("q:"));
+    client.run("SET q:rewritten 2");
+
+    assert_eq!(client.request("KEYS *"), "*1|$11|q:rewritten|");
+
+    let mut scanned = String::new();
+    let mut cursor = "0".to_string();
+    loop {
+        let page = client.request(&format!("SCAN {cursor} COUNT 100"));
+        cursor = page.split('|').nth(2).expect("a cursor").into();
+        scanned += &page;
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!(scanned.matches("q:").count(), 1, "{scanned}");
+}
+
+#[test]
+fn misplaced_entry_that_arrives_late_is_dropped() {
+    let cluster = Cluster::new(3);
+    pin(&cluster, Some("q:"));
+
+    // The pass finds the slot empty, as it does on a node that has yet to load its files.
+    let view = cluster.nodes[0].view();
+    let slot = dcache_protocol::slot_of(b"q:old");
+    let node = cluster.nodes.iter().find(|node| !node.view().is_mine(slot)).expect("another node");
+    fixture::pass(std::time::Duration::from_secs(5));
+    for _ in 0..2000 {
+        node.maintain(0, 1);
+    }
+
+    let mut metadata = dcache_cluster::metadata::Metadata::clone(&view.metadata);
+    let owned = metadata.table.iter().find(|config| config.holder() == Some(node.config().id)).expect("a partition");
+    metadata.table[view.partition_of(slot).index()] = owned.clone();
+    metadata.epoch = Epoch(view.epoch().0 + 1);
+    cluster.publish(&metadata);
+
+    let value = dcache_engine::ValueRef::String(b"stale");
+    let namespace = view.namespace_of(0, b"q:old");
+    node.engine().lock(slot.number()).set(0, b"q:old", value, None, namespace, node.unix_ms()).expect("it fits");
+
+    node.sample();
+    assert_eq!(node.items(), 0);
+}
