@@ -69,6 +69,8 @@ impl Notifier<'_> {
             if was_down {
                 peer.epoch = epoch;
                 peer.fail_unconfirmed();
+                // The present listeners are warned below, so the silence so far must not disconnect later ones.
+                peer.contact.stop();
                 // The peer has confirmed subscriptions without this node in the meantime.
                 if self.is_member(next) && next.level() >= NUMBERED_NOTIFICATIONS {
                     peer.forget_interest();

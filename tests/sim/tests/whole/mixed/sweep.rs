@@ -181,6 +181,7 @@ fn regression_seeds_pass() {
         (1000248, "the checker takes two streams that differ only in their count of added entries for equal"),
         (1040824, "a pipeline is cut at a parked partition, and loses the replies to its earlier writes"),
         (1107725, "a stopping node skips a view, and another node disconnects its subscriber to events"),
+        (52, "a node that has returned disconnects a new subscriber for the silence before it was marked down"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds =
