@@ -142,7 +142,9 @@ fn split_into_words(bytes: &[u8]) -> ([u8; 8], &[[u8; 8]]) {
 
     let head = if let Some(first) = bytes.first_chunk() {
         u64::from_be_bytes(*first).unbounded_shr(64 - 8 * odd.len() as u32)
-    } else if let (Some(first), Some(last)) = (bytes.first_chunk(), bytes.last_chunk()) {
+    } else if let Some(first) = bytes.first_chunk()
+        && let Some(last) = bytes.last_chunk()
+    {
         // The two halves may overlap.
         let high = u64::from(u32::from_be_bytes(*first)) << (8 * (odd.len() - 4));
         high | u64::from(u32::from_be_bytes(*last))
