@@ -36,6 +36,8 @@ pub struct Membership {
     proposed: BTreeMap<NodeId, Duration>,
     /// Processes whose expiry has been proposed.
     expiry_proposed: BTreeMap<NodeId, Incarnation>,
+    /// The time of the first heartbeat of each stopping node since it was marked down.
+    heard_after_stop: BTreeMap<NodeId, Duration>,
 }
 
 impl Membership {
@@ -78,6 +80,10 @@ impl Membership {
             leases.renew((node.id, node.incarnation), now);
         }
 
+        if self.may_precede_stop(now, node, known) {
+            return None;
+        }
+
         let has_changed = known.state != NodeState::Up
             || known.incarnation != node.incarnation
             || known.addresses != node.addresses
@@ -85,6 +91,19 @@ impl Membership {
             || known.memory_bytes != node.memory_bytes
             || known.name != node.name;
         (has_changed && self.may_propose(now, node.id)).then(|| Command::Register { node: node.clone() })
+    }
+
+    /// Returns whether a heartbeat may have been sent before its process marked itself down. That process is about to
+    /// exit, and must stay down. A stopping process that has only lost its lease keeps sending heartbeats, and so returns.
+    fn may_precede_stop(&mut self, now: Duration, node: &NodeRecord, known: &NodeRecord) -> bool {
+        let has_stopped = known.is_stopping && known.state == NodeState::Down && known.incarnation == node.incarnation;
+        if !has_stopped {
+            self.heard_after_stop.remove(&node.id);
+            return false;
+        }
+
+        let first = *self.heard_after_stop.entry(node.id).or_insert(now);
+        now < first + HEARTBEAT_INTERVAL
     }
 
     /// Returns whether this process may be granted a lease once this node's leadership is confirmed.
@@ -188,6 +207,36 @@ mod tests {
         assert_eq!(membership.expired(at(2600), &metadata), Some(expire(2, 20)));
         assert!(membership.expired(at(2700), &metadata).is_none(), "the expiry was just proposed");
         assert!(membership.expired(at(3101), &metadata).is_some(), "proposed again if it was not committed");
+    }
+
+    /// Returns a leader and metadata in which node 2 is stopping and is marked down.
+    fn with_stopped_node() -> (Membership, Metadata) {
+        let mut metadata = two_nodes();
+        let stopping = Command::SetStopping { node: NodeId(2), incarnation: Incarnation(20) };
+        metadata.apply(&stopping, 0).expect("the node is up");
+        metadata.apply(&expire(2, 20), 0).expect("the node is up");
+
+        let mut membership = Membership::default();
+        membership.lead(at(0), at(0));
+        (membership, metadata)
+    }
+
+    #[test]
+    fn late_heartbeat_leaves_a_stopped_node_down() {
+        let (mut membership, metadata) = with_stopped_node();
+        assert_eq!(membership.heartbeat(at(1000), &node(2, 20), &metadata), None);
+
+        let restarted = node(2, 21);
+        assert_eq!(membership.heartbeat(at(1001), &restarted, &metadata), Some(Command::Register { node: restarted }));
+    }
+
+    #[test]
+    fn stopping_node_returns_if_its_heartbeats_continue() {
+        let (mut membership, metadata) = with_stopped_node();
+        membership.heartbeat(at(1000), &node(2, 20), &metadata);
+
+        let command = membership.heartbeat(at(1200), &node(2, 20), &metadata);
+        assert_eq!(command, Some(Command::Register { node: node(2, 20) }));
     }
 
     #[test]

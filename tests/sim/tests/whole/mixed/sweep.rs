@@ -180,7 +180,7 @@ fn regression_seeds_pass() {
         (938382, "a pop times out, because its element is reserved for a client that has left"),
         (1000248, "the checker takes two streams that differ only in their count of added entries for equal"),
         (1040824, "a pipeline is cut at a parked partition, and loses the replies to its earlier writes"),
-        (1107725, "a stopping node skips a view, and another node disconnects its subscriber to events"),
+        (1107725, "a late heartbeat marks a stopped node up, and another node disconnects its subscriber"),
         (52, "a node that has returned disconnects a new subscriber for the silence before it was marked down"),
     ] {
         // A feature that is newer than the seed would change its run.
