@@ -317,6 +317,8 @@ struct Partition {
     stale: Mutex<Option<StaleSweep>>,
     /// The progress of a recovery from this node's disk. LOCK: changed under `order`, and taken last.
     disk_recovery: Mutex<RecoveryStage>,
+    /// Whether `disk_recovery` is [`RecoveryStage::Loading`]. Expiry reads this instead of taking the lock.
+    is_loading: AtomicBool,
     /// Set while the state machine's start is deferred until the partition's file is loaded. LOCK: taken last.
     awaited: Mutex<Option<AwaitedFromDisk>>,
     order: Mutex<()>,
@@ -829,6 +831,7 @@ impl Partition {
             has_stale: AtomicBool::new(false),
             is_tapped: AtomicBool::new(false),
             disk_recovery: Mutex::default(),
+            is_loading: AtomicBool::new(false),
             awaited: Mutex::default(),
             order: Mutex::default(),
             roles: Mutex::default(),

@@ -187,6 +187,13 @@ pub trait Journal: Send + Sync + Debug {
         0
     }
 
+    /// Returns whether `slot` is being loaded from a file. Nothing expires there, because a later part of the file may
+    /// extend a TTL. Called under the stripe lock, like [`Journal::is_held`].
+    fn is_loading(&self, slot: u16) -> bool {
+        let _ = slot;
+        false
+    }
+
     /// Reports that an entry expired, or was evicted or invalidated. Not called for replica slots, or unless
     /// [`crate::Engine::watch_removals`] is on.
     ///

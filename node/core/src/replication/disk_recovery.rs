@@ -10,6 +10,9 @@
 //! caught up on them. Keys that are dropped, or that cannot be verified, are counted as lost. A key that does not fit in
 //! memory is dropped only if its namespace could have evicted it.
 //!
+//! A file holds the changes that were made while it was written, and they may extend a TTL or edit a key that has
+//! expired since. Nothing in the partition therefore expires until the whole file is loaded.
+//!
 //! [`dcache_cluster::disk_recovery`] chooses the node that recovers a partition, and the caller reads the files.
 
 use super::apply::Applier;
@@ -20,6 +23,7 @@ use super::{Partition, Replicator, SAVED, effect};
 use dcache_cluster::failover::{Configuration, DiskRecovery, Member};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::{Consistency, PartitionId};
+use std::sync::atomic::Ordering::Release;
 
 /// The progress of a partition's recovery from this node's disk.
 ///
@@ -47,6 +51,14 @@ impl Partition {
 
         let next = if is_chosen { RecoveryStage::Due } else { RecoveryStage::Idle };
         let _order = self.order.lock();
+        self.replace_recovery_stage(next)
+    }
+
+    /// Sets the stage, and returns the previous one. The caller holds the `order` lock.
+    fn replace_recovery_stage(&self, next: RecoveryStage) -> RecoveryStage {
+        debug_assert!(self.order.is_locked(), "the stage changes only under the order lock");
+
+        self.is_loading.store(next == RecoveryStage::Loading, Release);
         std::mem::replace(&mut self.disk_recovery.lock(), next)
     }
 
@@ -88,7 +100,7 @@ impl Replicator<'_> {
         }
 
         self.drop_everything(partition, false);
-        *partition.disk_recovery.lock() = RecoveryStage::Loading;
+        partition.replace_recovery_stage(RecoveryStage::Loading);
         true
     }
 
@@ -160,18 +172,22 @@ impl Replicator<'_> {
         if !is_whole {
             self.drop_everything(partition, false);
         }
-        *partition.disk_recovery.lock() = if is_whole { RecoveryStage::Loaded } else { RecoveryStage::Due };
+        partition.replace_recovery_stage(if is_whole { RecoveryStage::Loaded } else { RecoveryStage::Due });
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clients::listener_kind::ListenerKind::Gateway;
     use crate::node::Node;
-    use crate::tests::fixture::{held_by, lease, member, metadata, node};
+    use crate::replication::saving::SavingStep;
+    use crate::tests::fixture::{Cluster, PARTITIONS, held_by, key_of, lease, member, metadata, node, pass};
     use dcache_cluster::metadata::Metadata;
     use dcache_engine::{NamespaceId, ValueRef};
+    use dcache_protocol::Persist;
     use std::sync::Arc;
+    use std::time::Duration;
 
     const FIRST: PartitionId = PartitionId(0);
 
@@ -196,6 +212,77 @@ mod tests {
             .set(0, b"key", ValueRef::String(b"value"), None, NamespaceId::DEFAULT, node.unix_ms())
             .expect("the key fits");
         node
+    }
+
+    /// Returns the chunks of a file of the first partition. The requests `during` run after the keys have been read.
+    fn save(before: &[String], during: &[String]) -> [Vec<u8>; 2] {
+        let cluster = Cluster::new(1);
+        cluster.publish(&metadata(1));
+
+        let replicator = cluster.nodes[0].replicator();
+        let run = |requests: &[String]| {
+            for request in requests {
+                let reply = cluster.client(0, Gateway).request(request);
+                assert!(!reply.starts_with('-'), "{request}: {reply}");
+            }
+        };
+
+        run(before);
+        let mut saving = replicator.begin_saving_all(FIRST).expect("the node has all data");
+        let mut entries = Vec::new();
+        assert!(matches!(replicator.save_on(&mut saving, &mut entries), SavingStep::More));
+
+        run(during);
+        let mut changes = Vec::new();
+        assert!(matches!(replicator.save_on(&mut saving, &mut changes), SavingStep::All(_)));
+
+        [entries, changes]
+    }
+
+    /// Returns a node that serves the first partition from `chunks`. Background expiry runs after each chunk.
+    fn recover(chunks: &[Vec<u8>]) -> Cluster {
+        let mut persisting = recovering();
+        persisting.namespaces.get_mut("default").expect("always present").persist = Some(Persist::Stop);
+        let cluster = Cluster::of(vec![node(0, &persisting)]);
+        cluster.publish(&persisting);
+        cluster.lease();
+
+        let node = &cluster.nodes[0];
+        assert!(node.replicator().begin_disk_recovery(FIRST));
+        for chunk in chunks {
+            assert_eq!(node.replicator().load_recovered_chunk(FIRST, true, 0, chunk), Omissions::None);
+
+            for stripe in 0..node.engine().stripes() {
+                node.engine().expire_step(stripe, node.unix_ms(), 1000);
+            }
+        }
+        node.replicator().end_disk_recovery(FIRST, true);
+
+        cluster.publish(&metadata(1));
+        cluster
+    }
+
+    #[test]
+    fn recovery_keeps_ttl_changes_made_during_the_save() {
+        let key = key_of(0, usize::from(PARTITIONS), 0);
+        let cases: [(&[&str], &str, &str, &str); 5] = [
+            (&["SET KEY v PX 1000"], "PERSIST KEY", "STRLEN KEY", ":1|"),
+            (&["SET KEY v PX 1000"], "EXPIRE KEY 100", "TTL KEY", ":95|"),
+            (&["HSET KEY f v", "HEXPIRE KEY 1 FIELDS 1 f"], "HPERSIST KEY FIELDS 1 f", "HLEN KEY", ":1|"),
+            (&["SET KEY v PX 1000"], "APPEND KEY w", "EXISTS KEY", ":0|"),
+            (&["SADD KEY a", "EXPIRE KEY 1"], "SADD KEY b", "EXISTS KEY", ":0|"),
+        ];
+
+        for (before, during, query, expected) in cases {
+            let with_key = |request: &str| request.replace("KEY", &key);
+            let before: Vec<String> = before.iter().copied().map(with_key).collect();
+            let chunks = save(&before, &[with_key(during)]);
+
+            pass(Duration::from_secs(5));
+            let cluster = recover(&chunks);
+
+            assert_eq!(cluster.client(0, Gateway).request(&with_key(query)), expected, "{during}");
+        }
     }
 
     #[test]

@@ -56,6 +56,10 @@ impl Journal for Replication {
         self.intents.are_used_in(slot)
     }
 
+    fn is_loading(&self, slot: u16) -> bool {
+        self.of_slot(slot).is_some_and(|(_, partition)| partition.is_loading.load(Acquire))
+    }
+
     fn clock_lag_ms(&self, slot: u16) -> u64 {
         if !self.intents.are_used_in(slot) {
             return 0;

@@ -458,7 +458,9 @@ impl Guard<'_> {
     /// Returns whether the entry is a hash with expired fields that this node may remove, which a replica may not.
     pub(super) fn has_due_fields(&self, found: &Found, now_ms: u64) -> bool {
         let soonest = self.entry(*found).value.as_hash(now_ms).and_then(|hash| hash.soonest_ms());
-        soonest.is_some_and(|at| at <= now_ms) && self.stripe.role(self.slot) != SlotRole::Kept
+        let is_due = soonest.is_some_and(|at| at <= now_ms);
+
+        is_due && self.stripe.role(self.slot) != SlotRole::Kept && !self.stripe.is_loading(self.slot)
     }
 
     /// Removes a hash's expired fields and looks the entry up again. The entry is deleted with its last field.

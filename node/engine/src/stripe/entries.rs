@@ -227,6 +227,10 @@ impl Stripe {
     /// requires.
     #[inline]
     pub fn may_go(&self, slot: u16, hash: u64, word: Word, cause: Cause) -> bool {
+        if cause == Cause::Expired && self.is_loading(slot) {
+            return false;
+        }
+
         let role = self.role(slot);
         let may = match (role, cause) {
             (SlotRole::Own, _) | (SlotRole::Kept, Cause::Deleted) => true,
@@ -238,6 +242,11 @@ impl Stripe {
             self.report_removal(word, cause);
         }
         may
+    }
+
+    /// Returns whether `slot` is being loaded from a file, which suspends expiry.
+    pub fn is_loading(&self, slot: u16) -> bool {
+        self.watch.journal.get().is_some_and(|journal| journal.is_loading(slot))
     }
 
     #[cold]
