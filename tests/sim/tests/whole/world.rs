@@ -721,7 +721,8 @@ pub fn may_wipe(world: &Rc<World>) -> bool {
     known.len() == NODES && known.iter().all(|voters| *voters == known[0] && is_whole(voters))
 }
 
-fn leader(world: &Rc<World>) -> Option<usize> {
+/// Returns the metadata leader, if it has a quorum.
+pub fn leader(world: &Rc<World>) -> Option<usize> {
     let is_leader = |index: &usize| world.process(*index).is_some_and(|process| process.log.leads_with_quorum());
     world.nodes().find(is_leader)
 }

@@ -7,6 +7,7 @@ use super::oracle::Context;
 use super::rare::Rare;
 use super::unit::{KeyId, Outcome, Unit, args};
 use crate::net::{MS, now};
+use crate::world::leader;
 use dcache_protocol::resp::value::Value;
 use dcache_protocol::{NodeState, PartitionId};
 use std::rc::Rc;
@@ -135,7 +136,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Waits until every node is up and serves, every replica is in sync, and no operation is in progress.
+    /// Waits until there is a leader, every node serves, every replica is in sync, and no operation is in progress.
     pub async fn until_healthy(&self) -> Checked {
         let deadline = now() + RECOVERY_TIMEOUT;
         let mut healthy_since = now();
@@ -177,6 +178,11 @@ impl Driver {
     }
 
     fn health_problem(&self) -> Option<String> {
+        // Leases outlast their leader, so the partitions may still be served during an election.
+        if leader(&self.world).is_none() {
+            return Some("there is no metadata leader".into());
+        }
+
         let metadata = self.world.metadata();
         for process in self.world.nodes().filter_map(|node| self.world.process(node)) {
             let record = metadata.nodes.get(&process.record.id);

@@ -182,6 +182,9 @@ fn regression_seeds_pass() {
         (1040824, "a pipeline is cut at a parked partition, and loses the replies to its earlier writes"),
         (1107725, "a late heartbeat marks a stopped node up, and another node disconnects its subscriber"),
         (52, "a node that has returned disconnects a new subscriber for the silence before it was marked down"),
+        (1212484, "recovery expires a key before it reads the change that removes its TTL"),
+        (1214677, "the checker expects a graceful stop during the election that follows a pause"),
+        (1216466, "the checker expects leases during the election that follows a pause"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds =
