@@ -52,25 +52,43 @@ fn content(dir: &Path) -> BTreeMap<String, String> {
     found.into_iter().map(|path| (name(&path), std::fs::read_to_string(&path).unwrap())).collect()
 }
 
+/// Runs `dcache VERB --out`, and returns the files by name.
+fn generate(verb: &str) -> BTreeMap<String, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_dcache"));
+    // Help output includes the current values of environment variables.
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DCACHE_")) {
+        command.env_remove(name);
+    }
+
+    let dir = tempfile::tempdir().unwrap();
+    let status = command.args([verb, "--out"]).arg(dir.path()).status().unwrap();
+    assert!(status.success());
+
+    content(dir.path())
+}
+
+/// Makes `dir` hold exactly `fresh`. Leaves unchanged files alone, because other tests are reading them.
+fn update(dir: &Path, fresh: &BTreeMap<String, String>) {
+    let old = content(dir);
+    for name in old.keys().filter(|name| !fresh.contains_key(*name)) {
+        std::fs::remove_file(dir.join(name)).unwrap();
+    }
+
+    for (name, text) in fresh {
+        if old.get(name) != Some(text) {
+            std::fs::write(dir.join(name), text).unwrap();
+        }
+    }
+}
+
 fn generated_is_fresh(verb: &str, checked_in: &str) {
     let checked_in = root().join(checked_in);
-    let generate = |dir: &Path| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dcache"));
-        // Help output includes the current values of environment variables.
-        for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DCACHE_")) {
-            command.env_remove(name);
-        }
-        let status = command.args([verb, "--out"]).arg(dir).status().unwrap();
-        assert!(status.success());
-    };
+    let fresh = generate(verb);
     if std::env::var_os("UPDATE").is_some() {
-        // Start from an empty directory, or the files of removed commands would remain.
-        let _ = std::fs::remove_dir_all(&checked_in);
-        generate(&checked_in);
+        update(&checked_in, &fresh);
     }
-    let fresh = tempfile::tempdir().unwrap();
-    generate(fresh.path());
-    let (fresh, old) = (content(fresh.path()), content(&checked_in));
+
+    let old = content(&checked_in);
     let names = |files: &BTreeMap<String, String>| files.keys().cloned().collect::<Vec<_>>();
     let how = format!("regenerate it with: UPDATE=1 cargo test -p dcache --test tidy ({})", checked_in.display());
     assert_eq!(names(&old), names(&fresh), "{how}");
@@ -92,7 +110,7 @@ fn man_pages_are_fresh() {
 /// The node crates name flags in their messages, and clap cannot check those.
 #[test]
 fn flags_mentioned_by_nodes_exist() {
-    let manual = content(&root().join("man")).into_iter().filter(|(name, _)| name.ends_with(".1"));
+    let manual = generate("man").into_iter().filter(|(name, _)| name.ends_with(".1"));
     let manual = manual.map(|(_, text)| text).collect::<String>().replace("\\-", "-");
     let is_of_node = |path: &Path| path.starts_with(root().join("node")) && path.iter().any(|part| part == "src");
     for (path, text) in rust_files().into_iter().filter(|(path, _)| is_of_node(path) && !path.ends_with("tests.rs")) {
