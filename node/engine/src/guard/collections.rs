@@ -455,7 +455,7 @@ impl Guard<'_> {
         }
     }
 
-    /// Returns whether the entry is a hash with expired fields that this node may remove, which a replica may not.
+    /// Returns whether the entry is a hash with expired fields to remove. Replica slots and loading slots keep them.
     pub(super) fn has_due_fields(&self, found: &Found, now_ms: u64) -> bool {
         let soonest = self.entry(*found).value.as_hash(now_ms).and_then(|hash| hash.soonest_ms());
         let is_due = soonest.is_some_and(|at| at <= now_ms);
