@@ -1,14 +1,19 @@
 # See `dcache help kubernetes`. Build the image from cli/package/Containerfile.
+
+# Resources are named RELEASE-dcache. Set these only at the install: a new name is a new, empty cluster.
+nameOverride: ''           # replaces `dcache` in the name; each further alias of this chart needs its own
+fullnameOverride: ''       # replaces the whole name
+
 image:
   repository: dcache
-  tag: ''                  # default: the chart's appVersion
+  tag: ''                  # default: the chart's appVersion. Quote a tag such as '1.0' or '0123456', which YAML would change
   pullPolicy: IfNotPresent
   pullSecrets: []          # such as [{name: registry}]
 
 # Number of nodes. Lowering it drains the last nodes first.
 replicas: 3
 
-# Memory for cached data on each node: a size, or a percentage of the limit below.
+# Memory for cached data on each node: a size such as 1Gi, or a percentage of the limit below.
 # Resident memory can exceed it by 15 %, plus replies that clients have not read.
 memory: 60%
 resources:

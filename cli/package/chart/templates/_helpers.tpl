@@ -1,6 +1,25 @@
-{{/* The name of the cluster, and the prefix of its resources. */}}
+{{/*
+The name of the cluster, and the prefix of its resources. It ignores .Chart.Name, which an alias changes: clusters that
+were installed under an alias would be renamed and lose their volumes.
+*/}}
 {{- define "dcache.name" -}}
-{{ contains "dcache" .Release.Name | ternary .Release.Name (print .Release.Name "-dcache") }}
+{{- $suffix := .Values.nameOverride | default "dcache" }}
+{{- $name := contains $suffix .Release.Name | ternary .Release.Name (print .Release.Name "-" $suffix) }}
+{{- .Values.fullnameOverride | default $name }}
+{{- end }}
+
+{{/* A scalar as text. Helm reads a number in a file as a float, which `toString` would print as 1.234567e+06. */}}
+{{- define "dcache.text" -}}
+{{ kindIs "string" . | ternary . (toJson .) }}
+{{- end }}
+
+{{/* A map of scalars as JSON with string values, which Kubernetes requires of labels and annotations. */}}
+{{- define "dcache.stringMap" -}}
+{{- $strings := dict }}
+{{- range $key, $value := . }}
+  {{- $_ := set $strings $key (include "dcache.text" $value) }}
+{{- end }}
+{{- toJson $strings }}
 {{- end }}
 
 {{/* The DNS domain of the pods, for use in an `env` list that defines POD_NAMESPACE. */}}
@@ -29,7 +48,7 @@ securityContext:
 imagePullSecrets: {{ toJson . }}
 {{- end }}
 {{- with .Values.nodeSelector }}
-nodeSelector: {{ toJson . }}
+nodeSelector: {{ include "dcache.stringMap" . }}
 {{- end }}
 {{- with .Values.tolerations }}
 tolerations: {{ toJson . }}
@@ -38,7 +57,7 @@ tolerations: {{ toJson . }}
 
 {{/* The container fields that nodes and Jobs share. */}}
 {{- define "dcache.container" -}}
-image: {{ print .Values.image.repository ":" (.Values.image.tag | default .Chart.AppVersion) | quote }}
+image: {{ print .Values.image.repository ":" (include "dcache.text" .Values.image.tag | default .Chart.AppVersion) | quote }}
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext:
   allowPrivilegeEscalation: false

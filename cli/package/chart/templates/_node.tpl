@@ -4,7 +4,7 @@
 metadata:
   labels: {app: {{ $name }}}
   {{- with .Values.podAnnotations }}
-  annotations: {{ toJson . }}
+  annotations: {{ include "dcache.stringMap" . }}
   {{- end }}
 spec:
   {{- include "dcache.pod" . | nindent 2 }}
@@ -34,7 +34,7 @@ spec:
         - {name: DCACHE_ANNOUNCE, value: $(DCACHE_NAME).{{ include "dcache.domain" . }}}
         # Seed address for joining, and for reconnecting after all pods have new addresses.
         - {name: DCACHE_JOIN, value: '{{ $name }}-nodes:7402'}
-        - {name: DCACHE_MEMORY, value: {{ quote .Values.memory }}}
+        - {name: DCACHE_MEMORY, value: {{ include "dcache.text" .Values.memory | quote }}}
         - {name: DCACHE_INSECURE, value: 'true'}
         {{- if .Values.zones.enabled }}
         - {name: DCACHE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
@@ -52,7 +52,11 @@ spec:
         - {name: DCACHE_SENTINEL, value: '0.0.0.0:26379'}
         {{- end }}
         {{- range .Values.extraEnv }}
-        - {{ toJson . }}
+        {{- $variable := deepCopy . }}
+        {{- if not (kindIs "invalid" .value) }}
+          {{- $_ := set $variable "value" (include "dcache.text" .value) }}
+        {{- end }}
+        - {{ toJson $variable }}
         {{- end }}
       ports:
         - {name: gateway, containerPort: 6379}

@@ -3,16 +3,26 @@
 {{- if .Values.sentinel.enabled }}
   {{- $settings = merge $settings (dict "sentinel-names" (join "," .Values.sentinel.names)) }}
 {{- end }}
+{{- /* Helm reads an unquoted `off` as false, which dcache refuses where it expects `off`. */}}
+{{- if eq (get $settings "snapshot-schedule" | toString) "false" }}
+  {{- $_ := set $settings "snapshot-schedule" "off" }}
+{{- end }}
 {{- $documents := list (dict "kind" "Settings" "settings" $settings) }}
 
 {{- $namespaces := deepCopy .Values.namespaces }}
 {{- $defaults := dict }}
-{{- with .Values.persistence.keys }}
+{{- with toString .Values.persistence.keys }}
   {{- $namespaces = merge $namespaces (dict "default" dict) }}
   {{- $defaults = dict "persist" . }}
 {{- end }}
 {{- range $namespace, $fields := $namespaces }}
-  {{- $documents = append $documents (mergeOverwrite (deepCopy $defaults) $fields (dict "kind" "Namespace" "name" $namespace)) }}
+  {{- $document := mergeOverwrite (deepCopy $defaults) $fields (dict "kind" "Namespace" "name" $namespace) }}
+  {{- range $field := list "persist" "compress" }}
+    {{- if eq (get $document $field | toString) "false" }}
+      {{- $_ := set $document $field "off" }}
+    {{- end }}
+  {{- end }}
+  {{- $documents = append $documents $document }}
 {{- end }}
 
 {{- /* Nodes read the password only at their first start. Declaring it also covers later changes. */}}

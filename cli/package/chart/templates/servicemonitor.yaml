@@ -12,7 +12,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ $name }}
-  labels: {{ merge (dict) $monitor.labels (dict "app" $name) | toJson }}
+  labels: {{ merge (dict) $monitor.labels (dict "app" $name) | include "dcache.stringMap" }}
 spec:
   selector: {matchLabels: {app: {{ $name }}}}
   endpoints:

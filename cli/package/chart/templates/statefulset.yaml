@@ -29,4 +29,4 @@ spec:
         {{- with .Values.persistence.storageClass }}
         storageClassName: {{ quote . }}
         {{- end }}
-        resources: {requests: {storage: {{ quote .Values.persistence.size }}}}
+        resources: {requests: {storage: {{ include "dcache.text" .Values.persistence.size | quote }}}}
