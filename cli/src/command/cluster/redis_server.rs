@@ -37,10 +37,18 @@ pub fn args() -> Result<Option<Vec<String>>> {
 /// Returns the text to print instead of starting a node, if the arguments ask for one.
 pub fn information(args: &[String]) -> Option<String> {
     match args.first()?.as_str() {
-        "-v" | "--version" => Some(format!("dcache server v={REDIS_VERSION} dcache={VERSION}")),
+        "-v" | "--version" => Some(version_line()),
         "-h" | "--help" => Some(USAGE.into()),
         _ => None,
     }
+}
+
+/// Returns a line in the format that scripts expect from the program that this one replaces, and dcache's version.
+fn version_line() -> String {
+    let is_valkey = original_args().first().is_some_and(|program| Path::new(program).ends_with("valkey-server"));
+    let name = if is_valkey { "Valkey" } else { "Redis" };
+
+    format!("{name} server v={REDIS_VERSION} sha=00000000:0 malloc=libc bits={} build=0 dcache={VERSION}", usize::BITS)
 }
 
 fn is_daemon() -> bool {
