@@ -10,8 +10,8 @@ use std::sync::LazyLock;
 
 const MASK: u8 = b'*';
 
-/// Endings of the names of the Redis directives whose values can contain a password.
-const SECRET_DIRECTIVES: [&[u8]; 3] = [b"pass", b"auth", b"--user"];
+/// Endings of the names of the Redis directives whose values can contain a password or the secret name of a command.
+const SECRET_DIRECTIVES: [&[u8]; 4] = [b"pass", b"auth", b"--user", b"--rename-command"];
 
 /// Returns the arguments that the process was started with, including the program name.
 pub fn original_args() -> &'static [OsString] {
@@ -100,6 +100,7 @@ mod tests {
             ("a.conf|--requirepass|--x|--port|1", true, "a.conf|--requirepass|***|--port|1"),
             ("--MasterAuth pw|--port|1", true, "--MasterAuth **|--port|1"),
             ("--user|ana|on|>pw|--save|", true, "--user|***|**|***|--save|"),
+            ("--rename-command|KEYS|k1|--port|1", true, "--rename-command|****|**|--port|1"),
             ("import|redis://a:p@w@host|--user|ana", false, "import|redis://*****@host|--user|ana"),
             ("--otlp-endpoint=http://a:b@host|a@b://c", false, "--otlp-endpoint=http://***@host|a@b://c"),
         ] {

@@ -13,6 +13,7 @@ mod handler;
 mod internal_flags;
 mod key_indexes;
 pub mod manual;
+mod renames;
 #[cfg(test)]
 mod replies;
 pub mod table;
@@ -26,6 +27,7 @@ pub use dcache_keyspace::{
 };
 pub use handler::Handler;
 pub use internal_flags::InternalFlags;
+pub use renames::{RenameError, Renames};
 pub use table::COMMANDS;
 pub use uses::KeyUses;
 pub(crate) use uses::actual_flags;
@@ -559,7 +561,12 @@ pub fn resolve(args: Args<'_>) -> Result<&'static Command, WireError> {
 
 /// Returns the command table entry for a request like [`resolve`], but returns `None` instead of building an error.
 pub fn find(args: Args<'_>) -> Option<&'static Command> {
-    let mut command = lookup(args.get(0)?)?;
+    find_in(lookup(args.get(0)?)?, args)
+}
+
+/// Returns the command table entry for a request whose first argument names `command`.
+#[inline(always)]
+fn find_in(mut command: &'static Command, args: Args<'_>) -> Option<&'static Command> {
     if command.is_container
         && let Some(subcommand) = args.get(1)
     {
@@ -582,7 +589,14 @@ pub(crate) fn find_call(args: Args<'_>) -> Option<&'static Command> {
 /// Builds the error for a request that matches no entry in the command table.
 #[cold]
 pub(crate) fn misfit(args: Args<'_>) -> WireError {
-    let Some(command) = lookup(args.get(0).unwrap_or_default()) else { return unknown_command(args) };
+    match lookup(args.get(0).unwrap_or_default()) {
+        Some(command) => misfit_of(command, args),
+        None => unknown_command(args),
+    }
+}
+
+/// Builds the error for a request that names `command`, but has the wrong arguments.
+fn misfit_of(command: &Command, args: Args<'_>) -> WireError {
     match args.get(1) {
         Some(subcommand) if command.is_container => match lookup_subcommand(command, subcommand) {
             Some(row) => wrong_arity(row.name),

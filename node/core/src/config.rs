@@ -1,5 +1,6 @@
 //! The settings that a node is created with.
 
+use crate::command::Renames;
 use crate::time::Clock;
 use dcache_cluster::failover::Member;
 use dcache_protocol::{Incarnation, NodeId};
@@ -17,6 +18,10 @@ pub struct Config {
     pub replication_streams: usize,
     /// The cache's memory limit, including keys and overhead.
     pub memory_bytes: u64,
+    /// The size up to which the memory limit follows `CONFIG SET maxmemory`. `None` if the limit is fixed.
+    pub memory_ceiling_bytes: Option<u64>,
+    /// The commands that clients call by another name, or cannot call.
+    pub renames: Renames,
     /// The source of time.
     pub clock: Clock,
     /// Maximum number of connected clients.

@@ -64,7 +64,7 @@ pub use monitoring::audited::Audited;
 pub use monitoring::held::HeldRequest;
 pub use monitoring::spans::RequestSpan;
 pub use monitoring::stages::Stages;
-pub use node::{BUSY_TIMEOUT, BusyNodes, Node, PartitionStats, settings};
+pub use node::{BUSY_TIMEOUT, BusyNodes, Node, PartitionStats, maxmemory, settings, tuning};
 pub use replication::Replicator;
 pub use round::RemoteCall;
 pub use session::{Advance, Session, Step};

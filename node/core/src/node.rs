@@ -5,6 +5,7 @@ mod clocks;
 mod compression;
 mod delayed_flush;
 mod files;
+pub mod maxmemory;
 mod misplaced;
 mod observe;
 pub(crate) mod pause;
@@ -16,6 +17,7 @@ mod stats;
 mod subsystems;
 #[cfg(test)]
 mod tests;
+pub mod tuning;
 mod upkeep;
 mod usage;
 mod users;
@@ -117,6 +119,8 @@ pub struct Node {
     invalidations: InvalidationState,
     /// The directives of the Redis configuration that the node was started with.
     pub(crate) directives: std::sync::OnceLock<std::collections::BTreeMap<String, String>>,
+    /// The values that `CONFIG SET` has given to [`tuning::PARAMETERS`].
+    pub(crate) tuning: Mutex<BTreeMap<&'static str, String>>,
     /// The certificate presented to TLS clients, or `None` if no listener uses TLS.
     pub(crate) certificate: Mutex<Option<Certificate>>,
     /// The baseline set by `CONFIG RESETSTAT`, which `INFO` subtracts.
@@ -145,7 +149,7 @@ impl Node {
         };
         let engine = match config.hash_seed {
             Some(seed) => Engine::with_seed(engine_config, seed),
-            None => Engine::new(engine_config),
+            None => Engine::with_ceiling(engine_config, config.memory_ceiling_bytes.unwrap_or(0)),
         };
 
         let started = (config.clock.monotonic)();
@@ -223,6 +227,7 @@ impl Node {
             lease: Lease::new(config.clock, metadata.failure_timeout()),
             invalidations: InvalidationState::default(),
             directives: Default::default(),
+            tuning: Mutex::default(),
             certificate: Mutex::default(),
             info_base: Mutex::default(),
             scratch: OnceLock::new(),
@@ -262,6 +267,7 @@ impl Node {
             next.follow(&before, now);
         }
 
+        maxmemory::follow(&self.config, self.engine(), &next);
         configure(self.engine(), &next);
         self.engine().use_compact_encodings(next.level() >= COMPACT_ENCODINGS);
         configure_tags(self.engine(), Some(&before), &next);

@@ -177,7 +177,7 @@ impl Session {
             node: Arc::clone(node),
             listener_kind,
             worker,
-            batch: Batch::new(Arc::clone(view.pins())),
+            batch: Batch::new(Arc::clone(view.pins()), !node.config.renames.is_empty()),
             pipelining: Pipelining::default(),
             state,
             client,
@@ -194,6 +194,7 @@ impl Session {
             Session::new(node, ListenerKind::Gateway, worker, "control:0".into(), "control:0".into(), wake);
         session.state.access = Access::default();
         session.state.is_own = true;
+        session.batch.follows_renames = false;
         session
     }
 

@@ -271,22 +271,28 @@ impl Engine {
     ///
     /// Panics if address space for the memory limit cannot be reserved.
     pub fn new(config: EngineConfig) -> Engine {
-        Engine::made(config, SeedableRandomState::random(), 0)
+        Engine::with_ceiling(config, config.memory_bytes)
+    }
+
+    /// Like [`Engine::new`], but [`Engine::raise_limit`] can raise the memory limit up to `ceiling_bytes`. The sizes of
+    /// segments and auxiliary tables still follow the initial limit.
+    pub fn with_ceiling(config: EngineConfig, ceiling_bytes: u64) -> Engine {
+        Engine::made(config, SeedableRandomState::random(), 0, ceiling_bytes)
     }
 
     /// Like [`Engine::new`], but with a fixed hash seed, so that runs are reproducible. For tests and benchmarks only:
     /// a client that knows the seed can choose colliding keys.
     pub fn with_seed(config: EngineConfig, seed: u64) -> Engine {
-        Engine::made(config, SeedableRandomState::with_seed(seed, SharedSeed::global_fixed()), 0)
+        Engine::made(config, SeedableRandomState::with_seed(seed, SharedSeed::global_fixed()), 0, config.memory_bytes)
     }
 
     /// Like [`Engine::new`], but emulates a kernel with a page size of `page_bytes`, for tests. Sizes below the real
     /// page size are ignored.
     pub fn with_pages(config: EngineConfig, page_bytes: usize) -> Engine {
-        Engine::made(config, SeedableRandomState::random(), page_bytes)
+        Engine::made(config, SeedableRandomState::random(), page_bytes, config.memory_bytes)
     }
 
-    fn made(config: EngineConfig, hashing: SeedableRandomState, page_bytes: usize) -> Engine {
+    fn made(config: EngineConfig, hashing: SeedableRandomState, page_bytes: usize, ceiling_bytes: u64) -> Engine {
         let page_bytes = page_bytes.max(pages::system_page_bytes());
         let slots = config.slots.clamp(1, 1 << 14);
 
@@ -302,7 +308,11 @@ impl Engine {
         // table chunks.
         let chunks = 2 * page_bytes.max(CHUNK_BYTES);
         let reserve = count * (segment_bytes_max + chunks.min(segment_bytes_max * 2));
-        let arena = Arena::new(config.memory_bytes, reserve as u64, page_bytes);
+
+        // A stripe can number only a limited count of segments.
+        let addressable = (count * segment_bytes_max) as u64 * u64::from(table::SEGMENTS_MAX / 2);
+        let arena =
+            Arena::with_ceiling(config.memory_bytes, ceiling_bytes.min(addressable), reserve as u64, page_bytes);
         let budget = Arc::new(Budget::new(Arc::clone(&arena), count, segment_bytes_max));
 
         let hasher = Arc::new(Hasher(hashing));
@@ -575,6 +585,16 @@ impl Engine {
     /// Returns the upper bound of [`Engine::used_bytes`].
     pub fn limit_bytes(&self) -> u64 {
         self.budget.arena().limit_bytes()
+    }
+
+    /// Returns the highest limit that [`Engine::raise_limit`] can set, in bytes.
+    pub fn ceiling_bytes(&self) -> u64 {
+        self.budget.arena().ceiling_bytes()
+    }
+
+    /// Raises the memory limit to `bytes`, or to the ceiling if that is lower. The limit never decreases.
+    pub fn raise_limit(&self, bytes: u64) {
+        self.budget.arena().raise_limit(bytes);
     }
 
     /// Returns the number of lock stripes, which bounds the `stripe` argument of [`Engine::expire_step`].

@@ -183,10 +183,12 @@ pub struct Arena {
     mapping: Arc<Mapping>,
     /// Number of 4 KiB pages in one kernel page. Run lengths are multiples of this; heap charges need not be.
     unit_pages: u32,
-    limit_pages: u64,
+    limit_pages: AtomicU64,
+    /// The highest limit for which address space is reserved.
+    ceiling_pages: u64,
     /// Limit for writes. The pages above it are reserved, so that reclamation can always copy the entries that it
     /// keeps.
-    soft_limit_pages: u64,
+    soft_limit_pages: AtomicU64,
     /// The part of the limit that is currently used outside the engine.
     outside_pages: AtomicU64,
     granted_pages: AtomicU64,
@@ -234,29 +236,42 @@ unsafe impl Send for PageRun {}
 unsafe impl Sync for PageRun {}
 
 impl Arena {
-    /// Creates an arena with a limit of `bytes`, rounded down to pages. Writes cannot use the last `reserve_bytes`.
-    ///
-    /// Panics if the address space cannot be reserved.
+    /// Creates an arena whose limit cannot be raised.
+    #[cfg(test)]
     pub fn new(bytes: u64, reserve_bytes: u64, page_bytes: usize) -> Arc<Arena> {
+        Arena::with_ceiling(bytes, bytes, reserve_bytes, page_bytes)
+    }
+
+    /// Creates an arena with a limit of `bytes`, rounded down to pages. Writes cannot use the last `reserve_bytes`. The
+    /// limit can be raised up to `ceiling_bytes` if there is enough address space.
+    ///
+    /// Panics if the address space for `bytes` cannot be reserved.
+    pub fn with_ceiling(bytes: u64, ceiling_bytes: u64, reserve_bytes: u64, page_bytes: usize) -> Arc<Arena> {
         let page_bytes = page_bytes.max(system_page_bytes()).next_power_of_two().max(PAGE);
         let unit_pages = (page_bytes / PAGE) as u32;
-        let units = (bytes / page_bytes as u64).clamp(1, u64::from(u32::MAX / unit_pages) / ADDRESSES_PER_PAGE);
-        let limit_pages = units * u64::from(unit_pages);
+        let units_max = u64::from(u32::MAX / unit_pages) / ADDRESSES_PER_PAGE;
+        let pages_of = |bytes: u64| (bytes / page_bytes as u64).clamp(1, units_max) * u64::from(unit_pages);
+        let limit_pages = pages_of(bytes);
         let reserve_pages = (reserve_bytes.div_ceil(PAGE as u64)).min(limit_pages / 2);
 
         // If address space is limited (`ulimit -v`), fall back to a smaller reservation.
-        let mapping = (1..=if cfg!(miri) { 2 } else { ADDRESSES_PER_PAGE }).rev().find_map(|factor| {
-            Mapping::reserve(usize::try_from(limit_pages * factor).ok()?.checked_mul(PAGE)?, page_bytes)
+        let factor_max = if cfg!(miri) { 2 } else { ADDRESSES_PER_PAGE };
+        let smaller = (1..=factor_max).rev().map(|factor| (limit_pages, factor));
+        let mut sizes = std::iter::once((pages_of(ceiling_bytes.max(bytes)), factor_max)).chain(smaller);
+        let reserved = sizes.find_map(|(pages, factor)| {
+            let bytes = usize::try_from(pages * factor).ok()?.checked_mul(PAGE)?;
+            Some((Mapping::reserve(bytes, page_bytes)?, pages))
         });
-        let mapping = mapping.expect("cannot reserve address space for the memory limit");
+        let (mapping, ceiling_pages) = reserved.expect("cannot reserve address space for the memory limit");
 
         let mut holes = Holes::default();
         holes.add_clean(0, pages_for(mapping.bytes));
         Arc::new(Arena {
             mapping: Arc::new(mapping),
             unit_pages,
-            limit_pages,
-            soft_limit_pages: limit_pages - reserve_pages,
+            limit_pages: AtomicU64::new(limit_pages),
+            ceiling_pages,
+            soft_limit_pages: AtomicU64::new(limit_pages - reserve_pages),
             outside_pages: AtomicU64::new(0),
             granted_pages: AtomicU64::new(0),
             holes: Mutex::new(holes),
@@ -281,34 +296,50 @@ impl Arena {
     /// allocate briefly in order to free anything.
     fn bound(&self, need: Need) -> u64 {
         match need {
-            Need::Write => self.soft_limit_pages - self.outside_pages.load(Relaxed),
-            Need::Reclaim => self.limit_pages,
+            Need::Write => self.soft_limit_pages.load(Relaxed).saturating_sub(self.outside_pages.load(Relaxed)),
+            Need::Reclaim => self.limit_pages.load(Relaxed),
         }
     }
 
     /// Returns whether the granted pages may rise to `pages`.
     fn may_grant(&self, pages: u64, need: Need) -> bool {
-        pages <= self.bound(need) || overdraft::covers(pages, self.limit_pages)
+        pages <= self.bound(need) || overdraft::covers(pages, self.limit_pages.load(Relaxed))
     }
 
     /// Returns the limit on granted and kept pages, except for reclamation's temporary allocations.
     fn lasting_pages(&self) -> u64 {
-        self.limit_pages - self.outside_pages.load(Relaxed)
+        self.limit_pages.load(Relaxed).saturating_sub(self.outside_pages.load(Relaxed))
     }
 
     /// Sets how much of the limit is used outside the engine, capped at three quarters. Granted runs are unaffected;
     /// excess kept pages are returned to the OS.
     pub fn set_outside_bytes(&self, bytes: u64) {
-        let outside = bytes.div_ceil(PAGE as u64).min(self.soft_limit_pages / 4 * 3);
+        let outside = bytes.div_ceil(PAGE as u64).min(self.soft_limit_pages.load(Relaxed) / 4 * 3);
         self.outside_pages.store(outside, Relaxed);
         let mut holes = self.holes.lock();
-        while holes.kept_pages > 0 && self.granted_pages.load(Relaxed) + holes.kept_pages + outside > self.limit_pages {
+        while holes.kept_pages > 0
+            && self.granted_pages.load(Relaxed) + holes.kept_pages + outside > self.limit_pages.load(Relaxed)
+        {
             holes.purge_one(&self.mapping);
         }
     }
 
     pub fn limit_bytes(&self) -> u64 {
-        self.limit_pages * PAGE as u64
+        self.limit_pages.load(Relaxed) * PAGE as u64
+    }
+
+    /// Returns the highest limit that [`Arena::raise_limit`] can set, in bytes.
+    pub fn ceiling_bytes(&self) -> u64 {
+        self.ceiling_pages * PAGE as u64
+    }
+
+    /// Raises the limit to `bytes`, or to the ceiling if that is lower. The limit never decreases.
+    pub fn raise_limit(&self, bytes: u64) {
+        let unit_pages = u64::from(self.unit_pages);
+        let pages = (bytes / PAGE as u64 / unit_pages * unit_pages).min(self.ceiling_pages);
+
+        let before = self.limit_pages.fetch_max(pages, Relaxed);
+        self.soft_limit_pages.fetch_add(pages.saturating_sub(before), Relaxed);
     }
 
     /// Returns the bytes in granted runs and heap charges.
@@ -328,7 +359,7 @@ impl Arena {
 
     /// Returns the bytes that writes could still allocate if nothing were used outside the engine.
     pub fn free_with_outside_bytes(&self) -> u64 {
-        self.soft_limit_pages.saturating_sub(self.granted_pages.load(Relaxed)) * PAGE as u64
+        self.soft_limit_pages.load(Relaxed).saturating_sub(self.granted_pages.load(Relaxed)) * PAGE as u64
     }
 
     /// Returns the bytes backed by memory: granted pages, including heap charges, plus kept pages.

@@ -106,12 +106,12 @@ pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
         let failed = ConfigError::failed(format!("cannot write to the logfile {}", path.display()));
         telemetry::LogFile::open(path).map_err(|error| failed.why(error.to_string()))
     });
-    process::keep_files_private();
+    let umask = process::keep_files_private();
     telemetry::start(config.log, log_file.transpose()?, config.redis.log_filter());
 
     // This comes before the ports are bound, or nodes that start together would wait for each other's responses.
     check_peer_releases(&config)?;
-    let listeners = Listeners::bind(&config)?;
+    let listeners = Listeners::bind(&config, &umask)?;
     let newcomer = newcomer(&config)?;
 
     // The data directory is unchanged up to here.
@@ -323,6 +323,8 @@ fn new_core(
             workers: config.workers,
             replication_streams: dcache_core::Config::streams_for(config.workers),
             memory_bytes: config.memory_bytes,
+            memory_ceiling_bytes: config.redis.memory_ceiling_bytes,
+            renames: config.redis.renames.clone(),
             clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
             clients_max,
             seed: process::random_u64().context("cannot generate a random seed")?,

@@ -1,6 +1,7 @@
 //! The binary under the name `redis-server`.
 
 mod access;
+mod directives;
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::*;

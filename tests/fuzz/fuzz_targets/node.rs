@@ -28,6 +28,8 @@ pub fn node() -> &'static Arc<Node> {
             hash_seed: Some(1),
             fill_secret: |bytes| bytes.fill(7),
             process_id: 1,
+            memory_ceiling_bytes: None,
+            renames: Default::default(),
         };
         Arc::new(Node::new(config, Arc::new(Metadata::standalone(record))))
     })

@@ -73,10 +73,23 @@ impl Authority {
 
     /// Returns a client configuration that trusts this CA and presents the certificate `shows`, if given.
     pub fn client(&self, shows: Option<&Pair>) -> Arc<ClientConfig> {
+        self.client_with(shows, rustls::DEFAULT_VERSIONS)
+    }
+
+    /// Like [`Authority::client`], for a client that supports only TLS 1.2.
+    pub fn tls12_client(&self, shows: Option<&Pair>) -> Arc<ClientConfig> {
+        self.client_with(shows, &[&rustls::version::TLS12])
+    }
+
+    fn client_with(
+        &self,
+        shows: Option<&Pair>,
+        versions: &[&'static rustls::SupportedProtocolVersion],
+    ) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(&self.file).unwrap()).unwrap();
         let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
+        let builder = builder.with_protocol_versions(versions).unwrap().with_root_certificates(roots);
         Arc::new(match shows {
             None => builder.with_no_client_auth(),
             Some(pair) => {

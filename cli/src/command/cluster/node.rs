@@ -72,6 +72,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
             listen: args.tls.tls_listen,
             control: args.tls.tls_control,
             memcached: args.tls.tls_memcached,
+            ..TlsOptions::default()
         },
         warnings: ignored_options(app),
     };

@@ -20,6 +20,8 @@ pub fn start(memory_bytes: u64, clock: Clock) -> (Arc<Node>, Session) {
         hash_seed: None,
         fill_secret: |bytes| bytes.fill(7),
         process_id: 1,
+        memory_ceiling_bytes: None,
+        renames: Default::default(),
     };
     let node = Arc::new(Node::new(config, Arc::new(Metadata::standalone(record(memory_bytes)))));
     node.renew_lease(Duration::from_secs(1000));

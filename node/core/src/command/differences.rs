@@ -176,7 +176,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "Changes apply to all nodes. The supported settings are maxmemory and maxmemory-policy (for the \
              current database's namespace), requirepass, notify-keyspace-events, acllog-max-len, \
              client-output-buffer-limit, timeout, the COMMANDLOG, SLOWLOG and LATENCY settings, and the size \
-             limits for compact collections. For other settings, the error names the dcache command to use.",
+             limits for compact collections. Tuning parameters such as hz and maxmemory-samples are remembered by the \
+             receiving node, and have no effect. For other settings, the error names the dcache command to use.",
     ),
     (
         "copy",

@@ -8,7 +8,7 @@ use super::CommandContext;
 use crate::access::AclStore;
 use crate::access::acl_log::AclLogEntry;
 use crate::access::permissions::{Denied, Permissions, Scope, check_command};
-use crate::command::resolve;
+use crate::command::Renames;
 use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::metadata::Command as Change;
@@ -196,7 +196,7 @@ pub fn acl_dryrun(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let name = context.arg(2);
     let user = named(context.view, name).ok_or_else(|| other(format!("ERR User '{}' not found", shown(name))))?;
     let request = context.args.from(3);
-    match dry_run(user, request, Scope::new(context.view.by_key(), context.database)) {
+    match dry_run(&context.node.config.renames, user, request, Scope::new(context.view.by_key(), context.database)) {
         Err(DryRun::NoCommand) => {
             return Err(other(format!("ERR Command '{}' not found", shown(context.arg(3)))));
         }
@@ -215,8 +215,13 @@ pub(crate) enum DryRun {
 }
 
 /// Checks whether `user` may run `request`, without running it.
-pub(crate) fn dry_run(user: &Permissions, request: Args<'_>, scope: Scope<'_>) -> Result<(), DryRun> {
-    let command = resolve(request).map_err(|error| match error {
+pub(crate) fn dry_run(
+    renames: &Renames,
+    user: &Permissions,
+    request: Args<'_>,
+    scope: Scope<'_>,
+) -> Result<(), DryRun> {
+    let command = renames.resolve(request).map_err(|error| match error {
         WireError::WrongArity { .. } => DryRun::Wrong(error),
         _ => DryRun::NoCommand,
     })?;
@@ -244,7 +249,7 @@ impl Node {
         let Ok(Progress::Request { .. }) = parser.parse(&bytes) else {
             return Err("the command is empty or too long".into());
         };
-        match dry_run(user, parser.args(&bytes), Scope::new(view.by_key(), 0)) {
+        match dry_run(&self.config.renames, user, parser.args(&bytes), Scope::new(view.by_key(), 0)) {
             Ok(()) => Ok(None),
             Err(DryRun::Denied(why)) => Ok(Some(why)),
             Err(DryRun::NoCommand) => Err(format!("unknown command {:?}", dcache_keyspace::text(request[0], 128))),

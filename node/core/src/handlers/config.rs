@@ -8,8 +8,9 @@ use super::CommandContext;
 use super::client::is_cluster;
 use super::pubsub::broadcast;
 use crate::command::{COMMANDS, Command, Gateway};
-use crate::node::Node;
 use crate::node::settings::{self, New, SettingKind, SettingRow, bytes_of};
+use crate::node::tuning::{self, TuningParameter};
+use crate::node::{Node, maxmemory};
 use crate::sub_request::Broadcast;
 use crate::sub_request::ReplyPolicy;
 use crate::view::View;
@@ -38,6 +39,8 @@ enum ChangedBy {
     Operator(&'static str),
     /// A client can change the setting for all nodes.
     Cluster(&'static SettingRow),
+    /// A client can change the setting for this node, where it has no effect.
+    Tuning(&'static TuningParameter),
 }
 
 const NODE_START: &str = "dcache node start";
@@ -67,11 +70,7 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
         setting("lazyfree-lazy-server-del", "yes".into(), ALWAYS),
         setting("lazyfree-lazy-user-del", "yes".into(), ALWAYS),
         setting("maxclients", node.clients().limit().to_string(), NODE_START),
-        setting(
-            "maxmemory",
-            super::info::memory_limit(context).to_string(),
-            "dcache namespace set default --memory-max SIZE",
-        ),
+        setting("maxmemory", maxmemory_of(context).to_string(), "dcache namespace set default --memory-max SIZE"),
         setting(
             "maxmemory-policy",
             super::info::policy(context).into(),
@@ -86,6 +85,14 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
         setting("slave-read-only", "yes".into(), "dcache cluster status"),
         setting("tracking-table-max-keys", crate::notifications::tracking::KEYS_MAX.to_string(), NODE_START),
     ];
+
+    for parameter in tuning::PARAMETERS {
+        let name = parameter.name;
+        let configured = || node.directives.get()?.get(name).cloned();
+        let value = node.tuning.lock().get(name).cloned().or_else(configured);
+        let value = value.unwrap_or_else(|| parameter.default.into());
+        settings.push(ConfigParameter { name, value, change: ChangedBy::Tuning(parameter) });
+    }
 
     for (name, value) in node.directives.get().into_iter().flatten() {
         match settings.iter_mut().find(|setting| setting.name == name) {
@@ -110,13 +117,25 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
     settings
 }
 
+/// Returns the value to report for `maxmemory`. On a node that stands in for Redis, 0 means that none is set.
+fn maxmemory_of(context: &CommandContext<'_>) -> u64 {
+    let view = context.view;
+    let spec = view.namespace(view.namespace_of(context.database, b""));
+    let configured = context.node.directives.get().and_then(|directives| directives.get("maxmemory"));
+
+    if maxmemory::is_followed(&context.node.config, view, &spec.name) {
+        return spec.memory_max_bytes.unwrap_or(0);
+    }
+    if spec.memory_max_bytes.is_none() && configured.is_some_and(|value| value == "0") {
+        return 0;
+    }
+    super::info::memory_limit(context)
+}
+
 /// Returns whether a directive's value from the start still describes the node.
 fn is_current(context: &CommandContext<'_>, name: &str, value: &str) -> bool {
     let view = context.view;
     match name {
-        "maxmemory" => {
-            value == "0" && view.namespace(view.namespace_of(context.database, b"")).memory_max_bytes.is_none()
-        }
         "requirepass" => view.users.find(DEFAULT_USER).is_some_and(|user| {
             !user.account.rules.is_open && user.account.accepts(value.as_bytes(), context.node.unix_ms())
         }),
@@ -173,6 +192,7 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let namespace = namespace.map_err(|why| WireError::Other(format!("ERR {why}")))?;
 
     let mut changes = Vec::new();
+    let mut tuned = Vec::new();
     let mut committed = SettingValues::new();
     for (index, (setting, value)) in found.iter().enumerate() {
         let failed = |why: &str| WireError::Other(format!("ERR {}", failed(setting.name, why)));
@@ -189,6 +209,10 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
                     Some(row.proposed_value(context.node, &value).map_err(|why| failed(&why))?),
                 );
             }
+            ChangedBy::Tuning(parameter) => {
+                let value = parameter.parse(&String::from_utf8_lossy(value)).map_err(|why| failed(&why))?;
+                tuned.push((parameter.name, value));
+            }
             ChangedBy::Operator(_) if is_of_namespace(setting) || is_already(setting, value) => {}
             ChangedBy::Operator(verb) => {
                 return Err(WireError::UseVerb { what: format!("CONFIG SET {}", setting.name), verb });
@@ -201,6 +225,7 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let node = context.node;
     let now = node.now();
     let user = context.client.access.user().map(|user| user.name.to_string()).unwrap_or_default();
+    node.tuning.lock().extend(tuned);
     for change in changes {
         match change {
             New::Events(wanted) => {
@@ -321,6 +346,11 @@ fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<N
             "maxmemory" => {
                 let bytes = bytes_of(&value).or_else(|| parse_size(&value).ok());
                 let bytes = bytes.ok_or_else(|| failed("argument must be a memory value"))?;
+                if maxmemory::is_followed(&node.config, &view, &after.name) {
+                    after.memory_max_bytes = Some(bytes).filter(|bytes| *bytes > 0);
+                    continue;
+                }
+
                 let most = node.engine().limit_bytes();
                 if bytes > most {
                     let why = format!(
@@ -460,12 +490,13 @@ mod tests {
         assert_eq!(client.run("CONFIG GET Slave-Read-Only"), "*2\r\n$15\r\nslave-read-only\r\n$3\r\nyes\r\n");
         assert_eq!(client.run("CONFIG GET nosuch"), "*0\r\n");
         assert_eq!(
-            client.run("CONFIG GET maxmemory* save"),
-            "*6\r\n$9\r\nmaxmemory\r\n$8\r\n67108864\r\n$16\r\nmaxmemory-policy\r\n$11\r\nallkeys-lru\r\n$4\r\nsave\r\n$0\r\n\r\n"
+            client.request("CONFIG GET maxmemory* save"),
+            "*10|$9|maxmemory|$8|67108864|$27|maxmemory-eviction-tenacity|$2|10|$16|maxmemory-policy|$11|allkeys-lru|\
+             $17|maxmemory-samples|$1|5|$4|save|$0||"
         );
         client.run("HELLO 3");
         assert_eq!(client.run("CONFIG GET port"), "%1\r\n$4\r\nport\r\n$4\r\n6379\r\n");
-        assert!(client.run("CONFIG GET *").starts_with("%5"));
+        assert!(client.run("CONFIG GET *").starts_with("%6"));
         assert_eq!(client.request("CONFIG GET *max-*-entries* maxmem*y").matches("-entries|").count(), 6);
         assert_eq!(client.request("CONFIG GET hash-max-listpack-entries"), "%1|$25|hash-max-listpack-entries|$3|128|");
         let mut client = cluster.client(0, ListenerKind::Cluster);
@@ -547,6 +578,19 @@ mod tests {
             let refused = client.request(line);
             assert!(refused.starts_with("-ERR CONFIG SET failed") && refused.contains(why), "{line}: {refused}");
         }
+    }
+
+    #[test]
+    fn tuning_parameters_are_validated_and_read_back() {
+        let cluster = Cluster::new(1);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        let get = "CONFIG GET hz activedefrag maxmemory-samples";
+
+        assert_eq!(client.request(get), "*6|$12|activedefrag|$2|no|$2|hz|$2|10|$17|maxmemory-samples|$1|5|");
+        assert_eq!(client.request("CONFIG SET hz 1000 activedefrag YES maxmemory-samples 9"), "+OK|");
+        assert!(client.request("CONFIG SET hz 20 activedefrag 1").contains("must be 'yes' or 'no'"));
+        assert!(client.request("CONFIG SET maxmemory-samples 0").contains("must be between 1 and"));
+        assert_eq!(client.request(get), "*6|$12|activedefrag|$3|yes|$2|hz|$3|500|$17|maxmemory-samples|$1|9|");
     }
 
     #[test]

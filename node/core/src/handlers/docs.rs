@@ -3,7 +3,7 @@
 
 use super::CommandContext;
 use crate::command::{
-    Arg, COMMANDS, Categories, Command, Find, KeySpec, actual_flags, key_indexes, lookup, lookup_subcommand, resolve,
+    Arg, COMMANDS, Categories, Command, Find, KeySpec, Renames, actual_flags, key_indexes, lookup_subcommand,
 };
 use dcache_keyspace::glob::{self, Case};
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
@@ -19,25 +19,26 @@ pub fn container(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 /// Handles `COMMAND`, which describes every command and its subcommands.
 pub fn command(context: &mut CommandContext<'_>) -> Result<(), WireError> {
-    all_infos(&mut context.reply);
+    all_infos(&context.node.config.renames, &mut context.reply);
     Ok(())
 }
 
 pub fn command_count(context: &mut CommandContext<'_>) -> Result<(), WireError> {
-    context.reply.integer(commands().count() as i64);
+    context.reply.integer(commands(&context.node.config.renames).count() as i64);
     Ok(())
 }
 
 pub fn command_info(context: &mut CommandContext<'_>) -> Result<(), WireError> {
+    let renames = &context.node.config.renames;
     let names = context.args.from(2);
     let reply = &mut context.reply;
     if names.is_empty() {
-        all_infos(reply);
+        all_infos(renames, reply);
         return Ok(());
     }
     reply.array(names.len());
     for name in names.iter() {
-        match named(name) {
+        match named(renames, name) {
             Some(command) => info(reply, command),
             None => reply.null(),
         }
@@ -46,9 +47,13 @@ pub fn command_info(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 }
 
 pub fn command_docs(context: &mut CommandContext<'_>) -> Result<(), WireError> {
+    let renames = &context.node.config.renames;
     let names = context.args.from(2);
-    let wanted: Vec<&Command> =
-        if names.is_empty() { commands().collect() } else { names.iter().filter_map(named).collect() };
+    let wanted: Vec<&Command> = if names.is_empty() {
+        commands(renames).collect()
+    } else {
+        names.iter().filter_map(|name| named(renames, name)).collect()
+    };
 
     context.reply.map(wanted.len());
     for command in wanted {
@@ -59,7 +64,7 @@ pub fn command_docs(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 pub fn command_getkeys(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let request = context.args.from(2);
-    let command = command_with_keys(request)?;
+    let command = command_with_keys(&context.node.config.renames, request)?;
     let indexes = key_indexes(command, request);
 
     context.reply.array(indexes.clone().count());
@@ -71,7 +76,7 @@ pub fn command_getkeys(context: &mut CommandContext<'_>) -> Result<(), WireError
 
 pub fn command_getkeysandflags(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let request = context.args.from(2);
-    let command = command_with_keys(request)?;
+    let command = command_with_keys(&context.node.config.renames, request)?;
     context.reply.array(key_indexes(command, request).count());
     for spec in command.keys {
         for index in spec.indexes(request) {
@@ -84,9 +89,9 @@ pub fn command_getkeysandflags(context: &mut CommandContext<'_>) -> Result<(), W
 }
 
 /// Resolves the request embedded in `COMMAND GETKEYS`. Returns an error if it is invalid or its command takes no keys.
-fn command_with_keys(request: Args<'_>) -> Result<&'static Command, WireError> {
+fn command_with_keys(renames: &Renames, request: Args<'_>) -> Result<&'static Command, WireError> {
     let other = |text: &str| WireError::Other(format!("ERR {text}"));
-    match resolve(request) {
+    match renames.resolve(request) {
         Ok(command) if command.keys.is_empty() => Err(other("The command has no key arguments")),
         Ok(command) if !command.keys.iter().all(|spec| spec.are_all_there(request)) => {
             Err(other("Invalid arguments specified for command"))
@@ -101,16 +106,18 @@ pub fn command_list(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let filter = context.args.from(2);
     let is = |index: usize, word: &str| filter.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
     let value = filter.get(2).unwrap_or_default();
+    let enabled = context.node.config.renames.enabled();
+
     let names: Vec<&str> = match filter.len() {
-        0 => COMMANDS.iter().map(|command| command.name).collect(),
+        0 => enabled.map(|command| command.name).collect(),
         3 if is(0, "filterby") && is(1, "module") => Vec::new(),
         3 if is(0, "filterby") && is(1, "aclcat") => match Categories::named(value) {
-            Some(category) => names_in(category),
+            Some(category) => names_in(category, enabled),
             None => Vec::new(),
         },
         3 if is(0, "filterby") && is(1, "pattern") => {
             let is_match = |name: &&str| glob::matches(value, name.as_bytes(), Case::Insensitive);
-            COMMANDS.iter().map(|command| command.name).filter(is_match).collect()
+            enabled.map(|command| command.name).filter(is_match).collect()
         }
         _ => return Err(WireError::Syntax),
     };
@@ -147,7 +154,7 @@ pub fn acl_cat(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             let name = context.arg(2);
             let category = Categories::named(name);
             let unknown = || WireError::Other(format!("ERR Unknown category '{}'", dcache_keyspace::text(name, 128)));
-            names_in(category.ok_or_else(unknown)?)
+            names_in(category.ok_or_else(unknown)?, COMMANDS.iter())
         }
         _ => return Err(unknown_subcommand_or_arity("ACL", context.arg(1))),
     };
@@ -159,25 +166,25 @@ pub fn acl_cat(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-fn commands() -> impl Iterator<Item = &'static Command> {
-    COMMANDS.iter().filter(|command| command.container().is_none())
+fn commands(renames: &Renames) -> impl Iterator<Item = &'static Command> {
+    renames.enabled().filter(|command| command.container().is_none())
 }
 
-fn names_in(category: Categories) -> Vec<&'static str> {
-    COMMANDS.iter().filter(|command| command.categories().has(category)).map(|command| command.name).collect()
+fn names_in(category: Categories, commands: impl Iterator<Item = &'static Command>) -> Vec<&'static str> {
+    commands.filter(|command| command.categories().has(category)).map(|command| command.name).collect()
 }
 
 /// Looks up a command, or a subcommand written as `container|subcommand`, ignoring case.
-fn named(name: &[u8]) -> Option<&'static Command> {
+fn named(renames: &Renames, name: &[u8]) -> Option<&'static Command> {
     match name.iter().position(|byte| *byte == b'|') {
-        Some(bar) => lookup_subcommand(lookup(&name[..bar])?, &name[bar + 1..]),
-        None => lookup(name),
+        Some(bar) => lookup_subcommand(renames.lookup(&name[..bar])?, &name[bar + 1..]),
+        None => renames.lookup(name),
     }
 }
 
-fn all_infos(reply: &mut Reply<'_>) {
-    reply.array(commands().count());
-    for command in commands() {
+fn all_infos(renames: &Renames, reply: &mut Reply<'_>) {
+    reply.array(commands(renames).count());
+    for command in commands(renames) {
         info(reply, command);
     }
 }

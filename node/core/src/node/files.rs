@@ -31,6 +31,8 @@ impl Node {
             hash_seed: None,
             fill_secret: |bytes| bytes.fill(0),
             process_id: 0,
+            memory_ceiling_bytes: None,
+            renames: Default::default(),
         };
 
         let mut metadata = Metadata::standalone(NodeRecord::new(config.id, config.incarnation, "files"));

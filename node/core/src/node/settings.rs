@@ -20,6 +20,12 @@ use dcache_protocol::snapshot::Schedule;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// The highest value of `acllog-max-len`.
+pub const ACL_LOG_LENGTH_MAX: u64 = crate::access::acl_log::LENGTH_MAX;
+
+/// The highest value of `slowlog-max-len`, and of the lengths of the other command logs.
+pub const SLOW_LOG_LENGTH_MAX: u64 = LENGTH_MAX;
+
 /// The definition of a runtime setting.
 pub(crate) struct SettingRow {
     pub name: &'static str,
@@ -108,7 +114,7 @@ pub(crate) const ROWS: &[SettingRow] = &[
         DefaultUnit::None,
         "maximum entries in the ACL log",
         |node| node.acl_log.length_max().to_string(),
-        |text| Ok(New::AclLog(within(text, crate::access::acl_log::LENGTH_MAX)?)),
+        |text| Ok(New::AclLog(within(text, ACL_LOG_LENGTH_MAX)?)),
     ),
     of_cluster(AUTO_REBALANCE, "yes: assign partitions to new nodes automatically", |metadata| {
         yes(metadata.rebalances_itself())

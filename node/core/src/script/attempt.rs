@@ -110,7 +110,10 @@ impl Attempt {
         // Such a job meets no conflict after its first write, so it needs no undo data. A worker, which never queues, must
         // also be able to stop a loop.
         let is_pinned = job.request().context.database & PINNED != 0 && on_conflict == OnConflict::Queue;
-        let is_contained = job.script.as_ref().is_some_and(|script| script.is_straight || is_pinned);
+        // The analysis of a script's source knows only the original names of commands.
+        let is_analyzed = !cx.node.config.renames.has_new_names();
+        let is_contained = job.script.as_ref().is_some_and(|script| (script.is_straight && is_analyzed) || is_pinned);
+
         let is_spread = held.len() < job.slots.len() || (cx.view.has_replicas() && spans_partitions(cx, &held));
         let may_be_refused = cx.view.may_refuse_writes() || job.request().bytes.len() > LARGE_BYTES;
         let needs_undo = !is_contained || is_spread || job.spread.strong.is_some() || may_be_refused;

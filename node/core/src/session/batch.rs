@@ -44,6 +44,8 @@ pub(crate) struct Batch {
     skipped: usize,
     /// The command of the last parsed request, if its name alone identifies it.
     recent: Option<&'static Command>,
+    /// Whether requests are resolved with the node's renamed commands.
+    pub follows_renames: bool,
     /// A protocol error that follows the parsed requests. The connection closes once they have run.
     error: Option<ProtocolError>,
     /// The position of the first request that may be forwarded together with others.
@@ -67,6 +69,9 @@ pub(crate) struct ParsedRequest {
     pub place: Option<KeyPlace>,
     /// Whether this is a write that was forwarded in a pipeline, got no reply, and is about to be repeated.
     pub may_have_run: bool,
+    /// Whether the input calls the command by a new name. Only the arguments have the original one, so the request's
+    /// bytes must not be passed on.
+    pub is_renamed: bool,
 }
 
 impl ParsedRequest {
@@ -79,6 +84,7 @@ impl ParsedRequest {
             command: Some(command),
             place,
             may_have_run: false,
+            is_renamed: false,
         }
     }
 
@@ -103,7 +109,7 @@ pub(crate) enum NextInBatch {
 }
 
 impl Batch {
-    pub fn new(pins: Arc<Pins>) -> Batch {
+    pub fn new(pins: Arc<Pins>, follows_renames: bool) -> Batch {
         Batch {
             parser: Parser::new(Limits::default()),
             requests: Vec::new(),
@@ -112,6 +118,7 @@ impl Batch {
             next: 0,
             skipped: 0,
             recent: None,
+            follows_renames,
             error: None,
             forwards_from: 0,
             is_wide: false,
@@ -298,7 +305,16 @@ impl Batch {
                 Ok(Progress::Request { consumed }) => {
                     let kept = self.parser.last();
                     let args = self.parser.args_of(kept, rest);
-                    let command = find_command(&mut self.recent, args, kept.is_alike);
+                    let command = match self.recent {
+                        Some(command) if kept.is_alike => Some(command),
+                        _ if self.follows_renames => {
+                            self.push_with_renames(node, database, rest, at - start, consumed);
+                            at += consumed;
+                            start = at;
+                            continue;
+                        }
+                        _ => remember(&mut self.recent, command::find(args), args),
+                    };
 
                     let key = command.and_then(|command| command.first_key(args));
                     let place = key.map(|key| KeyPlace::new(node.engine(), &self.pins, database, key));
@@ -314,6 +330,7 @@ impl Batch {
                         command,
                         place,
                         may_have_run: false,
+                        is_renamed: false,
                     });
                     at += consumed;
                     start = at;
@@ -329,6 +346,30 @@ impl Batch {
         self.skipped = at - start;
 
         wanted
+    }
+
+    /// Adds the request that the parser has just completed, on a node with renamed commands. The request is the first
+    /// `length` bytes of `input`, and follows `skipped` bytes of empty input.
+    #[inline(never)]
+    fn push_with_renames(&mut self, node: &Node, database: u16, input: &[u8], skipped: usize, length: usize) {
+        let mut kept = self.parser.last();
+        let args = self.parser.args_of(kept, input);
+        let command = remember(&mut self.recent, node.config.renames.find(args), args);
+
+        let key = command.and_then(|command| command.first_key(args));
+        let place = key.map(|key| KeyPlace::new(node.engine(), &self.pins, database, key));
+        if let Some(place) = place {
+            self.keys.push((place.slot.number(), place.hash));
+        }
+
+        let original = command.and_then(|command| command.name_instead_of(&args[0]));
+        if let Some(name) = original {
+            kept = self.parser.rename_last(name.as_bytes(), input);
+            self.recent = None;
+        }
+
+        let is_renamed = original.is_some();
+        self.requests.push(ParsedRequest { skipped, length, kept, command, place, may_have_run: false, is_renamed });
     }
 
     /// Replaces the pins. If they differ, recomputes the slots of the requests that have not run.
@@ -354,15 +395,13 @@ impl Batch {
     }
 }
 
-/// Looks up a request's command. `recent` caches the previous request's, which is reused if this one `is_alike`.
+/// Returns `found`, and caches it in `recent` for the requests that start like `args`.
 #[inline(always)]
-fn find_command(recent: &mut Option<&'static Command>, args: Args<'_>, is_alike: bool) -> Option<&'static Command> {
-    match *recent {
-        Some(command) if is_alike => Some(command),
-        _ => {
-            let found = command::find(args);
-            *recent = found.filter(|command| command.is_named_alone(args.len()));
-            found
-        }
-    }
+fn remember(
+    recent: &mut Option<&'static Command>,
+    found: Option<&'static Command>,
+    args: Args<'_>,
+) -> Option<&'static Command> {
+    *recent = found.filter(|command| command.is_named_alone(args.len()));
+    found
 }

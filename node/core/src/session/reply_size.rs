@@ -4,7 +4,7 @@
 
 use super::{OUTPUT_BYTES_MAX, Session};
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{self, Categories, Command, Flags, Gateway, InternalFlags, keys_of};
+use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, keys_of};
 use crate::view::View;
 use dcache_engine::Kind;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
@@ -47,7 +47,7 @@ impl Session {
         for _ in 0..REQUESTS_MAX {
             let Ok(Progress::Request { consumed }) = parser.parse(rest) else { break };
             let args = parser.args(rest);
-            if let Some(command) = command::find(args) {
+            if let Some(command) = self.node.config.renames.find(args) {
                 largest = largest.max(self.expected_reply_to(&view, command, args));
             }
             if largest >= ReplySize::Large {

@@ -7,7 +7,7 @@ use crate::access::AccessChecks;
 use crate::blocking::Blocked;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::TracedRequest;
-use crate::command::{self, Command, Gateway, InternalFlags};
+use crate::command::{self, Command, Gateway, InternalFlags, Renames};
 use crate::gateway::replica_wait;
 use crate::gateway::{self, Fanout, Origin};
 use crate::handlers::ClientState;
@@ -372,17 +372,20 @@ impl Request<'_> {
 
     /// Rejects a request that matches no entry in the command table.
     fn refuse(&self, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
-        // Redis treats the `DEBUG` subcommand as an argument, so a permission error takes precedence.
+        let renames = if state.is_own { &Renames::default() } else { &self.node.config.renames };
         let name = self.args.get(0).unwrap_or_default();
-        if let Some(debug) = command::lookup(name).filter(|row| row.name == "debug")
+        let named = renames.lookup(name);
+
+        // Redis treats the `DEBUG` subcommand as an argument, so a permission error takes precedence.
+        if let Some(debug) = named.filter(|row| row.name == "debug")
             && let Some(executed) = self.check_permissions(debug, state, out)
         {
             return executed;
         }
 
         self.stats.refused.add(1);
-        if let Err(error) = command::resolve(self.args) {
-            let is_exec = self.args.get(0).is_some_and(|name| name.eq_ignore_ascii_case(b"exec"));
+        if let Err(error) = renames.resolve(self.args) {
+            let is_exec = named.is_some_and(|row| row.name == "exec");
             let error = if is_exec {
                 state.end_transaction();
                 let text = error.to_string();

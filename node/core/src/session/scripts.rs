@@ -43,6 +43,7 @@ impl Session {
         let is_usual = !state.is_special
             && state.replies == Replies::All
             && !state.has_open_requests()
+            && !parsed.is_renamed
             && (matches!(state.access.limits, AccessChecks::None) || !request.is_refused(state));
         if !is_usual || !matches!(route::route(view, listener_kind, command, args, target, started), Ok(Route::Local)) {
             return None;

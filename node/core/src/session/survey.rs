@@ -165,8 +165,10 @@ impl Survey<'_> {
         // A short request can create a huge string, and the owner could not foresee the size of its reads.
         let is_unbounded = self.needs.may_grow && !may_grow_string(command) && !command.is_absolute(args);
 
-        // Only the ordinary path turns the errors of a repeated write into `-TIMEOUT`.
-        let is_refused = parsed.may_have_run || is_denied || is_outdated || is_unbounded || self.bytes > BYTES_MAX;
+        // Only the ordinary path turns the errors of a repeated write into `-TIMEOUT`, and forwards a renamed command
+        // under its original name.
+        let is_ordinary = parsed.may_have_run || parsed.is_renamed;
+        let is_refused = is_ordinary || is_denied || is_outdated || is_unbounded || self.bytes > BYTES_MAX;
         (!is_refused).then_some(command)
     }
 

@@ -116,6 +116,8 @@ pub fn config(number: usize) -> Config {
         hash_seed: None,
         fill_secret,
         process_id: 4242,
+        memory_ceiling_bytes: None,
+        renames: Default::default(),
     }
 }
 

@@ -249,6 +249,10 @@ pub struct TlsSettings {
     pub key: PathBuf,
     /// Path of the CA certificates used to verify client certificates.
     pub ca: Option<PathBuf>,
+    /// Directory with further CA certificates, under the names that `openssl rehash` gives them.
+    pub ca_dir: Option<PathBuf>,
+    /// Whether clients must use TLS 1.3.
+    pub refuses_tls12: bool,
     /// Host names that clients use for all nodes. The certificate must be valid for each of them.
     pub names: Vec<String>,
     /// Whether client certificates are ignored, optional or required.

@@ -146,6 +146,8 @@ mod tests {
             hash_seed: None,
             fill_secret: |bytes| bytes.fill(7),
             process_id: 1,
+            memory_ceiling_bytes: None,
+            renames: Default::default(),
         };
         let store = Store::open(Arc::new(Node::new(config, Arc::new(metadata.clone()))), dir, id, &[])
             .expect("the store opens");

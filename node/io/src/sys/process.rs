@@ -7,8 +7,28 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 pub use os::{cpu_time, decline_huge_pages, open_files, resident_bytes, separate_heaps, yield_to_workers};
 
 /// Sets the umask so that new files are accessible only to their owner. Some of them contain password hashes.
-pub fn keep_files_private() {
-    rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+pub fn keep_files_private() -> InheritedUmask {
+    InheritedUmask(rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077)))
+}
+
+/// The umask that the process was started with. Dropping it restores the umask, so that a restart inherits it too.
+#[must_use]
+pub struct InheritedUmask(rustix::fs::Mode);
+
+impl InheritedUmask {
+    /// Returns the permissions that a new socket would have under this umask.
+    pub fn socket_mode(&self) -> u32 {
+        // `mode_t` has 16 bits on macOS.
+        #[allow(clippy::useless_conversion)]
+        let mask = u32::from(self.0.as_raw_mode());
+        0o777 & !mask
+    }
+}
+
+impl Drop for InheritedUmask {
+    fn drop(&mut self) {
+        rustix::process::umask(self.0);
+    }
 }
 
 /// Returns the CPU time of the calling thread.

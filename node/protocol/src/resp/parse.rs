@@ -296,6 +296,24 @@ impl Parser {
         }
     }
 
+    /// Replaces the command name of the request that the last call completed, and returns the request's new location.
+    /// `input` must be the slice passed to that call. The arguments are copied, like those of an inline command.
+    #[cold]
+    pub fn rename_last(&mut self, name: &[u8], input: &[u8]) -> ArgsLocation {
+        for (index, range) in self.ranges[self.first..].iter_mut().enumerate() {
+            let start = self.unquoted.len();
+            match index {
+                0 => self.unquoted.extend_from_slice(name),
+                _ if self.is_inline => continue,
+                _ => self.unquoted.extend_from_slice(&input[range.start as usize..range.end as usize]),
+            }
+            *range = start as u32..self.unquoted.len() as u32;
+        }
+
+        self.is_inline = true;
+        self.last()
+    }
+
     /// Returns the number of retained arguments, including those of an incomplete request.
     pub fn args_kept(&self) -> usize {
         self.ranges.len()
@@ -315,12 +333,14 @@ impl Parser {
             if self.ranges.capacity() > KEPT_RANGES {
                 self.ranges.shrink_to(KEPT_RANGES);
             }
-            self.unquoted.clear();
-            if self.unquoted.capacity() > KEPT_BYTES {
-                self.unquoted.shrink_to(KEPT_BYTES);
-            }
         } else if self.first > 0 {
             self.ranges.drain(..self.first);
+        }
+
+        // An incomplete request has no bytes in this buffer.
+        self.unquoted.clear();
+        if self.unquoted.capacity() > KEPT_BYTES {
+            self.unquoted.shrink_to(KEPT_BYTES);
         }
         self.first = 0;
     }

@@ -81,7 +81,9 @@ impl Reader {
             "requirepass" => self.password = only_value(line)?,
             "acl-pubsub-default" => self.allows_all_channels = only_value(line)?.eq_ignore_ascii_case(b"allchannels"),
             "aclfile" | "include" => self.warn(number, &word, "import that file too, if it defines users"),
-            "rename-command" => self.warn(number, &word, "deny the command with an ACL rule instead"),
+            "rename-command" => {
+                self.warn(number, &word, "deny the command with an ACL rule, or start the nodes with --redis-conf")
+            }
             _ => self.file.skipped += 1,
         }
         Ok(())

@@ -14,13 +14,16 @@ mod table;
 mod tests;
 mod users;
 
+pub use dcache_core::maxmemory::node_memory_for;
 pub use options::ExtraGateway;
 pub use table::{Verdict, classify};
 pub use users::{UserSources, check_command_names};
 
 use super::StartOptions;
 use super::data_dir::Identity;
+use dcache_core::command::Renames;
 use dcache_core::settings::{bytes_of, check_directive};
+use dcache_core::tuning;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::paths::expand_dir;
 use dcache_protocol::Persist;
@@ -33,7 +36,8 @@ use std::time::Duration;
 use syntax::{Directive, Reader};
 
 /// Redis's defaults for the directives whose absence matters.
-const DEFAULTS: [(&str, &str); 17] = [
+const DEFAULTS: [(&str, &str); 18] = [
+    ("aof-load-truncated", "yes"),
     ("appenddirname", "appendonlydir"),
     ("appendfilename", "appendonly.aof"),
     ("appendonly", "no"),
@@ -76,6 +80,12 @@ pub struct RedisConfig {
     pub users: BTreeMap<String, Vec<String>>,
     /// The directives that define those users.
     pub user_sources: UserSources,
+    /// The commands that `rename-command` has renamed or disabled.
+    pub renames: Renames,
+    /// The size up to which the node's memory follows `maxmemory`. `None` if `--memory` is set.
+    pub memory_ceiling_bytes: Option<u64>,
+    /// Whether the umask determines the permissions of the `unixsocket`.
+    pub socket_follows_umask: bool,
     /// Gateway listeners besides the advertised one.
     pub extra_gateways: Vec<ExtraGateway>,
     /// The flags of the ports that take a free number if their default is in use, so that servers can share a host.
@@ -203,15 +213,32 @@ impl RedisConfig {
     /// Applies the directives in order. Reports all refused ones together, unless a later line overrides them.
     fn add_all(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
         let mut refusals = BTreeMap::new();
+        let tls_port = directives.iter().rfind(|directive| directive.name == "tls-port");
+        let has_tls = tls_port.is_some_and(|directive| directive.args != ["0"]);
+
         for Directive { name, args, place } in directives {
-            let (verdict, value) = classify(name, args).unwrap_or_else(|| {
+            let (mut verdict, value) = classify(name, args).unwrap_or_else(|| {
                 let hint = table::similar(name).map(|known| format!("; did you mean {known}?")).unwrap_or_default();
                 (Verdict::Refused(format!("unknown directive{hint}")), String::new())
             });
+            if !has_tls && table::is_unsupported_tls(name, &verdict) {
+                verdict = Verdict::NotNeeded("tls-port is not set".into());
+            }
+            if name == "rename-command"
+                && let [from, to] = &args[..]
+                && let Err(why) = self.renames.rename(from, to)
+            {
+                verdict = Verdict::Refused(why.to_string());
+            }
+
             match &verdict {
                 Verdict::Refused(why) => _ = refusals.insert(name, format!("{place}: {name}: {why}")),
                 Verdict::Applied(_) => self.add(name, value),
-                _ => _ = refusals.remove(name),
+                Verdict::Differs(_) if table::closest_supported(name, args).is_some() => self.add(name, value),
+                _ => {
+                    refusals.remove(name);
+                    self.remember_tuning(name, &value);
+                }
             }
             self.report.insert(name.clone(), verdict);
         }
@@ -223,7 +250,17 @@ impl RedisConfig {
             .hint("change or remove these directives; see dcache help redis-conf"))
     }
 
+    /// Keeps the value of a parameter that has no effect, if `CONFIG GET` shows it.
+    fn remember_tuning(&mut self, name: &str, value: &str) {
+        if let Some(parameter) = tuning::PARAMETERS.iter().find(|parameter| parameter.name == name)
+            && let Ok(value) = parameter.parse(value)
+        {
+            self.values.insert(name.into(), value);
+        }
+    }
+
     fn defer_to_cluster(&mut self) {
+        self.memory_ceiling_bytes = None;
         let password = Some(self.value("requirepass")).filter(|password| !password.is_empty());
         self.first_password = password.map(|password| hash_password(password.as_bytes()));
         let is_shared =
@@ -238,7 +275,7 @@ impl RedisConfig {
 
     fn add(&mut self, name: &str, value: String) {
         match (name, check_directive(name, &value)) {
-            ("user" | "include", _) => {}
+            ("user" | "include" | "rename-command", _) => {}
             ("save" | OUTPUT_LIMITS, _) if !value.is_empty() => {
                 let all = self.values.entry(name.into()).or_default();
                 all.extend([if all.is_empty() { "" } else { " " }, &value]);
@@ -270,11 +307,6 @@ impl RedisConfig {
         self.users = file.users;
         Ok(())
     }
-}
-
-/// Returns the `--memory` of a node whose keys may take `bytes`. The rest is for hash tables and buffers.
-pub fn node_memory_for(bytes: u64) -> u64 {
-    bytes.saturating_add(bytes / 4).saturating_add(32 << 20)
 }
 
 /// Returns the runtime setting that a directive changes from dcache's default, and its value.

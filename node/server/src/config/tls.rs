@@ -25,6 +25,12 @@ pub struct TlsOptions {
     pub key: Option<PathBuf>,
     /// CA certificates for verifying client certificates.
     pub ca: Option<PathBuf>,
+    /// Directory with further CA certificates. Only a Redis configuration sets it.
+    #[serde(skip)]
+    pub ca_dir: Option<PathBuf>,
+    /// Whether clients must use TLS 1.3. Only a Redis configuration sets it.
+    #[serde(skip)]
+    pub refuses_tls12: bool,
     /// Host names that clients use for every node. The certificate must include them.
     #[serde(deserialize_with = "one_or_many")]
     pub names: Vec<String>,
@@ -93,7 +99,7 @@ pub fn resolve(
         }
     };
 
-    if ca.is_none() && client_certificates != TlsMode::Off {
+    if ca.is_none() && flags.ca_dir.is_none() && client_certificates != TlsMode::Off {
         return Err(ConfigError::usage(format!("client certificates are {client_certificates}, but no CA is set"))
             .why("a client certificate is accepted only if a trusted CA signed it")
             .hint("specify the CA certificate: --tls-ca clients-ca.crt"));
@@ -120,7 +126,16 @@ pub fn resolve(
         memcached: or_usual(memcached),
     };
     warnings.extend(unenforced(listeners, client_certificates, has_memcached));
-    Ok(Some(TlsSettings { cert, key, ca, names, client_certificates, listeners }))
+    Ok(Some(TlsSettings {
+        cert,
+        key,
+        ca,
+        ca_dir: flags.ca_dir.clone(),
+        refuses_tls12: flags.refuses_tls12,
+        names,
+        client_certificates,
+        listeners,
+    }))
 }
 
 /// Returns a warning if the modes of the enabled listeners defeat the other TLS settings.

@@ -5,6 +5,7 @@ use dcache_core::ListenerKind;
 use dcache_node_io::data::accept::ClientListener;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::mode_of;
+use dcache_node_io::sys::process::InheritedUmask;
 use dcache_node_io::sys::sockets;
 use dcache_protocol::Addresses;
 use dcache_protocol::tls::TlsMode;
@@ -47,7 +48,7 @@ pub fn advertised(address: SocketAddr, announce: Option<&str>) -> String {
 }
 
 impl Listeners {
-    pub fn bind(config: &Config) -> Result<Listeners, ConfigError> {
+    pub fn bind(config: &Config, umask: &InheritedUmask) -> Result<Listeners, ConfigError> {
         let redis = &config.redis;
         let keepalive = redis.keepalive.unwrap_or(sockets::CLIENT_KEEPALIVE);
         let mode = |kind| config.tls.as_ref().map_or(TlsMode::Off, |tls| mode_of(&tls.listeners, kind));
@@ -100,7 +101,10 @@ impl Listeners {
 
         let mut socket_files = Vec::new();
         for (path, kind) in &config.sockets {
-            let (listener, file) = bind_unix(path, config.socket_mode).map_err(|error| {
+            let follows_umask = redis.socket_follows_umask && *kind == ListenerKind::Gateway;
+            let mode = if follows_umask { umask.socket_mode() } else { config.socket_mode };
+
+            let (listener, file) = bind_unix(path, mode).map_err(|error| {
                 ConfigError::failed(format!("cannot listen on the Unix socket {}", path.display()))
                     .why(error.to_string())
                     .hint("choose an unused path of at most 100 bytes, in a directory that the node can write to")

@@ -144,6 +144,8 @@ impl Process {
             hash_seed: Some(world.seed ^ record.incarnation.0),
             fill_secret: |bytes| bytes.fill(7),
             process_id: 1,
+            memory_ceiling_bytes: None,
+            renames: Default::default(),
         };
         let core = Arc::new(Node::new(config, metadata.clone()));
         core.set_failure_timeout(world.setting.failure_timeout);

@@ -1,6 +1,6 @@
 //! `redis.call`: checks that a script may run a command, runs it, and counts it.
 
-use super::{Argument, RESTART, RunningScript, ScriptHost, ScriptRules};
+use super::{Argument, RESTART, RunningScript, ScriptHost, ScriptRequest, ScriptRules};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{self, Command, Flags, Gateway, InternalFlags};
 use crate::job::AbortReason;
@@ -23,8 +23,24 @@ impl ScriptHost {
         let mut request = self.request.borrow_mut();
         let mut reply = self.reply.borrow_mut();
         reply.clear();
-        let result = request.set(arguments).map_err(String::from).and_then(|args| self.check_and_run(args, &mut reply));
+
+        let result = match request.set(arguments) {
+            Ok(args) if self.node.config.renames.is_empty() => self.check_and_run(args, &mut reply),
+            Ok(_) => self.run_with_renames(&mut request, &mut reply),
+            Err(why) => Err(why.into()),
+        };
         result.map_err(|why| *reply = why.into()).is_ok()
+    }
+
+    #[inline(never)]
+    fn run_with_renames(&self, request: &mut ScriptRequest, reply: &mut Vec<u8>) -> Result<(), String> {
+        let called = &request.args()[0];
+        let command = self.node.config.renames.lookup(called).ok_or(UNKNOWN)?;
+        if let Some(name) = command.name_instead_of(called) {
+            request.rename(name);
+        }
+
+        self.check_and_run(request.args(), reply)
     }
 
     fn check_and_run(&self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), String> {

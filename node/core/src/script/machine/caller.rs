@@ -4,7 +4,7 @@ use super::{Argument, RunningScript, ScriptHost};
 use crate::access::acl_log::DenialContext;
 use crate::access::permissions::Scope;
 use crate::access::{denied_text, sort_text};
-use crate::command::{self, Command};
+use crate::command::Command;
 use dcache_protocol::resp::parse::Args;
 
 impl ScriptHost {
@@ -26,7 +26,7 @@ impl ScriptHost {
     pub fn may_call(&self, words: &[Vec<u8>]) -> Option<bool> {
         let mut request = self.request.borrow_mut();
         let args = request.set(words.iter().map(|word| Some(Argument::Bytes(word)))).ok()?;
-        let command = command::find(args)?;
+        let command = self.node.config.renames.find(args)?;
         let running = self.running.borrow();
         let Some(running) = running.as_ref() else { return Some(true) };
         let view = self.view();

@@ -39,7 +39,19 @@ impl ScriptRequest {
             }
             self.ranges.push(start as u32..self.bytes.len() as u32);
         }
-        if self.ranges.is_empty() { Err(NO_ARGUMENT) } else { Ok(Args::new(&self.bytes, &self.ranges)) }
+        if self.ranges.is_empty() { Err(NO_ARGUMENT) } else { Ok(self.args()) }
+    }
+
+    #[inline]
+    pub fn args(&self) -> Args<'_> {
+        Args::new(&self.bytes, &self.ranges)
+    }
+
+    /// Replaces the command name.
+    pub fn rename(&mut self, name: &str) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(name.as_bytes());
+        self.ranges[0] = start as u32..self.bytes.len() as u32;
     }
 
     pub fn clear(&mut self) {

@@ -15,7 +15,7 @@ use rustls::{RootCertStore, ServerConfig};
 use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Read;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
@@ -35,16 +35,22 @@ const NOT_VERSION_3: &str = "is not X.509 version 3; issue it again with an exte
 pub struct TlsFileContents {
     cert: Vec<u8>,
     key: Vec<u8>,
-    ca: Option<Vec<u8>>,
+    /// The path and the contents of each file with CA certificates.
+    ca: Vec<(PathBuf, Vec<u8>)>,
 }
 
 impl TlsFileContents {
     pub fn read(settings: &TlsSettings) -> Result<TlsFileContents, ConfigError> {
-        Ok(TlsFileContents {
-            cert: read(&settings.cert)?,
-            key: read(&settings.key)?,
-            ca: settings.ca.as_deref().map(read).transpose()?,
-        })
+        let cert = read(&settings.cert)?;
+        let key = read(&settings.key)?;
+
+        let in_dir = settings.ca_dir.as_deref().map(hashed_files).transpose()?;
+        let mut ca = Vec::new();
+        for path in settings.ca.iter().chain(in_dir.iter().flatten()) {
+            ca.push((path.clone(), read(path)?));
+        }
+
+        Ok(TlsFileContents { cert, key, ca })
     }
 
     /// Returns a hash of all the files, for detecting changes.
@@ -86,9 +92,9 @@ impl TlsFileContents {
         })?;
 
         let provider = Arc::new(default_provider());
-        let verifier = match (&settings.ca, &self.ca) {
-            (Some(path), Some(bytes)) if settings.client_certificates != TlsMode::Off => {
-                let roots = Arc::new(authorities(path, bytes)?);
+        let verifier = match settings.ca.as_ref().or(settings.ca_dir.as_ref()) {
+            Some(path) if settings.client_certificates != TlsMode::Off => {
+                let roots = Arc::new(authorities(&self.ca)?);
                 let builder = WebPkiClientVerifier::builder_with_provider(roots, provider.clone());
                 let builder = match settings.client_certificates {
                     TlsMode::Required => builder,
@@ -100,7 +106,8 @@ impl TlsFileContents {
         };
 
         let unfit = |error: rustls::Error| ConfigError::failed("cannot initialize TLS").why(error.to_string());
-        let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let versions = if settings.refuses_tls12 { &[&rustls::version::TLS13] } else { rustls::DEFAULT_VERSIONS };
+        let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions);
         let builder = builder.map_err(unfit)?.with_client_cert_verifier(verifier);
         let mut config = builder.with_single_cert(chain, private).map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => ConfigError::usage(format!("{cert} and {key} do not match"))
@@ -144,10 +151,32 @@ fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>
     }
 }
 
-fn authorities(path: &Path, bytes: &[u8]) -> Result<RootCertStore, ConfigError> {
+/// Returns the files in `dir` that OpenSSL would trust: those with a name such as `9d66eef0.0`.
+fn hashed_files(dir: &Path) -> Result<Vec<PathBuf>, ConfigError> {
+    let failed = |error: std::io::Error| unusable(dir, error.to_string());
+    let mut paths = Vec::new();
+
+    for entry in std::fs::read_dir(dir).map_err(failed)? {
+        let entry = entry.map_err(failed)?;
+        let name = entry.file_name();
+        let Some((hash, number)) = name.to_str().and_then(|name| name.split_once('.')) else { continue };
+
+        let is_hash = hash.len() == 8 && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
+        if is_hash && number.parse::<u32>().is_ok() && entry.path().exists() {
+            paths.push(entry.path());
+        }
+    }
+
+    paths.sort();
+    Ok(paths)
+}
+
+fn authorities(files: &[(PathBuf, Vec<u8>)]) -> Result<RootCertStore, ConfigError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path, bytes)? {
-        roots.add(certificate).map_err(|error| unusable(path, error.to_string()))?;
+    for (path, bytes) in files {
+        for certificate in certificates(path, bytes)? {
+            roots.add(certificate).map_err(|error| unusable(path, error.to_string()))?;
+        }
     }
     Ok(roots)
 }

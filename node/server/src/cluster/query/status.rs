@@ -319,7 +319,8 @@ fn node_status(
         backups_in_sync: metadata.backups_of(node.id).filter(is_in_sync).count() as u16,
         slots: slot_ranges.iter().map(SlotRange::len).sum::<usize>() as u16,
         slot_ranges,
-        memory_limit_bytes: node.memory_bytes,
+        // `CONFIG SET maxmemory` can raise the limit that a standalone node has registered.
+        memory_limit_bytes: report.as_ref().map_or(0, |report| report.memory_limit_bytes).max(node.memory_bytes),
         error: report.as_ref().err().cloned(),
         report: report.ok(),
     }

@@ -3,16 +3,14 @@
 use super::{RedisConfig, Verdict, node_memory_for};
 use crate::config::data_dir::Identity;
 use crate::config::{StartOptions, bind_address};
+use dcache_core::maxmemory::UNLIMITED_PERCENT;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::paths::check_writable;
-use dcache_node_io::sys::{process, sockets};
+use dcache_node_io::sys::{os, process, sockets};
 use dcache_protocol::Persist;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// The node's memory if `maxmemory` is not set. Redis would grow until the kernel kills it.
-const UNLIMITED_MEMORY: &str = "80%";
 
 /// A further address for Redis clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +29,7 @@ impl RedisConfig {
         self.set(&mut options.socket, "unixsocket", self.path("unixsocket"));
         let mode = self.values.get("unixsocketperm").filter(|mode| *mode != "0" && options.socket.is_some()).cloned();
         self.set(&mut options.socket_mode, "unixsocketperm", mode);
+        self.socket_follows_umask = options.socket_mode.is_none() && self.path("unixsocket").is_some();
 
         let format = if self.value("log-format") == "json" { "json" } else { "text" };
         self.set(&mut options.log_format, "log-format", Some(format.into()));
@@ -40,8 +39,12 @@ impl RedisConfig {
             Some(self.value("enable-debug-command") == "yes"),
         );
 
-        let memory = self.maxmemory().map_or(UNLIMITED_MEMORY.into(), |bytes| node_memory_for(bytes).to_string());
-        options.memory.get_or_insert(memory);
+        if options.memory.is_none() {
+            let limited = self.maxmemory().map(|bytes| node_memory_for(bytes).to_string());
+            options.memory = Some(limited.unwrap_or_else(|| format!("{UNLIMITED_PERCENT}%")));
+            self.memory_ceiling_bytes = os::memory_bytes();
+        }
+
         self.keepalive = self.value("tcp-keepalive").parse().ok().map(Duration::from_secs);
         if std::env::var_os("DCACHE_LOG").is_some() {
             self.overridden("loglevel");
@@ -85,6 +88,11 @@ impl RedisConfig {
         };
         self.set(&mut tls.ca, "tls-ca-cert-file", self.path("tls-ca-cert-file").filter(|_| clients != "off"));
         self.set(&mut tls.client_certificates, "tls-auth-clients", Some(clients.into()));
+        tls.ca_dir = self.path("tls-ca-cert-dir").filter(|_| clients != "off");
+
+        let versions = self.value("tls-protocols").to_ascii_lowercase();
+        tls.refuses_tls12 = !versions.is_empty() && !versions.contains("tlsv1.2");
+
         if tls.cert.is_none() || tls.key.is_none() {
             return Err(ConfigError::usage("tls-port requires tls-cert-file and tls-key-file"));
         }

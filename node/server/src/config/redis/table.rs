@@ -1,7 +1,7 @@
 //! The treatment of every Redis and Valkey directive.
 
 use self::Rule::{Applied, Differs, NotNeeded, Only};
-use dcache_core::settings::{bytes_of, check_directive};
+use dcache_core::settings::{ACL_LOG_LENGTH_MAX, SLOW_LOG_LENGTH_MAX, bytes_of, check_directive};
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::glob::{self, Case};
 
@@ -44,6 +44,8 @@ enum Rule {
 enum Syntax {
     Text,
     Words,
+    Pair,
+    TlsVersions,
     OneOf(&'static [&'static str]),
     Number(u64, u64),
     Memory,
@@ -66,6 +68,8 @@ const RULES: &[(&str, Rule, &str)] = &[
     ("tls-cert-file", TEXT, "as --tls-cert"),
     ("tls-key-file", TEXT, "as --tls-key"),
     ("tls-ca-cert-file", TEXT, "as --tls-ca"),
+    ("tls-ca-cert-dir", TEXT, "to client certificates, like tls-ca-cert-file"),
+    ("tls-protocols", Applied(Syntax::TlsVersions), "as the lowest TLS version; 1.3 is always accepted, and none below 1.2"),
     ("tls-auth-clients", Applied(Syntax::OneOf(&["yes", "no", "optional"])), "as --tls-client-certificates"),
     ("unixsocket", TEXT, "as --socket"),
     ("unixsocketperm", Applied(Syntax::Octal), "as --socket-mode"),
@@ -75,6 +79,8 @@ const RULES: &[(&str, Rule, &str)] = &[
     ("availability-zone", TEXT, "as --zone"),
     ("dir", TEXT, "as the parent of --data-dir"),
     ("dbfilename appendfilename appenddirname", TEXT, "to the import at the first start"),
+    ("aof-load-truncated", SWITCH, "to the import at the first start"),
+    ("rename-command", Applied(Syntax::Pair), "to the Redis clients and scripts of this node"),
     ("loglevel", Applied(Syntax::OneOf(&["debug", "verbose", "notice", "warning", "nothing"])), "as DCACHE_LOG"),
     ("log-format", Applied(Syntax::OneOf(&["legacy", "logfmt", "json"])), "as --log-format text or json"),
     ("logfile pidfile include", TEXT, "as in Redis"),
@@ -94,13 +100,10 @@ const RULES: &[(&str, Rule, &str)] = &[
     ("cluster-enabled", Only(&["no"]), "every node has a port for cluster clients; form a cluster with dcache cluster init"),
     ("sentinel", Only(&[]), "nodes fail over by themselves; serve Sentinel clients with dcache node start --sentinel"),
     ("loadmodule", Only(&[]), "modules are not supported; see dcache help migration"),
-    ("rename-command", Only(&[]), "deny the command with an ACL rule instead, such as -flushall on a `user default` line; see dcache help users"),
     ("databases", Only(UP_TO_16), "there are always 16 databases; separate further keys with dcache namespace set --prefix"),
     ("min-replicas-to-write min-slaves-to-write", Only(&["0"]), "in a cluster, use dcache namespace set --min-in-sync"),
     ("unixsocketgroup", Only(&[""]), "the socket gets the node's group, or that of a set-group-ID directory"),
     ("tls-key-file-pass", Only(&[""]), "the key file must be unencrypted"),
-    ("tls-ca-cert-dir", Only(&[""]), "CA certificates are read from tls-ca-cert-file"),
-    ("tls-protocols", Only(&["", "*TLSv1.2*"]), "TLS 1.2 and 1.3 are always accepted, and no others"),
     ("import-mode", Only(&["no"]), "keys always expire; migrate with dcache import"),
 
     ("tls-ciphers tls-ciphersuites", Differs(&[""]), "the cipher suites are fixed; all have forward secrecy and AEAD"),
@@ -111,22 +114,26 @@ const RULES: &[(&str, Rule, &str)] = &[
     ("client-query-buffer-limit maxmemory-clients", Differs(&["0", "1gb", "1073741824"]), "client buffers are limited in proportion to the node's memory"),
     ("tracking-table-max-keys", Differs(&["1000000"]), "the limit is always 1,000,000"),
     ("shutdown-on-sig*", Differs(&["default"]), "persisted keys are always written at a graceful stop"),
+    ("lua-enable-insecure-api lua-enable-deprecated-api", Differs(&["no"]), "scripts never have getfenv, setfenv and newproxy"),
     ("locale-collate", Differs(&["", "C", "POSIX"]), "strings are compared by their bytes"),
     ("oom-score-adj *-cpulist *_cpulist socket-mark-id bind-source-addr mptcp rdma-port", Differs(&["", "no", "0"]), "this is left to the operating system"),
 
     ("io-threads* events-per-io-thread prefetch-batch-max-size lookahead min-*-avoid-copy-reply*", NotNeeded, "there is one worker per core; see --workers"),
     ("lazyfree-*", NotNeeded, "values are always freed in the background"),
-    ("hz dynamic-hz active-expire-effort activerehashing activedefrag active-defrag-* jemalloc-bg-thread disable-thp", NotNeeded, "maintenance tunes itself"),
+    ("hz dynamic-hz lazyexpire-nested-arbitrary-keys active-expire-effort activerehashing activedefrag active-defrag-* jemalloc-bg-thread disable-thp", NotNeeded, "maintenance tunes itself"),
     ("maxmemory-samples maxmemory-eviction-tenacity lfu-log-factor lfu-decay-time", NotNeeded, "eviction tunes itself"),
     ("list-compress-depth list-max-ziplist-* hash-max-zipmap-* hll-sparse-max-bytes stream-node-max-bytes hash-seed", NotNeeded, "dcache has its own memory layout"),
     ("stop-writes-on-bgsave-error", NotNeeded, "writes continue if saving fails, and dcache doctor reports the failure"),
-    ("rdb-* rdbcompression rdbchecksum aof-* auto-aof-* no-appendfsync-on-rewrite sanitize-dump-payload", NotNeeded, "dcache has its own file format"),
+    ("rdb-* rdbcompression rdbchecksum aof-* auto-aof-* no-appendfsync-on-rewrite sanitize-dump-payload key-load-delay loading-process-events-interval-bytes", NotNeeded, "dcache has its own file format"),
     ("repl-* replica-* slave-* masterauth masteruser primaryauth primaryuser min-*-max-lag dual-channel-replication-enabled propagation-error-behavior shutdown-timeout", NotNeeded, "nodes have their own replication"),
     ("cluster-* slot-migration-* tls-cluster tls-replication tls-client-*", NotNeeded, "clusters are configured with dcache cluster"),
     ("tcp-backlog max-new-*connections-per-cycle tls-session-* tls-prefer-server-ciphers tls-dh-params-file tls-auto-reload-interval", NotNeeded, "listeners need no tuning"),
-    ("always-show-logo set-proc-title proc-title-template syslog-* crash-* enable-debug-assert watchdog-period log-timestamp-format hide-user-data-from-log ignore-warnings latency-tracking* slowlog-entry-* key-memory-histograms", NotNeeded, "dcache has its own logs and metrics"),
+    ("always-show-logo set-proc-title proc-title-template syslog-* crash-* enable-debug-assert debug-context use-exit-on-panic watchdog-period log-timestamp-format hide-user-data-from-log ignore-warnings latency-tracking* slowlog-entry-* key-memory-histograms", NotNeeded, "dcache has its own logs and metrics"),
     ("oom-score-adj-values rdma-* enable-module-command enable-protected-configs extended-redis-compatibility lua-replicate-commands array-* vset-* stream-idmp-*", NotNeeded, "it tunes a feature that dcache does not have"),
 ];
+
+/// The letters of `notify-keyspace-events` that dcache lacks.
+const REDIS_8_EVENT_CLASSES: &str = "ocaSTIV";
 
 /// The explanation of a directive that is a runtime setting.
 const AS_SETTING: &str = "as a runtime setting (dcache config)";
@@ -139,6 +146,11 @@ pub fn classify(name: &str, args: &[String]) -> Option<(Verdict, String)> {
         Ok(value) => (Verdict::Applied(text.into()), value),
         Err(why) => (Verdict::Refused(why), String::new()),
     };
+
+    if let Some((closest, difference)) = closest_supported(name, args) {
+        let text = format!("applied as {closest:?}: {difference}");
+        return Some((Verdict::Differs(text), closest));
+    }
 
     let number = bytes_of(&value).map_or_else(|| value.clone(), |bytes| bytes.to_string());
     if let Some(checked) = check_directive(name, &number).filter(|_| name != "client-output-buffer-limit") {
@@ -156,6 +168,39 @@ pub fn classify(name: &str, args: &[String]) -> Option<(Verdict, String)> {
     Some((verdict(text.into()), value))
 }
 
+/// Returns the value that replaces one that only Redis supports, and the difference between them.
+pub fn closest_supported(name: &str, args: &[String]) -> Option<(String, &'static str)> {
+    let [value] = args else { return None };
+    let limited = |max: u64| {
+        let is_above = value.parse::<u64>().is_ok_and(|length| length > max);
+        is_above.then(|| (max.to_string(), "the log cannot be longer"))
+    };
+
+    match name {
+        "maxmemory-policy" => {
+            let policy = value.to_ascii_lowercase();
+            let scope = policy.strip_suffix("-lrm").filter(|scope| ["allkeys", "volatile"].contains(scope))?;
+            Some((format!("{scope}-lru"), "reads protect a key from eviction too, not only writes"))
+        }
+        "notify-keyspace-events" => {
+            let supported: String = value.chars().filter(|class| !REDIS_8_EVENT_CLASSES.contains(*class)).collect();
+            let is_closest = supported != *value && check_directive(name, &supported)?.is_ok();
+            is_closest.then_some((supported, "the event classes that Redis 8 added are not published"))
+        }
+        "acllog-max-len" => limited(ACL_LOG_LENGTH_MAX),
+        "slowlog-max-len" => limited(SLOW_LOG_LENGTH_MAX),
+        _ if name.starts_with("commandlog-") && name.ends_with("-max-len") => {
+            check_directive(name, value).and(limited(SLOW_LOG_LENGTH_MAX))
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether `verdict` refuses a valid directive that matters only if TLS is on.
+pub fn is_unsupported_tls(name: &str, verdict: &Verdict) -> bool {
+    matches!(verdict, Verdict::Refused(_)) && ["tls-key-file-pass", "tls-protocols"].contains(&name)
+}
+
 /// Returns the known directive that an unknown name is probably a misspelling of.
 pub fn similar(name: &str) -> Option<&'static str> {
     let names = RULES.iter().flat_map(|row| row.0.split(' ')).filter(|known| !known.contains('*'));
@@ -169,6 +214,13 @@ impl Syntax {
         let (value, expected) = match (self, args) {
             (_, []) => (None, "a value".into()),
             (Syntax::Words, _) => return Ok(words.join(" ")),
+            (Syntax::Pair, [_, _]) => return Ok(String::new()),
+            (Syntax::Pair, _) => (None, "a command and its new name, or \"\" to disable it".into()),
+            (Syntax::TlsVersions, _) => {
+                let is_supported = |word: &&str| ["tlsv1.2", "tlsv1.3"].contains(&&*word.to_ascii_lowercase());
+                let is_valid = words.is_empty() || words.iter().any(is_supported);
+                (is_valid.then(|| words.join(" ")), "TLSv1.2 or TLSv1.3; older versions are not supported".into())
+            }
             (Syntax::SavePoints, _) => {
                 let are_pairs = words.len().is_multiple_of(2) && words.iter().all(|word| word.parse::<u64>().is_ok());
                 (are_pairs.then(|| words.join(" ")), "pairs of seconds and changes, or \"\"".into())

@@ -49,7 +49,7 @@ fn later_lines_win_but_save_points_add_up() {
 
 #[test]
 fn refusals_name_every_line_but_no_value() {
-    let why = refusal("replicaof a 1\nrename-command CONFIG secret\nrequirepas secret\ndatabases 17\nport 1 # x\n");
+    let why = refusal("replicaof a 1\nrename-command CONFIGS secret\nrequirepas secret\ndatabases 17\nport 1 # x\n");
     for part in ["line 1: replicaof", "line 2: rename-command", "mean requirepass?", "line 4", "comments"] {
         assert!(why.contains(part) && !why.contains("secret"), "{part}: {why}");
     }
@@ -62,6 +62,10 @@ fn refusals_name_every_line_but_no_value() {
         ("user a on >secret nonsense", "line 1"),
         ("tls-port 1", "tls-cert-file"),
         ("port 0", "nowhere"),
+        ("rename-command secret", "new name"),
+        ("rename-command GET secret\nrename-command SET secret\nrename-command DEL x", "line 2"),
+        ("tls-port 1\ntls-protocols TLSv1.1", "older versions"),
+        ("notify-keyspace-events o?", "Invalid event class"),
     ] {
         assert!(refusal(text).contains(part) && !refusal(text).contains("secret"), "{}", refusal(text));
     }
@@ -80,4 +84,36 @@ fn requirepass_conflicts_with_a_password_file() {
     let (redis_args, password_file) = (Some(vec!["--requirepass secret".into()]), Some("password".into()));
     let result = RedisConfig::load(&mut StartOptions { redis_args, password_file, ..StartOptions::default() });
     assert!(result.is_err_and(|error| error.to_string().contains("--password-file")));
+}
+
+#[test]
+fn unsupported_values_are_replaced_with_a_warning() {
+    for (name, value, closest) in [
+        ("maxmemory-policy", "allkeys-lrm", "allkeys-lru"),
+        ("maxmemory-policy", "VOLATILE-LRM", "volatile-lru"),
+        ("notify-keyspace-events", "KEAoc", "KEA"),
+        ("acllog-max-len", "100000", "10000"),
+        ("slowlog-max-len", "1000000", "100000"),
+        ("commandlog-large-reply-max-len", "1000000", "100000"),
+    ] {
+        let redis = load(&format!("{name} {value}"), &[]).expect(value).redis;
+
+        assert_eq!(redis.settings.get(name).map_or(redis.value(name), String::as_str), closest);
+        assert!(matches!(&redis.report[name], Verdict::Differs(text) if text.contains(closest)), "{name}");
+    }
+}
+
+#[test]
+fn hidden_and_inactive_directives_start() {
+    for text in [
+        "lua-enable-insecure-api no",
+        "lua-enable-deprecated-api yes",
+        "key-load-delay 0",
+        "use-exit-on-panic no",
+        "tls-protocols TLSv1.1",
+        "tls-ca-cert-dir /nowhere",
+        "tls-key-file-pass secret\ntls-port 0",
+    ] {
+        load(text, &[]).expect(text);
+    }
 }

@@ -90,6 +90,8 @@ impl Reference {
             hash_seed: Some(1),
             fill_secret: |bytes| bytes.fill(7),
             process_id: 1,
+            memory_ceiling_bytes: None,
+            renames: Default::default(),
         };
 
         let mut metadata = Metadata::standalone(record);
