@@ -7,3 +7,4 @@ mod old_formats;
 mod restart;
 mod rows;
 mod snapshots;
+mod write_log;

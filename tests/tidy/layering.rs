@@ -32,7 +32,7 @@ const CORE: &str = "node/core/src";
 
 /// The top-level modules of `node/core`, from the highest layer to the lowest.
 const CORE_MODULES: &str = "session gateway memcached script job round blocking handlers transaction isolation route node \
-    notifications invalidation replication monitoring idle lease view clients access config command commit \
+    notifications invalidation replication saves monitoring idle lease view clients access config command commit \
     intent sub_request time";
 
 const IMPL_NODE: &str = "\nimpl Node {\n";

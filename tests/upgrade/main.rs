@@ -327,6 +327,29 @@ fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
 }
 
 #[test]
+fn previous_release_refuses_only_a_directory_with_a_log() {
+    let home = Home::new();
+    let run_with = |persist: &str| {
+        let mut node = Node::start(&home, "n1", &[]);
+        node.ok(&home, &["namespace", "set", "default", "--persist", persist]);
+        node.ok(&home, &["set", "key", persist]);
+        stop(&mut node);
+    };
+
+    run_with("1s");
+    let mut old = PREVIOUS.start(&home, "n1", &[]);
+    old.wait_until_ready();
+    assert_eq!(resp::RespClient::connect(&old.gateway).request(&["GET", "key"]), "$2\r\n1s\r\n");
+    stop(&mut old);
+
+    for persist in ["log", "off"] {
+        run_with(persist);
+        let (code, error) = unsupported::failed_start(&home, &PREVIOUS.binary(), "n1", &[]);
+        assert!(code != 0 && error.contains("node.json"), "{error}");
+    }
+}
+
+#[test]
 fn peer_tls_can_be_enabled_with_mixed_versions() {
     let home = Home::for_busy_failover();
     let mut nodes = PREVIOUS.cluster(&home);

@@ -55,6 +55,20 @@ pub enum Rule {
     /// After a gap in its lease, a node fetches the other nodes' invalidation records before its next lease takes
     /// effect.
     InvalidationsAreCaughtUp,
+    /// Replay skips the effects of a request whose end record is not in the write log.
+    UnitsReplayWhole,
+    /// The reply to a logged write is held until the write log has it.
+    RepliesAwaitTheLog,
+    /// In a strong namespace, that reply is held until the log is synced.
+    StrongRepliesAwaitTheSync,
+    /// A partition file is published only after the write log is synced up to its offset.
+    FilesAwaitTheLog,
+    /// A segment of the write log is deleted only after the files that replace it are durable.
+    SegmentsAwaitTheFiles,
+    /// A node syncs the segments that it has replayed before it serves.
+    ReplayedSegmentsAreSynced,
+    /// The files of a save replace the previous ones all at once.
+    SavesAreAtomic,
     /// A flush is recorded on disk, so that older files on other nodes are not loaded.
     FlushesAreRecorded,
     /// A flush of one database keeps the saved keys of the others.

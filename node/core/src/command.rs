@@ -396,6 +396,12 @@ pub struct Arg {
 }
 
 impl Command {
+    /// Returns whether the command's reply may depend on a save or a sync.
+    #[inline]
+    pub(crate) fn may_await_disk(&self) -> bool {
+        matches!(self.run, Run::Node(Handler::Save | Handler::Bgsave | Handler::Shutdown | Handler::Waitaof))
+    }
+
     /// Returns the command table entries of this command's subcommands, or an empty slice if it has none.
     pub fn subcommands(&self) -> &'static [Command] {
         let first = usize::from(self.id) + 1;

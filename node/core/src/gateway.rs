@@ -22,6 +22,7 @@ mod apply_barrier;
 pub(crate) mod blocking;
 pub(crate) mod broadcast;
 mod channels;
+mod disk_wait;
 mod everywhere;
 mod flush;
 pub(crate) mod in_order;
@@ -171,6 +172,8 @@ enum FanoutPlan {
     Cursor(Box<scan::PendingPage>),
     /// `WAIT`: polls until enough replicas have the client's writes.
     WaitForReplicas(replica_wait::AwaitedReplicas),
+    /// `SAVE` and similar commands: polls until the disk has done its work.
+    Disk(Box<disk_wait::AwaitedDisk>),
     /// A request that has run locally and is being broadcast to other nodes.
     Broadcast(broadcast::BroadcastReply),
     /// A request that has run locally and waits for other nodes to acknowledge it.
@@ -522,6 +525,7 @@ impl Fanout {
                 completed.settle_page(*pending, reply, out)
             }
             FanoutPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
+            FanoutPlan::Disk(awaited) => awaited.settle(node, origin, out),
             FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out)),
             FanoutPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out)),
             FanoutPlan::Script(running) => completed.settle_script(running, out),

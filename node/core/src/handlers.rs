@@ -18,6 +18,7 @@ pub(crate) mod latency;
 pub(crate) mod memory;
 pub(crate) mod pubsub;
 pub(crate) mod run;
+pub(crate) mod saves;
 pub(crate) mod scan;
 pub(crate) mod scripting;
 pub(crate) mod server;

@@ -3,7 +3,7 @@
 //! | request | admission |
 //! |---|---|
 //! | one key; `MGET`, `EXISTS` and `TOUCH` in eventual namespaces; a flush | announced; queued only after a conflict |
-//! | any other command with several keys; a transaction | claims its keys |
+//! | any other command with several keys; a transaction; a flush that the write log records | claims its keys |
 //! | the same, if it writes and has strong keys in several partitions, or if its [`Writes`] need an anchor | runs as a round |
 
 use crate::command::{Command, Gateway, InternalFlags, key_indexes, keys_of, written_keys};
@@ -251,7 +251,17 @@ impl Node {
 
     /// Like [`Node::enter`], for a flush.
     pub(crate) fn enter_all(&self, thread: usize) -> Option<KeyGuard<'_>> {
-        self.intents.enter(thread, None, (0..SLOTS).map(Intent::on_slot))
+        let all = || (0..SLOTS).map(Intent::on_slot);
+
+        let key_guard = self.intents.enter(thread, None, all())?;
+        if !self.replication().write_log.is_recording() {
+            return Some(key_guard);
+        }
+        drop(key_guard);
+
+        let mut claim = self.intents.claim(thread, Holder::Brief);
+        let grant = claim.acquire(&all().collect::<Vec<_>>(), OnConflict::Fail);
+        (grant == Grant::Granted).then(|| self.intents.enter_claimed(thread, claim))
     }
 
     /// Admits a command that will run on the calling thread.
@@ -268,9 +278,17 @@ impl Node {
             gateway => matches!(gateway, Gateway::Split(_) | Gateway::SameSlot | Gateway::Sequential),
         };
         let needs_claim = is_atomic && key_indexes(command, args).nth(1).is_some();
-        if !needs_claim && let Some(key_guard) = self.enter(view, thread, command, args, database) {
+
+        // This is checked after the announcement, for which a log that starts to record waits.
+        let is_recorded_flush =
+            || command.internal_flags.has(InternalFlags::FLUSHES) && self.replication().write_log.is_recording();
+        if !needs_claim
+            && let Some(key_guard) = self.enter(view, thread, command, args, database)
+            && !is_recorded_flush()
+        {
             return Admission::Now(key_guard);
         }
+
         let mut intents = Vec::with_capacity(args.len());
         intents.extend(self.intents_of(view, command, args, database));
         self.admit_with(thread, &intents)

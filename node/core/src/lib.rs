@@ -42,6 +42,7 @@ mod notifications;
 pub mod replication;
 mod round;
 pub mod route;
+pub mod saves;
 pub mod script;
 pub mod session;
 mod sub_request;

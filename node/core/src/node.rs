@@ -10,6 +10,7 @@ mod misplaced;
 mod observe;
 pub(crate) mod pause;
 mod policies;
+mod saving;
 pub mod settings;
 mod shutdown;
 pub(crate) mod slow;
@@ -49,6 +50,7 @@ use crate::notifications::topology;
 use crate::notifications::topology::TopologyPushes;
 use crate::replication::Replication;
 use crate::round::Rounds;
+use crate::saves::Saves;
 use crate::view::{NamespaceIds, Published, View};
 use crate::{blocking, command, script, time, view};
 use dcache_cluster::metadata::Metadata;
@@ -94,6 +96,7 @@ pub struct Node {
     pub(crate) delayed_flush: DelayedFlush,
     pub(crate) blocking: Arc<blocking::Waiters>,
     pub(crate) pause: PauseState,
+    saves: Saves,
     pub(crate) slow: SlowLogs,
     pub(crate) tracer: Tracer,
     pub(crate) spans: SpanListener,
@@ -207,6 +210,7 @@ impl Node {
             delayed_flush: DelayedFlush::default(),
             blocking: Arc::new(blocking::Waiters::new(client_memory.buffer_limit())),
             pause,
+            saves: Saves::default(),
             slow: SlowLogs::default(),
             tracer: Tracer::default(),
             spans: SpanListener::default(),
@@ -350,6 +354,7 @@ impl Node {
             let now = self.now();
             self.invalidator().maintain_invalidations(now);
             self.flush_when_due(worker);
+            self.replication().write_log.check_progress(now);
             self.lease.check_clocks(&self.time);
             self.intents.sweep(now, &self.scripts.sweep(now));
             self.scripts.acts_on(self.epoch_in_force(), self.now(), self.failure_timeout());

@@ -32,6 +32,7 @@ mod dead_space;
 mod disk_recovery;
 pub mod disk_writes;
 mod due;
+pub mod dump;
 pub mod effect;
 mod freshness;
 pub(crate) mod groups;
@@ -60,8 +61,10 @@ pub(crate) mod undo;
 mod walk;
 mod warm_restart;
 mod wire;
+pub mod write_log;
 pub(crate) mod written;
 
+pub use disk_recovery::SavedAs;
 pub use replicator::Replicator;
 pub use warm_restart::FoundFile;
 
@@ -79,7 +82,7 @@ use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Lag, Replica, ReplicaOutput, SyncState};
-use dcache_engine::{Invalidations, NamespaceId, Tags};
+use dcache_engine::{Engine, Invalidations, NamespaceId, SlotRole, Tags};
 use dcache_keyspace::events::Events;
 use dcache_protocol::{NodeId, PartitionId, SlotRange};
 use disk_recovery::RecoveryStage;
@@ -97,12 +100,13 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tables::{Partitions, Tables};
 use throttle::Throttle;
 use warm_restart::AwaitedFromDisk;
+use write_log::{LOG, WriteLog};
 
 /// Memory limits for the partitions' logs.
 #[derive(Clone, Copy, Debug)]
@@ -136,19 +140,22 @@ const EFFECT_BUFFER_BYTES: usize = 4096;
 const PROMOTION_WINDOW: Duration = Duration::from_secs(1);
 
 /// Flags that describe a namespace's replication and persistence settings.
-const REPLICATED: u8 = 1;
-const STRONG: u8 = 2;
+const REPLICATED: u16 = 1;
+const STRONG: u16 = 2;
 /// The namespace is strong, and all in-sync replicas confirm each read.
-const CONFIRM: u8 = 4;
+const CONFIRM: u16 = 4;
 /// The namespace is eventual, and any sufficiently fresh replica may serve reads.
-const ANY_REPLICA: u8 = 8;
+const ANY_REPLICA: u16 = 8;
 /// The namespace is eventual, and accepts writes without a lease.
-const MINORITY: u8 = 16;
+const MINORITY: u16 = 16;
 /// The namespace's keys are saved to disk at shutdown (`SAVED`), and also periodically (`SAVED_WHILE_RUNNING`).
-const SAVED: u8 = 32;
-const SAVED_WHILE_RUNNING: u8 = 64;
+const SAVED: u16 = 32;
+const SAVED_WHILE_RUNNING: u16 = 64;
 /// Gateways also read from the replicas of other nodes in their zone. Implies `ANY_REPLICA`.
-const ZONE_REPLICA: u8 = 128;
+const ZONE_REPLICA: u16 = 128;
+/// The namespace's changes go to the write log (`LOGGED`), and its replies wait until they are synced (`SYNCED`).
+const LOGGED: u16 = 256;
+const SYNCED: u16 = 512;
 
 /// This node's role for a partition.
 const NOTHING: u8 = 0;
@@ -172,7 +179,7 @@ pub struct Replication {
     /// The metadata that was last applied to the state machines. LOCK: taken before all other locks in this module.
     configured: Mutex<Option<Arc<Metadata>>>,
     /// The flags of each namespace, indexed by namespace id.
-    kinds: [AtomicU8; 256],
+    kinds: [AtomicU16; 256],
     allows_replica_reads: AtomicBool,
     has_strong: AtomicBool,
     /// Set by [`Replication::refuse_requests`].
@@ -195,6 +202,11 @@ pub struct Replication {
     persistence_hook: PersistenceHookSlot,
     /// The writes that the persistence hook has queued.
     pub disk_writes: DiskWrites,
+    /// The changes that are on their way to the write log on disk.
+    pub write_log: WriteLog,
+    frozen_keys: dump::FrozenKeys,
+    /// Set by [`Replicator::trust_incomplete_files`].
+    trusts_incomplete_files: AtomicBool,
     /// The partition files found at startup, until they are no longer awaited.
     files: Mutex<BTreeMap<PartitionId, FoundFile>>,
     chunks: Mutex<VecDeque<WantedChunk>>,
@@ -286,6 +298,8 @@ struct Partition {
     due: Option<(due::Marks, usize)>,
     /// Set while changes are being captured for a file that is being written.
     is_tapped: AtomicBool,
+    /// Set while the write log is recording. LOCK: changed under `roles`.
+    is_recorded: AtomicBool,
     has_stale: AtomicBool,
     /// Set while the partition is moving to other nodes. `progress` is the percentage of its data that has been read.
     is_moving: AtomicBool,
@@ -399,7 +413,7 @@ impl Replication {
             partitions: Tables::default(),
             standalone: OnceLock::new(),
             configured: Mutex::default(),
-            kinds: [const { AtomicU8::new(0) }; 256],
+            kinds: [const { AtomicU16::new(0) }; 256],
             allows_replica_reads: AtomicBool::new(false),
             has_strong: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
@@ -415,6 +429,9 @@ impl Replication {
             split: split::SplitPause::default(),
             persistence_hook: PersistenceHookSlot::default(),
             disk_writes: DiskWrites::default(),
+            write_log: WriteLog::default(),
+            frozen_keys: dump::FrozenKeys::default(),
+            trusts_incomplete_files: AtomicBool::new(false),
             files: Mutex::default(),
             chunks: Mutex::default(),
             unreplicated: Mutex::default(),
@@ -674,7 +691,7 @@ impl Replication {
         self.kind(namespace) & ZONE_REPLICA != 0
     }
 
-    pub(crate) fn kind(&self, namespace: NamespaceId) -> u8 {
+    pub(crate) fn kind(&self, namespace: NamespaceId) -> u16 {
         self.kinds[usize::from(namespace.0)].load(Relaxed)
     }
 
@@ -756,9 +773,12 @@ impl Replication {
 
     /// Returns the state of the log entry that `wait` refers to.
     pub fn commit_state(&self, wait: &CommitWait) -> CommitState {
-        if wait.partition == DISK {
-            return self.disk_writes.state(wait);
+        match wait.partition {
+            DISK => return self.disk_writes.state(wait),
+            LOG => return self.write_log.state(wait),
+            _ => {}
         }
+
         let Some(partition) = self.of_term(wait.partition, wait.term) else { return CommitState::Lost };
         if is_broken(Rule::WritesAreHeld) {
             return CommitState::Ready;
@@ -781,9 +801,12 @@ impl Replication {
 
     /// Calls `wake` when `wait` is committed or lost, or immediately if it already is.
     pub fn wait_for(&self, wait: &CommitWait, wake: Wake) {
-        if wait.partition == DISK {
-            return self.disk_writes.wait_for(wait, wake);
+        match wait.partition {
+            DISK => return self.disk_writes.wait_for(wait, wake),
+            LOG => return self.write_log.wait_for(wait, wake),
+            _ => {}
         }
+
         if let Some(partition) = self.of(wait.partition) {
             let mut state = partition.state.lock();
             let waits = state.replica.as_ref().is_some_and(|replica| {
@@ -830,6 +853,7 @@ impl Partition {
             stale: Mutex::default(),
             has_stale: AtomicBool::new(false),
             is_tapped: AtomicBool::new(false),
+            is_recorded: AtomicBool::new(false),
             disk_recovery: Mutex::default(),
             is_loading: AtomicBool::new(false),
             awaited: Mutex::default(),
@@ -842,6 +866,16 @@ impl Partition {
 
     fn slots(&self) -> RangeInclusive<u16> {
         self.slots.first.number()..=self.slots.last.number()
+    }
+
+    /// Tells the engine whether to report the changes of a partition without replicas. The caller holds the `roles` lock.
+    fn update_unreplicated_slots(&self, engine: &Engine) {
+        let is_reported = self.is_tapped.load(Relaxed) || self.is_recorded.load(Relaxed);
+        let role = if is_reported { SlotRole::Journaled } else { SlotRole::Own };
+
+        for slot in self.slots() {
+            engine.set_role(slot, role);
+        }
     }
 }
 

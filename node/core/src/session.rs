@@ -172,6 +172,8 @@ impl Session {
         state.order = Some(Arc::default());
         let view = node.view();
         state.log_out(&view);
+        state.awaits_keys = node.saves().is_loading();
+        state.is_special |= state.awaits_keys;
 
         Session {
             node: Arc::clone(node),
@@ -194,6 +196,7 @@ impl Session {
             Session::new(node, ListenerKind::Gateway, worker, "control:0".into(), "control:0".into(), wake);
         session.state.access = Access::default();
         session.state.is_own = true;
+        session.state.awaits_keys = false;
         session.batch.follows_renames = false;
         session
     }
@@ -386,6 +389,9 @@ impl Session {
             && !request.is_refused(&self.state)
             && request.is_asleep(&mut self.sleeps_until);
         let is_paused = is_watched && request.is_paused(&self.state);
+        if is_paused && node.saves().is_stopping() {
+            return Some(Step::Close);
+        }
         if is_asleep || is_paused {
             self.client.is_paused.store(is_paused, Relaxed);
             self.state.queued_claim = None;

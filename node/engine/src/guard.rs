@@ -583,6 +583,14 @@ impl<'a> Guard<'a> {
         word.ok_or(OutOfMemory)
     }
 
+    /// Offers an entry to [`crate::Journal::preserve`]. Returns the number of bytes that the journal was given.
+    #[cold]
+    pub fn preserve(&mut self, database: u16, key: &[u8]) -> usize {
+        let hash = self.hash(database, key);
+        let found = self.stripe.find(self.slot, hash, database, key);
+        self.stripe.preserve(self.slot, hash, found.map(|found| found.word))
+    }
+
     /// Deletes an entry and counts the deletion. Returns `false` if the key does not exist.
     pub fn remove(&mut self, database: u16, key: &[u8], now_ms: u64) -> Result<bool, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(false) };
@@ -762,6 +770,10 @@ impl<'a> Guard<'a> {
     /// because the write must replace it.
     #[inline]
     fn present(&mut self, database: u16, key: &[u8], now_ms: u64) -> (u64, Option<Found>) {
+        if self.stripe.is_preserving() {
+            self.preserve(database, key);
+        }
+
         let (hash, found, _) = self.lookup(database, key, now_ms, LookupPurpose::Change);
         self.stripe.leases.end(hash);
         (hash, found)

@@ -7,7 +7,7 @@
 //!
 //! Whatever its role, a slot also remembers whether it has changed; see [`Engine::take_changed`].
 
-use crate::{Engine, NamespaceId, Patch, Tags, ValueRef};
+use crate::{Engine, NamespaceId, Patch, Tags, ValueRef, Visit};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -194,6 +194,18 @@ pub trait Journal: Send + Sync + Debug {
         false
     }
 
+    /// Returns whether [`Journal::preserve`] should get the entry with `hash`, which may be about to change. Called under
+    /// the stripe lock while [`Engine::preserve_entries`] is on, even if there is no such entry.
+    fn needs_entry(&self, slot: u16, hash: u64) -> bool {
+        let _ = (slot, hash);
+        false
+    }
+
+    /// Receives the entry that [`Journal::needs_entry`] has asked for, unless it is missing or invalidated.
+    fn preserve(&self, entry: Visit<'_>) {
+        let _ = entry;
+    }
+
     /// Reports that an entry expired, or was evicted or invalidated. Not called for replica slots, or unless
     /// [`crate::Engine::watch_removals`] is on.
     ///
@@ -216,6 +228,16 @@ pub trait Journal: Send + Sync + Debug {
 }
 
 impl Engine {
+    /// Starts or stops offering each entry to the journal before it is changed or evicted. Flushes offer nothing.
+    pub fn preserve_entries(&self, is_on: bool) {
+        self.watch.is_preserving.store(is_on, Relaxed);
+    }
+
+    /// Returns the number of changes since the engine was created. Removing all entries counts once per slot.
+    pub fn changes(&self) -> u64 {
+        self.stripes.iter().map(|stripe| stripe.lock().changes.get()).sum()
+    }
+
     /// Returns whether an entry of `slot` may have been written or removed since the previous call. The first call
     /// returns `true`.
     pub fn take_changed(&self, slot: u16) -> bool {
@@ -238,6 +260,7 @@ pub(crate) struct JournalRoles {
     roles: Box<[AtomicU8]>,
     pub journal: OnceLock<Arc<dyn Journal>>,
     is_watched: AtomicBool,
+    pub is_preserving: AtomicBool,
 }
 
 impl JournalRoles {
@@ -246,6 +269,7 @@ impl JournalRoles {
             roles: (0..slots).map(|_| AtomicU8::new(0)).collect(),
             journal: OnceLock::new(),
             is_watched: AtomicBool::new(false),
+            is_preserving: AtomicBool::new(false),
         }
     }
 

@@ -95,6 +95,16 @@ impl<'a> Visit<'a> {
         }
     }
 
+    /// Returns the original of a compressed string.
+    pub(crate) fn decompressed(&self, stripe: &Stripe) -> Option<Vec<u8>> {
+        matches!(self.value, ValueRef::Compressed(_)).then(|| stripe.frames.decompress(self.stored))
+    }
+
+    /// Returns the entry with `original` as its value, if that is set.
+    pub(crate) fn with_value(self, original: Option<&'a [u8]>) -> Visit<'a> {
+        Visit { value: original.map_or(self.value, ValueRef::String), ..self }
+    }
+
     /// Returns the memory that the key and value take.
     pub(crate) fn stored_bytes(&self) -> u64 {
         let value = if let ValueRef::Large(large) = self.value { large.heap_bytes() } else { self.stored.len() };
@@ -421,10 +431,8 @@ impl Engine {
                         if part < parts {
                             let range = part * part_bytes..length.min((part + 1) * part_bytes);
                             bytes += seen.key.len() + range.len();
-                            let original = matches!(seen.value, ValueRef::Compressed(_))
-                                .then(|| stripe.frames.decompress(seen.stored));
-                            let value = original.as_deref().map_or(seen.value, ValueRef::String);
-                            visit(Visit { value, ..seen }, EntryPart::Bytes(range));
+                            let original = seen.decompressed(&stripe);
+                            visit(seen.with_value(original.as_deref()), EntryPart::Bytes(range));
                             if let Some(buffer) = original {
                                 stripe.frames.recycle(buffer);
                             }

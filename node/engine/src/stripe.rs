@@ -195,6 +195,8 @@ pub struct Stripe {
     segments: Vec<Option<Segment>>,
     /// Large collections, indexed by handle.
     larges: Vec<Option<Box<Large>>>,
+    /// Number of changes to entries.
+    pub changes: std::cell::Cell<u64>,
     /// The last version stamp assigned to a large collection.
     stamps: u64,
     /// Slot, database and key of the hashes in which the sweeper found expired fields.
@@ -272,6 +274,7 @@ impl Stripe {
             tables: parts.tables,
             segments: vec![None],
             larges: Vec::new(),
+            changes: Default::default(),
             stamps: 0,
             due_fields: Vec::new(),
             due_stale: Vec::new(),

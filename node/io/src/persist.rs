@@ -12,10 +12,14 @@
 //! partition while it is taking writes. `journal.rs` records flushes and invalidations. `retention.rs` decides when a
 //! file may be removed, and `split.rs` follows a split of the partitions. A file that cannot be read is never treated as
 //! missing; see `unreadable.rs`.
+//!
+//! A node with a write log (`write_log.rs`) or with Redis's save points writes its files in checkpoints (`checkpoint.rs`).
 
+mod checkpoint;
 mod damaged;
 pub mod dir;
 pub mod disk;
+mod dump;
 mod empty;
 mod file;
 mod flushed;
@@ -31,12 +35,15 @@ pub mod snapshot;
 mod split;
 mod standalone;
 mod unreadable;
+mod write_log;
 mod writing;
 
 pub use journal::run_journal;
 pub use key::KeySource;
 pub use standalone::recover_standalone;
+pub use write_log::{run_log, run_log_sync};
 
+use checkpoint::UnsavedFlushes;
 use damaged::DamagedFile;
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};
@@ -62,10 +69,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use unreadable::Unlocked;
+use write_log::LogWriter;
 use writing::WrittenFiles;
 
 /// Poll interval of the disk thread.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Poll interval of the disk thread while clients get `-LOADING`.
+const LOADING_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Poll interval of the disk thread while the node is idle, persistence is off and no operation is in progress.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,6 +95,8 @@ pub struct Store {
     empty: EmptyRecords,
     invalidations: InvalidationLog,
     journal: Journal,
+    log: LogWriter,
+    unsaved_flushes: UnsavedFlushes,
     /// The reason why the data key, or a file that all partitions need, could not be read at startup. No partitions are
     /// then loaded or written.
     locked: Option<String>,
@@ -136,7 +149,7 @@ impl Store {
     ) -> io::Result<Arc<Store>> {
         let owners = [owner, core.config().id];
         let dir = StoreDir::open(disk.clone(), data_dir, |head| owners.contains(&head.cluster) && head.level <= LEVEL)?;
-        retention::keep_standalone_files(&dir, owner)?;
+        retention::keep_standalone_files(&dir, owner, owner != core.config().id)?;
 
         let empty = EmptyRecords::new(disk.clone(), data_dir);
         let unlocked = unreadable::unlock(&disk, data_dir, &dir, &empty, keys);
@@ -159,7 +172,8 @@ impl Store {
 
             // A replica loads no file that it shares with other partitions, because it would have to read all of it.
             let is_own = |head: &FileHead| dir.partitions().is_none_or(|count| count == head.partitions);
-            let logged = dir.files().into_values().filter(|known| known.position.seq > 0 && is_own(&known.head));
+            let is_replicated = |known: &FileSummary| known.position.seq > 0 && known.head.chain.is_none();
+            let logged = dir.files().into_values().filter(|known| is_replicated(known) && is_own(&known.head));
             core.replicator().await_files(logged.map(|FileSummary { head, .. }| {
                 (head.partition, FoundFile { partitions: head.partitions, generation: head.generation })
             }));
@@ -170,16 +184,21 @@ impl Store {
             }
         }
 
+        // New records must follow every file.
+        core.replication().write_log.resume_at(dir.files().values().map(FileSummary::log_offset).max().unwrap_or(0));
+
         let store = Arc::new(Store {
             core,
             disk,
             data_dir: data_dir.into(),
             counts: DiskCounts { errors: AtomicU64::new(dir.damaged().len() as u64), ..DiskCounts::default() },
             key_sum: key.as_ref().map_or(0, |key| crc32fast::hash(key.name().as_bytes())),
+            unsaved_flushes: UnsavedFlushes::from_manifest(dir.manifest()),
             dir: dir.with_key(key),
             empty,
             invalidations,
             journal: Journal::default(),
+            log: LogWriter::default(),
             locked,
             is_unlockable: AtomicBool::new(false),
             keys: keys.to_vec(),
@@ -323,6 +342,8 @@ impl Store {
             bytes_written: self.counts.bytes_written.load(Relaxed),
             errors: self.counts.errors.load(Relaxed),
             locked: self.unreadable(),
+            log_bytes: self.write_log().is_on().then(|| self.log_bytes()),
+            log_synced_ms: self.since_log_sync().map(|age| age.as_millis() as u64),
         }
     }
 
@@ -399,14 +420,18 @@ pub trait MetadataAccess {
 /// Runs the disk thread until the process ends.
 pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
     while !store.is_ending.load(Relaxed) {
-        let is_unused =
-            store.core.is_idle() && !store.is_in_use(&cluster.metadata()) && cluster.metadata().operation().is_none();
-        std::thread::sleep(if is_unused { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
-        let metadata = cluster.metadata();
-        if let Some(command) = store.step(&metadata)
+        if let Some(command) = store.step(&cluster.metadata())
             && let Err(error) = cluster.propose(command)
         {
             tracing::debug!("cannot start serving the partitions loaded from disk yet: {error}");
         }
+
+        let metadata = cluster.metadata();
+        let is_unused = store.core.is_idle() && !store.is_in_use(&metadata) && metadata.operation().is_none();
+        std::thread::sleep(match is_unused {
+            true => IDLE_POLL_INTERVAL,
+            false if store.core.saves().is_loading() => LOADING_POLL_INTERVAL,
+            false => POLL_INTERVAL,
+        });
     }
 }

@@ -21,11 +21,15 @@ use dcache_rdb;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::payload::{PayloadReader, body_of, of_value};
 use dcache_rdb::value::Element;
-use dcache_rdb::write::ValueWriter;
+use dcache_rdb::write::{EncodedValue, ValueWriter};
 
-/// Returns the `DUMP` payload of `value`. Field expiries are converted to Unix time, which is `ahead_ms` ahead of entry
-/// time.
+/// Returns the `DUMP` payload of `value`.
 fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
+    of_value(encoded(value, ahead_ms))
+}
+
+/// Encodes `value` for an RDB file. Field expiries are converted to Unix time, which is `ahead_ms` ahead of entry time.
+pub fn encoded(value: ValueRef<'_>, ahead_ms: i64) -> EncodedValue {
     let kind = match value.kind() {
         Kind::List => dcache_rdb::RdbKind::List,
         Kind::Set => dcache_rdb::RdbKind::Set,
@@ -52,7 +56,7 @@ fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
         });
     }
 
-    of_value(writer.finish())
+    writer.finish()
 }
 
 /// Implements `DUMP key`.

@@ -136,6 +136,9 @@ pub const PARTITION_SPLITS: u16 = 10;
 /// The first level at which an owner reports that a blocking pop has left an element to an older waiter.
 pub const YIELDED_ELEMENTS: u16 = 10;
 
+/// The first level at which a namespace can have a write log.
+pub const WRITE_LOG: u16 = 10;
+
 /// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {
     1

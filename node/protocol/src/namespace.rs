@@ -16,7 +16,7 @@ pub use pins::Pins;
 
 use crate::compression::Compress;
 use crate::level::{
-    COMPRESSION, EVICTION_SCOPE, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, ZONE_READS, level_first,
+    COMPRESSION, EVICTION_SCOPE, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, WRITE_LOG, ZONE_READS, level_first,
 };
 use crate::persist::Persist;
 use crate::tag_rule::{TAG_RULES_MAX, TagRule};
@@ -586,6 +586,7 @@ impl NamespaceSpec {
     /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].
     pub fn level(&self) -> u16 {
         match self {
+            _ if self.persist == Some(Persist::Log) => WRITE_LOG,
             _ if self.compress != Compress::default() => COMPRESSION,
             _ if self.reads == Reads::Zone => ZONE_READS,
             _ if self.evict != EvictionScope::default() => EVICTION_SCOPE,

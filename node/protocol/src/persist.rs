@@ -1,11 +1,11 @@
-//! The persistence mode of a namespace: never, on shutdown, or periodically and on shutdown.
+//! The persistence mode of a namespace: never, on shutdown, periodically and on shutdown, or with every write.
 
 use crate::size::parse_duration_ms;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// A persistence mode, written as `off`, `stop` or a duration.
+/// A persistence mode, written as `off`, `stop`, `log` or a duration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum Persist {
@@ -16,6 +16,8 @@ pub enum Persist {
     Stop,
     /// Keys are written on graceful shutdown, and whenever the newest file is older than this many milliseconds.
     Every(u64),
+    /// Every change is appended to the node's write log before it is acknowledged.
+    Log,
 }
 
 /// Allowed range of the persistence interval, in milliseconds. Each save writes all keys of the partition.
@@ -26,8 +28,18 @@ impl Persist {
     pub fn every_ms(self) -> Option<u64> {
         match self {
             Persist::Every(ms) => Some(ms),
-            Persist::Off | Persist::Stop => None,
+            Persist::Off | Persist::Stop | Persist::Log => None,
         }
+    }
+
+    /// Returns the closest mode that the members of a cluster support. They have no write log.
+    pub fn in_cluster(self) -> Persist {
+        if self == Persist::Log { Persist::Every(30_000) } else { self }
+    }
+
+    /// Returns whether keys are written while the node is running.
+    pub fn survives_crash(self) -> bool {
+        matches!(self, Persist::Every(_) | Persist::Log)
     }
 }
 
@@ -37,6 +49,7 @@ impl fmt::Display for Persist {
         match self {
             Persist::Off => f.pad("off"),
             Persist::Stop => f.pad("stop"),
+            Persist::Log => f.pad("log"),
             // Use the largest unit that divides the interval exactly, so that the text round-trips.
             Persist::Every(ms) => match units.iter().find(|(unit, _)| ms % unit == 0) {
                 Some((unit, name)) => f.pad(&format!("{}{name}", ms / unit)),
@@ -53,10 +66,13 @@ impl FromStr for Persist {
         match text {
             "off" | "none" => Ok(Persist::Off),
             "stop" => Ok(Persist::Stop),
+            "log" => Ok(Persist::Log),
             _ => match parse_duration_ms(text) {
                 Ok(ms) if INTERVAL_RANGE_MS.contains(&ms) => Ok(Persist::Every(ms)),
-                Ok(_) => Err("the persistence interval must be 1s to 30d; otherwise use stop or off".into()),
-                Err(_) => Err(format!("invalid persistence mode {text:?}; use a duration such as 15m, stop or off")),
+                Ok(_) => Err("the persistence interval must be 1s to 30d; otherwise use log, stop or off".into()),
+                Err(_) => {
+                    Err(format!("invalid persistence mode {text:?}; use a duration such as 15m, log, stop or off"))
+                }
             },
         }
     }
@@ -85,6 +101,7 @@ mod tests {
         for (text, persist) in [
             ("off", Persist::Off),
             ("stop", Persist::Stop),
+            ("log", Persist::Log),
             ("15m", Persist::Every(900_000)),
             ("90s", Persist::Every(90_000)),
             ("1500ms", Persist::Every(1_500)),

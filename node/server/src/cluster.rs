@@ -112,6 +112,8 @@ pub struct Cluster {
 pub(crate) enum ShutdownReason {
     /// The node was removed from the cluster.
     Removed,
+    /// A node with a Redis configuration was asked to stop. If `keeps_files` is set, it saves nothing more.
+    Requested { keeps_files: bool },
     /// The node was asked to restart.
     Restart,
     /// The cluster's protocol level is higher than this build supports, so the metadata may be unreadable.

@@ -2,8 +2,10 @@
 
 use crate::cluster::systemd;
 use crate::cluster::{Cluster, ShutdownReason};
+use crate::startup::Saver;
 use anyhow::Context as _;
 use dcache_cluster::metadata::Metadata;
+use dcache_core::saves::Shutdown;
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::state::StopPhase;
 use dcache_node_io::telemetry;
@@ -87,12 +89,13 @@ pub async fn wait_and_stop(
     stop: watch::Sender<StopPhase>,
     cluster: &Arc<Cluster>,
     threads: Vec<JoinHandle<()>>,
+    saver: Option<Arc<Saver>>,
     persist_within: Duration,
     begun: Instant,
 ) -> (Option<ShutdownReason>, std::io::Result<()>) {
     let mut parts = cluster.shutdown_reason.subscribe();
     let shutdown_reason = tokio::select! {
-        () = signals.recv() => None,
+        () = until_signalled(&mut signals, cluster, saver.is_some()) => None,
         // This cannot fail, because the sender lives as long as `cluster`.
         shutdown_reason = parts.wait_for(Option::is_some) => shutdown_reason.ok().and_then(|shutdown_reason| shutdown_reason.clone()),
         never = systemd::report(cluster) => match never {},
@@ -112,7 +115,7 @@ pub async fn wait_and_stop(
             tracing::error!(clients, "this build is too old for its cluster: stopping")
         }
         Some(ShutdownReason::OlderPeer(error)) => tracing::error!(clients, "{error}: stopping"),
-        None | Some(ShutdownReason::Restart) => {
+        None | Some(ShutdownReason::Restart | ShutdownReason::Requested { .. }) => {
             tracing::info!(clients, "stopping (SIGTERM or Ctrl-C again to force)");
             tokio::select! {
                 () = leave(cluster) => {}
@@ -124,6 +127,7 @@ pub async fn wait_and_stop(
     stop.send_replace(StopPhase::Orderly);
     let last = cluster.clone();
     let is_removed = matches!(shutdown_reason, Some(ShutdownReason::Removed));
+    let keeps_files = shutdown_reason == Some(ShutdownReason::Requested { keeps_files: true });
     let ended = tokio::task::spawn_blocking(move || {
         for thread in threads {
             // A thread that panicked has already printed its message to stderr.
@@ -138,7 +142,12 @@ pub async fn wait_and_stop(
         while !last.shared.core.end_rounds() {
             std::thread::sleep(POLL_INTERVAL);
         }
-        last.shared.store.write_last(&last.metadata(), persist_within)
+        if keeps_files {
+            return last.shared.store.write_last(&last.metadata(), Duration::ZERO);
+        }
+
+        let dumped = saver.map_or(Ok(()), |saver| saver.finish());
+        last.shared.store.write_last(&last.metadata(), persist_within).and(dumped)
     });
 
     let saved = tokio::select! {
@@ -150,6 +159,22 @@ pub async fn wait_and_stop(
     }
 
     (shutdown_reason, saved)
+}
+
+/// Waits for a stop signal. On a node with a Redis configuration, the signal acts like `SHUTDOWN` instead.
+async fn until_signalled(signals: &mut StopSignals, cluster: &Cluster, has_saver: bool) {
+    let saves = cluster.shared.core.saves();
+
+    loop {
+        signals.recv().await;
+        if !has_saver {
+            return;
+        }
+        if saves.shutdown().is_some() {
+            force();
+        }
+        saves.request_shutdown(Shutdown::default());
+    }
 }
 
 /// Switches this node's partitions over and marks it down, within [`LEAVE_TIMEOUT`], and ends its rounds.

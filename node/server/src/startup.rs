@@ -19,6 +19,9 @@
 //! otlp          exports metrics and spans, if a collector is configured
 //! disk          writes keys to disk, and loads them after a restart
 //! journal       writes flushes and invalidations to disk
+//! log           appends changes to the write log
+//! log-sync      syncs the write log
+//! save          carries out SAVE, BGSAVE and SHUTDOWN, on a node with a Redis configuration
 //! snapshot      writes or probes one snapshot directory; started on demand
 //! ```
 
@@ -26,6 +29,8 @@ mod acl_store;
 mod banner;
 mod listeners;
 mod redis;
+
+pub(crate) use redis::Saver;
 
 use crate::cluster::older_releases::ReleaseCheck;
 use crate::cluster::operations::snapshots;
@@ -41,7 +46,7 @@ use anyhow::Context as _;
 use banner::banner;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{Command, Metadata};
-use dcache_core::Clock;
+use dcache_core::{Clock, ListenerKind};
 use dcache_node_io::data::accept::{ClientListener, accept_all};
 use dcache_node_io::data::tls_acceptor::ClientAcceptor;
 use dcache_node_io::data::{script_threads, worker};
@@ -80,6 +85,9 @@ use tokio::sync::{mpsc, watch};
 /// File descriptors reserved for peer connections, files and listeners.
 const FILES_RESERVED: u64 = 256;
 
+/// Time for which clients wait for the keys to be loaded, before they get `-LOADING`.
+const LOADING_GRACE: Duration = Duration::from_millis(200);
+
 /// Maximum number of clients, regardless of the open file limit.
 const CLIENTS_MAX: u64 = 100_000;
 
@@ -95,7 +103,7 @@ pub struct Hooks {
 }
 
 /// Starts a node and runs it until it shuts down.
-pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
+pub fn run(mut config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
     let begun = Instant::now();
     let tls = config.tls.clone().map(ListenerTls::open).transpose()?.map(Arc::new);
     process::monotonic();
@@ -107,6 +115,7 @@ pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
         telemetry::LogFile::open(path).map_err(|error| failed.why(error.to_string()))
     });
     let umask = process::keep_files_private();
+    config.redis.dump_mode = umask.file_mode();
     telemetry::start(config.log, log_file.transpose()?, config.redis.log_filter());
 
     // This comes before the ports are bound, or nodes that start together would wait for each other's responses.
@@ -204,6 +213,8 @@ fn serve(
     let clients_max = raise_client_limit(&config);
     let core = new_core(&config, &identity, &me, &metadata, clients_max)?;
 
+    redis::prepare_core(&config, &core);
+
     let owner = identity.state.cluster.as_ref().map_or(me.id, |cluster| cluster.cluster_id);
     let store = Store::open(core.clone(), &config.data_dir, owner, &config.persist_keys)
         .context("cannot open the persisted data")?;
@@ -260,6 +271,7 @@ fn serve(
     let main_runtime = runtime().context("cannot create the signal runtime")?;
     // Listen before the node reports that it is ready: from then on it may receive SIGTERM.
     let signals = main_runtime.block_on(async { StopSignals::listen(tls) })?;
+    let saver = config.redis.is_given().then(|| Saver::start(&config, &cluster)).transpose()?;
     import.map(|import| import.start(&cluster, pool.clone(), hooks.import)).transpose()?;
     if config.debug_commands {
         shared.core.allow_debug();
@@ -268,7 +280,7 @@ fn serve(
     start_control(control_runtime, &cluster, pool.clone(), peers, control_inputs, config.join.clone())?;
     start_heartbeat(heartbeat_runtime, &cluster, heartbeat_messages)?;
     let http = start_http(&cluster, control_listener, config.host_names.as_slice().into())?;
-    let acceptor = start_acceptor(&cluster, clients, pool.clone(), config.redis.is_standalone, hooks.on_accepting)?;
+    let acceptor = start_acceptor(&cluster, clients, pool.clone(), hooks.on_accepting)?;
     if let Some(listener) = sentinel {
         let runtime = runtime().context("cannot create the Sentinel runtime")?;
         let serve = sentinel::serve(listener, cluster.clone(), config.sentinel_password, pool);
@@ -284,7 +296,7 @@ fn serve(
     // Only threads that serve clients are joined. The others end with the process.
     let running = [http, acceptor].into_iter().chain(workers).collect();
     let (shutdown_reason, saved) =
-        main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, config.persist_within, begun));
+        main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, saver, config.persist_within, begun));
 
     finish(&cluster, export, &main_runtime);
     shared.audit.finish();
@@ -458,13 +470,14 @@ fn start_http(
     Ok(threads::spawn_beside("http", move || runtime.block_on(http::serve(listeners, cluster, host_names)))?)
 }
 
-/// Starts the thread that accepts clients and passes them to the workers. With `awaits_keys`, it first waits for the
-/// persisted keys, because the clients of a Redis server do not expect `CLUSTERDOWN`.
+/// Starts the thread that accepts clients and passes them to the workers.
+///
+/// The clients of a Redis server do not expect `CLUSTERDOWN` while it loads its keys. They get `-LOADING` on the gateway
+/// port, and wait on the others.
 fn start_acceptor(
     cluster: &Arc<Cluster>,
     listeners: Vec<ClientListener>,
     pool: worker::WorkerPool,
-    awaits_keys: bool,
     on_accepting: fn(),
 ) -> anyhow::Result<JoinHandle<()>> {
     let cluster = cluster.clone();
@@ -476,13 +489,32 @@ fn start_acceptor(
         runtime.block_on(async {
             tasks::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
             cluster.until_in_place().await;
-            while awaits_keys && cluster.is_loading_keys() && *shared.stop.borrow() == StopPhase::No {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-            on_accepting();
-            accept_all(listeners, pool, acceptor, shared).await;
+
+            // Like Redis, a node with few keys is ready for its first client.
+            let _ = tokio::time::timeout(LOADING_GRACE, until_loaded(&cluster)).await;
+
+            let (gateways, others) = listeners.into_iter().partition(|listener| listener.kind == ListenerKind::Gateway);
+            let accept_others = async {
+                until_loaded(&cluster).await;
+                on_accepting();
+                accept_all(others, pool.clone(), acceptor.clone(), shared.clone()).await;
+            };
+            tokio::join!(accept_all(gateways, pool.clone(), acceptor.clone(), shared.clone()), accept_others);
         });
     })?)
+}
+
+/// Waits until clients no longer get `-LOADING`, or the node is stopping.
+async fn until_loaded(cluster: &Cluster) {
+    let shared = &cluster.shared;
+    let saves = shared.core.saves();
+
+    while saves.is_loading() && *shared.stop.borrow() == StopPhase::No {
+        match cluster.is_loading_keys() {
+            true => tokio::time::sleep(Duration::from_millis(2)).await,
+            false => saves.end_loading(process::monotonic(), shared.core.engine().changes()),
+        }
+    }
 }
 
 fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
@@ -497,6 +529,12 @@ fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
 fn start_disk(cluster: &Arc<Cluster>) -> std::io::Result<()> {
     let store = cluster.shared.store.clone();
     threads::spawn("journal", move || persist::run_journal(&store))?;
+
+    let store = cluster.shared.store.clone();
+    let syncer = threads::spawn("log-sync", move || persist::run_log_sync(&store))?;
+    let store = cluster.shared.store.clone();
+    threads::spawn("log", move || persist::run_log(&store, || syncer.thread().unpark()))?;
+
     let cluster = BlockingCluster(cluster.clone());
     threads::spawn_beside("disk", move || persist::run(&cluster.0.shared.store, &cluster)).map(drop)
 }

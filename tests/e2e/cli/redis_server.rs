@@ -2,6 +2,7 @@
 
 mod access;
 mod directives;
+mod saves;
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::*;
@@ -77,7 +78,7 @@ fn dump_is_imported_once_and_survives_a_crash() {
     stop(server);
     let (_server, mut client) = start(&home, &[]);
     assert_eq!(client.request(&["GET", "key"]), "$3\r\nnew\r\n");
-    assert_eq!(std::fs::read(file).unwrap(), dump(0));
+    assert!(std::fs::read(file).unwrap().windows(8).any(|bytes| bytes == b"\x03key\x03new"), "the stop has saved it");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use dcache_harness::{Home, Node, wait_until};
 use std::path::Path;
 
 /// The encryption key of the samples that are encrypted at rest.
-const KEY: &str = "command:printf %064d 0";
+pub(super) const KEY: &str = "command:printf %064d 0";
 
 /// Copies a directory tree.
 pub(super) fn copy(from: &Path, to: &Path) {

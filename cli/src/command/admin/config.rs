@@ -116,7 +116,8 @@ fn equivalent(name: &str) -> Option<&'static str> {
         }
         "maxmemory-policy" => "eviction is set per namespace: dcache namespace set default --eviction POLICY",
         "appendonly" | "appendfsync" | "save" => {
-            "keys are saved at intervals, with no append-only file: dcache namespace set default --persist 15m"
+            "persistence is set per namespace: dcache namespace set default --persist 15m; or on a standalone node, \
+             --persist log"
         }
         "requirepass" => "dcache user passwd default",
         "loglevel" => "dcache node log-level LEVEL",

@@ -300,6 +300,16 @@ fn on_disk(disk: &DiskStats) -> String {
     }
 }
 
+/// Describes a node's write log, if it has one.
+fn write_log(disk: &DiskStats) -> Option<String> {
+    let size = format_size(disk.log_bytes?);
+
+    Some(match disk.log_synced_ms {
+        Some(ms) => format!("{size}, last synced {} ago", format_duration_ms(ms)),
+        None => "not in effect: it is starting, or cannot be written".into(),
+    })
+}
+
 /// Returns the node's special role, if any. The STATE column shows it in place of `up`, or next to any other state.
 fn role(node: &NodeStatus, now_ms: u64) -> Option<&'static str> {
     match node.share {
@@ -437,6 +447,7 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
 
     let disk = node.report.as_ref().and_then(|report| report.disk.as_ref());
     facts.extend(disk.map(|disk| ("disk", on_disk(disk))));
+    facts.extend(disk.and_then(write_log).map(|log| ("write log", log)));
     if let Some(report) = &node.report {
         let about = |serial: &str, expiry| format!("serial {}, expires {}", clean(serial), rfc3339_seconds(expiry));
         let server = report.server_certificate.as_ref();

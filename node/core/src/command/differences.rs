@@ -48,7 +48,8 @@ pub const GENERAL: &[(&str, &str)] = &[
 const REDIS_7_4: &str = "Added in Redis 7.4.";
 const REDIS_8: &str = "Added in Redis 8.";
 const VALKEY_8_1: &str = "Added in Valkey 8.1. Applies only to the receiving node, like SLOWLOG.";
-const NOT_ON_DISK: &str = "Refused: use dcache namespace set --persist or dcache snapshot.";
+const AS_REDIS_SERVER: &str = "Available on a standalone node with a Redis configuration, unless its keys are encrypted at rest. \
+         Otherwise use dcache snapshot.";
 const OF_NODE: &str = "Applies only to the receiving node, because it describes one process.";
 const REPLICAS: &str = "Refused: nodes replicate each other's keys automatically. See dcache cluster init --replicas and \
          dcache cluster failover.";
@@ -85,8 +86,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("acl|setuser", CHANGES),
     ("asking", "Has no effect, because a slot has exactly one owner at any time."),
     ("auth", "The reply to a wrong password is delayed by 100 ms, to slow down guessing."),
-    ("bgrewriteaof", NOT_ON_DISK),
-    ("bgsave", NOT_ON_DISK),
+    ("bgrewriteaof", "Takes a checkpoint of the write log, which is not in Redis's format. Refused without a log."),
+    ("bgsave", AS_REDIS_SERVER),
     ("client|capa", "Added in Valkey 8. Any capability is accepted, and none affects replies."),
     ("client|id", "IDs are unique in the cluster, and increase on each node."),
     (
@@ -265,7 +266,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
              cluster, and the cluster port for its own node. The server never reports loading or saving, and \
              every node appears as a master without replicas.",
     ),
-    ("lastsave", "Returns the node's start time, regardless of snapshots and persistence."),
+    ("lastsave", "Without a Redis configuration, returns the node's start time."),
     ("latency", OF_NODE),
     ("latency|doctor", "Reports the sample count, mean and maximum of each event. The wording differs from Redis."),
     ("latency|graph", "Draws one horizontal bar per sample, proportional to its latency."),
@@ -347,7 +348,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "Always reports a master without replicas, because every node is a primary for some keys and a replica for \
          others.",
     ),
-    ("save", NOT_ON_DISK),
+    ("save", AS_REDIS_SERVER),
     (
         "scan",
         "The gateway scans the slots in order, and the cursor is valid on every gateway. COUNT is limited to \
@@ -368,7 +369,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "shutdown",
-        "Refused: send SIGTERM to stop a node gracefully. Run dcache cluster drain NODE first to move its keys.",
+        "Available on a node with a Redis configuration. Otherwise send SIGTERM, optionally after dcache cluster drain NODE.",
     ),
     ("slaveof", REPLICAS),
     (
@@ -404,8 +405,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "waitaof",
-        "Returns immediately, because writes are acknowledged before they reach disk, even in persistent \
-             namespaces. Use WAIT to check how many replicas have a write.",
+        "Waits only for the local write log, and counts no replicas. Use WAIT to check how many replicas have a write.",
     ),
     (
         "watch",

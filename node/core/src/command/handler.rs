@@ -157,7 +157,12 @@ pub enum Handler {
     ModuleHelp,
     Swapdb,
     Refused,
+
+    Save,
+    Bgsave,
+    Bgrewriteaof,
     Lastsave,
+    Shutdown,
 
     Sync,
     Replconf,

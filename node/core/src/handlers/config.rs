@@ -4,9 +4,12 @@
 //! `maxmemory-policy` apply to the namespace of the client's database. For a setting that only operators can change,
 //! `CONFIG SET` returns an error that names the `dcache` command to use.
 
+mod saves;
+
 use super::CommandContext;
 use super::client::is_cluster;
 use super::pubsub::broadcast;
+use super::saves::DiskWait;
 use crate::command::{COMMANDS, Command, Gateway};
 use crate::node::settings::{self, New, SettingKind, SettingRow, bytes_of};
 use crate::node::tuning::{self, TuningParameter};
@@ -25,6 +28,7 @@ use dcache_protocol::settings::SettingValues;
 use dcache_protocol::size::parse_size;
 use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::user::DEFAULT_USER;
+use saves::SaveParameters;
 
 /// A setting that `CONFIG GET` reports, and the way to change it.
 struct ConfigParameter<'a> {
@@ -41,6 +45,8 @@ enum ChangedBy {
     Cluster(&'static SettingRow),
     /// A client can change the setting for this node, where it has no effect.
     Tuning(&'static TuningParameter),
+    /// A client can change the setting for this node, as in Redis.
+    Saves,
 }
 
 const NODE_START: &str = "dcache node start";
@@ -57,8 +63,11 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
     let setting = |name, value: String, verb| ConfigParameter { name, value, change: Operator(verb) };
     let yes = |is| if is { "yes" } else { "no" }.to_string();
 
+    let spec = context.view.namespace(context.view.namespace_of(context.database, b""));
+    let is_logged = context.view.metadata.persist_of(spec) == dcache_protocol::Persist::Log;
+
     let mut settings = vec![
-        setting("appendonly", "no".into(), NOT_ON_DISK),
+        setting("appendonly", yes(is_logged), NOT_ON_DISK),
         setting("bind", host.trim_start_matches('[').trim_end_matches(']').into(), NODE_START),
         setting("cluster-enabled", yes(is_cluster), "dcache cluster init"),
         setting("cluster-require-full-coverage", "no".into(), "dcache cluster status"),
@@ -102,6 +111,13 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
         }
     }
 
+    if let Some(parameters) = SaveParameters::of(context) {
+        settings.retain(|setting| !saves::NAMES.contains(&setting.name));
+        for name in saves::NAMES {
+            settings.push(ConfigParameter { name, value: parameters.get(name), change: ChangedBy::Saves });
+        }
+    }
+
     // Skip the settings that have no Redis equivalent. Only operators can access those.
     for row in settings::ROWS.iter().filter(|row| !matches!(row.kind, SettingKind::Cluster(_))) {
         let value = row.read(node, &context.view.metadata);
@@ -139,7 +155,7 @@ fn is_current(context: &CommandContext<'_>, name: &str, value: &str) -> bool {
         "requirepass" => view.users.find(DEFAULT_USER).is_some_and(|user| {
             !user.account.rules.is_open && user.account.accepts(value.as_bytes(), context.node.unix_ms())
         }),
-        "save" | "appendonly" => view.metadata.persists(),
+        "save" => view.metadata.persists(),
         "bind" | "port" => !is_cluster(context),
         _ => false,
     }
@@ -193,6 +209,7 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
     let mut changes = Vec::new();
     let mut tuned = Vec::new();
+    let mut saves = None;
     let mut committed = SettingValues::new();
     for (index, (setting, value)) in found.iter().enumerate() {
         let failed = |why: &str| WireError::Other(format!("ERR {}", failed(setting.name, why)));
@@ -212,6 +229,12 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             ChangedBy::Tuning(parameter) => {
                 let value = parameter.parse(&String::from_utf8_lossy(value)).map_err(|why| failed(&why))?;
                 tuned.push((parameter.name, value));
+            }
+            ChangedBy::Saves => {
+                saves = saves.or_else(|| SaveParameters::of(context));
+                if let Some(saves) = &mut saves {
+                    saves.set(setting.name, &String::from_utf8_lossy(value)).map_err(failed)?;
+                }
             }
             ChangedBy::Operator(_) if is_of_namespace(setting) || is_already(setting, value) => {}
             ChangedBy::Operator(verb) => {
@@ -239,12 +262,34 @@ pub fn config_set(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if !committed.is_empty() && context.view.metadata.level >= SETTINGS {
         node.scripts.propose_detached(changed_settings(committed, &user), now);
     }
-    if let Some(spec) = namespace {
+    if let Some(spec) = saves.map_or(namespace.clone(), |saves| change_saves(context, saves, namespace)) {
         node.scripts.propose_detached(ClusterCommand::SetNamespace { spec: Box::new(spec) }, now);
     }
 
     context.reply.ok();
     Ok(())
+}
+
+/// Puts new save parameters into effect. Returns `namespace`, unless it has been merged into the change that they need.
+fn change_saves(
+    context: &mut CommandContext<'_>,
+    saves: SaveParameters,
+    mut namespace: Option<NamespaceSpec>,
+) -> Option<NamespaceSpec> {
+    let node = context.node;
+    let before = context.view.namespace(dcache_engine::NamespaceId::DEFAULT);
+    let mut spec = namespace.take_if(|spec| spec.name == before.name).unwrap_or_else(|| before.clone());
+
+    saves.apply_to(&mut spec);
+    node.update_saves(|state| state.settings = Some(saves.settings));
+
+    if spec != *before {
+        let until = node.now() + node.failure_timeout().client_change();
+        let wait = DiskWait::Configured { persist: spec.persist, consistency: spec.consistency, until };
+        context.client.disk_wait = Some(Box::new(wait));
+        node.scripts.propose_detached(ClusterCommand::SetNamespace { spec: Box::new(spec) }, node.now());
+    }
+    namespace
 }
 
 fn changed_settings(values: SettingValues, by: &str) -> ClusterCommand {

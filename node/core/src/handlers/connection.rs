@@ -121,6 +121,13 @@ pub fn ping(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         context.reply.bulk(context.arg(1));
         return Ok(());
     }
+
+    // As in Redis, a health check fails while the disk stops writes.
+    let log = &context.node.replication().write_log;
+    if log.is_refusing() && !context.client.is_own && context.node.saves().interval_ms().is_some() {
+        return Err(log.refusal());
+    }
+
     match context.args.len() {
         1 => context.reply.simple("PONG"),
         2 => context.reply.bulk(context.arg(1)),
@@ -154,7 +161,7 @@ pub fn reset(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.client.set_tracking(None);
     context.client.parent = None;
     context.client.end_transaction();
-    context.client.is_special = false;
+    context.client.is_special = context.client.awaits_keys;
     context.client.context.no_touch = false;
     context.client.reads_replicas = false;
     context.client.replies = Replies::All;

@@ -2,7 +2,7 @@
 
 use super::{
     CommandContext, acl, client, cluster, config, connection, debug, docs, function, info, invalidate, latency, memory,
-    pubsub, scan, scripting, server, sync, transaction,
+    pubsub, saves, scan, scripting, server, sync, transaction,
 };
 use crate::command::Handler;
 use crate::memcached;
@@ -151,7 +151,7 @@ pub(super) fn resolve(handler: Handler) -> fn(&mut CommandContext<'_>) -> Result
         Handler::ScriptLoad => scripting::script_load,
 
         Handler::Wait => server::wait,
-        Handler::Waitaof => server::waitaof,
+        Handler::Waitaof => saves::waitaof,
         Handler::Dbsize => server::dbsize,
         Handler::Flushdb => server::flushdb,
         Handler::Flushall => server::flushall,
@@ -162,7 +162,12 @@ pub(super) fn resolve(handler: Handler) -> fn(&mut CommandContext<'_>) -> Result
         Handler::ModuleHelp => server::module_help,
         Handler::Swapdb => server::swapdb,
         Handler::Refused => server::refused,
-        Handler::Lastsave => server::lastsave,
+
+        Handler::Save => saves::save,
+        Handler::Bgsave => saves::bgsave,
+        Handler::Bgrewriteaof => saves::bgrewriteaof,
+        Handler::Lastsave => saves::lastsave,
+        Handler::Shutdown => saves::shutdown,
 
         Handler::Sync => sync::sync,
         Handler::Replconf => sync::replconf,

@@ -9,6 +9,7 @@
 //! results.
 
 pub(crate) mod joined;
+mod persistence;
 
 use super::server::served_keys;
 use super::{CommandContext, function};
@@ -33,7 +34,7 @@ const SECTIONS: &[(&str, bool, WriteSection)] = &[
     ("Server", true, server_section),
     ("Clients", true, clients_section),
     ("Memory", true, memory_section),
-    ("Persistence", true, persistence_section),
+    ("Persistence", true, persistence::persistence_section),
     ("Stats", true, stats_section),
     ("Replication", true, replication_section),
     ("CPU", true, cpu_section),
@@ -208,7 +209,7 @@ fn memory_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("mem_replication_backlog", 0);
     lines.add("mem_clients_slaves", 0);
     lines.add("mem_clients_normal", context.node.process().buffer_bytes());
-    lines.add("mem_aof_buffer", 0);
+    lines.add("mem_aof_buffer", context.node.replication().write_log.buffered_bytes());
     lines.add("mem_allocator", "system");
     lines.add("active_defrag_running", 0);
     lines.add("lazyfree_pending_objects", 0);
@@ -236,42 +237,6 @@ pub(super) fn human(bytes: u64) -> String {
     match units.iter().find(|(shift, _)| bytes >> shift > 0) {
         Some((shift, unit)) => format!("{:.2}{unit}", bytes as f64 / (1u64 << shift) as f64),
         None => format!("{bytes}B"),
-    }
-}
-
-/// Writes the `Persistence` section. dcache does not use Redis's RDB or AOF persistence, so it never reports loading or
-/// saving.
-fn persistence_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
-    let traffic = context.node.traffic();
-    lines.add("rdb_changes_since_last_save", traffic.sets + traffic.deletes);
-
-    let never = [
-        "loading",
-        "async_loading",
-        "rdb_bgsave_in_progress",
-        "rdb_last_save_time",
-        "rdb_saves",
-        "aof_enabled",
-        "aof_rewrite_in_progress",
-        "aof_rewrite_scheduled",
-        "aof_rewrites",
-        "module_fork_in_progress",
-    ];
-    for field in never {
-        lines.add(field, 0);
-    }
-
-    for field in [
-        "rdb_last_bgsave_time_sec",
-        "rdb_current_bgsave_time_sec",
-        "aof_last_rewrite_time_sec",
-        "aof_current_rewrite_time_sec",
-    ] {
-        lines.add(field, -1);
-    }
-
-    for field in ["rdb_last_bgsave_status", "aof_last_bgrewrite_status", "aof_last_write_status"] {
-        lines.add(field, "ok");
     }
 }
 

@@ -124,11 +124,46 @@ impl<'a> Invocation<'a> {
             node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
         }
 
-        let writes_one_entry = self.command.gateway == Gateway::Single && self.command.name != "move";
-        let result = if writes_one_entry { self.run_checked(client, out) } else { self.run_several(client, out) };
+        let result = match node.replication().write_log.is_in_use() {
+            true => self.run_with_log(client, out),
+            false => self.run_command(client, out),
+        };
 
         node.blocking.queue_wakeups(self.command, self.args, &mut client.ready);
         result
+    }
+
+    #[inline]
+    fn writes_one_entry(&self) -> bool {
+        self.command.gateway == Gateway::Single && self.command.name != "move"
+    }
+
+    #[inline(always)]
+    fn run_command(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        match self.writes_one_entry() {
+            true => self.run_checked(client, out),
+            false => self.site.node.replication().write_log.as_unit(|| self.run_several(client, out)),
+        }
+    }
+
+    /// Runs the command unless the disk is failing, and holds its reply until the write log has its effects.
+    #[inline(never)]
+    fn run_with_log(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
+        let Invocation { site: CallSite { node, view, .. }, command, args, database, .. } = *self;
+        let replication = node.replication();
+        replication.check_disk(view, command, args, database)?;
+
+        let start = out.len();
+        match command.run {
+            Run::Keys(_) => self.run_command(client, out)?,
+            // A memcached command writes an item and its metadata.
+            Run::Node(_) => replication.write_log.as_unit(|| self.run_command(client, out))?,
+        }
+
+        if replication.write_log.is_on() {
+            out.commit_waits.extend(replication.wait_for_disk(view, (command, args, database), start..out.bytes.len()));
+        }
+        Ok(())
     }
 
     #[inline]

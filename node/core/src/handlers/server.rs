@@ -43,6 +43,9 @@ pub fn flushdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         context.reply.ok();
         return Ok(());
     }
+
+    context.node.replication().interrupt_dump();
+
     // Flushing database 0 also flushes the memcached item metadata for its keys.
     let notes = (context.database == 0).then_some(dcache_protocol::namespace::NOTES_DATABASE);
     for database in [context.database].into_iter().chain(notes) {
@@ -50,6 +53,7 @@ pub fn flushdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             false => drop(context.node.engine().clear_database(database)),
             true => clear_own(context, Some(database))?,
         }
+        context.node.replication().record_flush(Some(database));
         context.node.replication().discard(None, &[Some(database)]);
     }
     context.node.notifier().stale_all();
@@ -79,12 +83,17 @@ pub fn flushall(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         context.reply.ok();
         return Ok(());
     }
+
+    context.node.replication().interrupt_dump();
     match context.view.has_replicas() {
         false => context.node.engine().clear(),
         true => clear_own(context, None)?,
     }
     context.node.notifier().stale_all();
+    context.node.replication().record_flush(None);
     context.node.replication().discard(None, &[None]);
+    super::saves::save_after_flush(context.node);
+
     context.reply.ok();
     Ok(())
 }
@@ -133,43 +142,8 @@ pub fn wait(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     }
 }
 
-/// Handles `WAITAOF numlocal numreplicas timeout`. dcache has no AOF, so it replies immediately.
-pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
-    let other = |text: &str| WireError::Other(format!("ERR {text}"));
-    let number = |index: usize| number::parse_integer(context.arg(index)).ok_or(WireError::NotInteger);
-    let local = number(1)?;
-    let replicas = number(2)?;
-    let timeout = number(3)?;
-
-    if !(0..=1).contains(&local) {
-        return Err(other("value is out of range, value must between 0 and 1"));
-    }
-    if replicas < 0 {
-        return Err(other("value is out of range, must be positive"));
-    }
-    if timeout < 0 {
-        return Err(other("timeout is negative"));
-    }
-    if local > 0 {
-        return Err(other("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
-    }
-
-    context.reply.array(2);
-    context.reply.integer(0);
-    context.reply.integer(0);
-    Ok(())
-}
-
 pub fn lolwut(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.reply.verbatim("txt", &format!("dcache ver. {VERSION}, Redis ver. {REDIS_VERSION}\n"));
-    Ok(())
-}
-
-/// Handles `LASTSAVE` by returning the node's start time, as Redis does if it has not saved since startup.
-pub fn lastsave(context: &mut CommandContext<'_>) -> Result<(), WireError> {
-    let uptime_ms = crate::clients::millis(context.node.uptime());
-    let started = context.node.wall_ms().saturating_sub(uptime_ms) / 1000;
-    context.reply.integer(i64::try_from(started).unwrap_or(i64::MAX));
     Ok(())
 }
 
@@ -186,6 +160,10 @@ pub fn module_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 /// Rejects an administrative command with an error that names the dcache equivalent.
 pub fn refused(context: &mut CommandContext<'_>) -> Result<(), WireError> {
+    Err(refusal(context))
+}
+
+pub(super) fn refusal(context: &CommandContext<'_>) -> WireError {
     let name = String::from_utf8_lossy(context.arg(0)).to_ascii_uppercase();
     let verb = match name.as_str() {
         "SHUTDOWN" => "SIGTERM to stop the node, optionally after dcache cluster drain NODE",
@@ -194,7 +172,7 @@ pub fn refused(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         }
         _ => "dcache snapshot create, or dcache namespace set NAME --persist",
     };
-    Err(WireError::UseVerb { what: name, verb })
+    WireError::UseVerb { what: name, verb }
 }
 
 /// Handles `SWAPDB`. Only swapping a database with itself succeeds, because several nodes cannot swap databases

@@ -3,6 +3,7 @@
 //!
 //! The information that other clients can see about a client is in `clients.rs`.
 
+use super::saves::DiskWait;
 use crate::access::acl_log::{DenialContext, DenialReason};
 use crate::access::permissions::Permissions;
 use crate::access::{Access, LoginAttempt, LoginDelay};
@@ -61,6 +62,10 @@ pub struct ClientState {
     pub(crate) broadcast: Option<Box<Broadcast>>,
     /// The acknowledgements that the reply to the last request waits for.
     pub(crate) awaited: Option<Box<Awaited>>,
+    /// The event that the reply to the last request waits for.
+    pub(crate) disk_wait: Option<Box<DiskWait>>,
+    /// Whether the node was loading its keys when the client last made a request.
+    pub(crate) awaits_keys: bool,
     /// The invalidation that the last request asked for.
     pub(crate) invalidates: Option<Invalidates>,
     pub(crate) transaction: Option<Box<Transaction>>,
@@ -132,6 +137,8 @@ impl ClientState {
             parent: None,
             broadcast: None,
             awaited: None,
+            disk_wait: None,
+            awaits_keys: false,
             invalidates: None,
             transaction: None,
             watch_request: None,
@@ -173,7 +180,11 @@ impl ClientState {
     /// after the mode has ended.
     pub(crate) fn has_special_mode(&self) -> bool {
         let is_subscriber = self.client.as_ref().is_some_and(|client| client.is_subscriber());
-        self.tracking.is_some() || is_subscriber || self.transaction.is_some() || self.parent.is_some()
+        self.tracking.is_some()
+            || is_subscriber
+            || self.transaction.is_some()
+            || self.parent.is_some()
+            || self.awaits_keys
     }
 
     /// Returns whether replicas must not serve the client's reads. A stale value would stay in a tracking client's cache,

@@ -3,6 +3,7 @@
 
 use super::Replication;
 use super::disk_writes::{DISK, NOT_ON_DISK};
+use super::write_log::LOG;
 use crate::clients::Wake;
 use crate::clients::wire_format::WireFormat;
 use crate::monitoring::held::HeldRequest;
@@ -46,6 +47,13 @@ pub const NOT_CONFIRMED: &[u8] =
 pub const NOT_CONFIRMED_READ: &[u8] =
     b"-TIMEOUT the value is not confirmed by all in-sync replicas: nothing was changed, retry the read\r\n";
 
+/// The same two errors, if the write log is the cause.
+const NOT_IN_LOG: &[u8] =
+    b"-TIMEOUT the write log is not responding or cannot be written: the command took effect in memory, but a restart \
+      may undo it\r\n";
+const NOT_IN_LOG_READ: &[u8] =
+    b"-TIMEOUT the value is not in the write log yet: nothing was changed, retry the read\r\n";
+
 /// A buffer of replies, in request order, that is held until their log entries are committed.
 pub struct HeldReplies {
     /// The encoded replies.
@@ -72,7 +80,14 @@ impl std::fmt::Debug for HeldReplies {
 
 impl HeldReplies {
     /// Holds the replies in `bytes`. `wake` is called whenever the result of [`HeldReplies::settle`] may have changed.
-    pub fn new(bytes: Vec<u8>, commit_waits: Vec<CommitWait>, replication: &Replication, wake: &Wake) -> HeldReplies {
+    pub fn new(
+        bytes: Vec<u8>,
+        mut commit_waits: Vec<CommitWait>,
+        replication: &Replication,
+        wake: &Wake,
+    ) -> HeldReplies {
+        replication.write_log.extend(&mut commit_waits);
+
         let awaited = commit_waits.last().copied();
         if let Some(wait) = &awaited {
             replication.wait_for(wait, wake.clone());
@@ -139,6 +154,8 @@ impl HeldReplies {
     fn replace(&mut self, wait: CommitWait) {
         let text = match wait {
             CommitWait { partition: DISK, .. } => NOT_ON_DISK,
+            CommitWait { partition: LOG, is_read: true, .. } => NOT_IN_LOG_READ,
+            CommitWait { partition: LOG, .. } => NOT_IN_LOG,
             CommitWait { is_read: true, .. } => NOT_CONFIRMED_READ,
             CommitWait { .. } => NOT_CONFIRMED,
         };
@@ -158,7 +175,7 @@ impl HeldReplies {
         }
 
         // A disk that is late leaves no doubt that the command has taken effect.
-        if wait.hangs_up && wait.partition != DISK {
+        if wait.hangs_up && wait.partition != DISK && wait.partition != LOG {
             self.bytes.truncate(wait.start);
             self.commit_waits.truncate(self.settled);
             self.is_cut = true;

@@ -11,19 +11,24 @@
 //! memory is dropped only if its namespace could have evicted it.
 //!
 //! A file holds the changes that were made while it was written, and they may extend a TTL or edit a key that has
-//! expired since. Nothing in the partition therefore expires until the whole file is loaded.
+//! expired since. Nothing in the partition therefore expires until the whole file is loaded. An expired value is left
+//! out unless its TTL is extended later, so that it takes no memory from the live ones.
 //!
 //! [`dcache_cluster::disk_recovery`] chooses the node that recovers a partition, and the caller reads the files.
 
 use super::apply::Applier;
 use super::capacity::protected_namespace;
+use super::effect::{self, Effect};
 use super::invalidated::Loaded;
 use super::saving::Omissions;
-use super::{Partition, Replicator, SAVED, effect};
+use super::{LOGGED, Partition, Replicator, SAVED};
+use crate::view::View;
 use dcache_cluster::failover::{Configuration, DiskRecovery, Member};
+use dcache_engine::{NamespaceId, Tags};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::{Consistency, PartitionId};
-use std::sync::atomic::Ordering::Release;
+use parking_lot::MutexGuard;
+use std::sync::atomic::Ordering::{Acquire, Release};
 
 /// The progress of a partition's recovery from this node's disk.
 ///
@@ -67,6 +72,95 @@ impl Partition {
     }
 }
 
+/// The facts about saved effects that decide which of them are loaded.
+#[derive(Clone, Copy)]
+pub struct SavedAs<'a> {
+    /// The invalidation time at which the file was started, or at which the effect was logged.
+    pub logical_time: u64,
+    /// Whether the effects include every acknowledged write.
+    pub is_complete: bool,
+    /// Whether they do so in the logged namespaces, together with the write log.
+    pub has_complete_log: bool,
+    /// A function that returns whether a later effect may extend the TTL of the key with the given hash.
+    pub is_renewed: &'a dyn Fn(u64) -> bool,
+}
+
+impl std::fmt::Debug for SavedAs<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SavedAs").field("logical_time", &self.logical_time).finish_non_exhaustive()
+    }
+}
+
+/// Applies saved effects to one partition that is loading.
+pub(super) struct Loader<'a> {
+    replicator: Replicator<'a>,
+    applier: Applier<'a>,
+    saved_as: SavedAs<'a>,
+    _order: MutexGuard<'a, ()>,
+}
+
+impl<'a> Loader<'a> {
+    /// Locks the partition. Returns `None` if it is no longer loading.
+    pub fn new(
+        replicator: Replicator<'a>,
+        view: &'a View,
+        now_ms: u64,
+        partition: &'a Partition,
+        saved_as: SavedAs<'a>,
+    ) -> Option<Loader<'a>> {
+        let order = partition.order.lock();
+        if !partition.is_loading.load(Acquire) {
+            return None;
+        }
+
+        let applier = Applier::new(replicator.engine, view, now_ms, partition, replicator.config.id);
+        Some(Loader { replicator, applier, saved_as, _order: order })
+    }
+
+    /// Applies an effect, unless its key must not or need not be loaded.
+    pub fn load(&mut self, (tags, effect): (Tags<'_>, Effect<'_>)) -> Omissions {
+        let Replicator { replication, engine, lost_keys, .. } = self.replicator;
+        let Applier { view, now_ms, .. } = self.applier;
+        let Some((database, slot, key)) = effect.place() else {
+            self.applier.apply((tags, effect));
+            return Omissions::None;
+        };
+
+        // Like Redis, a standalone node loads its files even if it saves nothing.
+        let namespace = view.namespace_of(database, key);
+        let kind = replication.kind(namespace);
+        if kind & SAVED == 0 && (view.metadata.is_formed() || view.metadata.persists()) {
+            return Omissions::None;
+        }
+
+        if self.replicator.has_expired(view, (database, key), effect.value_expires_at_ms(), now_ms)
+            && !(self.saved_as.is_renewed)(engine.hash(database, key))
+        {
+            self.applier.apply((Tags::NONE, Effect::Remove { database, slot, key }));
+            return Omissions::None;
+        }
+
+        let is_complete = self.saved_as.is_complete || (self.saved_as.has_complete_log && kind & LOGGED != 0);
+        let is_trusted = namespace == NamespaceId::DEFAULT && replication.trusts_incomplete_files.load(Acquire);
+        if !is_complete && !is_trusted && view.namespace(namespace).consistency == Consistency::Strong {
+            lost_keys.add(LossCause::Abandoned, u64::from(effect.ends_value()));
+            return Omissions::Unverified;
+        }
+
+        let (cause, omissions) =
+            match self.applier.apply_saved((tags, effect), self.saved_as.logical_time, !is_complete) {
+                Loaded::Done => return Omissions::None,
+                Loaded::Unverified => (LossCause::Unverified, Omissions::Unverified),
+                Loaded::NoMemory if protected_namespace(view, &effect).is_some() => return Omissions::NoMemory,
+                Loaded::NoMemory => (LossCause::NoMemory, Omissions::None),
+            };
+
+        lost_keys.add(cause, u64::from(effect.ends_value()));
+        replication.write_log.mark_gap();
+        omissions
+    }
+}
+
 impl Replicator<'_> {
     /// Returns the partitions that this process has been chosen to recover and can load now.
     pub fn pending_disk_recoveries(&self) -> Vec<(PartitionId, DiskRecovery)> {
@@ -104,59 +198,40 @@ impl Replicator<'_> {
         true
     }
 
-    /// Loads a chunk that was written by [`Replicator::save_on`]. `logical_time` is the invalidation time at which the
-    /// file was started.
-    pub fn load_recovered_chunk(
-        &self,
-        number: PartitionId,
-        is_complete: bool,
-        logical_time: u64,
-        chunk: &[u8],
-    ) -> Omissions {
+    /// Loads a chunk that was written by [`Replicator::save_on`].
+    pub fn load_recovered_chunk(&self, number: PartitionId, saved_as: SavedAs<'_>, chunk: &[u8]) -> Omissions {
         let view = self.view();
-        let Some(partition) = self.replication.of(number) else { return Omissions::None };
-        let _order = partition.order.lock();
-        if partition.recovery_stage() != RecoveryStage::Loading {
-            return Omissions::None;
-        }
+        let partition = self.replication.of(number);
+        let loader = partition.and_then(|partition| Loader::new(*self, &view, self.unix_ms(), partition, saved_as));
+        let Some(mut loader) = loader else { return Omissions::None };
 
-        let now_ms = self.unix_ms();
-        let mut applier = Applier::new(self.engine, &view, now_ms, partition, self.config.id);
-
-        // Like Redis, a standalone node loads its files even if it saves nothing.
-        let loads_all = !view.metadata.is_formed() && !view.metadata.persists();
         let mut omissions = Omissions::None;
-
-        for (tags, effect) in effect::decode_with_undo(chunk) {
-            let Some((database, _, key)) = effect.place() else {
-                applier.apply((tags, effect));
-                continue;
-            };
-            let namespace = view.namespace_of(database, key);
-            if !loads_all && self.replication.kind(namespace) & SAVED == 0 {
-                continue;
+        for tagged in effect::decode_with_undo(chunk) {
+            omissions = omissions.max(loader.load(tagged));
+            if omissions == Omissions::NoMemory {
+                break;
             }
-
-            let spec = view.namespace(namespace);
-            let cause = if !is_complete && spec.consistency == Consistency::Strong {
-                LossCause::Abandoned
-            } else {
-                match applier.apply_saved((tags, effect), logical_time, !is_complete) {
-                    Loaded::Done => continue,
-                    Loaded::NoMemory => LossCause::NoMemory,
-                    Loaded::Unverified => LossCause::Unverified,
-                }
-            };
-
-            if cause != LossCause::NoMemory {
-                omissions = Omissions::Unverified;
-            } else if protected_namespace(&view, &effect).is_some() {
-                return Omissions::NoMemory;
-            }
-            self.lost_keys.add(cause, u64::from(effect.ends_value()));
         }
-
         omissions
+    }
+
+    /// Loads the strong keys of the default namespace even from files that may lack writes.
+    ///
+    /// Redis's `appendfsync always` makes that namespace strong, but Redis loads whatever it has.
+    pub fn trust_incomplete_files(&self) {
+        self.replication.trusts_incomplete_files.store(true, Release);
+    }
+
+    /// Returns whether a value with this expiry time could no longer be served, not even as a stale one.
+    pub(super) fn has_expired(
+        &self,
+        view: &View,
+        (database, key): (u16, &[u8]),
+        expires_at_ms: Option<u64>,
+        now_ms: u64,
+    ) -> bool {
+        let grace_ms = || view.namespace(view.namespace_of(database, key)).grace_ms.unwrap_or(0);
+        expires_at_ms.is_some_and(|at| at <= now_ms && at.saturating_add(grace_ms()) <= now_ms)
     }
 
     /// Finishes recovering a partition. If the file could not be read completely (`is_whole` is `false`), the loaded
@@ -182,6 +257,7 @@ mod tests {
     use crate::clients::listener_kind::ListenerKind::Gateway;
     use crate::node::Node;
     use crate::replication::saving::SavingStep;
+    use crate::replication::write_log::Renewals;
     use crate::tests::fixture::{Cluster, PARTITIONS, held_by, key_of, lease, member, metadata, node, pass};
     use dcache_cluster::metadata::Metadata;
     use dcache_engine::{NamespaceId, ValueRef};
@@ -249,8 +325,16 @@ mod tests {
 
         let node = &cluster.nodes[0];
         assert!(node.replicator().begin_disk_recovery(FIRST));
+
+        let mut renewals = Renewals::default();
         for chunk in chunks {
-            assert_eq!(node.replicator().load_recovered_chunk(FIRST, true, 0, chunk), Omissions::None);
+            node.replicator().survey_chunk(&mut renewals, chunk);
+        }
+
+        let is_renewed = &|hash| renewals.contains(hash);
+        let saved_as = SavedAs { logical_time: 0, is_complete: true, has_complete_log: false, is_renewed };
+        for chunk in chunks {
+            assert_eq!(node.replicator().load_recovered_chunk(FIRST, saved_as, chunk), Omissions::None);
 
             for stripe in 0..node.engine().stripes() {
                 node.engine().expire_step(stripe, node.unix_ms(), 1000);
@@ -283,6 +367,17 @@ mod tests {
 
             assert_eq!(cluster.client(0, Gateway).request(&with_key(query)), expected, "{during}");
         }
+    }
+
+    #[test]
+    fn expired_keys_take_no_memory_while_loading() {
+        let [expired, live] = [0, 1].map(|number| key_of(0, usize::from(PARTITIONS), number));
+        let chunks = save(&[format!("SET {expired} v PX 1000"), format!("SET {live} v")], &[]);
+
+        pass(Duration::from_secs(5));
+        let cluster = recover(&chunks);
+
+        assert_eq!(cluster.nodes[0].engine().count(0), 1);
     }
 
     #[test]

@@ -244,6 +244,17 @@ impl<'a> Effect<'a> {
         }
     }
 
+    /// Returns the expiry time of the value, if the effect carries all or part of one that expires.
+    pub fn value_expires_at_ms(&self) -> Option<u64> {
+        match *self {
+            Effect::Set { expires_at_ms, .. }
+            | Effect::Block { expires_at_ms, .. }
+            | Effect::Elements { expires_at_ms, .. }
+            | Effect::Part { expires_at_ms, .. } => expires_at_ms,
+            _ => None,
+        }
+    }
+
     /// Returns an upper bound on the encoded length.
     pub fn len_max(&self) -> usize {
         match self {

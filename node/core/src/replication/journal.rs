@@ -3,7 +3,7 @@
 use super::effect::Effect;
 use super::{BACKUP, NOTHING, RECORDED, REPLICATED, Replication, STRONG};
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_engine::{Cause, EntryChange, Journal, NamespaceId, Tags};
+use dcache_engine::{Cause, EntryChange, Journal, NamespaceId, Tags, Visit};
 use dcache_keyspace::events::{EventClass, KeyEvent};
 use dcache_protocol::NodeId;
 use dcache_protocol::namespace::{DATABASES, PINNED};
@@ -58,6 +58,14 @@ impl Journal for Replication {
 
     fn is_loading(&self, slot: u16) -> bool {
         self.of_slot(slot).is_some_and(|(_, partition)| partition.is_loading.load(Acquire))
+    }
+
+    fn needs_entry(&self, slot: u16, hash: u64) -> bool {
+        self.claim_for_dump(slot, hash)
+    }
+
+    fn preserve(&self, entry: Visit<'_>) {
+        self.add_to_dump(entry);
     }
 
     fn clock_lag_ms(&self, slot: u16) -> u64 {
@@ -125,11 +133,12 @@ impl Replication {
         let Some((number, partition)) = self.of_slot(slot) else { return true };
         let role = partition.role.load(Relaxed);
         if role == NOTHING {
-            // Either this node has just dropped the partition, or the partition has no replicas and is being saved to
+            // Either this node has just dropped the partition, or the partition has no replicas and its changes go to
             // disk.
             let serves = partition.alone.load(Acquire) != 0;
             if serves {
                 partition.tap_unlogged(effect);
+                self.record_change(namespace, effect, cause, partition.is_loading.load(Acquire));
             }
             return serves;
         }

@@ -22,7 +22,7 @@ use super::{NOTHING, Partition, Replication, Replicator, SAVED, SAVED_WHILE_RUNN
 use bytes::Bytes;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::replication::{Position, Replica};
-use dcache_engine::{Engine, NamespaceId, SlotRole, Tags};
+use dcache_engine::{Engine, NamespaceId, Tags};
 use dcache_protocol::{PartitionId, SLOTS};
 use effect::Effect;
 use std::collections::BTreeMap;
@@ -76,9 +76,11 @@ pub struct Saving {
     /// `true` for the save at shutdown: the data no longer changes, and the file must include every acknowledged entry.
     is_final: bool,
     /// The flag that a namespace must have to be saved, or `None` to save all namespaces.
-    wanted: Option<u8>,
+    wanted: Option<u16>,
     cursor: Option<u64>,
     barrier: Barrier,
+    /// The offset up to which the output so far has the partition's records of the write log.
+    log_offset: u64,
 }
 
 /// The effects that one step emits besides its chunk.
@@ -122,6 +124,11 @@ impl Saving {
     pub fn partitions(&self) -> u16 {
         self.partitions
     }
+
+    /// Returns the offset of the write log up to which a complete save has all changes. It may have later ones too.
+    pub fn log_offset(&self) -> u64 {
+        self.log_offset
+    }
 }
 
 impl TapBuffer {
@@ -162,10 +169,7 @@ impl Partition {
         self.is_tapped.store(true, Release);
 
         if self.role.load(Relaxed) == NOTHING {
-            // The engine does not otherwise report changes to the slots of a partition without replicas.
-            for slot in self.slots() {
-                engine.set_role(slot, SlotRole::Journaled);
-            }
+            self.update_unreplicated_slots(engine);
         }
     }
 
@@ -186,16 +190,14 @@ impl Partition {
         }
 
         if self.is_tapped.swap(false, Relaxed) && self.role.load(Relaxed) == NOTHING {
-            for slot in self.slots() {
-                engine.set_role(slot, SlotRole::Own);
-            }
+            self.update_unreplicated_slots(engine);
         }
     }
 }
 
 impl Replication {
     /// Returns `true` if the namespace has the flag `bit`, or if `bit` is `None`.
-    fn is_saved(&self, namespace: NamespaceId, bit: Option<u8>) -> bool {
+    fn is_saved(&self, namespace: NamespaceId, bit: Option<u16>) -> bool {
         bit.is_none_or(|bit| self.kind(namespace) & bit != 0)
     }
 
@@ -297,7 +299,7 @@ impl Replicator<'_> {
         self.begin_save(number, false, None)
     }
 
-    fn begin_save(&self, number: PartitionId, is_final: bool, wanted: Option<u8>) -> Option<Saving> {
+    fn begin_save(&self, number: PartitionId, is_final: bool, wanted: Option<u16>) -> Option<Saving> {
         // A split closes the taps that were opened before it.
         let _configured = self.replication.configured.lock();
         let view = self.view();
@@ -314,7 +316,8 @@ impl Replicator<'_> {
         let cursor = Some(Engine::cursor_of(partition.slots.first.number()));
         let generation = view.metadata.table[number.index()].generation;
         let partitions = view.metadata.partitions;
-        Some(Saving { id, number, partitions, generation, is_final, wanted, cursor, barrier: Barrier::default() })
+        let barrier = Barrier::default();
+        Some(Saving { id, number, partitions, generation, is_final, wanted, cursor, barrier, log_offset: 0 })
     }
 
     /// Appends the next part of the save to `out`, in the format of a full-sync chunk.
@@ -334,6 +337,9 @@ impl Replicator<'_> {
                 BarrierState::TimedOut => return SavingStep::Discarded,
             }
         }
+
+        // A change is tapped before it is recorded, so the changes that are taken next include all up to this offset.
+        saving.log_offset = self.replication.write_log.end();
 
         let view = self.view();
         let is_last = saving.cursor.is_none() && (saving.is_final || claim.is_some());

@@ -12,8 +12,8 @@ use super::persistence_hook;
 use super::saving::Tap;
 use super::wire::{self, NodeMessage};
 use super::{
-    ANY_REPLICA, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED,
-    REPLICATED, Replicator, SAVED, SAVED_WHILE_RUNNING, STRONG, ZONE_REPLICA, is_settled, wake_committed,
+    ANY_REPLICA, BACKUP, CONFIRM, LOGGED, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED,
+    REPLICATED, Replicator, SAVED, SAVED_WHILE_RUNNING, STRONG, SYNCED, ZONE_REPLICA, is_settled, wake_committed,
 };
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, Member, Registry};
@@ -25,7 +25,7 @@ use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::{Consistency, NodeId, PartitionId, Persist, Share, Slot};
-use std::sync::atomic::AtomicU8;
+use std::sync::atomic::AtomicU16;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 
@@ -68,26 +68,29 @@ impl Replicator<'_> {
             let persist = metadata.persist_of(spec);
             let is_replicated = spec.replicas != Some(0);
             let strong = if spec.consistency == Consistency::Strong { STRONG } else { 0 };
+            let is_logged = persist == Persist::Log && !metadata.is_formed();
             let also = [
                 (CONFIRM, spec.strong_read == StrongRead::Confirm),
                 (ANY_REPLICA, spec.reads == Reads::Any || spec.reads_in_zone()),
                 (ZONE_REPLICA, spec.reads_in_zone()),
                 (MINORITY, spec.minority_writes),
                 (SAVED, persist != Persist::Off),
-                (SAVED_WHILE_RUNNING, persist.every_ms().is_some()),
+                (SAVED_WHILE_RUNNING, persist.survives_crash()),
+                (LOGGED, is_logged),
+                (SYNCED, is_logged && strong != 0),
             ];
-            let also: u8 = also.iter().filter(|(_, is_so)| *is_so).map(|(bit, _)| bit).sum();
+            let also: u16 = also.iter().filter(|(_, is_so)| *is_so).map(|(bit, _)| bit).sum();
             // A failover drops unreplicated keys, so they are only saved if the cluster has no replicas at all.
             let kind = match (is_replicated, view.has_replicas()) {
                 (true, _) => REPLICATED | strong | also,
-                (false, false) => also & (SAVED | SAVED_WHILE_RUNNING),
+                (false, false) => also & (SAVED | SAVED_WHILE_RUNNING | LOGGED | SYNCED),
                 (false, true) => 0,
             };
             self.replication.kinds[usize::from(id)].store(kind, Relaxed);
         }
-        let is_any = |kind: &AtomicU8| kind.load(Relaxed) & ANY_REPLICA != 0;
+        let is_any = |kind: &AtomicU16| kind.load(Relaxed) & ANY_REPLICA != 0;
         self.replication.allows_replica_reads.store(self.replication.kinds.iter().any(is_any), Relaxed);
-        let is_strong = |kind: &AtomicU8| kind.load(Relaxed) & STRONG != 0;
+        let is_strong = |kind: &AtomicU16| kind.load(Relaxed) & STRONG != 0;
         self.replication.has_strong.store(self.replication.kinds.iter().any(is_strong), Relaxed);
 
         let before = self.view();
@@ -99,15 +102,19 @@ impl Replicator<'_> {
 
         if !metadata.is_formed() {
             if metadata.nodes.contains_key(&self.config.id) {
+                let is_serving = self.replication.standalone.get().is_some();
                 let alone = self.replication.standalone.get_or_init(|| Partitions::new(metadata.partitions));
                 for (partition, config) in alone.list.iter().zip(&metadata.table) {
                     partition.follow_disk_recovery(config, self.config.member());
                     partition.alone.store(1, Release);
                 }
+                self.configure_write_log(is_serving);
             }
             return;
         }
         if let Some(alone) = self.replication.standalone.get().filter(|_| self.replication.partitions.get().is_none()) {
+            self.configure_write_log(true);
+            self.set_log_window(false);
             self.replication.close_taps(self.engine, alone.list.iter());
         }
         self.replication.throttle.set_rate(metadata.operation().map_or(0, |operation| operation.pace.rate_bytes));
@@ -289,8 +296,7 @@ impl Replicator<'_> {
             let of_slots = match role {
                 PRIMARY => SlotRole::Journaled,
                 BACKUP => SlotRole::Kept,
-                _ if partition.is_tapped.load(Relaxed) => SlotRole::Journaled,
-                _ => SlotRole::Own,
+                _ => return partition.update_unreplicated_slots(self.engine),
             };
             for slot in partition.slots() {
                 self.engine.set_role(slot, of_slots);

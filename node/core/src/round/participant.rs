@@ -18,6 +18,7 @@ use crate::replication::groups::Group;
 use crate::replication::guard::StrongKeys;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::undo::{Ending, UndoLog};
+use crate::replication::write_log::unit::Unit;
 use crate::transaction::number_of;
 use crate::view::View;
 use dcache_keyspace::changes::Changes;
@@ -46,6 +47,8 @@ pub(crate) struct Participant {
     undo: Option<Box<UndoLog>>,
     /// The hold on the log of the partition that a script has written, until its undo data is logged.
     group: Option<Group>,
+    /// The changes in the write log that count only once the participant has ended.
+    unit: Unit,
     /// The events of the tentative changes, and the changed keys on which clients are blocked.
     pub events: Vec<KeyEvent>,
     ready: Vec<WaitedKey>,
@@ -69,6 +72,7 @@ impl Participant {
             deferred: None,
             undo: None,
             group: None,
+            unit: Unit::default(),
             events: Vec::new(),
             ready: Vec::new(),
             counted: Vec::new(),
@@ -431,7 +435,8 @@ impl Participant {
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
         let Invocation { site: CallSite { node, .. }, command, .. } = *invocation;
-        let mut run = || ReplyBuffer::with_parts(out, &mut self.commit_waits, |out| invocation.run(state, out));
+        let run_in_unit = |out: &mut ReplyBuffer| self.unit.enter(|| invocation.run(state, out));
+        let run = || ReplyBuffer::with_parts(out, &mut self.commit_waits, run_in_unit);
         let result = match timing == Timing::Tentative && command.is_write() {
             true if node.keyspace.events.are_watched() => {
                 let run = || UndoLog::record(node.clients().memory(), &mut self.undo, run);
@@ -495,7 +500,7 @@ impl Participant {
                 _ => Ending::CommitAlone,
             };
             let mut waits = Vec::new();
-            let ended = undo.end(node.replicator(), cx.view, ending, holds, &mut waits);
+            let ended = self.unit.enter(|| undo.end(node.replicator(), cx.view, ending, holds, &mut waits));
             if matches!(undo.logged_as, Some((_, Some(_)))) {
                 self.commit_waits.append(&mut waits);
             }
@@ -505,6 +510,7 @@ impl Participant {
         }
 
         self.close_group(node);
+        node.replication().write_log.end_unit(&mut self.unit);
 
         if cut == Cut::ABORT {
             node.keyspace.changes.undo(self.counted.drain(..));
@@ -551,9 +557,11 @@ impl Participant {
         let mut prefetched = calls.prefetched(cx);
         for unit in calls.units().take_while(|unit| unit[0].index < cut.0) {
             let mut run = |out: &mut ReplyBuffer| {
-                for call in prefetched.by_ref().take(unit.len()) {
-                    run_committed(site, &calls, call, tenures, &mut state, out);
-                }
+                node.replication().write_log.as_admitted_unit(|| {
+                    for call in prefetched.by_ref().take(unit.len()) {
+                        run_committed(site, &calls, call, tenures, &mut state, out);
+                    }
+                });
             };
 
             // The coordinator takes no anchor for a unit whose writes are in one partition.
@@ -682,5 +690,6 @@ fn check(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), 
     let args = calls.args(call);
 
     node.replication().check_replica_memory(node.engine(), view, command, args, database)?;
+    node.replication().check_disk(view, command, args, database)?;
     node.replicator().guard(view, now, command, args, database, place).begin(&mut StrongKeys::default())
 }

@@ -5,7 +5,7 @@ use super::request::{Executed, Request};
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::{TraceParent, TracedRequest};
-use crate::command::{Command, Gateway, InternalFlags, keys_of};
+use crate::command::{Command, Flags, Gateway, InternalFlags, keys_of};
 use crate::handlers::ClientState;
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
@@ -30,6 +30,12 @@ impl Request<'_> {
         out: &mut ReplyBuffer,
     ) -> Option<Executed> {
         let client = state.client.clone()?;
+        state.awaits_keys &= self.node.saves().is_loading();
+        if state.awaits_keys && !command.flags.has(Flags::LOADING) {
+            let error = WireError::Other("LOADING Redis is loading the dataset in memory".into());
+            return Some(self.reject(command, &error, state, out));
+        }
+
         let is_in_transaction = state.transaction.as_ref().is_some_and(|transaction| transaction.is_open);
         let ends_it = command.internal_flags.has(InternalFlags::EXEC);
         if command.container() != Some("client")
@@ -113,13 +119,14 @@ impl Request<'_> {
         };
         let is_full =
             self.node.is_out_of_memory_for(self.view, command, self.args, state.context.database) && is_known();
+        let on_disk = self.node.replication().check_disk(self.view, command, self.args, state.context.database);
         let Some(transaction) = &mut state.transaction else { return Executed::Refused };
         let routed = match () {
             () if command.internal_flags.has(InternalFlags::NOT_QUEUED) => {
                 Err(WireError::Other("ERR Command not allowed inside a transaction".into()))
             }
             () if is_full => routed.and(Err(WireError::OutOfMemory)),
-            () => routed,
+            () => routed.and(on_disk),
         };
         if let Err(error) = routed.and_then(|()| transaction.queue(self.args)) {
             return self.reject(command, &error, state, out);

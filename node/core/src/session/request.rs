@@ -16,7 +16,7 @@ use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
 use crate::replication::disk_writes::Until;
-use crate::replication::reply_buffer::ReplyBuffer;
+use crate::replication::reply_buffer::{Checkpoint, ReplyBuffer};
 use crate::route::{self, Route};
 use crate::session::batch::ParsedRequest;
 use crate::sub_request::{Broadcast, ReplyPolicy};
@@ -223,6 +223,12 @@ impl Request<'_> {
             Route::Local if self.node.needs_round(self.view, command, self.args, state.context.database) => {
                 Ok(Some(self.job(command, state)))
             }
+            Route::Local if command.may_await_disk() => {
+                let start = out.checkpoint();
+                state.disk_wait = None;
+                self.invocation(command, state, RunMode::Standalone).run(state, out)?;
+                Ok(self.await_disk(command, state, out, start))
+            }
             Route::Local => self.invocation(command, state, RunMode::Standalone).run(state, out).map(|()| None),
             _ if self.is_tracked_script(command, state) => {
                 Ok(Some(self.job(command, state).with_barrier(Duration::ZERO)))
@@ -248,6 +254,19 @@ impl Request<'_> {
                 out,
             ),
         }
+    }
+
+    /// Returns the fan-out that replaces the reply at `start`, if the command has left an event to wait for.
+    fn await_disk(
+        &self,
+        command: &'static Command,
+        state: &mut ClientState,
+        out: &mut ReplyBuffer,
+        start: Checkpoint,
+    ) -> Option<Fanout> {
+        let wait = state.disk_wait.take()?;
+        out.rollback(start);
+        Some(Fanout::awaiting_disk(self.origin(command, state), *wait))
     }
 
     /// Handles an error from running the command: writes it as the reply, unless the request must be retried.
@@ -289,8 +308,14 @@ impl Request<'_> {
             return Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) });
         }
 
+        let checkpoint = out.checkpoint();
         let start = out.len();
+        state.disk_wait = None;
         self.invocation(command, state, RunMode::Unowned).run(state, out)?;
+
+        if let Some(fanout) = self.await_disk(command, state, out, checkpoint) {
+            return Ok(Some(fanout));
+        }
 
         if let Some(watch_request) = state.watch_request.take() {
             out.truncate(start);

@@ -90,7 +90,7 @@ impl LocalTransaction<'_> {
         let group = grouped.and_then(|partition| replication.open_group(partition));
 
         let is_logged = is_strong || (grouped.is_some() && group.is_none());
-        let result = self.run_whole(is_logged, out, run_one);
+        let result = replication.write_log.as_unit(|| self.run_whole(is_logged, out, run_one));
 
         if let Some(group) = group {
             replication.close_group(group);

@@ -210,7 +210,30 @@ impl Stripe {
     /// Marks a slot as changed, and returns whether the change must be passed to [`Stripe::record`].
     #[inline]
     pub fn begin_change(&self, slot: u16) -> bool {
+        self.changes.set(self.changes.get() + 1);
         self.watch.begin_change(slot)
+    }
+
+    /// Returns whether entries must be passed to [`Stripe::preserve`] before they change.
+    #[inline]
+    pub fn is_preserving(&self) -> bool {
+        self.watch.is_preserving.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Offers an entry to the journal. Returns the number of bytes that it was given.
+    #[cold]
+    pub fn preserve(&self, slot: u16, hash: u64, word: Option<Word>) -> usize {
+        let journal = self.watch.journal.get().filter(|journal| journal.needs_entry(slot, hash));
+        let Some((journal, word)) = journal.zip(word) else { return 0 };
+
+        let entry = crate::Visit::of(self, slot, word);
+        if entry.is_over(0) {
+            return 0;
+        }
+
+        let original = entry.decompressed(self);
+        journal.preserve(entry.with_value(original.as_deref()));
+        entry.stored_bytes() as usize
     }
 
     /// Passes a change to the journal, if there is one. Returns whether the change may be applied.
@@ -229,6 +252,10 @@ impl Stripe {
     pub fn may_go(&self, slot: u16, hash: u64, word: Word, cause: Cause) -> bool {
         if cause == Cause::Expired && self.is_loading(slot) {
             return false;
+        }
+
+        if cause == Cause::Evicted && self.is_preserving() {
+            self.preserve(slot, hash, Some(word));
         }
 
         let role = self.role(slot);

@@ -10,6 +10,7 @@
 //!
 //! After a split of the partitions, the files are in a subdirectory that is named after their count; see `dir/split.rs`.
 
+pub(super) mod checkpoint;
 pub(super) mod split;
 
 use super::disk::{Disk, LocalDisk, unless_missing};
@@ -17,6 +18,7 @@ use super::file::{FileHead, FileSummary, PartitionWriter, inspect, inspect_head,
 use super::flushed::{FlushedDatabases, Flushes};
 use super::last::{LAST_FILE, Last};
 use super::seal::{KEYS_FILE, SecretKey};
+use super::write_log::manifest::Manifest;
 use dcache_cluster::replication::Position;
 use dcache_protocol::{PartitionId, SlotRange};
 use parking_lot::{Mutex, MutexGuard};
@@ -30,6 +32,12 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// so a larger reserve would only waste space on a large disk.
 const FREE_PART: u64 = 20;
 const MAX_FREE_BYTES: u64 = 1 << 30;
+
+/// The directory with the partition files and the write log, inside the data directory.
+pub const STORE_DIR: &str = "store";
+
+/// The name of that directory while a Redis dump is being restored in its place.
+pub const REPLACED_DIR: &str = "store.replaced";
 
 /// The directory, next to `store/`, for files with keys that were not loaded. A node never reads it.
 pub const KEPT_DIR: &str = "kept";
@@ -107,6 +115,9 @@ struct StoreDirState {
     /// The files that have left the index and must be deleted. `None` stands for the whole directory.
     forgotten: BTreeSet<Option<PartitionId>>,
     last: Option<Last>,
+    /// Whether there is a manifest of the write log, and its contents if it can be read.
+    has_log: bool,
+    manifest: Option<Manifest>,
 }
 
 /// The former directories that were renamed to discard all their files.
@@ -137,7 +148,7 @@ impl StoreDir {
 
         let store = StoreDir {
             disk,
-            dir: data_dir.join("store"),
+            dir: data_dir.join(STORE_DIR),
             key: None,
             state: Mutex::default(),
             names: Mutex::default(),
@@ -148,6 +159,11 @@ impl StoreDir {
         let partitions = store.newest_count()?;
         store.state.lock().partitions = partitions;
         store.remove_obsolete()?;
+
+        // An unreadable manifest locks the store.
+        if store.load_manifest().is_ok() {
+            store.settle()?;
+        }
 
         let paths = BTreeSet::from_iter(unless_missing(store.disk.list(&store.files_dir()))?.unwrap_or_default());
         for path in &paths {
@@ -174,6 +190,8 @@ impl StoreDir {
                 }
             }
         }
+
+        store.drop_log_if_overtaken()?;
         Ok(store)
     }
 
@@ -232,7 +250,7 @@ impl StoreDir {
         let why = format!("not enough memory (raise --memory or maxmemory) for the keys of {}", path.display());
 
         let mut state = self.state.lock();
-        if state.files.remove(&partition).is_some() {
+        if state.files.remove(&partition).is_some() || state.has_log {
             state.oversized.insert(partition);
             state.unreadable.insert(partition, why);
         }
@@ -374,10 +392,15 @@ impl StoreDir {
         self.state.lock().files.clone()
     }
 
-    /// Returns `true` if the index has no partition files and no `last.json`.
+    /// Returns the total size of the partition files.
+    pub fn bytes(&self) -> u64 {
+        self.state.lock().files.values().map(|file| file.bytes).sum()
+    }
+
+    /// Returns `true` if the index has no partition files, no write log and no `last.json`.
     pub fn is_empty(&self) -> bool {
         let state = self.state.lock();
-        state.files.is_empty() && state.unreadable.is_empty() && state.last.is_none()
+        state.files.is_empty() && state.unreadable.is_empty() && state.last.is_none() && !state.has_log
     }
 
     /// Returns the shutdown record of the previous process, if it wrote one.
@@ -486,6 +509,11 @@ impl StoreDir {
         };
         let read = self.with_file(partition, |path| read_from(&*self.disk, path, self.key.as_ref(), &mut show_valid));
         read.inspect_err(|error| self.note_failure(partition, error))
+    }
+
+    /// Like [`StoreDir::read`], but shows the frames unfiltered and leaves the index alone.
+    pub fn preview(&self, partition: PartitionId, mut show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
+        self.with_file(partition, |path| read_from(&*self.disk, path, self.key.as_ref(), &mut show))
     }
 
     /// Removes the file of one partition, or all files if `partition` is `None`, from the index, and invalidates their

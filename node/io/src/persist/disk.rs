@@ -34,6 +34,9 @@ pub trait Disk: Debug + Send + Sync {
     /// Makes the creation, renaming and removal of a directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
+    /// Makes the contents of a file durable that another process has written.
+    fn sync_file(&self, path: &Path) -> io::Result<()>;
+
     /// Returns the free and the total bytes of the file system that holds `dir`, if known.
     fn space(&self, dir: &Path) -> Option<(u64, u64)>;
 
@@ -81,6 +84,9 @@ pub trait WritableFile: Debug + Send + Sync {
 
     /// Advises the system that the synced contents will not be read soon.
     fn drop_cached_pages(&self) {}
+
+    /// Advises the system to start writing the contents to the disk, so that several files can be synced at once.
+    fn start_writeback(&self) {}
 }
 
 /// A handle to a [`WritableFile`]. A clone can sync the file while the original is written to.
@@ -91,6 +97,14 @@ impl FileWriter {
     /// Makes the file's contents durable.
     pub fn sync(&self) -> io::Result<()> {
         self.0.sync()
+    }
+
+    /// Like [`FileWriter::sync`], for a file that will not be read soon. Its cached pages would count against the memory
+    /// limit.
+    pub fn sync_and_release(&self) -> io::Result<()> {
+        self.0.sync()?;
+        self.0.drop_cached_pages();
+        Ok(())
     }
 }
 
@@ -145,6 +159,10 @@ impl Disk for LocalDisk {
         File::open(dir)?.sync_all()
     }
 
+    fn sync_file(&self, path: &Path) -> io::Result<()> {
+        File::open(path)?.sync_data()
+    }
+
     fn space(&self, dir: &Path) -> Option<(u64, u64)> {
         let disk = rustix::fs::statvfs(dir).ok()?;
         Some((disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize))
@@ -158,10 +176,15 @@ impl WritableFile for File {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_all()
+        self.sync_data()
     }
 
     fn drop_cached_pages(&self) {
+        os::drop_cached_pages(self);
+    }
+
+    fn start_writeback(&self) {
+        // Linux starts to write the dirty pages that it is asked to drop.
         os::drop_cached_pages(self);
     }
 }

@@ -27,7 +27,7 @@ const FOOT_BYTES: u64 = 4 + 3 * 8 + 4 + LAST.len() as u64;
 /// Maximum frame size. A frame normally holds a chunk of a few hundred KiB plus concurrent writes, but a single value
 /// can be 512 MiB.
 const FRAME_BYTES_MAX: u32 = 1 << 30;
-const HEAD_BYTES_MAX: u32 = 1 << 16;
+pub(super) const HEAD_BYTES_MAX: u32 = 1 << 16;
 
 /// Number of bytes written between syncs, which keeps the final sync short.
 const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
@@ -57,6 +57,9 @@ pub struct FileHead {
     /// The number of keys in the partition when the file was started, or 0 if unknown. Used only to report a loss.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub keys: u64,
+    /// The chain of the write log, if the file belongs to a checkpoint. The footer then has a log offset as its `seq`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<u64>,
     /// Salt for deriving the file's encryption key, or `None` if the file is unencrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
@@ -72,6 +75,13 @@ pub struct FileSummary {
     pub head: FileHead,
     pub position: Position,
     pub bytes: u64,
+}
+
+impl FileSummary {
+    /// Returns the offset of the write log up to which the file has all changes.
+    pub fn log_offset(&self) -> u64 {
+        if self.head.chain.is_some() { self.position.seq } else { 0 }
+    }
 }
 
 /// The size and checksum of a whole file.
@@ -150,10 +160,7 @@ impl PartitionWriter {
         if self.unsynced >= SYNC_INTERVAL_BYTES {
             self.unsynced = 0;
             self.file.flush()?;
-            let file = &self.file.get_ref().file;
-            file.sync()?;
-            // The file will not be read soon, and its cached pages would count against the memory limit.
-            file.0.drop_cached_pages();
+            self.file.get_ref().file.sync_and_release()?;
         }
         Ok(())
     }
@@ -164,7 +171,14 @@ impl PartitionWriter {
     }
 
     /// Writes the footer and syncs the file to disk.
-    pub fn finish(mut self, position: Position) -> io::Result<WrittenTotals> {
+    pub fn finish(self, position: Position) -> io::Result<WrittenTotals> {
+        let (file, totals) = self.finish_unsynced(position)?;
+        file.sync()?;
+        Ok(totals)
+    }
+
+    /// Writes the footer, and returns the file for the caller to sync.
+    pub fn finish_unsynced(mut self, position: Position) -> io::Result<(FileWriter, WrittenTotals)> {
         if let Some(mut seals) = self.seals.take() {
             self.write(&seals.seal(&encode_position(position), true)?)?;
         }
@@ -180,12 +194,11 @@ impl PartitionWriter {
         self.file.write_all(&foot)?;
         self.file.flush()?;
         let Summed { file, sum, bytes } = self.file.get_ref();
-        file.sync()?;
-        Ok(WrittenTotals { bytes: *bytes, crc32: sum.clone().finalize() })
+        Ok((file.clone(), WrittenTotals { bytes: *bytes, crc32: sum.clone().finalize() }))
     }
 }
 
-fn write_framed(file: &mut impl Write, body: &[u8]) -> io::Result<()> {
+pub(super) fn write_framed(file: &mut impl Write, body: &[u8]) -> io::Result<()> {
     let length = u32::try_from(body.len()).ok().filter(|length| *length <= FRAME_BYTES_MAX);
     let length = length.ok_or_else(|| damaged("frame is too large"))?;
     file.write_all(&length.to_le_bytes())?;
@@ -194,7 +207,7 @@ fn write_framed(file: &mut impl Write, body: &[u8]) -> io::Result<()> {
 }
 
 /// Reads the next frame into `body`. Returns `false` at the start of the footer.
-fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::Result<bool> {
+pub(super) fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::Result<bool> {
     let mut word = [0; 4];
     file.read_exact(&mut word)?;
     let length = u32::from_le_bytes(word);
@@ -327,6 +340,7 @@ mod tests {
             level: 3,
             rules: 5,
             keys: 0,
+            chain: None,
             salt: None,
         }
     }

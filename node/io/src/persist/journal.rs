@@ -14,6 +14,7 @@
 
 use super::Store;
 use super::empty::EMPTY_FILE;
+use super::write_log::manifest::MANIFEST_FILE;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_core::clients::Wake;
 use dcache_core::replication::persistence_hook::PersistenceHook;
@@ -69,6 +70,14 @@ impl PersistenceHook for StoreHook {
     fn discard(&self, slots: Option<SlotRange>, database: Option<u16>) {
         let Some(store) = self.0.upgrade() else { return };
         let view = store.core.view();
+
+        if slots.is_none() && store.uses_checkpoints(&view.metadata) {
+            let may_have_files = view.metadata.persists() || !store.dir.is_empty();
+            if may_have_files && store.note_flush(database) {
+                store.enqueue(|_| {});
+            }
+            return;
+        }
 
         let has_files = store.writing.is_locked() || !store.dir.is_empty();
         if has_files {
@@ -136,7 +145,13 @@ impl Store {
             }
         }
 
-        let result = renamed.and(recorded).and(removed).and(self.invalidations.check());
+        let flushed = self.record_flushed_databases().map_err(|error| format!("{MANIFEST_FILE}: {error}"));
+        if !records.is_empty() && self.write_log().is_on() {
+            // An invalidation must be as durable as a logged deletion.
+            self.invalidations.sync();
+        }
+
+        let result = renamed.and(recorded).and(removed).and(flushed).and(self.invalidations.check());
         self.core.replication().disk_writes.finish(newest, result.is_ok());
         match (std::mem::replace(&mut *is_failing, result.is_err()), result) {
             (false, Err(why)) => {

@@ -2,14 +2,17 @@
 
 use super::Store;
 use super::dir::KEPT_DIR;
-use super::file::FileSummary;
+use super::file::{FileHead, FileSummary};
 use super::rules::DiskRules;
 use dcache_cluster::failover::DiskRecovery;
 use dcache_cluster::metadata::Metadata;
+use dcache_core::replication::SavedAs;
 use dcache_core::replication::saving::Omissions;
+use dcache_core::replication::write_log::Renewals;
 use dcache_protocol::PartitionId;
 use dcache_protocol::text::counted;
 use parking_lot::Mutex;
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
@@ -27,6 +30,10 @@ impl Store {
         }
 
         if !metadata.is_formed() {
+            if let Some(manifest) = self.dir.manifest() {
+                return self.recover_with_log(metadata, &manifest);
+            }
+
             let complete = self.complete_standalone(metadata);
             for (partition, recovery) in &mut due {
                 recovery.is_complete = complete.contains(partition);
@@ -45,18 +52,21 @@ impl Store {
 
         tracing::info!(partitions = due.len(), "read from disk in {} ms", begun.elapsed().as_millis());
         for omissions in all_omissions.into_inner() {
-            match omissions {
-                Omissions::None => {}
-                Omissions::Unverified => tracing::warn!(
-                    "some saved keys may be out of date and were not loaded; their files stay in {} until you delete \
-                     them",
-                    self.data_dir.join(KEPT_DIR).display()
-                ),
-                Omissions::NoMemory => tracing::error!(
-                    "saved keys that must not be evicted do not fit in memory; their files are kept, and their \
-                     partitions are not served: restart the node with more memory"
-                ),
-            }
+            self.report_omissions(omissions);
+        }
+    }
+
+    pub(super) fn report_omissions(&self, omissions: Omissions) {
+        match omissions {
+            Omissions::None => {}
+            Omissions::Unverified => tracing::warn!(
+                "some saved keys may be out of date and were not loaded; their files stay in {} until you delete them",
+                self.data_dir.join(KEPT_DIR).display()
+            ),
+            Omissions::NoMemory => tracing::error!(
+                "saved keys that must not be evicted do not fit in memory; their files are kept, and their partitions \
+                 are not served: restart the node with more memory"
+            ),
         }
     }
 
@@ -66,25 +76,12 @@ impl Store {
             return Omissions::None;
         }
 
-        let mut omissions = Omissions::None;
-        let read = self.dir.read(partition, |head, frame| {
-            self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
-            if omissions != Omissions::NoMemory {
-                let of_frame =
-                    self.core.replicator().load_recovered_chunk(partition, is_complete, head.logical_time, frame);
-                omissions = omissions.max(of_frame);
-            }
-        });
-
-        if let Err(error) = &read {
-            self.counts.errors.fetch_add(1, Relaxed);
-            tracing::error!("cannot read partition {} from disk: {error}", partition.0);
-
+        let Some(omissions) = self.load_file(partition, is_complete, false, &Renewals::default()) else {
             // A standalone node has no replica to fall back on, so it keeps whatever it could read of a corrupt file.
             let is_served = !metadata.is_formed() && !self.dir.unreadable().contains_key(&partition);
             self.core.replicator().end_disk_recovery(partition, is_served);
             return Omissions::None;
-        }
+        };
 
         match omissions {
             Omissions::None => {}
@@ -92,10 +89,69 @@ impl Store {
             Omissions::NoMemory => self.dir.note_oversized(partition),
         }
 
-        let is_served = omissions != Omissions::NoMemory;
-        self.counts.partitions_read.fetch_add(u64::from(is_served), Relaxed);
-        self.core.replicator().end_disk_recovery(partition, is_served);
+        self.core.replicator().end_disk_recovery(partition, omissions != Omissions::NoMemory);
         omissions
+    }
+
+    /// Loads all files of a standalone node in parallel, before its log is replayed. The log has the `renewals`.
+    pub(super) fn load_files(&self, metadata: &Metadata, renewals: &Renewals, has_complete_log: bool) -> Omissions {
+        let complete = self.complete_standalone(metadata);
+        let due: Vec<PartitionId> = self.dir.files().into_keys().collect();
+        let next = AtomicUsize::new(0);
+        let worst = Mutex::new(Omissions::None);
+
+        self.in_parallel(due.len(), || {
+            while let Some(partition) = due.get(next.fetch_add(1, Relaxed)) {
+                let loaded = self.load_file(*partition, complete.contains(partition), has_complete_log, renewals);
+
+                let mut worst = worst.lock();
+                *worst = worst.max(loaded.unwrap_or(Omissions::None));
+            }
+        });
+        worst.into_inner()
+    }
+
+    /// Loads the file of a partition whose recovery has begun. Returns `None` if it cannot be read to its end.
+    fn load_file(
+        &self,
+        partition: PartitionId,
+        is_complete: bool,
+        has_complete_log: bool,
+        renewed_later: &Renewals,
+    ) -> Option<Omissions> {
+        let replicator = self.core.replicator();
+
+        // Most files have no expired keys, and need not be read twice.
+        let renewed_in_file = LazyCell::new(|| self.renewals_in(partition));
+        let is_renewed =
+            &|hash| renewed_later.contains(hash) || renewed_in_file.as_ref().is_none_or(|it| it.contains(hash));
+
+        let mut omissions = Omissions::None;
+        let read = self.dir.read(partition, |head, frame| {
+            self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
+            if omissions != Omissions::NoMemory {
+                let saved_as = SavedAs { logical_time: head.logical_time, is_complete, has_complete_log, is_renewed };
+                omissions = omissions.max(replicator.load_recovered_chunk(partition, saved_as, frame));
+            }
+        });
+
+        if let Err(error) = &read {
+            self.counts.errors.fetch_add(1, Relaxed);
+            tracing::error!("cannot read partition {} from disk: {error}", partition.0);
+            return None;
+        }
+
+        self.counts.partitions_read.fetch_add(u64::from(omissions != Omissions::NoMemory), Relaxed);
+        Some(omissions)
+    }
+
+    /// Returns the keys whose TTL the partition's file extends, or `None` if it cannot be read.
+    fn renewals_in(&self, partition: PartitionId) -> Option<Renewals> {
+        let mut renewals = Renewals::default();
+        let survey = |_: &FileHead, frame: &[u8]| self.core.replicator().survey_chunk(&mut renewals, frame);
+
+        self.dir.preview(partition, survey).ok()?;
+        Some(renewals)
     }
 
     /// Loads this node's replicas of partitions that other nodes serve, so that only later changes have to be

@@ -63,11 +63,11 @@ impl Store {
             return Ok(());
         }
 
-        for partition in self.dir.files().into_keys() {
-            if let Err(error) = self.dir.keep_copy(partition) {
-                return Err(io::Error::other(format!("cannot keep the earlier files in {KEPT_DIR}/: {error}")));
-            }
-        }
+        let kept = match self.dir.has_log() {
+            true => self.dir.keep_all(),
+            false => self.dir.files().into_keys().try_for_each(|partition| self.dir.keep_copy(partition)),
+        };
+        kept.map_err(|error| io::Error::other(format!("cannot keep the earlier files in {KEPT_DIR}/: {error}")))?;
 
         self.is_load_only.store(false, Relaxed);
         tracing::warn!("only some namespaces are saved from now on; the earlier files stay in {KEPT_DIR}/");
@@ -85,6 +85,11 @@ impl Store {
 
         let me = self.core.config().member();
         if let Some(cluster) = metadata.cluster_id {
+            if self.dir.has_log() {
+                self.abandon_chain();
+                self.dir.forget(None);
+            }
+
             for FileSummary { head, .. } in self.dir.files().into_values() {
                 let config = metadata.table.get(head.partition.index());
                 let is_needed = head.cluster == cluster
@@ -121,14 +126,20 @@ impl Store {
     /// join only because they were empty, or because the operator passed `--drop-keys`.
     pub(super) fn release_standalone_files(&self, metadata: &Metadata) -> io::Result<()> {
         match metadata.cluster_id {
-            Some(cluster) if !self.was_standalone.load(Relaxed) => keep_standalone_files(&self.dir, cluster),
+            Some(cluster) if !self.was_standalone.load(Relaxed) => keep_standalone_files(&self.dir, cluster, true),
             _ => Ok(()),
         }
     }
 }
 
 /// Moves the files that the node wrote before it joined `cluster` to [`KEPT_DIR`].
-pub(super) fn keep_standalone_files(dir: &StoreDir, cluster: NodeId) -> io::Result<()> {
+pub(super) fn keep_standalone_files(dir: &StoreDir, cluster: NodeId, is_member: bool) -> io::Result<()> {
+    let has_log = is_member && dir.has_log();
+    if has_log {
+        dir.keep_all()?;
+        dir.forget(None);
+    }
+
     let mut files = dir.files();
     files.retain(|_, file| file.head.cluster != cluster);
 
@@ -137,7 +148,7 @@ pub(super) fn keep_standalone_files(dir: &StoreDir, cluster: NodeId) -> io::Resu
         dir.forget(Some(*partition));
     }
 
-    if !files.is_empty() {
+    if has_log || !files.is_empty() {
         tracing::warn!("the keys that this node saved before it joined the cluster were moved to {KEPT_DIR}/");
     }
     Ok(())

@@ -207,7 +207,7 @@ impl Store {
         let written =
             PartitionWriter::create(&fresh, &head, key.as_ref().map(|(key, _)| *key)).and_then(|mut writer| {
                 let position = self.save_partition(
-                    &mut writer,
+                    &mut |frame| writer.add(frame),
                     &mut saving,
                     target.operation.pace.rate_bytes,
                     target.should_continue,

@@ -56,10 +56,16 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
         file.into_iter().flat_map(|file| file.partitions).cold_collect();
 
     let member = store.core.config().member();
-    let stored = store.stored().into_iter();
-    for file in stored.filter(|file| matches!(file.state, FileState::Intact | FileState::Unreadable)) {
-        if let Some(config) = metadata.table.get_mut(file.partition.index()) {
-            let incarnation = served_by.get(&file.partition).copied().or(before).unwrap_or_default();
+    let mut stored = store.stored();
+    stored.retain(|file| matches!(file.state, FileState::Intact | FileState::Unreadable));
+    let partitions: Vec<PartitionId> = match store.dir.has_log() {
+        true => (0..metadata.partitions).map(PartitionId).collect(),
+        false => stored.iter().map(|file| file.partition).collect(),
+    };
+
+    for partition in partitions {
+        if let Some(config) = metadata.table.get_mut(partition.index()) {
+            let incarnation = served_by.get(&partition).copied().or(before).unwrap_or_default();
             config.in_sync = vec![Member { node: member.node, incarnation }];
             // Completeness is decided when the file is read, because it may be unreadable now.
             config.primary = None;

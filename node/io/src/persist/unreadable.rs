@@ -3,6 +3,7 @@
 //! | cause | effect | once the cause is fixed |
 //! |---|---|---|
 //! | an I/O error on a partition file | that partition waits | the file is used |
+//! | an I/O error on the write log, or on any file if there is a log | all partitions wait | they are loaded |
 //! | no key, or an I/O error on a file that all partitions need | the store is *locked* | the node must restart |
 //!
 //! A locked store neither loads nor writes partitions. Only [`Store::discard_unreadable`] gives the files up.
@@ -47,8 +48,10 @@ pub(super) fn unlock(
 ) -> Result<Unlocked, String> {
     // Load both, because a locked store reports their partitions too.
     dir.load_last().and(empty.load())?;
+    let manifest = dir.load_manifest()?;
     let masters = keys.iter().map(KeySource::read).collect::<Result<Vec<SecretKey>, String>>()?;
-    let is_encrypted = dir.files().values().any(|known| known.head.salt.is_some());
+    let is_encrypted = dir.files().values().any(|known| known.head.salt.is_some())
+        || manifest.is_some_and(|manifest| manifest.is_encrypted);
     let key = seal::data_key(&**disk, data_dir, &masters, is_encrypted)?;
     let invalidations = InvalidationLog::new(disk.clone(), data_dir, key.clone()).read();
     Ok(Unlocked { key, invalidations: invalidations.map_err(|error| format!("the invalidation log: {error}"))? })
@@ -63,7 +66,7 @@ impl Store {
             (Some(why), _) if is_unlockable => Some(format!("{why}; this has been fixed, so restart the node")),
             (Some(why), _) => Some(why.clone()),
             (None, Some(why)) if files.len() > 1 => Some(format!("{why}, and {} more", files.len() - 1)),
-            (None, why) => why.cloned(),
+            (None, why) => why.cloned().or_else(|| self.unreadable_log()),
         }
     }
 
@@ -75,6 +78,11 @@ impl Store {
             if let Some(last) = self.dir.last() {
                 partitions.extend(last.entries().map(|(_, entry)| entry.partition));
             }
+        }
+
+        // The log spans all partitions.
+        if self.dir.has_log() && self.unreadable().is_some() {
+            partitions.extend((0..self.core.view().metadata.partitions).map(PartitionId));
         }
         partitions
     }
@@ -98,6 +106,7 @@ impl Store {
             return;
         }
 
+        self.retry_log();
         for partition in self.dir.unreadable().into_keys() {
             if let Some(known) = self.dir.retry(partition) {
                 tracing::info!("the file of partition {} is readable again", partition.0);
@@ -134,10 +143,11 @@ impl Store {
                 unless_missing(self.disk.remove_file(&self.data_dir.join(name)))?;
             }
         } else {
-            for partition in &partitions {
-                self.dir.forget(Some(*partition));
+            for partition in self.dir.unreadable().into_keys() {
+                self.dir.forget(Some(partition));
             }
             self.dir.remove_forgotten()?;
+            self.discard_rest_of_log();
         }
 
         tracing::warn!(partitions = partitions.len(), "discarded the unreadable files at an operator's request");

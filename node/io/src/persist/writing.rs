@@ -4,9 +4,10 @@
 //! At shutdown, all changed partitions are written.
 
 use super::Store;
+use super::checkpoint::Occasion;
 use super::dir::DraftFile;
 use super::empty::EmptyRecord;
-use super::file::{FileHead, FileSummary, PartitionWriter};
+use super::file::{FileHead, FileSummary};
 use super::last::{Last, LastPartition};
 use super::rules::DiskRules;
 use dcache_cluster::metadata::Metadata;
@@ -38,13 +39,15 @@ const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 const ABANDONED_MAX: u32 = 3;
 
 /// Free space, in bytes, that is left for the node's small files if it has no metadata log to append to.
-const SMALL_RESERVE: u64 = 1 << 20;
+pub(super) const SMALL_RESERVE: u64 = 1 << 20;
 
 /// State of the periodic writer.
 #[derive(Debug, Default)]
 pub struct WrittenFiles {
     /// The partitions that the engine has reported as changed, and that have not been written since.
-    changed: BTreeSet<PartitionId>,
+    pub(super) changed: BTreeSet<PartitionId>,
+    /// Monotonic time of the last checkpoint.
+    pub(super) checkpoint_at: Duration,
     /// The number of consecutive abandoned writes of each partition that is still due.
     abandoned: BTreeMap<PartitionId, u32>,
     /// The partitions whose files are dated before invalidations that they may already reflect. Loading such a file
@@ -60,7 +63,7 @@ pub struct WrittenFiles {
 
 impl Store {
     /// Adds the partitions that have changed since the previous call to `written.changed`.
-    fn collect_changes(&self, written: &mut WrittenFiles, all: &[Savable]) {
+    pub(super) fn collect_changes(&self, written: &mut WrittenFiles, all: &[Savable]) {
         for &Savable { partition, .. } in all {
             if self.core.replicator().take_changed(partition) || !self.dir.flushed(partition).is_empty() {
                 written.changed.insert(partition);
@@ -96,6 +99,7 @@ impl Store {
             level: metadata.level.max(dcache_protocol::LEVEL_OLDEST),
             rules,
             keys: 0,
+            chain: None,
             salt: None,
         }
     }
@@ -151,9 +155,23 @@ impl Store {
     }
 
     /// Runs `load` while no file is written, and then gives every partition with keys a file, if they are persisted.
-    pub fn save_after<T>(&self, metadata: &Metadata, load: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    pub fn save_after<T>(&self, load: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
         let mut written = self.writing.lock();
+
+        // A partial load must not be recovered, and the whole one is cheaper to save as files.
+        self.abandon_chain();
+        self.write_log().waive();
         let result = load()?;
+
+        let metadata = &self.core.view().metadata;
+        if let Some(rules) =
+            self.rules(metadata).filter(|rules| rules.survives_crash && self.uses_checkpoints(metadata))
+        {
+            self.persist_invalidations(true);
+            let saved = self.checkpoint(metadata, &rules, &mut written, Occasion::default());
+            return saved.map(|()| result).map_err(|error| format!("the keys could not be saved: {error}"));
+        }
+
         written.not_before = Duration::ZERO;
         drop(written);
 
@@ -173,7 +191,7 @@ impl Store {
     pub(super) fn write_due(&self, metadata: &Metadata) {
         let mut written = self.writing.lock();
         let now = self.monotonic();
-        if now < written.not_before {
+        if now < written.not_before && (written.is_failing || !self.is_checkpoint_urgent()) {
             return;
         }
 
@@ -186,10 +204,12 @@ impl Store {
             return;
         };
 
-        let result = self
-            .keep_loaded_files(metadata)
-            .and_then(|()| self.drop_superseded(metadata))
-            .and_then(|()| self.write_pass(metadata, &rules, &mut written));
+        let result = self.keep_loaded_files(metadata).and_then(|()| self.drop_superseded(metadata)).and_then(|()| {
+            match self.uses_checkpoints(metadata) {
+                true => self.checkpoint_if_due(metadata, &rules, &mut written),
+                false => self.write_pass(metadata, &rules, &mut written),
+            }
+        });
         let was_failing = std::mem::replace(&mut written.is_failing, result.is_err());
         if let Err(error) = result {
             self.counts.errors.fetch_add(1, Relaxed);
@@ -197,8 +217,11 @@ impl Store {
                 tracing::error!("cannot write partitions to disk: {error}; keeping the previous files");
             }
             self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
-            written.not_before = now + AGAIN_AFTER;
-        } else if rules.every_ms.is_none() {
+
+            // Writes are refused while the log is failing.
+            let is_urgent = self.write_log().failure().is_some();
+            written.not_before = self.monotonic() + if is_urgent { WRITE_INTERVAL } else { AGAIN_AFTER };
+        } else if !rules.survives_crash {
             self.core.jobs().remove(Job::Persist);
         } else if written.abandoned.is_empty() {
             self.core.jobs().record(Job::Persist, self.unix_ms(), Ok(()));
@@ -313,28 +336,31 @@ impl Store {
     }
 
     fn fill(&self, mut draft: DraftFile, saving: &mut Saving, last_until: Option<Instant>) -> io::Result<bool> {
+        let add = &mut |frame: &[u8]| draft.writer.add(frame);
         let result = match last_until {
-            Some(until) => self.save_partition(&mut draft.writer, saving, 0, &|| Instant::now() < until),
-            None => self.save_partition(&mut draft.writer, saving, RATE, &|| !self.is_ending.load(Relaxed)),
+            Some(until) => self.save_partition(add, saving, 0, &|| Instant::now() < until),
+            None => self.save_partition(add, saving, RATE, &|| !self.is_ending.load(Relaxed)),
         };
         result?.map_or(Ok(false), |position| self.dir.finish(draft, position))
     }
 
-    /// Streams a partition to `writer` at up to `rate` bytes per second, where 0 means unlimited. Returns the log
+    /// Passes a partition's frames to `add` at up to `rate` bytes per second, where 0 means unlimited. Returns the log
     /// position of the saved data, or `None` if the write was abandoned.
     pub(super) fn save_partition(
         &self,
-        writer: &mut PartitionWriter,
+        add: &mut dyn FnMut(&[u8]) -> io::Result<()>,
         saving: &mut Saving,
         rate: u64,
         should_continue: &dyn Fn() -> bool,
     ) -> io::Result<Option<Position>> {
         let begun = Instant::now();
         let mut frame = Vec::new();
+        let mut bytes = 0;
         loop {
             frame.clear();
             let saved = self.core.replicator().save_on(saving, &mut frame);
-            writer.add(&frame)?;
+            add(&frame)?;
+            bytes += frame.len() as u64;
             self.counts.bytes_written.fetch_add(frame.len() as u64, Relaxed);
             match saved {
                 SavingStep::More | SavingStep::Waiting if !should_continue() => return Ok(None),
@@ -343,7 +369,7 @@ impl Store {
                 SavingStep::Waiting => std::thread::sleep(BARRIER_POLL_INTERVAL),
                 SavingStep::More if self.disk.is_simulated() => {}
                 SavingStep::More => {
-                    let due = (writer.bytes() * 1_000_000).checked_div(rate).unwrap_or(0);
+                    let due = (bytes * 1_000_000).checked_div(rate).unwrap_or(0);
                     std::thread::sleep(Duration::from_micros(due).saturating_sub(begun.elapsed()));
                 }
                 SavingStep::All(position) => return Ok(Some(position)),
@@ -401,13 +427,16 @@ impl Store {
             self.record_all_unserved(metadata);
         }
 
-        let Some(rules) = self.rules(metadata).filter(|_| !timeout.is_zero()) else { return self.dir.sweep() };
+        let Some(rules) = self.rules(metadata).filter(|_| !timeout.is_zero()) else {
+            self.append_to_log();
+            self.sync_log();
+            return self.dir.sweep();
+        };
 
         let begun = Instant::now();
         let mut all = self.core.replicator().savable_at_shutdown();
         self.require_no_split(metadata)?;
 
-        let next = AtomicUsize::new(0);
         if !metadata.is_formed() {
             // A partition that is listed as unserved must keep its file, even if its recovery has just committed.
             all.retain(|held| metadata.table.get(held.partition.index()).is_some_and(|it| it.disk_recovery.is_none()));
@@ -418,14 +447,32 @@ impl Store {
         }
 
         self.keep_loaded_files(metadata)?;
-        self.collect_changes(&mut written, &all);
+        match self.uses_checkpoints(metadata) {
+            // A node that has served nothing leaves its files as they are.
+            true if all.is_empty() => self.dir.sweep(),
+            true => self.checkpoint_last(metadata, &rules, &mut written, begun + timeout),
+            false => self.write_last_files(metadata, &rules, &mut written, &all, (begun, timeout)),
+        }
+    }
+
+    /// Writes the final files of `all` partitions, one independently of the other.
+    fn write_last_files(
+        &self,
+        metadata: &Metadata,
+        rules: &DiskRules,
+        written: &mut WrittenFiles,
+        all: &[Savable],
+        (begun, timeout): (Instant, Duration),
+    ) -> io::Result<()> {
+        self.collect_changes(written, all);
         // Recording takes two calls. Unlike `last.json`, the records rule out the older files of other nodes even if
         // this node is no longer in sync.
         for _ in 0..2 {
-            self.record_empty(metadata, &rules, &all, &mut written);
+            self.record_empty(metadata, rules, all, written);
         }
 
         let files = self.dir.files();
+        let next = AtomicUsize::new(0);
         let as_before = Mutex::new(Vec::new());
         let errors = Mutex::new(Vec::new());
         self.in_parallel(all.len(), || {
@@ -444,7 +491,7 @@ impl Store {
                         && is_by_rules
                         && has_log
                         && !written.changed.contains(partition)
-                        && !self.needs_new_date(&written, &known.head)
+                        && !self.needs_new_date(written, &known.head)
                 };
 
                 // A replica is not empty if its log has entries that are not applied yet. Those are written too.
@@ -464,7 +511,7 @@ impl Store {
                     continue;
                 }
 
-                match self.write(metadata, *held, &rules, Some(begun + timeout)) {
+                match self.write(metadata, *held, rules, Some(begun + timeout)) {
                     Ok(true) => {}
                     Ok(false) if begun.elapsed() >= timeout => {
                         errors.lock().push("--persist-timeout has passed".into())
@@ -495,7 +542,7 @@ impl Store {
             let message = format!("{} of {due} partitions keep their previous files: {why}", errors.len());
             return Err(io::Error::other(message));
         }
-        self.require_savable(&view.metadata)?;
+        self.require_savable(&self.core.view().metadata)?;
         recorded.and(synced).and(self.dir.remove_forgotten())?;
         self.invalidations.check().map_err(io::Error::other)?;
 

@@ -23,6 +23,11 @@ impl InheritedUmask {
         let mask = u32::from(self.0.as_raw_mode());
         0o777 & !mask
     }
+
+    /// Returns the permissions that a new file would have under this umask.
+    pub fn file_mode(&self) -> u32 {
+        self.socket_mode() & 0o666
+    }
 }
 
 impl Drop for InheritedUmask {

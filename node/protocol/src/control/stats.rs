@@ -150,6 +150,12 @@ pub struct DiskStats {
     /// The reason why the node neither reads nor writes its files: they are encrypted with a key that it was not given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub locked: Option<String>,
+    /// The size of the write log since its last checkpoint, if the node has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_bytes: Option<u64>,
+    /// The time since the write log was last synced, in milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_synced_ms: Option<u64>,
 }
 
 /// Request and byte counters, as totals since the node started.

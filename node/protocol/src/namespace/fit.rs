@@ -96,6 +96,10 @@ impl NamespaceSpec {
             _ => {}
         }
 
+        if self.persist == Some(Persist::Log) && shape.replicas.is_some() {
+            add(Impossible, "persist log is available only on a standalone node; use an interval such as 30s".into());
+        }
+
         let has_replicas = shape.replicas.is_some_and(|kept| kept > 0);
         if self.replicas == Some(0) && has_replicas && self.persist.is_some_and(|persist| persist != Persist::Off) {
             let why = "in a cluster with replicas, a switchover or restart drops unreplicated keys";
@@ -143,6 +147,7 @@ impl NamespaceSpec {
         NamespaceSpec {
             replicas: self.replicas.filter(|wanted| *wanted <= kept && !(*wanted == 0 && kept > 0 && persists)),
             min_in_sync: self.min_in_sync.map(|least| least.min(kept.saturating_add(1))),
+            persist: self.persist.map(Persist::in_cluster),
             ..self.clone()
         }
     }

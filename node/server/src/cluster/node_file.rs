@@ -119,7 +119,7 @@ impl Cluster {
             let mut metadata = (**applied.get_or_insert(acting)).clone();
             let result = metadata.apply(&command, process::unix_ms());
             if result.is_ok() {
-                let before = file.lock().state.standalone.replace(metadata.clone());
+                let before = file.lock().state.set_standalone(metadata.clone());
                 if let Err(error) = file.save() {
                     file.lock().state.standalone = before;
                     return Err(cannot_write(error));

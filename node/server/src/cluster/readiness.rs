@@ -135,9 +135,12 @@ impl Cluster {
         Some(format!("{in_sync} of {wanted} replicas are in sync"))
     }
 
-    /// Returns whether keys are being imported, or loaded from files that can be read.
+    /// Returns whether keys are being imported, loaded from files that can be read, or saved to start the write log.
     pub fn is_loading_keys(&self) -> bool {
-        self.is_importing.load(Acquire) || (self.unserved().reading > 0 && self.shared.store.unreadable().is_none())
+        let store = &self.shared.store;
+        let is_reading = self.unserved().reading > 0 && store.unreadable().is_none();
+
+        self.is_importing.load(Acquire) || is_reading || store.is_log_starting()
     }
 
     pub fn unserved(&self) -> Unserved {

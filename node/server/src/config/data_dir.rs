@@ -82,6 +82,15 @@ pub struct KnownMembership {
 const FORMAT: u32 = 1;
 
 impl IdentityFile {
+    /// Replaces the metadata of a standalone node, and returns the previous one.
+    pub fn set_standalone(&mut self, metadata: Metadata) -> Option<Metadata> {
+        // An older release would ignore the write log, even after it has been turned off.
+        if metadata.namespaces.values().any(|spec| spec.persist == Some(dcache_protocol::Persist::Log)) {
+            self.level = self.level.max(dcache_protocol::level::WRITE_LOG);
+        }
+        self.standalone.replace(metadata)
+    }
+
     /// Writes `node.json` in `dir` atomically: a crash leaves either the old file or the new one.
     pub fn write_to(&self, dir: &Path) -> std::io::Result<()> {
         replace_file(dir, "node.json", &serde_json::to_vec_pretty(self)?)

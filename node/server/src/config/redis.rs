@@ -27,7 +27,6 @@ use dcache_core::tuning;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::paths::expand_dir;
 use dcache_protocol::Persist;
-use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::user::hash_password;
 use std::collections::BTreeMap;
@@ -36,10 +35,11 @@ use std::time::Duration;
 use syntax::{Directive, Reader};
 
 /// Redis's defaults for the directives whose absence matters.
-const DEFAULTS: [(&str, &str); 18] = [
+const DEFAULTS: [(&str, &str); 20] = [
     ("aof-load-truncated", "yes"),
     ("appenddirname", "appendonlydir"),
     ("appendfilename", "appendonly.aof"),
+    ("appendfsync", "everysec"),
     ("appendonly", "no"),
     ("bind", "* -::*"),
     ("daemonize", "no"),
@@ -51,19 +51,19 @@ const DEFAULTS: [(&str, &str); 18] = [
     ("port", "6379"),
     ("protected-mode", "yes"),
     ("save", "3600 1 300 100 60 10000"),
+    ("stop-writes-on-bgsave-error", "yes"),
     ("tcp-keepalive", "300"),
     ("tls-auth-clients", "yes"),
     ("tls-port", "0"),
     ("unixsocket", ""),
 ];
 
-/// The persistence interval that stands in for an append-only file, and the longest interval, in seconds.
-const AOF_INTERVAL: u64 = 30;
+/// The longest persistence interval, in seconds.
 const INTERVAL_MAX: u64 = 30 * 24 * 3600;
 
 /// The directives, besides runtime settings, that concern the whole cluster.
 const CLUSTER_WIDE: &str = "maxmemory maxmemory-policy save appendonly requirepass user aclfile acl-pubsub-default dbfilename \
-                            appendfilename appenddirname";
+                            appendfilename appenddirname appendfsync stop-writes-on-bgsave-error";
 
 const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
 
@@ -98,6 +98,8 @@ pub struct RedisConfig {
     pub is_tcp_off: bool,
     /// Whether the data directory is removed when the node stops.
     pub is_data_dir_temporary: bool,
+    /// The permissions of the RDB file.
+    pub dump_mode: u32,
     /// Idle time before the first TCP keepalive probe.
     pub keepalive: Option<Duration>,
 }
@@ -134,18 +136,6 @@ impl RedisConfig {
         config.read_output_limits()?;
         config.read_users(&reader.directives)?;
 
-        if let Some(ms) = config.persist().every_ms() {
-            let every = format_duration_ms(ms);
-            let text = format!(
-                "applied as --persist {every}: a crash loses the writes of up to {every}, plus one second and the time \
-                 that a save takes, or more while saves fail; keys are saved at different times, so a transaction, a \
-                 script or a command on several keys can survive in part; strong namespaces start empty; no RDB or \
-                 append-only file is written"
-            );
-            let name = if config.value("appendonly") == "yes" { "appendonly" } else { "save" };
-            config.report.insert(name.into(), Verdict::Differs(text));
-        }
-
         config.fill_in(options)?;
         let state = options.data_dir.clone().and_then(|dir| Identity::peek(&expand_dir(dir).ok()?).ok()?);
         config.is_standalone = options.join.is_empty() && state.is_none_or(|state| state.cluster.is_none());
@@ -175,11 +165,24 @@ impl RedisConfig {
         self.value("maxmemory").parse().ok().filter(|bytes| *bytes > 0)
     }
 
-    /// Returns the persistence that saves at least as often as any save point.
+    /// Returns the persistence of the default namespace.
     pub fn persist(&self) -> Persist {
-        let points = self.value("save").split(' ').step_by(2).filter_map(|seconds| seconds.parse().ok());
-        let seconds = points.chain((self.value("appendonly") == "yes").then_some(AOF_INTERVAL)).min();
-        seconds.map_or(Persist::Off, |seconds| Persist::Every(seconds.clamp(1, INTERVAL_MAX) * 1000))
+        match (self.value("appendonly"), self.value("save")) {
+            ("yes", _) => Persist::Log,
+            (_, "") => Persist::Off,
+            _ => Persist::Every(self.save_interval_ms()),
+        }
+    }
+
+    /// Returns the interval that saves at least as often as any save point. It applies once the node is in a cluster.
+    pub fn save_interval_ms(&self) -> u64 {
+        let seconds = self.value("save").split(' ').step_by(2).filter_map(|seconds| seconds.parse().ok());
+        seconds.min().unwrap_or(INTERVAL_MAX).clamp(1, INTERVAL_MAX) * 1000
+    }
+
+    /// Returns whether every write is synced before its reply.
+    pub fn is_always_synced(&self) -> bool {
+        self.value("appendonly") == "yes" && self.value("appendfsync") == "always"
     }
 
     /// Returns the file or directory with the keys of the Redis server, if it exists.

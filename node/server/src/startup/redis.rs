@@ -3,7 +3,13 @@
 //! As in Redis, the configuration applies at every start. `redis-conf.json` lists the users and settings that it has
 //! created, so that removing a line undoes it, while those created at run time are kept.
 
+mod saver;
+mod source;
+
+pub(crate) use saver::Saver;
+
 use super::{Importer, OwnedFile};
+use crate::StartError;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::config::data_dir::{Identity, replace_file};
@@ -15,11 +21,14 @@ use dcache_node_io::data::worker::{Arrival, WorkerPool};
 use dcache_node_io::net::stream::Incoming;
 use dcache_node_io::sys::{process, threads};
 use dcache_node_io::telemetry;
+use dcache_protocol::level::WRITE_LOG;
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::user::{DEFAULT_USER, any_command};
-use dcache_protocol::{NamespaceSpec, Persist};
+use dcache_protocol::{Consistency, NamespaceSpec, Persist};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use source::RedisFiles;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -34,16 +43,35 @@ const RECORD_FILE: &str = "redis-conf.json";
 const OPEN_RULES: [&str; 6] = ["reset", "on", "nopass", "~*", "&*", "+@all"];
 
 /// The contents of [`RECORD_FILE`].
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct Record {
     users: Vec<String>,
     settings: Vec<String>,
     /// Whether the node's own keys have superseded the dump file.
     is_imported: bool,
+    /// The files that they have superseded, or `None` if an earlier release wrote the record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    redis_files: Option<RedisFiles>,
 }
 
 impl Record {
+    /// Changes the record of a running node.
+    fn update<T>(dir: &Path, change: impl FnOnce(&mut Record) -> T) -> anyhow::Result<T> {
+        static UPDATING: Mutex<()> = Mutex::new(());
+        let _updating = UPDATING.lock();
+
+        let bytes = std::fs::read(dir.join(RECORD_FILE)).context("cannot read redis-conf.json")?;
+        let before: Record = serde_json::from_slice(&bytes).context("invalid redis-conf.json")?;
+        let mut after = before.clone();
+        let result = change(&mut after);
+
+        if after != before {
+            after.save(dir)?;
+        }
+        Ok(result)
+    }
+
     fn save(&self, dir: &Path) -> anyhow::Result<()> {
         replace_file(dir, RECORD_FILE, &serde_json::to_vec_pretty(self)?).context("cannot write redis-conf.json")
     }
@@ -53,7 +81,8 @@ impl Record {
 pub struct PendingImport {
     file: PathBuf,
     data_dir: PathBuf,
-    record: Record,
+    /// Redis's files before the import.
+    redis_files: RedisFiles,
 }
 
 /// Logs the treatment of each directive, and applies those that belong to the metadata.
@@ -85,32 +114,80 @@ pub fn apply(
         }
     }
 
+    source::undo_restore(&config.data_dir).context("cannot undo an interrupted restore")?;
+    let redis_files = RedisFiles::read(redis, &config.data_dir)?;
+    let known = before.redis_files.as_ref().filter(|_| before.is_imported);
+    let replaced =
+        known.map(|known| redis_files.replaced(known, config)).transpose().map_err(StartError::from)?.flatten();
+
     let dump = redis.dump();
+    let is_imported = before.is_imported || (dump.is_none() && metadata.persists());
     let record = Record {
         users: redis.users.keys().cloned().collect(),
         settings: redis.settings.keys().cloned().collect(),
-        is_imported: before.is_imported || (dump.is_none() && metadata.persists()),
+        is_imported,
+        redis_files: match known {
+            Some(known) if replaced.is_some() => Some(known.clone()),
+            Some(known) => Some(known.confirmed_by(&redis_files, redis)),
+            None => Some(redis_files.clone()),
+        },
     };
 
     // A crash between the two files must neither skip the import nor forget a user that has to be deleted.
     let users = [&before.users[..], &record.users].concat();
     let settings = [&before.settings[..], &record.settings].concat();
-    Record { users, settings, ..record }.save(&config.data_dir)?;
-    identity.state.standalone = Some(metadata.clone());
+    Record { users, settings, ..record.clone() }.save(&config.data_dir)?;
+
+    if redis.persist() == Persist::Log && identity.state.level < WRITE_LOG {
+        tracing::warn!("with appendonly yes, {} can no longer be opened by dcache 0.2.0", config.data_dir.display());
+    }
+    identity.state.set_standalone(metadata.clone());
     identity.save().context("cannot write node.json")?;
     record.save(&config.data_dir)?;
 
-    if let Some(file) = dump.as_ref().filter(|_| record.is_imported) {
-        tracing::info!("{} is imported only at the first start; to load it now, use dcache import", file.display());
-        return Ok(None);
+    if let Some(file) = &replaced {
+        tracing::warn!("{} was replaced, so it is loaded instead of the keys that this node has saved", file.display());
+
+        // The files of other namespaces stay, unless they also have the keys that are being replaced.
+        if redis.persist() != Persist::Off || !metadata.persists() {
+            source::begin_restore(&config.data_dir).context("cannot move the saved keys away")?;
+        }
     }
-    Ok(dump.map(|file| PendingImport { file, data_dir: config.data_dir.clone(), record }))
+
+    let file = replaced.or(dump.filter(|_| !is_imported));
+    Ok(file.map(|file| PendingImport { file, data_dir: config.data_dir.clone(), redis_files }))
+}
+
+/// Makes the node's commands and its loading behave as the Redis configuration requires, if there is one.
+pub fn prepare_core(config: &Config, core: &dcache_core::Node) {
+    let redis = &config.redis;
+    if !redis.is_given() {
+        return;
+    }
+
+    let settings = redis.is_standalone.then(|| saver::settings(config));
+    if let Some(why) = settings.as_ref().filter(|it| !it.points.is_empty()).and_then(|it| it.without_dump) {
+        tracing::warn!("the keys are saved in the data directory, but no RDB file is written, because {why}");
+    }
+    core.saves().stand_in_for_redis(settings);
+
+    if redis.is_standalone {
+        core.saves().begin_loading();
+    }
+    if redis.is_always_synced() {
+        core.replicator().trust_incomplete_files();
+    }
 }
 
 fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<Vec<Command>, String> {
     let mut spec = metadata.namespaces.get(DEFAULT).cloned().unwrap_or_else(NamespaceSpec::default_namespace);
     spec.set_maxmemory_policy(redis.value("maxmemory-policy"))?;
     spec.memory_max_bytes = redis.maxmemory();
+    if redis.is_always_synced() {
+        spec.consistency = Consistency::Strong;
+    } else if spec.persist == Some(Persist::Log) {
+        spec.consistency = Consistency::Eventual;
+    }
     spec.persist = default_persistence(redis, spec.persist, metadata);
 
     let mut values: BTreeMap<_, _> = before.settings.iter().map(|name| (name.clone(), None)).cold_collect();
@@ -149,15 +226,10 @@ pub(super) fn changed_rules(mut rules: UserRules, recorded: &[String], users: &U
 /// Records that the configuration now defines `names` too, so that a start deletes them once their lines are removed.
 /// Forgets the names that are no longer in `users`. Returns the names that were recorded before.
 pub(super) fn record_users(dir: &Path, mut names: BTreeSet<String>, users: &Users) -> anyhow::Result<Vec<String>> {
-    let bytes = std::fs::read(dir.join(RECORD_FILE)).context("cannot read redis-conf.json")?;
-    let mut record: Record = serde_json::from_slice(&bytes).context("invalid redis-conf.json")?;
-
-    names.extend(record.users.iter().filter(|name| users.contains_key(*name)).cloned());
-    let before = std::mem::replace(&mut record.users, names.into_iter().collect());
-    if record.users != before {
-        record.save(dir)?;
-    }
-    Ok(before)
+    Record::update(dir, |record| {
+        names.extend(record.users.iter().filter(|name| users.contains_key(*name)).cloned());
+        std::mem::replace(&mut record.users, names.into_iter().collect())
+    })
 }
 
 /// Returns the persistence of the default namespace, which was `before` in the previous process.
@@ -189,8 +261,8 @@ pub fn write_pid_file(redis: &RedisConfig) -> Option<OwnedFile> {
 }
 
 impl PendingImport {
-    /// Starts the import. The node accepts no clients until it has finished, and exits if it fails.
-    pub fn start(mut self, cluster: &Arc<Cluster>, pool: WorkerPool, importer: Importer) -> std::io::Result<()> {
+    /// Starts the import. Clients get `-LOADING` until it has finished, and the node exits if it fails.
+    pub fn start(self, cluster: &Arc<Cluster>, pool: WorkerPool, importer: Importer) -> std::io::Result<()> {
         let cluster = cluster.clone();
         cluster.is_importing.store(true, Release);
         let run = move || {
@@ -206,7 +278,7 @@ impl PendingImport {
         threads::spawn("import", run).map(drop)
     }
 
-    fn run(&mut self, cluster: &Cluster, pool: &WorkerPool, importer: Importer) -> anyhow::Result<()> {
+    fn run(&self, cluster: &Cluster, pool: &WorkerPool, importer: Importer) -> anyhow::Result<()> {
         // An interrupted import may have left files.
         while cluster.unserved().reading > 0 {
             std::thread::sleep(Duration::from_millis(20));
@@ -215,13 +287,22 @@ impl PendingImport {
         server.set_nonblocking(true)?;
         let arrival = Arrival::Own(Incoming::plain(OwnedFd::from(server).into()));
         pool.give(arrival).map_err(|_| anyhow!("the node is stopping"))?;
-        let summary = cluster.shared.store.save_after(&cluster.metadata(), || importer(&self.file, client));
+        let summary = cluster.shared.store.save_after(|| importer(&self.file, client));
         tracing::info!("imported {}: {}", self.file.display(), summary.map_err(|why| anyhow!(why))?);
 
         // Unless the keys have been saved, the dump is still their only copy, and the next start must load it too.
         let metadata = cluster.metadata();
         let persist = metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist);
-        self.record.is_imported = persist.is_some_and(|mode| mode != Persist::Off);
-        self.record.save(&self.data_dir)
+        let is_saved = persist.is_some_and(|mode| mode != Persist::Off);
+
+        // A crash in between repeats the restore, and moves the restored keys to the same place.
+        if let Some(kept) = source::finish_restore(&self.data_dir)? {
+            tracing::warn!("the keys from before the restore stay in {} until you delete them", kept.display());
+        }
+
+        Record::update(&self.data_dir, |record| {
+            record.is_imported = is_saved;
+            record.redis_files = Some(self.redis_files.clone());
+        })
     }
 }

@@ -21,6 +21,7 @@ mod requests;
 mod restarts;
 mod runs;
 mod script_threads;
+mod single_server;
 mod staleness;
 #[cfg(feature = "sweeps")]
 mod sweeps;

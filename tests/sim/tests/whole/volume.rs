@@ -53,6 +53,34 @@ impl Volume {
         }
     }
 
+    /// Like [`Volume::lose_power`], but a later change may survive an earlier one, in a directory and within a file.
+    pub fn lose_power_unordered(&mut self, random: &mut Random) {
+        // A rename is atomic, and keeps the stem of a file's name. Renaming a directory moves all its files at once.
+        let stem = |path: &PathBuf| path.with_extension("");
+        let directories = |files: &BTreeMap<PathBuf, _>| files.keys().map(|path| path.with_file_name("")).collect();
+        let all_directories: [BTreeSet<PathBuf>; 2] = [directories(&self.files), directories(&self.durable)];
+
+        if !all_directories.iter().flatten().any(|dir| dir.extension().is_some()) {
+            let stems: BTreeSet<PathBuf> = self.files.keys().chain(self.durable.keys()).map(stem).collect();
+            for undone in stems.into_iter().filter(|_| random.chance(500)) {
+                self.files.retain(|path, _| stem(path) != undone);
+                self.files.extend(self.durable.clone().into_iter().filter(|(path, _)| stem(path) == undone));
+            }
+        }
+        self.lose_power(random);
+
+        for inode in self.files.values() {
+            let mut inode = inode.lock();
+            let hole = random.within(inode.synced as u64..2 * inode.bytes.len() as u64) as usize;
+            if let Some(rest) = inode.bytes.get_mut(hole..) {
+                let length = rest.len().min(16);
+                rest[..length].fill(0);
+            }
+            inode.synced = inode.bytes.len();
+        }
+        self.durable = self.files.clone();
+    }
+
     pub fn contents(&self) -> Contents {
         self.files.iter().map(|(path, inode)| (path.clone(), inode.lock().bytes.clone())).collect()
     }
@@ -145,6 +173,13 @@ impl Disk for Mount {
     fn sync_dir(&self, _: &Path) -> io::Result<()> {
         let mut volume = self.change()?;
         volume.durable = volume.files.clone();
+        Ok(())
+    }
+
+    fn sync_file(&self, path: &Path) -> io::Result<()> {
+        let volume = self.change()?;
+        let mut inode = volume.files.get(path).ok_or(ErrorKind::NotFound)?.lock();
+        inode.synced = inode.bytes.len();
         Ok(())
     }
 

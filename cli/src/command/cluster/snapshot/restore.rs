@@ -72,8 +72,11 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
                 .hint(format!("namespace {name} does not exist and could not be created with its saved settings"))
                 .hint(format!("create it manually first: dcache namespace set {name}"))
         })?;
-        let except =
-            if adapted == *spec { "" } else { ", except for replicas and min-in-sync, which now fit this cluster" };
+        let except = if adapted == *spec {
+            ""
+        } else {
+            ", except for replicas, min-in-sync and persist, which now fit this cluster"
+        };
         app.out.status(&format!("created namespace {name} with its saved settings{except}"));
     }
     Ok(())

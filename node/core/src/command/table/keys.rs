@@ -326,7 +326,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "7.2.0",
             "O(1)",
-            "Returns how many servers have this connection's writes on disk, which is always zero.",
+            "Waits until this connection's writes are synced to the write log.",
             &[integer("numlocal"), integer("numreplicas"), integer("timeout")],
         ),
         ..command(

@@ -540,38 +540,38 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         internal_flags: InternalFlags::NOT_QUEUED,
-        docs: docs("server", "1.0.0", "O(1)", "Refused: use dcache snapshot or namespace persistence.", &[]),
+        docs: docs("server", "1.0.0", "O(1)", "Writes the RDB file, and replies once it is complete.", &[]),
         ..command(
             "save",
             1,
-            Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+            Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Refused),
+            Run::Node(Handler::Save),
         )
     },
     Command {
-        docs: docs("server", "1.0.0", "O(1)", "Refused: use dcache snapshot or namespace persistence.", &[]),
+        docs: docs("server", "1.0.0", "O(1)", "Writes the RDB file in the background.", &[]),
         ..command(
             "bgsave",
             -1,
-            Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+            Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Refused),
+            Run::Node(Handler::Bgsave),
         )
     },
     Command {
-        docs: docs("server", "1.0.0", "O(1)", "Refused: use dcache snapshot or namespace persistence.", &[]),
+        docs: docs("server", "1.0.0", "O(1)", "Shortens the write log in the background.", &[]),
         ..command(
             "bgrewriteaof",
             1,
-            Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
+            Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Refused),
+            Run::Node(Handler::Bgrewriteaof),
         )
     },
     Command {
         tips: &["nondeterministic_output"],
-        docs: docs("server", "1.0.0", "O(1)", "Returns the Unix time at which this node started.", &[]),
+        docs: docs("server", "1.0.0", "O(1)", "Returns the Unix time of the last successful save.", &[]),
         ..command(
             "lastsave",
             1,
@@ -582,13 +582,13 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         internal_flags: InternalFlags::NOT_QUEUED.or(InternalFlags::AUDITED),
-        docs: docs("server", "1.0.0", "O(1)", "Refused: send SIGTERM to stop a node.", &[]),
+        docs: docs("server", "1.0.0", "O(1)", "Saves the keys, and stops the node.", &[]),
         ..command(
             "shutdown",
             -1,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::DANGEROUS,
-            Run::Node(Handler::Refused),
+            Run::Node(Handler::Shutdown),
         )
     },
     Command {

@@ -26,6 +26,7 @@ fn head(partition: u16) -> FileHead {
         level: 3,
         rules: 5,
         keys: 0,
+        chain: None,
         salt: None,
     }
 }

@@ -1,0 +1,299 @@
+//! Writes an RDB file of a standalone node as of one point in time, while it continues to take writes.
+//!
+//! ```text
+//!  barrier on all slots ─► freeze ─► scan: copy each key that has not been copied ─► end
+//!                                    a write or an eviction: copy its key first
+//! ```
+//!
+//! Each key is copied once, before its first change. The keys of the slots that the scan has not finished are remembered
+//! by their hashes. A value is copied whole, under its stripe lock. A flush does not copy its keys, so the dump must then
+//! start again.
+
+use super::barrier::{Barrier, BarrierState};
+use super::{Replication, Replicator};
+use crate::view::View;
+use dcache_engine::{Engine, Visit};
+use dcache_protocol::namespace::{DATABASES, DEFAULT, PINNED};
+use dcache_protocol::{Persist, REDIS_VERSION, SLOTS, VERSION};
+use dcache_rdb::RdbVersion;
+use dcache_rdb::write::FileWriter;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Number of keys that one step copies.
+const KEYS_PER_STEP: usize = 256;
+
+/// Size of the output at which a step ends early.
+const STEP_BYTES: usize = 1 << 20;
+
+/// Size of the output that may be waiting for the disk, unless a quarter of the node's memory is more.
+const PENDING_BYTES_MIN: u64 = 256 << 20;
+
+/// The dump in progress, if any. LOCK: a leaf lock, which is taken under the stripe locks.
+#[derive(Debug, Default)]
+pub(super) struct FrozenKeys(Mutex<Option<Frozen>>);
+
+#[derive(Debug)]
+struct Frozen {
+    view: Arc<View>,
+    /// The point in time, and the difference of Unix time from it.
+    now_ms: u64,
+    ahead_ms: i64,
+    /// The first slot that the scan has not finished.
+    next_slot: u16,
+    copied: BTreeMap<u16, BTreeSet<u64>>,
+    file: FileWriter,
+    pending_bytes_max: usize,
+    interruption: Option<DumpStep>,
+}
+
+/// The progress of a dump. The caller must finish it with [`Replicator::end_dump`].
+#[derive(Debug, Default)]
+pub struct Dump {
+    barrier: Barrier,
+    /// The engine's count of changes at the point in time, once that is fixed.
+    changes: Option<u64>,
+    /// The scan's cursor after `keys`, or `None` before the first step.
+    cursor: Option<u64>,
+    /// The slot, database and name of the keys that the scan has listed, but that are not copied yet.
+    keys: Vec<(u16, u16, Box<[u8]>)>,
+}
+
+/// The result of one step of a dump.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DumpStep {
+    /// The dump is waiting for open requests. Take the next step in about a millisecond.
+    Waiting,
+    /// More steps are needed.
+    More,
+    /// The output is complete.
+    Done {
+        /// The bytes to write over the start of the file, if it needs a later version of the format.
+        head: Option<Vec<u8>>,
+    },
+    /// Keys were flushed, so the output is useless and a new dump is needed.
+    Flushed,
+    /// The keys change faster than the disk takes them.
+    Overflowed,
+}
+
+impl Dump {
+    /// Returns the engine's count of changes at the dump's point in time, once that is fixed.
+    pub fn changes(&self) -> Option<u64> {
+        self.changes
+    }
+}
+
+impl Frozen {
+    /// Returns whether a key belongs in the file. A namespace with `--persist off` of its own never reaches the disk.
+    fn includes(&self, entry: &Visit<'_>) -> bool {
+        let spec = self.view.namespace(self.view.namespace_of(entry.database, entry.key));
+        let is_private = spec.persist == Some(Persist::Off) && spec.name != DEFAULT;
+
+        entry.database & !PINNED < DATABASES && !is_private && entry.expires_at_ms.is_none_or(|at| at > self.now_ms)
+    }
+}
+
+impl Replication {
+    /// Returns whether the key with `hash` must be copied now. Later calls for the same key return `false`.
+    pub(super) fn claim_for_dump(&self, slot: u16, hash: u64) -> bool {
+        let mut frozen = self.frozen_keys.0.lock();
+        let frozen = frozen.as_mut().filter(|frozen| slot >= frozen.next_slot && frozen.interruption.is_none());
+
+        frozen.is_some_and(|frozen| frozen.copied.entry(slot).or_default().insert(hash))
+    }
+
+    /// Appends an entry to the dump.
+    pub(super) fn add_to_dump(&self, entry: Visit<'_>) {
+        let wanted = self.frozen_keys.0.lock().as_ref().filter(|it| it.includes(&entry)).map(|it| it.ahead_ms);
+        let Some(ahead_ms) = wanted else { return };
+
+        // A large value must not hold up the other stripes.
+        let value = dcache_keyspace::dump::encoded(entry.value, ahead_ms);
+        let expires_at_ms = entry.expires_at_ms.map(|at| at.saturating_add_signed(ahead_ms));
+
+        let mut frozen = self.frozen_keys.0.lock();
+        let Some(frozen) = frozen.as_mut() else { return };
+        if frozen.file.out.len() > frozen.pending_bytes_max {
+            frozen.interruption = Some(DumpStep::Overflowed);
+            return;
+        }
+
+        frozen.file.raise_to(value.version);
+        frozen.file.key(u64::from(entry.database & !PINNED), entry.key, expires_at_ms, &value);
+    }
+
+    /// Abandons the dump in progress, because keys are being flushed. Call this before the flush.
+    pub(crate) fn interrupt_dump(&self) {
+        if let Some(frozen) = self.frozen_keys.0.lock().as_mut() {
+            frozen.interruption = Some(DumpStep::Flushed);
+        }
+    }
+}
+
+impl Replicator<'_> {
+    /// Takes the next step of a dump, and replaces `out` with its output.
+    pub fn dump_on(&self, dump: &mut Dump, out: &mut Vec<u8>) -> DumpStep {
+        out.clear();
+        if dump.changes.is_none() {
+            return self.freeze(dump);
+        }
+
+        if dump.keys.is_empty() && dump.cursor != Some(0) {
+            // No key has expired as of time 0. The ones that had at the point in time are left out later.
+            let list = &mut |entry: Visit<'_>| dump.keys.push((entry.slot, entry.database, entry.key.into()));
+            dump.cursor = Some(self.engine.scan(dump.cursor.unwrap_or(0), KEYS_PER_STEP, 0, list));
+        }
+
+        let mut bytes = 0;
+        while bytes < STEP_BYTES
+            && let Some((slot, database, key)) = dump.keys.pop()
+        {
+            bytes += self.engine.lock(slot).preserve(database, &key);
+        }
+
+        self.take_output(dump, out)
+    }
+
+    fn freeze(&self, dump: &mut Dump) -> DumpStep {
+        let claim = match dump.barrier.poll(&self.replication.intents, 0..=SLOTS - 1, self.now()) {
+            BarrierState::Reached(claim) => claim,
+            BarrierState::Queued | BarrierState::Paused => return DumpStep::Waiting,
+            BarrierState::TimedOut => {
+                dump.barrier = Barrier::default();
+                return DumpStep::Waiting;
+            }
+        };
+
+        let view = self.view();
+        let now_ms = self.unix_ms();
+        let ahead_ms = self.time.unix.ahead_ms();
+
+        let mut file = FileWriter::rising(RdbVersion::REDIS_7, RdbVersion::REDIS_7_4);
+        file.note("redis-ver", REDIS_VERSION);
+        file.note("dcache-ver", VERSION);
+        file.note("ctime", &(now_ms.saturating_add_signed(ahead_ms) / 1000).to_string());
+        for library in view.metadata.libraries.values() {
+            file.library(library.code.as_bytes());
+        }
+
+        let pending_bytes_max = (self.engine.limit_bytes() / 4).max(PENDING_BYTES_MIN) as usize;
+        let copied = BTreeMap::new();
+        let frozen =
+            Frozen { view, now_ms, ahead_ms, next_slot: 0, copied, file, pending_bytes_max, interruption: None };
+
+        *self.replication.frozen_keys.0.lock() = Some(frozen);
+        self.engine.preserve_entries(true);
+        dump.changes = Some(self.engine.changes());
+
+        drop(claim);
+        DumpStep::More
+    }
+
+    fn take_output(&self, dump: &Dump, out: &mut Vec<u8>) -> DumpStep {
+        let mut guard = self.replication.frozen_keys.0.lock();
+        let Some(frozen) = guard.as_mut() else { return DumpStep::Flushed };
+        if let Some(interruption) = frozen.interruption.clone() {
+            return interruption;
+        }
+
+        let Some(cursor) = dump.cursor.filter(|_| dump.keys.is_empty()) else {
+            *out = frozen.file.take();
+            return DumpStep::More;
+        };
+
+        if cursor != 0 {
+            frozen.next_slot = Engine::split_cursor(cursor).0;
+            frozen.copied = frozen.copied.split_off(&frozen.next_slot);
+            *out = frozen.file.take();
+            return DumpStep::More;
+        }
+
+        let Some(Frozen { file, .. }) = guard.take() else { return DumpStep::Flushed };
+        let head = file.raised_head();
+        *out = file.finish();
+        DumpStep::Done { head }
+    }
+
+    /// Ends a dump, whether or not it is complete.
+    pub fn end_dump(&self, dump: Dump) {
+        self.engine.preserve_entries(false);
+        *self.replication.frozen_keys.0.lock() = None;
+        drop(dump);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::clients::listener_kind::ListenerKind::Gateway;
+    use crate::tests::fixture::Cluster;
+    use dcache_rdb::file::{FileReader, Record};
+    use dcache_rdb::value::Element;
+
+    /// Returns the keys in an RDB file, each with its text or its number of elements.
+    fn keys_in(file: &[u8]) -> Vec<(String, String)> {
+        let mut reader = FileReader::new();
+        reader.feed(file);
+
+        let mut keys: Vec<(String, String)> = Vec::new();
+        while let Some(record) = reader.next_record().expect("the file is valid") {
+            match (record, keys.last_mut()) {
+                (Record::Key(key), _) => keys.push((String::from_utf8_lossy(&key.name).into(), String::new())),
+                (Record::Element(Element::Text(text) | Element::Item(text)), Some((_, value))) => {
+                    value.push_str(&String::from_utf8_lossy(&text));
+                }
+                _ => {}
+            }
+        }
+
+        reader.finish().expect("the file is complete");
+        keys.sort();
+        keys
+    }
+
+    #[test]
+    fn dump_has_the_keys_as_of_its_start() {
+        let cluster = Cluster::new(1);
+        let mut client = cluster.client(0, Gateway);
+        let mut expected = Vec::new();
+        for number in 0..2000 {
+            client.run(&format!("SET s{number} old"));
+            client.run(&format!("RPUSH l{number} a b"));
+            expected.extend([(format!("s{number}"), "old".to_string()), (format!("l{number}"), "ab".into())]);
+        }
+        expected.sort();
+
+        let replicator = cluster.nodes[0].replicator();
+        let mut dump = Dump::default();
+        let mut file = Vec::new();
+        let mut out = Vec::new();
+        let mut numbers = 0..2000;
+
+        while replicator.dump_on(&mut dump, &mut out) == DumpStep::More {
+            file.append(&mut out);
+            for number in numbers.by_ref().take(100) {
+                let change =
+                    ["SET s# new", "DEL s#", "RENAME s# t#", "LMOVE l# m# LEFT LEFT", "PEXPIREAT l# 1"][number % 5];
+                assert!(!client.run(&change.replace('#', &number.to_string())).starts_with('-'));
+            }
+        }
+        file.append(&mut out);
+        replicator.end_dump(dump);
+
+        assert!(numbers.start >= 1000, "too few changes overlapped with the dump");
+        assert_eq!(keys_in(&file), expected);
+    }
+
+    #[test]
+    fn flush_interrupts_a_dump() {
+        let cluster = Cluster::new(1);
+        let replicator = cluster.nodes[0].replicator();
+        let mut dump = Dump::default();
+
+        assert_eq!(replicator.dump_on(&mut dump, &mut Vec::new()), DumpStep::More);
+        cluster.client(0, Gateway).run("FLUSHDB");
+        assert_eq!(replicator.dump_on(&mut dump, &mut Vec::new()), DumpStep::Flushed);
+    }
+}

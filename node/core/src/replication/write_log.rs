@@ -1,0 +1,305 @@
+//! The write log in memory: collects changes for the disk, and holds the replies that depend on them.
+//!
+//! ```text
+//!  worker:  change ─► record ─► buffer ─► hold the reply ·········► send it
+//!  log:                         take ─► write ─► eventual replies ─┘  │
+//!  log-sync:                             fdatasync ─► strong replies ─┘
+//! ```
+//!
+//! The log is one stream of records (`write_log/record.rs`), and a *log offset* is a byte position in that stream. It
+//! has the changes of the namespaces with `--persist log`. During a *window*, which covers one save, it has those of
+//! all namespaces that are saved periodically, so that the save ends at one point in time.
+//!
+//! The effects of an atomic request are marked as one unit (`write_log/unit.rs`). The persistence layer stores the
+//! stream, and `write_log/replay.rs` applies it after a restart.
+
+mod record;
+mod replay;
+pub(crate) mod unit;
+mod waits;
+
+pub use replay::{Renewals, Replay, Survey};
+pub use waits::Durability;
+pub(super) use waits::LOG;
+
+use super::effect::Effect;
+use super::{LOGGED, NOTHING, Replication, Replicator, SAVED_WHILE_RUNNING, SYNCED};
+use crate::clients::Wake;
+use dcache_engine::{Cause, NamespaceId, Tags};
+use parking_lot::Mutex;
+use std::sync::OnceLock;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
+use waits::Progress;
+
+/// Size of the buffer at which the writer is woken although no reply waits for it.
+const WAKE_BYTES: usize = 256 << 10;
+
+/// Size of the buffer above which records are dropped. The log then has a gap, and needs a new checkpoint.
+const BUFFER_BYTES_MAX: usize = 256 << 20;
+
+/// Capacity up to which a buffer is reused.
+const SPARE_BYTES_MAX: usize = 4 << 20;
+
+/// The records that are not on disk yet, and the replies that wait for them.
+#[derive(Default)]
+pub struct WriteLog {
+    /// The flags of the namespaces whose changes are recorded, or 0 if none are.
+    recorded: AtomicU16,
+    /// Whether replies wait for the log.
+    is_on: AtomicBool,
+    /// Whether any logged namespace is strong.
+    has_strong: AtomicBool,
+    /// LOCK: a leaf lock, which is taken under the stripe locks.
+    buffer: Mutex<Buffer>,
+    /// The offset of the end of the last record.
+    end: AtomicU64,
+    /// The offset of the end of the last record on which a strong read can depend.
+    strong_end: AtomicU64,
+    progress: Progress,
+    wake_writer: OnceLock<Wake>,
+}
+
+#[derive(Debug, Default)]
+struct Buffer {
+    bytes: Vec<u8>,
+    /// The offset of the first byte.
+    start: u64,
+    /// The invalidation time that the records in `bytes` have last stated.
+    logical_time: u64,
+    /// Whether the log lacks a change that was made since the last [`WriteLog::take`].
+    has_gap: bool,
+}
+
+/// Consecutive records of the log.
+#[derive(Debug, Default)]
+pub struct Batch {
+    /// The offset of the first byte.
+    pub start: u64,
+    /// The records.
+    pub bytes: Vec<u8>,
+    /// Whether changes are missing between the previous batch and the end of this one.
+    pub has_gap: bool,
+}
+
+impl Batch {
+    /// Returns the offset of the end of the last record.
+    pub fn end(&self) -> u64 {
+        self.start + self.bytes.len() as u64
+    }
+}
+
+impl std::fmt::Debug for WriteLog {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("WriteLog").field("recorded", &self.recorded).field("end", &self.end).finish_non_exhaustive()
+    }
+}
+
+impl Buffer {
+    fn end(&self) -> u64 {
+        self.start + self.bytes.len() as u64
+    }
+}
+
+impl WriteLog {
+    /// Returns whether any namespace has `--persist log`.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.is_on.load(Relaxed)
+    }
+
+    /// Returns whether commands must take account of the log: it is recording, or the disk refuses writes.
+    #[inline]
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.recorded.load(Relaxed) != 0 || self.is_refusing()
+    }
+
+    /// Returns whether any changes are being recorded.
+    #[inline]
+    pub fn is_recording(&self) -> bool {
+        self.recorded.load(SeqCst) != 0
+    }
+
+    /// Returns the offset of the end of the last record.
+    pub fn end(&self) -> u64 {
+        self.end.load(Acquire)
+    }
+
+    /// Returns the size of the records that the writer has not taken yet.
+    pub fn buffered_bytes(&self) -> usize {
+        self.buffer.lock().bytes.len()
+    }
+
+    /// Registers `wake` to be called when there are records to write. Only the first call takes effect.
+    pub fn on_records(&self, wake: Wake) {
+        self.wake_writer.get_or_init(|| wake);
+    }
+
+    /// Replaces `batch` with the buffered records. Its allocation becomes the next buffer.
+    pub fn take(&self, batch: &mut Batch) {
+        batch.bytes.clear();
+        batch.bytes.shrink_to(SPARE_BYTES_MAX);
+
+        let mut buffer = self.buffer.lock();
+        std::mem::swap(&mut buffer.bytes, &mut batch.bytes);
+        batch.start = buffer.start;
+        batch.has_gap = std::mem::take(&mut buffer.has_gap);
+
+        buffer.start = batch.end();
+        buffer.logical_time = 0;
+    }
+
+    /// Continues the log that an earlier process has written up to `offset`. No partition may be served yet.
+    pub fn resume_at(&self, offset: u64) {
+        *self.buffer.lock() = Buffer { start: offset, ..Buffer::default() };
+        self.end.store(offset, Release);
+        self.advance(Durability::Synced, offset);
+    }
+
+    /// Records that memory has changed in a way that the log does not show.
+    pub fn mark_gap(&self) {
+        self.buffer.lock().has_gap = true;
+        self.wake_writer();
+    }
+
+    fn wake_writer(&self) {
+        if let Some(wake) = self.wake_writer.get() {
+            wake();
+        }
+    }
+
+    /// Calls `encode` to append records to the buffer.
+    #[inline]
+    fn append(&self, is_strong: bool, encode: impl FnOnce(&mut Buffer)) {
+        let mut buffer = self.buffer.lock();
+        if buffer.bytes.len() > BUFFER_BYTES_MAX {
+            let start = buffer.end();
+            *buffer = Buffer { start, has_gap: true, ..Buffer::default() };
+        }
+
+        let before = buffer.bytes.len();
+        encode(&mut buffer);
+
+        self.end.store(buffer.end(), Release);
+        if is_strong {
+            self.strong_end.store(buffer.end(), Release);
+        }
+
+        let has_filled = before < WAKE_BYTES && buffer.bytes.len() >= WAKE_BYTES;
+        drop(buffer);
+
+        if has_filled {
+            self.wake_writer();
+        }
+    }
+
+    /// Appends an effect. `is_requested` means that the current request has asked for it, unlike an eviction.
+    #[inline]
+    fn append_effect(&self, effect: (Tags<'_>, Effect<'_>), logical_time: u64, is_requested: bool, is_strong: bool) {
+        self.append(is_strong, |buffer| {
+            if buffer.logical_time != logical_time {
+                buffer.logical_time = logical_time;
+                record::put_clock(logical_time, &mut buffer.bytes);
+            }
+
+            let unit = if is_requested { unit::join(buffer.end()) } else { None };
+            record::put_effect(unit, effect, &mut buffer.bytes);
+        });
+    }
+}
+
+impl Replication {
+    /// Records a change to a partition that this node serves, if its namespace is being recorded.
+    #[inline]
+    pub(super) fn record_change(
+        &self,
+        namespace: NamespaceId,
+        effect: (Tags<'_>, Effect<'_>),
+        cause: Option<Cause>,
+        is_loading: bool,
+    ) {
+        let log = &self.write_log;
+        let kind = self.kind(namespace);
+        if kind & log.recorded.load(Relaxed) == 0 {
+            return;
+        }
+
+        if is_loading {
+            // A key that is only on disk would come back after the next crash, even if a client has deleted it.
+            if cause == Some(Cause::Evicted) {
+                log.mark_gap();
+            }
+            return;
+        }
+
+        let is_requested = cause.is_none_or(|cause| cause == Cause::Deleted);
+        log.append_effect(effect, self.invalidations.clock(), is_requested, kind & SYNCED != 0);
+    }
+
+    /// Records that a standalone node has removed the keys of `database`, or all keys.
+    ///
+    /// While the log is recording, the caller holds intents on all slots. The flush thus has one place in the log.
+    pub(crate) fn record_flush(&self, database: Option<u16>) {
+        let log = &self.write_log;
+        if !log.is_recording() {
+            return;
+        }
+
+        let effect = (Tags::NONE, Effect::Clear { database });
+        for partition in self.table().into_iter().flat_map(|table| &table.list) {
+            partition.tap_unlogged(effect);
+        }
+        log.append_effect(effect, self.invalidations.clock(), true, log.has_strong.load(Relaxed));
+    }
+}
+
+impl Replicator<'_> {
+    /// Starts or stops logging, as the namespaces' flags require. `is_serving` means that the node may already have
+    /// taken writes.
+    pub(super) fn configure_write_log(&self, is_serving: bool) {
+        let log = &self.replication.write_log;
+        let has_flag = |flag: u16| self.replication.kinds.iter().any(|kind| kind.load(Relaxed) & flag != 0);
+
+        log.has_strong.store(has_flag(SYNCED), Relaxed);
+        let is_on = has_flag(LOGGED);
+        if is_on == log.is_on() {
+            return;
+        }
+
+        // The gap spans the whole change, so the log that is on disk gets no part of a unit.
+        log.mark_gap();
+        self.set_recorded(LOGGED, is_on);
+        log.mark_gap();
+
+        log.progress.restart((is_on && is_serving).then(|| self.now()));
+        log.is_on.store(is_on, Relaxed);
+        log.release_waiters();
+    }
+
+    /// Opens or closes a window. The records from after it is closed must not be stored, because their units are incomplete.
+    pub fn set_log_window(&self, is_open: bool) {
+        self.set_recorded(SAVED_WHILE_RUNNING, is_open);
+        self.replication.write_log.wake_writer();
+    }
+
+    /// Waits for the flushes that began before the log was recording, and therefore hold no intents.
+    pub fn await_unrecorded_flushes(&self) {
+        self.intents.await_all_announced();
+    }
+
+    fn set_recorded(&self, flag: u16, is_set: bool) {
+        let recorded = &self.replication.write_log.recorded;
+        match is_set {
+            true => recorded.fetch_or(flag, SeqCst),
+            false => recorded.fetch_and(!flag, SeqCst),
+        };
+
+        for partition in self.replication.table().into_iter().flat_map(|table| &table.list) {
+            let _roles = partition.roles.lock();
+            partition.is_recorded.store(recorded.load(SeqCst) != 0, Relaxed);
+            if partition.role.load(Relaxed) == NOTHING {
+                partition.update_unreplicated_slots(self.engine);
+            }
+        }
+    }
+}

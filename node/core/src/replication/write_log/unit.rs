@@ -1,0 +1,94 @@
+//! Units: the effects of one atomic request, of which replay applies all or none.
+//!
+//! A request runs its commands inside [`Unit::enter`], on any number of threads, and calls [`WriteLog::end_unit`] before
+//! it releases its keys. No later change to those keys can thus precede the end record. A request that was undone ends
+//! like any other, because the undo is among its effects.
+
+use super::{WriteLog, record};
+use dcache_cluster::mutant::{Rule, is_broken};
+use std::cell::Cell;
+use std::sync::atomic::Ordering::Relaxed;
+
+thread_local! {
+    /// The unit for which this thread is running commands.
+    static CURRENT: Cell<Option<Unit>> = const { Cell::new(None) };
+}
+
+/// The state of one atomic request in the log.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Unit {
+    /// The offset of the unit's first record, if it has one.
+    id: Option<u64>,
+    /// Whether the unit's first write was allowed to run. A failure of the disk must not split the unit.
+    is_admitted: Option<bool>,
+}
+
+impl Unit {
+    /// Attributes the changes that `run` makes to this unit.
+    #[inline]
+    pub fn enter<T>(&mut self, run: impl FnOnce() -> T) -> T {
+        let outer = CURRENT.replace(Some(*self));
+        let result = run();
+
+        *self = CURRENT.replace(outer).unwrap_or_default();
+        result
+    }
+}
+
+/// Returns whether this thread is running commands for a unit.
+#[inline]
+pub(super) fn is_entered() -> bool {
+    CURRENT.get().is_some()
+}
+
+/// Returns the ID of the current unit, if any, for an effect that is about to be appended at `offset`.
+#[inline]
+pub(super) fn join(offset: u64) -> Option<u64> {
+    let mut unit = CURRENT.get().filter(|_| !is_broken(Rule::UnitsReplayWhole))?;
+    let id = *unit.id.get_or_insert(offset);
+
+    CURRENT.set(Some(unit));
+    Some(id)
+}
+
+/// Returns whether a write may run. The first result of `decide` applies to the whole unit.
+pub(super) fn admit(decide: impl FnOnce() -> bool) -> bool {
+    let Some(mut unit) = CURRENT.get() else { return decide() };
+    let is_admitted = *unit.is_admitted.get_or_insert_with(decide);
+
+    CURRENT.set(Some(unit));
+    is_admitted
+}
+
+impl WriteLog {
+    /// Runs a request that completes on this thread as a unit, unless it is part of another.
+    #[inline]
+    pub(crate) fn as_unit<T>(&self, run: impl FnOnce() -> T) -> T {
+        self.run_as(Unit::default(), run)
+    }
+
+    /// Like [`WriteLog::as_unit`], for a committed request, whose writes can no longer be refused.
+    #[inline]
+    pub(crate) fn as_admitted_unit<T>(&self, run: impl FnOnce() -> T) -> T {
+        self.run_as(Unit { is_admitted: Some(true), ..Unit::default() }, run)
+    }
+
+    #[inline]
+    fn run_as<T>(&self, mut unit: Unit, run: impl FnOnce() -> T) -> T {
+        if is_entered() {
+            return run();
+        }
+
+        let result = unit.enter(run);
+        self.end_unit(&mut unit);
+        result
+    }
+
+    /// Makes the unit's effects count. The unit can then be used for another request.
+    #[inline]
+    pub(crate) fn end_unit(&self, unit: &mut Unit) {
+        if let Some(id) = std::mem::take(unit).id {
+            self.append(self.has_strong.load(Relaxed), |buffer| record::put_end(id, &mut buffer.bytes));
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! The files of checkpoints in `store/`: the manifest, the log's segments, and partition files that are not in use yet.
+//!
+//! A *staged* file, `NNNNN.next`, replaces its partition's file once the manifest names its chain. That is done after
+//! the commit, or at the next start, so a crash leaves either all old files or all new ones.
+
+use super::{KEPT_DIR, StoreDir};
+use crate::persist::disk::unless_missing;
+use crate::persist::file::{FileHead, FileSummary, PartitionWriter, inspect, is_corrupt};
+use crate::persist::flushed::FlushedDatabases;
+use crate::persist::seal::SecretKey;
+use crate::persist::write_log::manifest::{MANIFEST_FILE, Manifest};
+use crate::persist::write_log::segment::{SegmentId, SegmentReader, SegmentWriter};
+use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_protocol::PartitionId;
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The way in which a new partition file comes into use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Publication {
+    /// Together with all others, by [`StoreDir::settle`].
+    Staged,
+    /// On its own, by [`StoreDir::publish`].
+    Single,
+}
+
+impl Publication {
+    fn extension(self) -> &'static str {
+        match self {
+            Publication::Staged => "next",
+            Publication::Single => "tmp",
+        }
+    }
+}
+
+fn flushed_meanwhile() -> io::Error {
+    io::Error::new(io::ErrorKind::Interrupted, "all keys were flushed during the save")
+}
+
+impl StoreDir {
+    /// Returns a number that changes when all files are discarded.
+    pub fn epoch(&self) -> u64 {
+        self.state.lock().discards_of_all
+    }
+
+    /// Returns whether there is a manifest, even if it cannot be read.
+    pub fn has_log(&self) -> bool {
+        self.state.lock().has_log
+    }
+
+    /// Returns the manifest, if there is one.
+    pub fn manifest(&self) -> Option<Manifest> {
+        self.state.lock().manifest.clone()
+    }
+
+    /// Reads the manifest from the disk. The error is a message for the operator.
+    pub fn load_manifest(&self) -> Result<Option<Manifest>, String> {
+        let path = self.dir.join(MANIFEST_FILE);
+        let epoch = self.epoch();
+        let read =
+            self.disk.read(&path).and_then(|bytes| Ok(bytes.map(|it| serde_json::from_slice(&it)).transpose()?));
+
+        let mut state = self.state.lock();
+        if state.discards_of_all == epoch && !state.forgotten.contains(&None) {
+            state.has_log = !matches!(read, Ok(None));
+            state.manifest = read.as_ref().ok().cloned().flatten();
+        }
+        read.map_err(|error: io::Error| format!("{}: {error}", path.display()))
+    }
+
+    /// Replaces the manifest, after everything that it refers to is durable. Fails if `epoch` is over.
+    pub fn write_manifest(&self, epoch: u64, manifest: &Manifest) -> io::Result<()> {
+        let mut names = self.names.lock();
+        self.remove(&mut names)?;
+        if self.epoch() != epoch {
+            return Err(flushed_meanwhile());
+        }
+
+        self.disk.create_dir_all(&self.dir)?;
+        if !is_broken(Rule::SegmentsAwaitTheFiles) {
+            self.sync()?;
+        }
+        self.disk.replace(&self.dir.join(MANIFEST_FILE), "tmp", &serde_json::to_vec_pretty(manifest)?)?;
+
+        let mut state = self.state.lock();
+        if state.discards_of_all != epoch {
+            return Err(flushed_meanwhile());
+        }
+        state.has_log = true;
+        state.manifest = Some(manifest.clone());
+        Ok(())
+    }
+
+    /// Returns the segments that belong to `manifest`, in order.
+    pub fn segments(&self, manifest: &Manifest) -> io::Result<Vec<SegmentId>> {
+        let paths = self.list()?;
+        let all = paths.iter().filter_map(|path| SegmentId::parse(path.file_name()?.to_str()?));
+
+        let mut segments: Vec<SegmentId> = all.filter(|segment| manifest.needs(*segment)).collect();
+        segments.sort_unstable();
+        Ok(segments)
+    }
+
+    /// Starts a segment, and replaces any other with its name.
+    pub fn create_segment(&self, id: SegmentId) -> io::Result<SegmentWriter> {
+        self.disk.create_dir_all(&self.dir)?;
+        SegmentWriter::new(self.disk.create(&self.dir.join(id.file_name()))?, id, self.key.as_ref())
+    }
+
+    /// Opens a segment for reading.
+    pub fn open_segment(&self, id: SegmentId) -> io::Result<SegmentReader> {
+        SegmentReader::open(&*self.disk, &self.dir.join(id.file_name()), id, self.key.as_ref())
+    }
+
+    /// Makes a segment of an earlier process durable.
+    pub fn sync_segment(&self, id: SegmentId) -> io::Result<()> {
+        self.disk.sync_file(&self.dir.join(id.file_name()))
+    }
+
+    /// Deletes a segment.
+    pub fn remove_segment(&self, id: SegmentId) -> io::Result<()> {
+        self.disk.remove_file(&self.dir.join(id.file_name()))
+    }
+
+    /// Starts a new file for the partition in `head`.
+    pub fn create_for(&self, publication: Publication, head: &FileHead) -> io::Result<PartitionWriter> {
+        let head = FileHead { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head.clone() };
+
+        self.disk.create_dir_all(&self.dir)?;
+        let file = self.disk.create(&self.path_with(head.partition, publication.extension()))?;
+        PartitionWriter::new(file, &head, self.key.as_ref())
+    }
+
+    /// Replaces the partition's file with its new one, which must be complete and synced.
+    pub fn publish(&self, publication: Publication, partition: PartitionId) -> io::Result<()> {
+        let _names = self.names.lock();
+        let path = self.path_with(partition, publication.extension());
+        self.install(&path, inspect(&*self.disk, &path)?)
+    }
+
+    fn install(&self, path: &Path, file: FileSummary) -> io::Result<()> {
+        let partition = file.head.partition;
+        let epoch = self.epoch();
+        let before = self.path(partition);
+        let after = self.path_with(partition, "part");
+
+        // If a crash leaves both names, the one without flushed databases is used.
+        self.disk.rename(path, &after)?;
+        if before != after {
+            unless_missing(self.disk.remove_file(&before))?;
+        }
+
+        let mut state = self.state.lock();
+        if state.discards_of_all == epoch && !state.forgotten.contains(&None) {
+            state.unlist(partition);
+            state.flushes.add_file(partition, FlushedDatabases::default());
+            state.files.insert(partition, file);
+        }
+        Ok(())
+    }
+
+    /// Brings the directory in line with the manifest on disk: installs the staged files that it has committed, and
+    /// deletes all other new files and segments. No other chain may be in progress.
+    pub fn settle(&self) -> io::Result<()> {
+        let mut names = self.names.lock();
+        self.remove(&mut names)?;
+
+        let manifest = self.load_manifest().map_err(io::Error::other)?;
+        let paths = self.list()?;
+        let has_extension = |path: &Path, extension: &str| path.extension().is_some_and(|it| it == extension);
+        if manifest.is_none() && !paths.iter().any(|path| has_extension(path, "next") || has_extension(path, "log")) {
+            return Ok(());
+        }
+
+        // The manifest may not be durable yet, if its writer has failed or was killed.
+        self.sync()?;
+
+        let mut has_segments = false;
+        for path in &paths {
+            let segment = path.file_name().and_then(|name| SegmentId::parse(name.to_str()?));
+            let is_needed = segment.zip(manifest.as_ref()).is_some_and(|(segment, manifest)| manifest.needs(segment));
+            has_segments |= is_needed;
+
+            if has_extension(path, Publication::Staged.extension()) {
+                self.settle_file(path, manifest.as_ref())?;
+            } else if has_extension(path, Publication::Single.extension()) || (segment.is_some() && !is_needed) {
+                self.disk.remove_file(path)?;
+            }
+        }
+
+        // Without a log, the files stand on their own, as in earlier releases.
+        if manifest.is_some_and(|it| !it.is_live && it.synced == it.start && it.flushed.is_empty() && !has_segments) {
+            self.sync()?;
+            self.remove_manifest()?;
+        }
+        Ok(())
+    }
+
+    fn settle_file(&self, path: &Path, manifest: Option<&Manifest>) -> io::Result<()> {
+        match inspect(&*self.disk, path) {
+            Ok(file) if manifest.is_some_and(|manifest| file.head.chain == Some(manifest.chain)) => {
+                self.install(path, file)
+            }
+            Err(error) if !is_corrupt(&error) && error.kind() != io::ErrorKind::InvalidInput => Err(error),
+            _ => self.disk.remove_file(path),
+        }
+    }
+
+    /// Gives up the log if an older release, which ignores it, has saved keys since.
+    pub(super) fn drop_log_if_overtaken(&self) -> io::Result<()> {
+        let Some(manifest) = self.manifest().filter(|manifest| !manifest.is_live) else { return Ok(()) };
+        let is_newer = |head: &FileHead| head.chain.is_none() && head.written_unix_ms > manifest.written_unix_ms;
+
+        if self.files().values().any(|file| is_newer(&file.head)) {
+            self.remove_manifest()?;
+            self.settle()?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the manifest, and thereby gives up the log.
+    pub fn remove_manifest(&self) -> io::Result<()> {
+        unless_missing(self.disk.remove_file(&self.dir.join(MANIFEST_FILE)))?;
+
+        let mut state = self.state.lock();
+        state.has_log = false;
+        state.manifest = None;
+        drop(state);
+
+        self.sync()
+    }
+
+    /// Preserves all files in [`KEPT_DIR`], because a file is of use only together with the log.
+    pub fn keep_all(&self) -> io::Result<()> {
+        let kept = self.dir.with_file_name(KEPT_DIR);
+        let has_first = unless_missing(self.disk.list(&kept.join("first")))?.is_some();
+        let dir = kept.join(if has_first { "latest" } else { "first" });
+
+        unless_missing(self.disk.remove_dir_all(&dir))?;
+        self.disk.create_dir_all(&dir)?;
+        for path in self.list()? {
+            self.disk.link_or_copy(&path, &dir.join(path.file_name().unwrap_or_default()))?;
+        }
+
+        self.disk.sync_dir(&dir)?;
+        self.disk.sync_dir(&kept)
+    }
+
+    fn list(&self) -> io::Result<Vec<PathBuf>> {
+        Ok(unless_missing(self.disk.list(&self.dir))?.unwrap_or_default())
+    }
+}

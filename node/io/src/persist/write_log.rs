@@ -1,0 +1,342 @@
+//! The write log on disk, and the `log` and `log-sync` threads.
+//!
+//! ```text
+//! store/log.json           names the chain, and the offset at which replay starts
+//! store/CHAIN-OFFSET.log   a segment: the records from that offset on
+//! ```
+//!
+//! A *chain* is a stretch of the log without gaps. It begins with a checkpoint (`checkpoint.rs`), and counts only once
+//! the manifest names it. It is then *live*, unless it was only the window of one save.
+//!
+//! A failed write is repeated in a new segment. A failed sync ends the chain, because the kernel may have dropped the
+//! pages. Writes are then refused until a checkpoint has begun a new one.
+
+pub(super) mod manifest;
+mod recovery;
+pub(super) mod segment;
+
+use super::Store;
+use super::disk::FileWriter;
+use dcache_core::replication::write_log::{Batch, Durability, WriteLog};
+use parking_lot::Mutex;
+use segment::{SegmentId, SegmentWriter};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::time::{Duration, Instant};
+
+/// Maximum time for which a record stays in memory if no reply waits for it.
+const WRITE_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Interval between syncs if no reply waits for one.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The state of the log's threads.
+#[derive(Debug, Default)]
+pub(super) struct LogWriter {
+    /// LOCK: held during a write.
+    tail: Mutex<Tail>,
+    /// LOCK: held during a sync; taken before `tail`.
+    syncing: Mutex<()>,
+    is_live: AtomicBool,
+    /// Monotonic time of the last sync.
+    synced_at: Mutex<Duration>,
+    /// The reason why the log cannot be replayed. No partition is loaded meanwhile.
+    unreadable: Mutex<Option<String>>,
+    /// Whether the operator has given up the part of the log that cannot be read.
+    is_rest_discarded: AtomicBool,
+}
+
+/// The end of the log.
+#[derive(Debug, Default)]
+struct Tail {
+    chain: Option<Chain>,
+    batch: Batch,
+    /// Whether writing `batch` has failed, and must be repeated.
+    is_pending: bool,
+    /// Number of chains that this process has begun.
+    chains: u64,
+}
+
+#[derive(Debug)]
+struct Chain {
+    id: u64,
+    /// The segment to append to, or `None` if the next batch starts one.
+    segment: Option<SegmentWriter>,
+    written: u64,
+    synced: u64,
+    /// The segments that may have unsynced data, including the current one.
+    unsynced: Vec<FileWriter>,
+    /// Whether a segment was created since the directory was last synced.
+    has_new_segment: bool,
+    /// Whether the chain is a window that has ended.
+    is_closed: bool,
+}
+
+impl Chain {
+    fn new(id: u64, offset: u64) -> Chain {
+        Chain {
+            id,
+            segment: None,
+            written: offset,
+            synced: offset,
+            unsynced: Vec::new(),
+            has_new_segment: false,
+            is_closed: false,
+        }
+    }
+}
+
+impl Tail {
+    /// Returns the chain with this `id`. Fails if it has ended.
+    fn chain(&mut self, id: u64) -> io::Result<&mut Chain> {
+        let chain = self.chain.as_mut().filter(|chain| chain.id == id);
+        chain.ok_or_else(|| io::Error::other("the write log was interrupted"))
+    }
+}
+
+impl Store {
+    pub(super) fn write_log(&self) -> &WriteLog {
+        &self.core.replication().write_log
+    }
+
+    /// Returns whether the log is in effect, so that a restart would replay it to its end.
+    pub fn is_log_live(&self) -> bool {
+        self.log.is_live.load(Acquire)
+    }
+
+    /// Returns whether the node has a write log that is neither in effect yet nor failing.
+    pub fn is_log_starting(&self) -> bool {
+        self.write_log().is_on() && !self.is_log_live() && !self.write_log().is_failing() && self.unreadable().is_none()
+    }
+
+    /// Returns the time since the last sync of a live log.
+    pub(super) fn since_log_sync(&self) -> Option<Duration> {
+        self.is_log_live().then(|| self.monotonic().saturating_sub(*self.log.synced_at.lock()))
+    }
+
+    /// Runs one iteration of the `log` thread: writes the buffered records.
+    pub fn append_to_log(&self) {
+        // The failure has been reported to the node.
+        let _ = self.write_tail(&mut self.log.tail.lock());
+    }
+
+    /// Runs one iteration of the `log-sync` thread: makes the written records durable.
+    pub fn sync_log(&self) {
+        // The failure has been reported to the node.
+        let _ = self.sync_tail();
+    }
+
+    fn write_tail(&self, tail: &mut Tail) -> io::Result<()> {
+        let was_pending = tail.is_pending;
+        if was_pending {
+            self.write_batch(tail)?;
+        }
+
+        self.write_log().take(&mut tail.batch);
+        if tail.batch.has_gap {
+            self.end_chain(tail);
+        }
+        self.write_batch(tail)?;
+
+        if was_pending && self.is_log_live() {
+            tracing::info!("the write log can be written again");
+            self.write_log().set_healthy();
+        }
+        Ok(())
+    }
+
+    /// Writes the batch. Without a chain it is dropped, because the next checkpoint has its changes.
+    fn write_batch(&self, tail: &mut Tail) -> io::Result<()> {
+        let was_pending = std::mem::take(&mut tail.is_pending);
+        let Some(chain) = tail.chain.as_mut().filter(|chain| !chain.is_closed && !tail.batch.bytes.is_empty()) else {
+            return Ok(());
+        };
+
+        let result = self.append_frame(chain, &tail.batch);
+        match &result {
+            Ok(()) if self.is_log_live() => self.write_log().advance(Durability::Written, chain.written),
+            Ok(()) => {}
+            Err(error) if self.is_log_live() => {
+                chain.segment = None;
+                tail.is_pending = true;
+                if !was_pending {
+                    self.report_log_failure(error);
+                }
+            }
+            Err(_) => self.end_chain(tail),
+        }
+        result
+    }
+
+    fn append_frame(&self, chain: &mut Chain, batch: &Batch) -> io::Result<()> {
+        debug_assert_eq!(batch.start, chain.written, "a chain has no gaps");
+
+        let mut segment = match chain.segment.take() {
+            Some(segment) => segment,
+            None => {
+                chain.has_new_segment = true;
+                self.dir.create_segment(SegmentId { chain: chain.id, start: batch.start })?
+            }
+        };
+        segment.append(batch, chain.synced)?;
+
+        if chain.unsynced.last().is_none_or(|last| !Arc::ptr_eq(&last.0, &segment.file().0)) {
+            chain.unsynced.push(segment.file().clone());
+        }
+        chain.segment = Some(segment);
+        chain.written = batch.end();
+
+        self.counts.bytes_written.fetch_add(batch.bytes.len() as u64, Relaxed);
+        Ok(())
+    }
+
+    fn sync_tail(&self) -> io::Result<()> {
+        let _syncing = self.log.syncing.lock();
+
+        let mut tail = self.log.tail.lock();
+        let Some(chain) = tail.chain.as_mut().filter(|chain| chain.synced < chain.written) else { return Ok(()) };
+        let (id, written) = (chain.id, chain.written);
+        let files = std::mem::take(&mut chain.unsynced);
+        let has_new_segment = std::mem::take(&mut chain.has_new_segment);
+        drop(tail);
+
+        // A key that was invalidated before these writes must not come back with them.
+        self.invalidations.sync();
+        let mut result = files.iter().try_for_each(FileWriter::sync_and_release);
+        if has_new_segment {
+            result = result.and_then(|()| self.dir.sync());
+        }
+
+        let mut tail = self.log.tail.lock();
+        let chain = tail.chain(id)?;
+        match &result {
+            Ok(()) => {
+                chain.synced = written;
+                *self.log.synced_at.lock() = self.monotonic();
+                if self.is_log_live() {
+                    self.write_log().advance(Durability::Synced, written);
+                }
+            }
+            Err(error) => {
+                if self.is_log_live() {
+                    self.report_log_failure(error);
+                }
+                self.end_chain(&mut tail);
+            }
+        }
+        result
+    }
+
+    fn report_log_failure(&self, error: &io::Error) {
+        self.counts.errors.fetch_add(1, Relaxed);
+        tracing::error!("cannot write to the write log: {error}; refusing logged writes, and retrying");
+        self.write_log().set_failing(error.to_string());
+    }
+
+    fn end_chain(&self, tail: &mut Tail) {
+        tail.chain = None;
+        tail.is_pending = false;
+        self.log.is_live.store(false, Release);
+    }
+
+    /// Ends the current chain, if any. The records from now on are dropped.
+    pub(super) fn abandon_chain(&self) {
+        self.end_chain(&mut self.log.tail.lock());
+    }
+
+    /// Begins a chain with the next record.
+    pub(super) fn begin_chain(&self) -> SegmentId {
+        let mut tail = self.log.tail.lock();
+        self.end_chain(&mut tail);
+        self.write_log().take(&mut tail.batch);
+
+        tail.chains += 1;
+        let chain = self.core.config().incarnation.0.wrapping_add(tail.chains << 32);
+        let start = tail.batch.end();
+
+        tail.chain = Some(Chain::new(chain, start));
+        SegmentId { chain, start }
+    }
+
+    /// Has the next record start a new segment of the live chain.
+    pub(super) fn rotate_log(&self) -> io::Result<SegmentId> {
+        let mut tail = self.log.tail.lock();
+        self.write_tail(&mut tail)?;
+
+        let id = tail.chain.as_ref().map_or(0, |chain| chain.id);
+        let chain = tail.chain(id)?;
+        chain.segment = None;
+        Ok(SegmentId { chain: id, start: chain.written })
+    }
+
+    /// Writes and syncs all records of the chain `id` so far, and returns their end. If `closes` is set, the chain
+    /// takes no further ones.
+    pub(super) fn flush_chain(&self, id: u64, closes: bool) -> io::Result<u64> {
+        let mut tail = self.log.tail.lock();
+        self.write_tail(&mut tail)?;
+        tail.chain(id)?.is_closed = closes;
+        drop(tail);
+
+        self.sync_tail()?;
+        Ok(self.log.tail.lock().chain(id)?.synced)
+    }
+
+    /// Puts the chain `id` into effect, once the manifest names it.
+    pub(super) fn go_live(&self, id: u64) -> io::Result<()> {
+        let mut tail = self.log.tail.lock();
+        let chain = tail.chain(id)?;
+
+        *self.log.synced_at.lock() = self.monotonic();
+        self.log.is_live.store(true, Release);
+        self.write_log().advance(Durability::Synced, chain.synced);
+        self.write_log().advance(Durability::Written, chain.written);
+        self.write_log().set_healthy();
+        Ok(())
+    }
+}
+
+/// Runs the `log` thread until the process ends. `wake_syncer` wakes the `log-sync` thread.
+pub fn run_log(store: &Store, wake_syncer: impl Fn()) {
+    let log = store.write_log();
+    let thread = std::thread::current();
+    log.on_records(Arc::new(move || thread.unpark()));
+
+    loop {
+        let written = log.reached(Durability::Written);
+        store.append_to_log();
+
+        let was_synced = log.reached(Durability::Synced) >= written;
+        if log.is_sync_awaited() || (was_synced && log.reached(Durability::Written) > written) {
+            wake_syncer();
+        }
+
+        match log.is_recording() {
+            true => std::thread::park_timeout(WRITE_INTERVAL),
+            false => std::thread::park(),
+        }
+    }
+}
+
+/// Runs the `log-sync` thread until the process ends.
+pub fn run_log_sync(store: &Store) {
+    let log = store.write_log();
+    let thread = std::thread::current();
+    log.on_sync_needed(Arc::new(move || thread.unpark()));
+
+    let mut due = Instant::now();
+    loop {
+        let has_unsynced = log.reached(Durability::Synced) < log.reached(Durability::Written) && store.is_log_live();
+        let now = Instant::now();
+
+        if !has_unsynced {
+            std::thread::park_timeout(if log.is_on() { SYNC_INTERVAL } else { 10 * SYNC_INTERVAL });
+        } else if now >= due || log.is_sync_awaited() {
+            due = now + SYNC_INTERVAL;
+            store.sync_log();
+        } else {
+            std::thread::park_timeout(due - now);
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Recovers a standalone node from its partition files and its write log.
+//!
+//! ```text
+//! survey the log ─► sync it ─► load every file ─► replay the log ─► resume the chain ─► serve
+//! ```
+//!
+//! The log spans all partitions, so they are served together or not at all.
+
+use super::Chain;
+use super::manifest::Manifest;
+use super::segment::SegmentId;
+use crate::persist::Store;
+use crate::persist::dir::KEPT_DIR;
+use dcache_cluster::metadata::Metadata;
+use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_core::replication::saving::Omissions;
+use dcache_core::replication::write_log::{Replay, Survey};
+use dcache_protocol::PartitionId;
+use dcache_protocol::size::format_size;
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+/// The part of the log that can be replayed.
+struct IntactLog {
+    survey: Survey,
+    /// The offset at which it ends.
+    end: u64,
+    /// Whether no acknowledged write is missing after `end`.
+    is_whole: bool,
+}
+
+impl Store {
+    /// Returns the reason why the write log cannot be replayed, if so.
+    pub(in crate::persist) fn unreadable_log(&self) -> Option<String> {
+        self.log.unreadable.lock().clone()
+    }
+
+    /// Reads an unreadable log again, and lets the recovery resume if that succeeds.
+    pub(in crate::persist) fn retry_log(&self) {
+        let manifest = self.unreadable_log().and(self.dir.manifest());
+
+        if manifest.is_some_and(|manifest| self.survey_log(&manifest).is_ok()) {
+            *self.log.unreadable.lock() = None;
+        }
+    }
+
+    /// Lets the recovery resume with the part of the log that can be read.
+    pub(in crate::persist) fn discard_rest_of_log(&self) {
+        let was_unreadable = self.log.unreadable.lock().take().is_some();
+        self.log.is_rest_discarded.fetch_or(was_unreadable, Relaxed);
+    }
+
+    /// Loads all partitions, as of the end of the log.
+    pub(in crate::persist) fn recover_with_log(&self, metadata: &Metadata, manifest: &Manifest) {
+        let begun = Instant::now();
+        let replicator = self.core.replicator();
+        let all: Vec<PartitionId> = (0..metadata.partitions).map(PartitionId).collect();
+
+        let result = self.survey_log(manifest).and_then(|log| {
+            for partition in &all {
+                replicator.begin_disk_recovery(*partition);
+            }
+            self.load_with_log(metadata, manifest, &log, &all).map(|is_loaded| is_loaded.then_some(log.end))
+        });
+
+        match &result {
+            Ok(Some(end)) => {
+                let size = format_size(end - manifest.start);
+                tracing::info!("read the files and {size} of the write log in {} ms", begun.elapsed().as_millis());
+            }
+            Ok(None) => {}
+            Err(error) => {
+                self.counts.errors.fetch_add(1, Relaxed);
+                tracing::error!("cannot read the write log: {error}; no keys are served");
+                *self.log.unreadable.lock() = Some(format!("the write log: {error}"));
+            }
+        }
+
+        self.publish_sizes();
+        for partition in all {
+            replicator.end_disk_recovery(partition, matches!(result, Ok(Some(_))));
+        }
+    }
+
+    /// Finds the end of the log, and makes everything before it durable.
+    fn survey_log(&self, manifest: &Manifest) -> io::Result<IntactLog> {
+        let mut survey = Survey::default();
+        let mut end = manifest.start;
+
+        let read = self.read_log(manifest, u64::MAX, |start, batch| {
+            if !self.core.replicator().survey_batch(&mut survey, batch) {
+                return Err(io::Error::other("it has a record from a newer release"));
+            }
+            end = start + batch.len() as u64;
+            Ok(())
+        });
+
+        let is_whole = match read {
+            Ok(()) => true,
+            Err(error) if self.log.is_rest_discarded.load(Relaxed) => {
+                tracing::warn!("giving up the write log from offset {end} on: {error}");
+                false
+            }
+            Err(error) => return Err(error),
+        };
+
+        Ok(IntactLog { survey, end, is_whole })
+    }
+
+    /// Calls `visit` with the offset and the records of each batch before `end`. Fails if the log is damaged.
+    fn read_log(
+        &self,
+        manifest: &Manifest,
+        end: u64,
+        mut visit: impl FnMut(u64, &[u8]) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let segments = self.dir.segments(manifest)?;
+        let mut offset = manifest.start;
+        let mut is_damaged = false;
+
+        for (index, segment) in segments.iter().enumerate() {
+            let mut reader = self.dir.open_segment(*segment)?;
+
+            // A segment that follows a failed write or a restart replaces the torn end of the one before.
+            let next = segments.get(index + 1).map_or(u64::MAX, |next| next.start);
+            while (segment.start..next.min(end)).contains(&offset)
+                && let Some(batch) = reader.read_batch(offset)?
+            {
+                visit(offset, batch)?;
+                offset += batch.len() as u64;
+            }
+
+            if offset >= end {
+                return Ok(());
+            }
+            is_damaged = is_damaged || (offset != next && reader.proves_sync_beyond(offset)?);
+        }
+
+        match is_damaged || offset < manifest.synced || end != u64::MAX && offset < end {
+            true => Err(io::Error::other(format!("it is damaged at offset {offset}"))),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns `false` if a file is unreadable or does not fit in memory, which the directory then reports.
+    fn load_with_log(
+        &self,
+        metadata: &Metadata,
+        manifest: &Manifest,
+        log: &IntactLog,
+        all: &[PartitionId],
+    ) -> io::Result<bool> {
+        let files = self.dir.files();
+        let offsets: Vec<u64> =
+            all.iter().map(|number| files.get(number).map_or(0, |file| file.log_offset())).collect();
+        let next_offset = offsets.iter().copied().fold(log.end.max(manifest.synced), u64::max);
+        self.write_log().resume_at(next_offset);
+
+        let is_complete = manifest.is_live && log.is_whole;
+        let mut omissions = self.load_files(metadata, &log.survey.renewals, is_complete);
+        if !self.dir.unreadable().is_empty() {
+            return Ok(false);
+        }
+
+        let replay = Replay { survey: &log.survey, offsets: &offsets, is_complete };
+        self.read_log(manifest, log.end, |start, batch| {
+            self.counts.bytes_read.fetch_add(batch.len() as u64, Relaxed);
+            if omissions != Omissions::NoMemory {
+                omissions = omissions.max(self.core.replicator().replay_batch(replay, start, batch));
+            }
+            Ok(())
+        })?;
+
+        if omissions == Omissions::NoMemory {
+            self.dir.note_oversized(all[0]);
+        }
+        self.report_omissions(omissions);
+        if omissions == Omissions::NoMemory {
+            return Ok(false);
+        }
+
+        for database in &manifest.flushed {
+            self.core.replicator().clear_loaded(Some(*database), |_| true);
+        }
+
+        if (omissions == Omissions::Unverified || !log.is_whole)
+            && let Err(error) = self.dir.keep_all()
+        {
+            tracing::error!("cannot keep the files in {KEPT_DIR}/: {error}");
+        }
+
+        let is_intact = omissions == Omissions::None && self.dir.damaged().is_empty() && next_offset == log.end;
+        if is_complete && is_intact && manifest.flushed.is_empty() && self.write_log().is_on() {
+            self.resume_chain(manifest, log.end);
+        }
+        Ok(true)
+    }
+
+    /// Continues the chain at `end`. If that fails, a checkpoint begins a new one.
+    fn resume_chain(&self, manifest: &Manifest, end: u64) {
+        // The previous process may have been killed before it synced, and clients are about to see these writes.
+        let prepare = |segment: SegmentId| match segment.start < end {
+            true if is_broken(Rule::ReplayedSegmentsAreSynced) => Ok(()),
+            true => self.dir.sync_segment(segment),
+            false => self.dir.remove_segment(segment),
+        };
+        let prepared = self.dir.segments(manifest).and_then(|segments| segments.into_iter().try_for_each(prepare));
+
+        if let Err(error) = prepared.and_then(|()| self.dir.sync()) {
+            return self.report_log_failure(&error);
+        }
+
+        self.log.tail.lock().chain = Some(Chain::new(manifest.chain, end));
+
+        // Loading may have left a gap, which has ended the chain again.
+        let _ = self.go_live(manifest.chain);
+        self.append_to_log();
+    }
+}

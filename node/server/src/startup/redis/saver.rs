@@ -1,0 +1,208 @@
+//! The `save` thread, which carries out Redis's saves and `SHUTDOWN`.
+//!
+//! ```text
+//! temporary RDB file ─► the node's own files ─► note the RDB file in redis-conf.json ─► rename it
+//! ```
+//!
+//! In this order, a restart never prefers own files that are older than the RDB file, and never takes the RDB file for a
+//! backup that an operator has put in place.
+
+use super::source::{self, Fingerprint};
+use crate::cluster::{Cluster, ShutdownReason};
+use crate::config::Config;
+use dcache_core::Node;
+use dcache_core::saves::{SaveCause, SavePoint, SaveSettings, SaveTask, Shutdown};
+use dcache_node_io::sys::paths::check_writable;
+use dcache_node_io::sys::{process, threads};
+use dcache_protocol::Persist;
+use dcache_protocol::namespace::DEFAULT;
+use parking_lot::Mutex;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval between checks of the save points, and the same while the node is idle.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Saves the keys of a node that was started with a Redis configuration.
+pub struct Saver {
+    cluster: Arc<Cluster>,
+    data_dir: PathBuf,
+    /// The path of the RDB file, unless none may be written.
+    dump: Option<PathBuf>,
+    dump_mode: u32,
+    /// LOCK: held during a save.
+    saving: Mutex<()>,
+}
+
+/// Returns the settings of a standalone node.
+pub fn settings(config: &Config) -> SaveSettings {
+    let redis = &config.redis;
+    let without_dump = if !config.persist_keys.is_empty() {
+        Some("the keys are encrypted at rest")
+    } else if check_writable(Path::new(redis.value("dir"))).is_err() {
+        Some("dir is not writable")
+    } else if redis.path("dbfilename").is_none_or(|path| path.exists() && !path.is_file()) {
+        Some("dbfilename does not name a regular file")
+    } else {
+        None
+    };
+
+    SaveSettings {
+        points: SavePoint::parse_all(redis.value("save")).unwrap_or_default(),
+        stops_writes: redis.value("stop-writes-on-bgsave-error") == "yes",
+        fsync: redis.value("appendfsync").into(),
+        interval_ms: redis.save_interval_ms(),
+        without_dump,
+    }
+}
+
+impl Saver {
+    /// Starts the thread.
+    pub fn start(config: &Config, cluster: &Arc<Cluster>) -> io::Result<Arc<Saver>> {
+        let settings = cluster.shared.core.saves().settings();
+        let dump = config.redis.path("dbfilename").filter(|_| settings.is_some_and(|it| it.without_dump.is_none()));
+
+        let data_dir = config.data_dir.clone();
+        let dump_mode = config.redis.dump_mode;
+        let saver = Arc::new(Saver { cluster: cluster.clone(), data_dir, dump, dump_mode, saving: Mutex::default() });
+
+        let own = saver.clone();
+        threads::spawn_beside("save", move || own.run())?;
+        Ok(saver)
+    }
+
+    fn core(&self) -> &Node {
+        &self.cluster.shared.core
+    }
+
+    fn run(&self) {
+        let saves = self.core().saves();
+        let thread = std::thread::current();
+        saves.on_task(Arc::new(move || thread.unpark()));
+
+        while !saves.is_stopping() {
+            match saves.next_task(process::monotonic(), || self.core().engine().changes()) {
+                Some(SaveTask::Stop(shutdown)) => self.shut_down(shutdown),
+                // The failure is logged, and clients see it in INFO.
+                Some(SaveTask::Save(cause)) => _ = self.save(cause, &|| saves.shutdown().is_none()),
+                None if !saves.has_points() => std::thread::park(),
+                None if self.core().is_idle() => std::thread::park_timeout(IDLE_POLL_INTERVAL),
+                None => std::thread::park_timeout(POLL_INTERVAL),
+            }
+        }
+    }
+
+    /// Returns whether `shutdown` saves the keys. Those of a node that has not loaded all of its own stay as they are.
+    fn is_saved_by(&self, shutdown: Shutdown) -> bool {
+        let saves = self.core().saves();
+        let has_all_keys = !saves.is_loading() && self.cluster.unserved().reading == 0;
+
+        shutdown.saves.unwrap_or_else(|| saves.has_points())
+            && saves.settings().is_some()
+            && !self.cluster.metadata().is_formed()
+            && has_all_keys
+    }
+
+    /// Stops the node. As in Redis, it keeps running if its keys cannot be saved.
+    fn shut_down(&self, shutdown: Shutdown) {
+        let saves = self.core().saves();
+        let mut is_saved = true;
+
+        if self.is_saved_by(shutdown) {
+            self.core().pause_for_shutdown(true);
+            is_saved = self.save(SaveCause::Foreground, &|| saves.shutdown() == Some(shutdown)).is_ok();
+        }
+
+        if saves.shutdown().is_some_and(|latest| latest != shutdown) {
+            return;
+        }
+        if (is_saved || shutdown.is_forced) && saves.accept_shutdown() {
+            let keeps_files = !is_saved || shutdown.saves == Some(false);
+            self.cluster.shutdown_reason.send_replace(Some(ShutdownReason::Requested { keeps_files }));
+            return;
+        }
+
+        self.core().pause_for_shutdown(false);
+        if saves.refuse_shutdown() {
+            tracing::error!(
+                "not stopping, because the keys cannot be saved; SHUTDOWN NOSAVE stops the node without them"
+            );
+        }
+    }
+
+    /// Updates the RDB file after the node has stopped serving, if writes have slipped in since the last save.
+    pub fn finish(&self) -> io::Result<()> {
+        let saves = self.core().saves();
+        let is_due = self.is_saved_by(saves.shutdown().unwrap_or_default());
+
+        match is_due && self.dump.is_some() && saves.has_unsaved(self.core().engine().changes()) {
+            true => self.save(SaveCause::Foreground, &|| true),
+            false => Ok(()),
+        }
+    }
+
+    fn save(&self, cause: SaveCause, should_continue: &dyn Fn() -> bool) -> io::Result<()> {
+        let _saving = self.saving.lock();
+        let core = self.core();
+        core.saves().begin_save(cause, process::monotonic());
+
+        let result = match &self.dump {
+            Some(path) => self.save_with_dump(path, should_continue),
+            None => {
+                let changes = core.engine().changes();
+                self.cluster.shared.store.save_now().map(|()| changes)
+            }
+        };
+
+        match &result {
+            Ok(_) if cause == SaveCause::Flush => {}
+            Ok(_) => tracing::info!("saved the keys"),
+            Err(error) => tracing::error!("cannot save the keys: {error}"),
+        }
+        core.end_save(result.as_ref().copied().map_err(io::Error::to_string));
+        result.map(drop)
+    }
+
+    fn save_with_dump(&self, path: &Path, should_continue: &dyn Fn() -> bool) -> io::Result<u64> {
+        // The name is constant, so that the file of a killed process does not stay forever.
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let temporary = path.with_file_name(format!("temp-dcache-{name}"));
+
+        let result = self.write_files(&temporary, should_continue).and_then(|changes| {
+            fs::rename(&temporary, path)?;
+            File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
+            source::forget_previous_dump(&self.data_dir).map_err(io::Error::other)?;
+            Ok(changes)
+        });
+
+        if result.is_err() {
+            // The file may not have been created.
+            let _ = fs::remove_file(&temporary);
+        }
+        result
+    }
+
+    fn write_files(&self, temporary: &Path, should_continue: &dyn Fn() -> bool) -> io::Result<u64> {
+        let store = &self.cluster.shared.store;
+
+        // A link that someone has left under this name must not be followed.
+        let _ = fs::remove_file(temporary);
+        let file = File::create_new(temporary)?;
+        file.set_permissions(Permissions::from_mode(self.dump_mode))?;
+
+        let changes = store.write_dump(&file, should_continue)?;
+        store.save_now()?;
+
+        // Otherwise the RDB file has the newest keys, and the next start must load it.
+        let metadata = self.cluster.metadata();
+        if metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist).is_some_and(Persist::survives_crash) {
+            source::note_own_dump(&self.data_dir, Fingerprint::of(temporary)?).map_err(io::Error::other)?;
+        }
+        Ok(changes)
+    }
+}

@@ -1,0 +1,189 @@
+//! Decides at startup whether the keys come from the node's own files or from Redis's.
+//!
+//! The node's own files are used as long as Redis's files are the ones that it has imported or written. A file that has
+//! been replaced since is a backup to restore.
+//!
+//! | replaced | `appendonly no` | `appendonly yes` |
+//! |---|---|---|
+//! | the RDB file | It is loaded | The start is refused, because Redis would ignore it |
+//! | the append-only files | They are ignored, as in Redis | They are loaded |
+
+use super::Record;
+use crate::config::Config;
+use crate::config::redis::RedisConfig;
+use anyhow::Context as _;
+use dcache_node_io::error::ConfigError;
+use dcache_node_io::persist::dir::{KEPT_DIR, REPLACED_DIR, STORE_DIR};
+use serde::{Deserialize, Serialize};
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Number of bytes at each end of a file that identify its contents. An RDB file ends with a checksum.
+const SAMPLE_BYTES: u64 = 4096;
+
+/// The identity of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Fingerprint {
+    bytes: u64,
+    sum: u32,
+    /// The modification time in nanoseconds, which tells a copy from the original.
+    modified_ns: i64,
+}
+
+impl Fingerprint {
+    pub fn of(path: &Path) -> io::Result<Fingerprint> {
+        let mut file = File::open(path)?;
+        let metadata = file.metadata()?;
+
+        let mut sample = Vec::new();
+        file.by_ref().take(SAMPLE_BYTES).read_to_end(&mut sample)?;
+        file.seek(SeekFrom::Start(metadata.len().saturating_sub(SAMPLE_BYTES)))?;
+        file.take(SAMPLE_BYTES).read_to_end(&mut sample)?;
+
+        let modified_ns = metadata.mtime().saturating_mul(1_000_000_000).saturating_add(metadata.mtime_nsec());
+        Ok(Fingerprint { bytes: metadata.len(), sum: crc32fast::hash(&sample), modified_ns })
+    }
+
+    fn has_contents_of(&self, other: &Fingerprint) -> bool {
+        (self.bytes, self.sum) == (other.bytes, other.sum)
+    }
+}
+
+/// Redis's files as they were when the node's own files superseded them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub(super) struct RedisFiles {
+    /// The RDB file, and its predecessor while it is being replaced.
+    dumps: Vec<Fingerprint>,
+    append_only: Vec<Fingerprint>,
+    /// The inode of the data directory. If it differs, all files have been copied and have new modification times.
+    inode: u64,
+}
+
+impl RedisFiles {
+    /// Examines the files that the configuration names.
+    pub fn read(redis: &RedisConfig, data_dir: &Path) -> anyhow::Result<RedisFiles> {
+        let fingerprints = |paths: Vec<PathBuf>| -> anyhow::Result<Vec<Fingerprint>> {
+            let files = paths.into_iter().filter(|path| path.is_file());
+            files
+                .map(|path| Fingerprint::of(&path).with_context(|| format!("cannot read {}", path.display())))
+                .collect()
+        };
+
+        let mut logs = Vec::from_iter(redis.path("appendfilename"));
+        if let Some(entries) = redis.path("appenddirname").and_then(|dir| fs::read_dir(dir).ok()) {
+            let is_own = |name: &str| name.starts_with(redis.value("appendfilename"));
+            logs.extend(entries.flatten().filter(|it| is_own(&it.file_name().to_string_lossy())).map(|it| it.path()));
+        }
+        logs.sort();
+
+        Ok(RedisFiles {
+            dumps: fingerprints(Vec::from_iter(redis.path("dbfilename")))?,
+            // A node that does not use these files need not be able to read them.
+            append_only: fingerprints(logs).unwrap_or_default(),
+            inode: fs::metadata(data_dir)?.ino(),
+        })
+    }
+
+    /// Returns the files to remember after a start that has found the `current` ones and restores nothing.
+    pub fn confirmed_by(&self, current: &RedisFiles, redis: &RedisConfig) -> RedisFiles {
+        // Files that are ignored now may be restored by a later start.
+        let is_append_only = redis.value("appendonly") == "yes";
+        let append_only = if is_append_only { &current.append_only } else { &self.append_only };
+
+        RedisFiles { append_only: append_only.clone(), ..current.clone() }
+    }
+
+    /// Returns the file to restore, given the files that are `known`.
+    pub fn replaced(&self, known: &RedisFiles, config: &Config) -> Result<Option<PathBuf>, ConfigError> {
+        let redis = &config.redis;
+        let is_append_only = redis.value("appendonly") == "yes";
+
+        let mut pairs = self.append_only.iter().zip(&known.append_only);
+        let is_same_log =
+            self.append_only.len() == known.append_only.len() && pairs.all(|(now, then)| now.has_contents_of(then));
+        if is_append_only && !self.append_only.is_empty() && !is_same_log {
+            return Ok(redis.dump());
+        }
+
+        let counts_copies = self.inode == known.inode;
+        let is_known = |now: &Fingerprint| {
+            known.dumps.iter().any(|then| if counts_copies { now == then } else { now.has_contents_of(then) })
+        };
+        let Some(path) = redis.path("dbfilename").filter(|_| !self.dumps.iter().all(is_known)) else { return Ok(None) };
+
+        match is_append_only {
+            false => Ok(Some(path)),
+            true => Err(ConfigError::failed(format!("{} was replaced, but appendonly is on", path.display()))
+                .why("the write log has the keys from before, and it is unclear which keys you want")
+                .hint(format!(
+                    "to restore that file, start once with --appendonly no, or move {} away",
+                    config.data_dir.display()
+                ))
+                .hint("to keep the keys of the write log, move that file away")),
+        }
+    }
+}
+
+/// Records that the node's own files supersede an RDB file that is about to replace the current one.
+pub(super) fn note_own_dump(data_dir: &Path, dump: Fingerprint) -> anyhow::Result<()> {
+    Record::update(data_dir, |record| {
+        let known = record.redis_files.get_or_insert_default();
+        known.dumps.drain(..known.dumps.len().saturating_sub(1));
+        known.dumps.push(dump);
+        record.is_imported = true;
+    })
+}
+
+/// Records that the RDB file was replaced. A copy of its predecessor is a backup from now on.
+pub(super) fn forget_previous_dump(data_dir: &Path) -> anyhow::Result<()> {
+    Record::update(data_dir, |record| {
+        if let Some(known) = &mut record.redis_files {
+            known.dumps.drain(..known.dumps.len().saturating_sub(1));
+        }
+    })
+}
+
+/// Moves the node's own files out of the way of a restore.
+pub(super) fn begin_restore(data_dir: &Path) -> io::Result<()> {
+    let store = data_dir.join(STORE_DIR);
+    fs::create_dir_all(&store)?;
+    fs::rename(store, data_dir.join(REPLACED_DIR))?;
+    File::open(data_dir)?.sync_all()
+}
+
+/// Preserves the files that a restore has replaced, if any. Returns their directory.
+pub(super) fn finish_restore(data_dir: &Path) -> io::Result<Option<PathBuf>> {
+    let replaced = data_dir.join(REPLACED_DIR);
+    if !replaced.exists() {
+        return Ok(None);
+    }
+
+    let kept = data_dir.join(KEPT_DIR).join("replaced");
+    if kept.exists() {
+        fs::remove_dir_all(&kept)?;
+    }
+    fs::create_dir_all(data_dir.join(KEPT_DIR))?;
+    fs::rename(replaced, &kept)?;
+
+    File::open(data_dir)?.sync_all()?;
+    Ok(Some(kept))
+}
+
+/// Puts the node's own files back after a restore that failed or was interrupted.
+pub(super) fn undo_restore(data_dir: &Path) -> io::Result<()> {
+    let replaced = data_dir.join(REPLACED_DIR);
+    if !replaced.exists() {
+        return Ok(());
+    }
+
+    let store = data_dir.join(STORE_DIR);
+    if store.exists() {
+        fs::remove_dir_all(&store)?;
+    }
+    fs::rename(replaced, store)?;
+    File::open(data_dir)?.sync_all()
+}

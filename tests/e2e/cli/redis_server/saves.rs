@@ -1,0 +1,221 @@
+//! Saves, backups, restores and `SHUTDOWN`, as operators script them for Redis.
+
+use super::{command, dump, setting, start, stop};
+use dcache_harness::resp::{RespClient, request};
+use dcache_harness::*;
+
+const OK: &str = "+OK\r\n";
+
+fn info(client: &mut RespClient, field: &str) -> String {
+    let text = client.request(&["INFO", "persistence"]);
+    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value.unwrap_or_else(|| panic!("no {field} in {text}")).into()
+}
+
+fn wait_for_info(client: &mut RespClient, field: &str, value: &str) {
+    wait_until(field, || (info(client, field) == value).then_some(()));
+}
+
+fn value(client: &mut RespClient) -> Option<String> {
+    client.request(&["GET", "key"]).lines().nth(1).map(String::from)
+}
+
+/// Sends `SHUTDOWN`, and waits for the server to exit without a reply.
+fn shut_down(mut server: Process, mut client: RespClient, options: &[&str]) {
+    client.send(&request(&[&["SHUTDOWN"], options].concat()));
+    assert_eq!(client.rest().unwrap_or_default(), b"");
+    assert_eq!(server.wait(), 0);
+}
+
+/// Makes saves fail, because the temporary file cannot be created.
+fn block_saves(home: &Home) -> std::path::PathBuf {
+    let path = home.path().join("temp-dcache-dump.rdb");
+    std::fs::create_dir(&path).unwrap();
+    path
+}
+
+#[test]
+fn backup_restores_the_state_at_bgsave() {
+    let home = Home::new();
+    let (server, mut client) = start(&home, &[]);
+    client.send(&[&["SET", "key", "before"][..], &["BGSAVE"], &["SET", "key", "after"]].map(request).concat());
+    assert_eq!([(); 3].map(|()| client.reply()).concat(), b"+OK\r\n+Background saving started\r\n+OK\r\n");
+
+    wait_for_info(&mut client, "rdb_bgsave_in_progress", "0");
+    assert_eq!(info(&mut client, "rdb_last_bgsave_status"), "ok");
+    assert_eq!(info(&mut client, "rdb_changes_since_last_save"), "1");
+    assert_eq!(client.request(&["LASTSAVE"]), format!(":{}\r\n", info(&mut client, "rdb_last_save_time")));
+
+    let path = std::path::Path::new(&setting(&mut client, "dir")).join(setting(&mut client, "dbfilename"));
+    let backup = std::fs::read(&path).unwrap();
+    client.request(&["SET", "other", "1"]);
+    stop(server);
+
+    std::fs::write(&path, backup).unwrap();
+    let (server, mut client) = start(&home, &[]);
+    assert_eq!(value(&mut client).unwrap(), "before");
+    assert_eq!(client.request(&["DBSIZE"]), ":1\r\n");
+
+    // The same file is not restored a second time.
+    client.request(&["CONFIG", "SET", "appendonly", "yes"]);
+    wait_for_info(&mut client, "aof_rewrite_in_progress", "0");
+    client.request(&["SET", "key", "later"]);
+    drop(server);
+    assert_eq!(value(&mut start(&home, &["--appendonly", "yes"]).1).unwrap(), "later");
+}
+
+#[test]
+fn failed_restore_keeps_the_saved_keys() {
+    let home = Home::new();
+    let (server, mut client) = start(&home, &[]);
+    client.request(&["SET", "key", "own"]);
+    stop(server);
+
+    let path = home.file("dump.rdb", &dump(0)[..18]);
+    let outcome = run(&mut command(&home, &["--port", "0", "--unixsocket", "redis.sock"]));
+    assert!(outcome.code == 1 && outcome.stderr.contains("cannot import"), "{}", outcome.stderr);
+
+    std::fs::remove_file(path).unwrap();
+    assert_eq!(value(&mut start(&home, &[]).1).unwrap(), "own");
+}
+
+#[test]
+fn replaced_dump_beside_a_log_is_refused() {
+    let home = Home::new();
+    let (server, mut client) = start(&home, &["--appendonly", "yes"]);
+    client.request(&["SET", "key", "logged"]);
+    stop(server);
+
+    home.file("dump.rdb", dump(0));
+    let outcome = run(&mut command(&home, &["--appendonly", "yes", "--port", "0", "--unixsocket", "redis.sock"]));
+    let choices = ["--appendonly no", "move that file away"];
+    assert!(outcome.code == 1 && choices.iter().all(|it| outcome.stderr.contains(it)), "{}", outcome.stderr);
+
+    assert_eq!(value(&mut start(&home, &["--appendonly", "no"]).1).unwrap(), "old");
+}
+
+#[test]
+fn save_point_counts_changes() {
+    let home = Home::new();
+    let (server, mut client) = start(&home, &["--save", "1 3"]);
+    client.request(&["MSET", "key", "saved", "other", "1"]);
+    wait_until("two seconds have passed", || {
+        let started: u64 = info(&mut client, "rdb_last_save_time").parse().unwrap();
+        (client.request(&["TIME"]).lines().nth(2)?.parse::<u64>().ok()? > started + 2).then_some(())
+    });
+    assert_eq!(info(&mut client, "rdb_saves"), "0");
+
+    client.request(&["EXPIRE", "other", "100"]);
+    wait_for_info(&mut client, "rdb_saves", "1");
+    client.request(&["SET", "key", "lost"]);
+    drop(server);
+    assert_eq!(value(&mut start(&home, &[]).1).unwrap(), "saved");
+}
+
+#[test]
+fn shutdown_saves_as_its_options_say() {
+    let home = Home::new();
+    for (save, options, written, expected) in [
+        ("60 1", &[][..], "first", "first"),
+        ("60 1", &["NOSAVE"], "second", "first"),
+        ("", &[], "third", "first"),
+        ("", &["SAVE", "NOW"], "fourth", "fourth"),
+    ] {
+        let (server, mut client) = start(&home, &["--save", save]);
+        client.request(&["SET", "key", written]);
+        shut_down(server, client, options);
+
+        assert_eq!(value(&mut start(&home, &["--save", save]).1).unwrap(), expected, "{options:?}");
+    }
+}
+
+#[test]
+fn failing_saves_stop_writes_and_shutdowns() {
+    let home = Home::new();
+    let (server, mut client) = start(&home, &[]);
+    client.request(&["SET", "key", "kept"]);
+    let obstacle = block_saves(&home);
+
+    assert!(client.request(&["SAVE"]).starts_with("-ERR cannot save"));
+    assert!(client.request(&["SHUTDOWN"]).starts_with("-ERR Errors trying to SHUTDOWN"));
+    assert_eq!(client.request(&["SET", "other", "1"]), OK);
+
+    client.request(&["BGSAVE"]);
+    wait_for_info(&mut client, "rdb_last_bgsave_status", "err");
+    for refused in [&["SET", "key", "no"][..], &["PING"], &["EVAL", "return redis.call('DEL', 'key')", "0"]] {
+        assert!(client.request(refused).starts_with("-MISCONF"), "{refused:?}");
+    }
+    assert_eq!(value(&mut client).unwrap(), "kept");
+
+    assert_eq!(client.request(&["CONFIG", "SET", "stop-writes-on-bgsave-error", "no"]), OK);
+    assert_eq!(client.request(&["SET", "other", "2"]), OK);
+
+    std::fs::remove_dir(obstacle).unwrap();
+    shut_down(server, client, &[]);
+    assert_eq!(value(&mut start(&home, &[]).1).unwrap(), "kept");
+}
+
+#[test]
+fn encrypted_keys_never_reach_an_rdb_file() {
+    let home = Home::new();
+    let mut server = command(&home, &["--port", "0", "--unixsocket", "redis.sock", "--logfile", "redis.log"]);
+    let mut server = Process(server.env("DCACHE_PERSIST_KEY", "command:printf %064d 0").spawn().unwrap());
+
+    let reply = wait_until("the server replies", || {
+        let mut stream = std::os::unix::net::UnixStream::connect(home.path().join("redis.sock")).ok()?;
+        std::io::Write::write_all(&mut stream, b"SET key secret\r\nBGSAVE\r\nQUIT\r\n").ok()?;
+        Some(read_all(stream)).filter(|reply| reply.starts_with(OK))
+    });
+    assert!(reply.contains("encrypted at rest"), "{reply}");
+
+    send("TERM", server.id());
+    assert_eq!(server.wait(), 0);
+    assert!(!home.path().join("dump.rdb").exists());
+}
+
+#[test]
+fn appendonly_keeps_acknowledged_writes() {
+    for fsync in ["everysec", "always"] {
+        let home = Home::new();
+        let args = ["--appendonly", "yes", "--appendfsync", fsync, "--save", ""];
+        let (server, mut client) = start(&home, &args);
+        assert_eq!([setting(&mut client, "appendonly"), setting(&mut client, "appendfsync")], ["yes", fsync]);
+
+        client.request(&["SET", "key", "a"]);
+        assert!(client.request(&["BGREWRITEAOF"]).starts_with("+Background append only file rewriting"));
+        wait_for_info(&mut client, "aof_rewrite_in_progress", "0");
+        client.request(&["APPEND", "key", "b"]);
+        assert_eq!(client.request(&["WAITAOF", "1", "0", "0"]), "*2\r\n:1\r\n:0\r\n");
+        client.request(&["APPEND", "key", "c"]);
+
+        drop(server);
+        assert_eq!(value(&mut start(&home, &args).1).unwrap(), "abc");
+    }
+}
+
+#[test]
+fn clients_get_loading_until_the_import_ends() {
+    let home = Home::new();
+    let mut keys = b"REDIS0009\xfe\x00".to_vec();
+    for number in 0..100_000 {
+        keys.extend(format!("\x00\x06{number:06}\x01v").bytes());
+    }
+    home.file("dump.rdb", [&keys[..], b"\xff", &[0; 8]].concat());
+
+    let port = home.free_port();
+    let args = ["--bind", home.host(), "--port", &port.to_string(), "--save", "", "--logfile", "redis.log"];
+    let _server = Process(command(&home, &args).spawn().unwrap());
+    let timeout = std::time::Duration::from_secs(60);
+    let mut client = wait_until("it listens", || RespClient::try_connect(&format!("{}:{port}", home.host()), timeout));
+
+    let mut was_loading = false;
+    wait_until("the keys are loaded", || {
+        let is_loading = info(&mut client, "loading") == "1";
+        let reply = client.request(&["DBSIZE"]);
+
+        was_loading |= is_loading;
+        assert!(reply == ":100000\r\n" || (is_loading && reply.starts_with("-LOADING")), "{reply}");
+        reply.starts_with(':').then_some(())
+    });
+    assert!(was_loading);
+}

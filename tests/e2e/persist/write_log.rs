@@ -1,0 +1,127 @@
+//! `--persist log` on a standalone node, across crashes and with damaged files.
+
+use super::old_formats::{KEY, copy};
+use dcache_harness::resp::RespClient;
+use dcache_harness::{Home, Node, wait_until};
+use std::path::{Path, PathBuf};
+
+fn start(home: &Home, args: &[&str]) -> Node {
+    let dir = home.path().join("data");
+    Node::start(home, "n1", &[&["--data-dir", &*dir.to_string_lossy()], args].concat())
+}
+
+fn connect(node: &Node) -> RespClient {
+    node.wait_until_ready();
+    RespClient::connect(&node.gateway)
+}
+
+/// Starts a node whose keys `job:*` are strong and logged, and waits until the log is in effect.
+fn with_log(home: &Home, args: &[&str]) -> (Node, RespClient) {
+    let node = start(home, args);
+    let mut client = connect(&node);
+
+    node.ok(home, &["namespace", "set", "jobs", "--prefix", "job:", "--consistency", "strong", "--persist", "log"]);
+    assert_eq!(client.request(&["WAITAOF", "1", "0", "0"]), "*2\r\n:1\r\n:0\r\n");
+    (node, client)
+}
+
+fn segments(home: &Home) -> Vec<PathBuf> {
+    let paths = std::fs::read_dir(home.path().join("data/store")).unwrap().map(|entry| entry.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect()
+}
+
+#[test]
+fn crash_keeps_only_the_logged_namespace() {
+    for args in [&[][..], &["--persist-key", KEY]] {
+        let home = Home::new();
+        let (node, mut client) = with_log(&home, args);
+        client.request(&["MSET", "job:1", "plain text", "page:1", "cached"]);
+        client.request(&["SET", "job:tagged", "stale", "TAGS", "1", "old"]);
+        assert_eq!(client.request(&["INVALIDATE", "TAG", "old"]), "+OK\r\n");
+        drop(node);
+
+        let bytes = std::fs::read(&segments(&home)[0]).unwrap();
+        assert_eq!(bytes.windows(10).any(|window| window == b"plain text"), args.is_empty());
+
+        let node = start(&home, args);
+        let values = connect(&node).request(&["MGET", "job:1", "page:1", "job:tagged"]);
+        assert_eq!(values, "*3\r\n$10\r\nplain text\r\n$-1\r\n$-1\r\n");
+    }
+}
+
+#[test]
+fn torn_tail_is_cut_off() {
+    let home = Home::new();
+    let (node, mut client) = with_log(&home, &[]);
+    client.request(&["SET", "job:1", "whole"]);
+    client.request(&["MSET", "job:1", "torn", "job:2", "torn"]);
+    drop(node);
+
+    let segment = std::fs::File::options().write(true).open(&segments(&home)[0]).unwrap();
+    segment.set_len(segment.metadata().unwrap().len() - 1).unwrap();
+
+    let node = start(&home, &[]);
+    let mut client = connect(&node);
+    assert_eq!(client.request(&["MGET", "job:1", "job:2"]), "*2\r\n$5\r\nwhole\r\n$-1\r\n");
+    client.request(&["SET", "job:3", "later"]);
+    drop(node);
+
+    assert_eq!(connect(&start(&home, &[])).request(&["EXISTS", "job:1", "job:3"]), ":2\r\n");
+}
+
+#[test]
+fn damaged_log_waits_for_the_operator() {
+    let home = Home::new();
+    let (node, mut client) = with_log(&home, &[]);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "log"]);
+    for value in ["first", "damaged", "third"] {
+        client.request(&["RPUSH", "list", value]);
+        client.request(&["WAITAOF", "1", "0", "0"]);
+    }
+    drop(node);
+
+    for path in segments(&home) {
+        let mut bytes = std::fs::read(&path).unwrap();
+        if let Some(place) = bytes.windows(7).position(|window| window == b"damaged") {
+            bytes[place] ^= 1;
+            std::fs::write(path, bytes).unwrap();
+        }
+    }
+
+    let node = start(&home, &[]);
+    wait_until("the damage is reported", || node.readiness().1.contains("damaged").then_some(()));
+    node.ok(&home, &["node", "discard-files", "n1", "--confirm", "n1", "--yes"]);
+
+    assert_eq!(connect(&node).request(&["LINDEX", "list", "0"]), "$5\r\nfirst\r\n");
+    assert!(home.path().join("data/kept/first/log.json").exists());
+}
+
+#[test]
+fn stored_log_opens_intact() {
+    for (name, args) in [("plain", &[][..]), ("sealed", &["--persist-key", KEY])] {
+        let home = Home::new();
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/write-log").join(name);
+        copy(&fixture, &home.path().join("data"));
+
+        let node = start(&home, args);
+        let mut client = connect(&node);
+        assert_eq!(client.request(&["LRANGE", "list", "0", "-1"]), "*2\r\n$4\r\nfile\r\n$3\r\nlog\r\n");
+        assert_eq!(client.request(&["MGET", "a", "b", "tagged"]), "*3\r\n$1\r\n1\r\n$1\r\n2\r\n$-1\r\n");
+        assert_eq!(client.request(&["MOVE", "a", "1"]), ":1\r\n", "database 1 was flushed");
+    }
+}
+
+#[test]
+fn cluster_refuses_the_log() {
+    let home = Home::new();
+    let (node, _) = with_log(&home, &[]);
+    let spec = home.file("cluster.yaml", format!("name: c\nnodes: ['{}']\n", node.peers));
+    node.ok(&home, &["cluster", "init", "-f", &spec.to_string_lossy(), "--yes"]);
+
+    let jobs = node.ok(&home, &["namespace", "show", "jobs", "-o", "json"]).json();
+    assert_eq!(jobs["spec"]["persist"], "30s");
+    assert!(node.log().contains("a cluster has no write log"), "{}", node.log());
+
+    let refused = node.run(&home, &["namespace", "set", "jobs", "--persist", "log"]);
+    assert!(refused.code != 0 && refused.stderr.contains("only on a standalone node"), "{}", refused.stderr);
+}
