@@ -51,6 +51,7 @@ class Deployment:
         self.backups = []
         # A backup that has replaced the dump, until a start loads it.
         self.pending_restore = None
+        self.has_sent_flushall = False
 
         # The settings in the configuration file, and those of the running server.
         self.file_settings = {}

@@ -73,6 +73,12 @@ def start(deployment, rng):
 
     deployment.state_at_start = state
     deployment.is_dcache = "dcache_version" in deployment.server.info("server")
+
+    # Redis saves an empty dump when it replays FLUSHALL from its log. dcache is held to the earlier promise.
+    may_replay_flushall = deployment.has_log and deployment.has_sent_flushall
+    if may_replay_flushall and deployment.has_save_points and not deployment.is_dcache:
+        history.dump = Promise()
+
     deployment.users.record_load()
     deployment.users.check(deployment.server)
 

@@ -22,6 +22,8 @@ def expire_key(deployment, rng):
 def flush(deployment, rng):
     name = rng.choice(["FLUSHDB", "FLUSHDB", "FLUSHALL"])
     deployment.note(name)
+    deployment.has_sent_flushall |= name == "FLUSHALL"
+
     is_applied = send(deployment, Write(writes.random_database(rng), [[name, rng.choice(["SYNC", "ASYNC"])]]))
 
     # With save points, FLUSHALL saves an empty dump before it replies.
