@@ -54,6 +54,12 @@ def start(deployment, rng):
         deployment.disk.free()
         is_running = deployment.launch()
 
+    if not is_running and has_damaged_redis_log(deployment):
+        deployment.note("Redis has damaged its log; remove it")
+        shutil.rmtree(deployment.disk.path / "appendonlydir")
+        history.log = Promise()
+        is_running = deployment.launch()
+
     promise = history.log if deployment.has_log else history.dump
     if not is_running:
         promise = follow_refusal(deployment, rng)
@@ -81,6 +87,18 @@ def start(deployment, rng):
 
     deployment.users.record_load()
     deployment.users.check(deployment.server)
+
+
+def has_damaged_redis_log(deployment):
+    """Detects a fault of Redis and Valkey that dcache is not allowed to share.
+
+    After a partial write to a full disk, they truncate the log. If a rewrite has opened the file, they resume at the old
+    offset, which leaves a gap of zeros. The test writes no zero bytes itself.
+    """
+    if deployment.is_dcache:
+        return False
+
+    return any(b"\0" in path.read_bytes() for path in deployment.disk.path.glob("appendonlydir/*.incr.aof"))
 
 
 def follow_refusal(deployment, rng):
