@@ -46,6 +46,7 @@ use anyhow::Context as _;
 use banner::banner;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{Command, Metadata};
+use dcache_core::monitoring::process::ProcessPaths;
 use dcache_core::{Clock, ListenerKind};
 use dcache_node_io::data::accept::{ClientListener, accept_all};
 use dcache_node_io::data::tls_acceptor::ClientAcceptor;
@@ -75,7 +76,7 @@ use dcache_protocol::{LEVEL, LEVEL_OLDEST, NodeId, NodeRecord, VERSION};
 use listeners::{BoundAddresses, Listeners, OwnedFile};
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -349,6 +350,12 @@ fn new_core(
 
     compression::prepare(&core);
     core.show_directives(config.redis.values.clone());
+
+    // A line break would add a field to `INFO`.
+    let shown = |path: Option<PathBuf>| path.unwrap_or_default().to_string_lossy().replace(['\r', '\n'], " ");
+    let executable = shown(std::env::current_exe().ok());
+    core.process().set_paths(ProcessPaths { executable, config_file: shown(config.redis.file.clone()) });
+
     if let Some(cluster) = &identity.state.cluster {
         core.set_failure_timeout(cluster.failure_timeout);
     }

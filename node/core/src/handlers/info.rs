@@ -91,6 +91,7 @@ pub(super) fn my_address<'a>(context: &CommandContext<'a>) -> (&'a str, &'a str)
 fn server_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let record = my_record(context);
     let uptime = context.node.uptime().as_secs();
+    let paths = context.node.process().paths();
     let run_id =
         record.map_or(context.view.me.redis_id(), |record| dcache_protocol::NodeId(record.incarnation.0).redis_id());
     lines.add("redis_version", REDIS_VERSION);
@@ -98,15 +99,15 @@ fn server_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("redis_mode", if context.listener_kind == ListenerKind::Gateway { "standalone" } else { "cluster" });
     lines.add("os", std::env::consts::OS);
     lines.add("arch_bits", usize::BITS);
-    lines.add("multiplexing_api", "epoll");
+    lines.add("multiplexing_api", if cfg!(target_os = "linux") { "epoll" } else { "kqueue" });
     lines.add("process_id", context.node.config().process_id);
     lines.add("run_id", run_id);
     lines.add("tcp_port", my_address(context).1);
     lines.add("server_time_usec", context.node.wall_ms().saturating_mul(1000));
     lines.add("uptime_in_seconds", uptime);
     lines.add("uptime_in_days", uptime / 86_400);
-    lines.add("executable", "");
-    lines.add("config_file", "");
+    lines.add("executable", paths.executable);
+    lines.add("config_file", paths.config_file);
     lines.add("io_threads_active", u8::from(context.node.config().workers > 1));
     lines.add("dcache_workers", context.node.config().workers);
     lines.add("dcache_node", record.map_or("", |record| record.name.as_str()));

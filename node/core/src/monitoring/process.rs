@@ -1,5 +1,6 @@
 //! The process's memory and CPU usage. The I/O layer measures them, and `INFO` and `MEMORY` show them.
 
+use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -14,6 +15,16 @@ pub struct ProcessUsage {
     /// The machine's memory or the process's memory limit, or 0 if unknown.
     system_bytes: AtomicU64,
     buffer_bytes: AtomicU64,
+    paths: OnceLock<ProcessPaths>,
+}
+
+/// The files that the process was started from. A path is empty if it is unknown.
+#[derive(Clone, Debug, Default)]
+pub struct ProcessPaths {
+    /// The absolute path of the binary.
+    pub executable: String,
+    /// The absolute path of the redis.conf.
+    pub config_file: String,
 }
 
 impl ProcessUsage {
@@ -31,6 +42,15 @@ impl ProcessUsage {
     /// Records the amount of memory available to the process, for `INFO`.
     pub fn set_system_memory(&self, bytes: u64) {
         self.system_bytes.store(bytes, Relaxed);
+    }
+
+    /// Records the files that the process was started from, for `INFO`. Only the first call has an effect.
+    pub fn set_paths(&self, paths: ProcessPaths) {
+        let _ = self.paths.set(paths);
+    }
+
+    pub(crate) fn paths(&self) -> ProcessPaths {
+        self.paths.get().cloned().unwrap_or_default()
     }
 
     /// Records the process's resident memory and client buffer usage in bytes, for `INFO`. This crate cannot measure

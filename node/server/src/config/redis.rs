@@ -98,6 +98,8 @@ pub struct RedisConfig {
     pub is_tcp_off: bool,
     /// Whether the data directory is removed when the node stops.
     pub is_data_dir_temporary: bool,
+    /// The absolute path of the redis.conf, if there is one.
+    pub file: Option<PathBuf>,
     /// The permissions of the RDB file.
     pub dump_mode: u32,
     /// Idle time before the first TCP keepalive probe.
@@ -120,6 +122,7 @@ impl RedisConfig {
         options.redis_conf.iter().try_for_each(|path| reader.read_file(path, 0))?;
         options.redis_args.iter().try_for_each(|args| reader.read_args(args))?;
         config.add_all(&reader.directives)?;
+        config.file = reader.main_file;
 
         let dir = PathBuf::from(".").join(&reader.dir).canonicalize().map_err(|error| {
             ConfigError::usage(format!("cannot use dir {}", reader.dir.display())).why(error.to_string())

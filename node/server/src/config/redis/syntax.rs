@@ -35,6 +35,8 @@ pub struct Reader {
     pub directives: Vec<Directive>,
     /// The directory that `dir` has selected so far. Relative paths start there.
     pub dir: PathBuf,
+    /// The file that was named at the start, as opposed to its includes.
+    pub main_file: Option<PathBuf>,
     files: usize,
     bytes: usize,
 }
@@ -73,6 +75,10 @@ impl Reader {
         if depth > DEPTH_MAX || self.files > FILES_MAX {
             return Err(ConfigError::usage(format!("cannot include {}", path.display()))
                 .why(format!("the includes form a loop, or exceed {DEPTH_MAX} levels or {FILES_MAX} files")));
+        }
+
+        if depth == 0 && self.main_file.is_none() {
+            self.main_file = std::path::absolute(path).ok();
         }
 
         let bytes = contents_of(path)?;
