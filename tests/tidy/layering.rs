@@ -81,7 +81,10 @@ fn crates_depend_only_downwards() {
 
 #[test]
 fn server_modules_import_downwards() {
-    assert_eq!(upward_imports("node/server/src", "startup shutdown http sentinel cluster config"), BTreeSet::new());
+    assert_eq!(
+        upward_imports("node/server/src", "startup stopped shutdown http sentinel cluster config"),
+        BTreeSet::new()
+    );
 }
 
 #[test]

@@ -27,6 +27,7 @@ mod invalidation_log;
 mod journal;
 mod key;
 mod last;
+mod overlay;
 mod reading;
 mod retention;
 mod rules;
@@ -34,6 +35,7 @@ mod seal;
 pub mod snapshot;
 mod split;
 mod standalone;
+mod stopped;
 mod unreadable;
 mod write_log;
 mod writing;
@@ -41,6 +43,7 @@ mod writing;
 pub use journal::run_journal;
 pub use key::KeySource;
 pub use standalone::recover_standalone;
+pub use stopped::StoppedNode;
 pub use write_log::{run_log, run_log_sync};
 
 use checkpoint::UnsavedFlushes;
@@ -130,6 +133,8 @@ struct DiskCounts {
     bytes_read: AtomicU64,
     bytes_written: AtomicU64,
     errors: AtomicU64,
+    /// Whether a recovery has left out saved keys.
+    has_omitted_keys: AtomicBool,
 }
 
 impl Store {

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! startup    binds the ports and starts the threads
+//! stopped    reads the keys of a stopped node
 //! shutdown   signals and the order of a graceful stop
 //! http       the control API, metrics and the OpenTelemetry exporter
 //! sentinel   the Sentinel port
@@ -19,6 +20,7 @@ mod http;
 mod sentinel;
 mod shutdown;
 mod startup;
+mod stopped;
 
 /// The command table, from which the CLI generates documentation.
 pub use dcache_core::command as commands;
@@ -33,6 +35,7 @@ pub use dcache_node_io::sys::sockets::is_address_free;
 pub use dcache_node_io::sys::xdg;
 pub use http::{HttpRoute, control_routes};
 pub use startup::{Hooks, run};
+pub use stopped::SavedKeys;
 
 /// The notice that identifies a dev build, or `None` in a release build. It is not part of the version, which nodes
 /// compare and scripts parse.

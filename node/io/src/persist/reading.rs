@@ -57,6 +57,8 @@ impl Store {
     }
 
     pub(super) fn report_omissions(&self, omissions: Omissions) {
+        self.counts.has_omitted_keys.fetch_or(omissions != Omissions::None, Relaxed);
+
         match omissions {
             Omissions::None => {}
             Omissions::Unverified => tracing::warn!(

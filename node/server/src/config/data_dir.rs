@@ -82,6 +82,22 @@ pub struct KnownMembership {
 const FORMAT: u32 = 1;
 
 impl IdentityFile {
+    /// Returns the metadata with which the process `me` starts as a standalone node.
+    pub fn standalone_metadata(&self, me: &NodeRecord) -> Metadata {
+        let fresh = Metadata::standalone(me.clone());
+        match &self.standalone {
+            // This process serves every partition, regardless of the previous process's partition table.
+            Some(before) => Metadata {
+                level: fresh.level,
+                partitions: fresh.partitions,
+                nodes: fresh.nodes,
+                table: fresh.table,
+                ..before.clone()
+            },
+            None => Metadata { users: self.users.clone().unwrap_or_default(), ..fresh },
+        }
+    }
+
     /// Replaces the metadata of a standalone node, and returns the previous one.
     pub fn set_standalone(&mut self, metadata: Metadata) -> Option<Metadata> {
         // An older release would ignore the write log, even after it has been turned off.
@@ -211,27 +227,15 @@ impl Identity {
 
     /// Returns the metadata that the node starts with, until its metadata log provides a newer state.
     pub fn first_metadata(&self, me: &NodeRecord, is_joining: bool) -> Metadata {
-        let first_users = self.state.users.clone().unwrap_or_default();
         if self.state.cluster.is_some() {
             return Metadata::empty();
         }
         if is_joining {
             // While the node waits for a cluster, an operator running `cluster init` authenticates as on any new node.
-            return Metadata { users: first_users, ..Metadata::empty() };
+            return Metadata { users: self.state.users.clone().unwrap_or_default(), ..Metadata::empty() };
         }
 
-        let fresh = Metadata::standalone(me.clone());
-        match &self.state.standalone {
-            // This process serves every partition, regardless of the previous process's partition table.
-            Some(before) => Metadata {
-                level: fresh.level,
-                partitions: fresh.partitions,
-                nodes: fresh.nodes,
-                table: fresh.table,
-                ..before.clone()
-            },
-            None => Metadata { users: first_users, ..fresh },
-        }
+        self.state.standalone_metadata(me)
     }
 
     /// Writes `node.json`.
