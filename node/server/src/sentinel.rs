@@ -3,6 +3,7 @@
 //! It provides discovery only: the "master" is a gateway that is up. `topology.rs` chooses it, and `session.rs` speaks
 //! the protocol. This file has the sockets. They share one thread, because clients ask only when they connect.
 
+mod client;
 mod session;
 #[cfg(test)]
 mod tests;
@@ -10,6 +11,7 @@ mod topology;
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
+use client::Client;
 use dcache_core::ListenerKind;
 use dcache_core::access::LoginAttempt;
 use dcache_node_io::data::tls_acceptor::{HANDSHAKE_TIMEOUT, TLS_ONLY, is_encrypted};
@@ -30,6 +32,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -52,6 +55,7 @@ struct Sentinel {
     topology: watch::Sender<Arc<Topology>>,
     /// The owner of the client limit, which this port shares with the others.
     pool: WorkerPool,
+    next_client_id: AtomicI64,
 }
 
 /// The properties of a connection that are recorded for a failed login.
@@ -64,8 +68,14 @@ struct ConnectionInfo {
 
 /// Serves the Sentinel port until the process exits.
 pub async fn serve(listener: std::net::TcpListener, cluster: Arc<Cluster>, password: Option<String>, pool: WorkerPool) {
-    let sentinel =
-        Arc::new(Sentinel { cluster, password, addresses: Mutex::default(), topology: watch::Sender::default(), pool });
+    let sentinel = Arc::new(Sentinel {
+        cluster,
+        password,
+        addresses: Mutex::default(),
+        topology: watch::Sender::default(),
+        pool,
+        next_client_id: AtomicI64::new(1),
+    });
     for listener in sockets::with_beside(listener) {
         match TcpListener::from_std(listener) {
             Ok(listener) => drop(tasks::spawn(sentinel.clone().accept(listener))),
@@ -178,7 +188,9 @@ impl Sentinel {
         let mut out = Vec::new();
         let mut changes = self.topology.subscribe();
         let mut parser = Parser::new(Limits { request_bytes_max: REQUEST_BYTES_MAX, ..Limits::default() });
-        let mut session = Session::new(connection.remote.ip(), self.password.is_none());
+
+        let client = Client::new(self.next_client_id.fetch_add(1, Relaxed), connection.remote, connection.local);
+        let mut session = Session::new(client, self.password.is_none());
         let address = Some(connection.remote.ip());
 
         while !session.is_closed {

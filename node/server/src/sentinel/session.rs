@@ -2,13 +2,13 @@
 //!
 //! See <https://redis.io/docs/latest/develop/reference/sentinel-clients/>.
 
+use super::client::{self, Client};
 use super::topology::{Instance, Topology};
 use dcache_protocol::glob::{self, Case};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::user::DEFAULT_USER;
 use dcache_protocol::{REDIS_VERSION, VERSION};
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 
 const SWITCH_CHANNEL: &str = "+switch-master";
 
@@ -23,11 +23,10 @@ pub type LogIn<'a> = &'a mut dyn FnMut(&str, &[u8]) -> bool;
 
 /// The state of one connection.
 pub struct Session {
-    pub ip: IpAddr,
+    client: Client,
     pub is_closed: bool,
     is_logged_in: bool,
     version: Version,
-    name: Vec<u8>,
     /// The subscribed names, each with whether it is a pattern.
     subscriptions: BTreeSet<(bool, Vec<u8>)>,
     /// The gateway that the client is assumed to use.
@@ -35,13 +34,12 @@ pub struct Session {
 }
 
 impl Session {
-    pub fn new(ip: IpAddr, is_logged_in: bool) -> Session {
+    pub fn new(client: Client, is_logged_in: bool) -> Session {
         Session {
-            ip,
+            client,
             is_closed: false,
             is_logged_in,
             version: Version::Resp2,
-            name: Vec::new(),
             subscriptions: BTreeSet::new(),
             gateway: None,
         }
@@ -49,7 +47,7 @@ impl Session {
 
     /// Appends a `+switch-master` message for each subscription, if the client's gateway has changed.
     pub fn notify(&mut self, topology: &Topology, out: &mut Vec<u8>) {
-        let Some(new) = topology.gateway_for(self.ip) else { return };
+        let Some(new) = topology.gateway_for(self.client.remote.ip()) else { return };
         let Some(old) = self.gateway.replace(new.clone()).filter(|old| old != new) else { return };
 
         let mut reply = Reply::new(out, self.version);
@@ -110,21 +108,15 @@ impl Session {
                 strings(reply, &topology.names.iter().map(String::as_bytes).collect::<Vec<_>>());
             }
             ("info", _) => reply.verbatim("txt", &self.info(topology)),
-            ("client", [subcommand, args @ ..]) => match (&*word(subcommand), args) {
-                ("setname", [name]) => {
-                    self.name = name.to_vec();
-                    reply.ok();
-                }
-                ("getname", []) if self.name.is_empty() => reply.null(),
-                ("getname", []) => reply.bulk(&self.name),
-                ("setinfo", [_, _]) => reply.ok(),
-                (other, _) => return Err(format!("ERR unknown subcommand '{other}'")),
-            },
+            ("client", [subcommand, args @ ..]) => self.client.run(&word(subcommand), args, reply)?,
+            ("command", _) => client::command(args, reply)?,
+            ("acl", [subcommand]) if word(subcommand) == "whoami" => reply.bulk(&self.client.user),
+            ("acl", [subcommand, ..]) => return Err(client::unknown_subcommand(&word(subcommand))),
             ("sentinel", [subcommand, args @ ..]) => self.sentinel(&word(subcommand), args, topology, reply)?,
             ("subscribe" | "psubscribe", [_, ..]) | ("unsubscribe" | "punsubscribe", _) => {
                 self.change_subscriptions(command, args, reply)?;
             }
-            ("auth" | "ping" | "role" | "client" | "sentinel" | "subscribe" | "psubscribe", _) => {
+            _ if client::COMMANDS.iter().any(|(name, _)| *name == command) => {
                 return Err(format!("ERR wrong number of arguments for '{command}' command"));
             }
             _ => return Err(format!("ERR unknown command '{command}': the Sentinel port serves no keys")),
@@ -134,9 +126,12 @@ impl Session {
     }
 
     fn log_in(&mut self, log_in: LogIn<'_>, user: &[u8], password: &[u8]) -> Result<(), String> {
-        if !log_in(&String::from_utf8_lossy(user), password) {
+        let user = String::from_utf8_lossy(user);
+        if !log_in(&user, password) {
             return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
         }
+
+        self.client.user = user.into_owned();
         self.is_logged_in = true;
         Ok(())
     }
@@ -152,10 +147,7 @@ impl Session {
         while let [option, rest @ ..] = options {
             options = match (&*word(option), rest) {
                 ("auth", [user, password, rest @ ..]) => self.log_in(log_in, user, password).map(|()| rest)?,
-                ("setname", [name, rest @ ..]) => {
-                    self.name = name.to_vec();
-                    rest
-                }
+                ("setname", [name, rest @ ..]) => self.client.set_name(name).map(|()| rest)?,
                 (other, _) => return Err(format!("ERR Syntax error in HELLO option '{other}'")),
             };
         }
@@ -173,9 +165,8 @@ impl Session {
             reply.bulk(text);
         }
         reply.integer(version.number().into());
-        // No command of this port takes a client ID.
         reply.bulk("id");
-        reply.integer(1);
+        reply.integer(self.client.id);
         for text in ["mode", "sentinel", "modules"] {
             reply.bulk(text);
         }
@@ -236,7 +227,12 @@ impl Session {
     }
 
     fn masters<'a>(&self, topology: &'a Topology) -> Vec<(&'a str, &'a Instance)> {
-        topology.names.iter().map(String::as_str).zip(topology.gateway_for(self.ip).into_iter().cycle()).collect()
+        topology
+            .names
+            .iter()
+            .map(String::as_str)
+            .zip(topology.gateway_for(self.client.remote.ip()).into_iter().cycle())
+            .collect()
     }
 
     fn info(&self, topology: &Topology) -> String {
@@ -296,7 +292,7 @@ impl Session {
 }
 
 /// Returns a command word in lower case, in a form that is safe in an error reply.
-fn word(arg: &[u8]) -> String {
+pub fn word(arg: &[u8]) -> String {
     arg[..arg.len().min(128)].to_ascii_lowercase().escape_ascii().to_string()
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the Sentinel protocol, byte for byte, and of the choice of a gateway.
 
+use super::client::{COMMANDS, Client};
 use super::session::Session;
 use super::topology::{Instance, Topology};
 use dcache_protocol::NodeId;
@@ -8,6 +9,19 @@ use std::net::{IpAddr, Ipv4Addr};
 fn topology(nodes: &[u64]) -> Topology {
     let gateway = |id: &u64| Instance { node: NodeId(*id), host: format!("n{id}"), port: "1".into(), is_down: false };
     Topology { names: vec!["m".into()], gateways: nodes.iter().map(gateway).collect(), ..Topology::default() }
+}
+
+fn session() -> Session {
+    let address = |port| (Ipv4Addr::LOCALHOST, port).into();
+    Session::new(Client::new(7, address(40_000), address(26_379)), false)
+}
+
+fn request(session: &mut Session, line: &str) -> String {
+    let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+    let mut out = Vec::new();
+
+    session.execute(&args, &topology(&[1]), &mut |_, password| password == b"yes", &mut out);
+    String::from_utf8_lossy(&out).replace("\r\n", "|")
 }
 
 #[test]
@@ -23,7 +37,7 @@ fn clients_spread_and_move_only_with_their_gateway() {
 
 #[test]
 fn session_logs_in_discovers_and_follows_switches() {
-    let mut session = Session::new(Ipv4Addr::LOCALHOST.into(), false);
+    let mut session = session();
     let switch = "$14|+switch-master|$11|m n1 1 n2 1|";
     for (nodes, line, expected) in [
         (&[1][..], "SENTINEL MASTERS", "-NOAUTH Authentication required.|"),
@@ -46,4 +60,31 @@ fn session_logs_in_discovers_and_follows_switches() {
         session.execute(&args, &topology(nodes), &mut |_, password| password == b"yes", &mut out);
         assert_eq!(String::from_utf8_lossy(&out).replace("\r\n", "|"), expected, "{line}");
     }
+}
+
+#[test]
+fn handshakes_of_client_libraries_succeed() {
+    let mut session = session();
+    assert!(request(&mut session, "CLIENT ID").starts_with("-NOAUTH"));
+    assert!(request(&mut session, "HELLO 3 AUTH ana yes SETNAME app").contains("|id|:7|"));
+
+    for (line, expected) in [
+        ("CLIENT TRACKING ON OPTIN", "+OK|"),
+        ("CLIENT TRACKING on PREFIX a BCAST NOLOOP", "+OK|"),
+        ("CLIENT TRACKING ON PREFIX", "-ERR syntax error|"),
+        ("CLIENT NO-EVICT ON", "+OK|"),
+        ("CLIENT NO-TOUCH maybe", "-ERR syntax error|"),
+        ("CLIENT CAPA redirect", "+OK|"),
+        ("CLIENT ID", ":7|"),
+        ("CLIENT SETNAME a\nb", "-ERR Client names cannot contain spaces, newlines or special characters.|"),
+        ("ACL WHOAMI", "$3|ana|"),
+        ("COMMAND INFO ping get", "*2|*10|$4|ping|:-1|~0|:0|:0|:0|~0|~0|~0|~0|_|"),
+        ("COMMAND DOCS", "%0|"),
+    ] {
+        assert_eq!(request(&mut session, line), expected, "{line}");
+    }
+
+    let info = request(&mut session, "CLIENT INFO");
+    assert!(info.contains("id=7 addr=127.0.0.1:40000 laddr=127.0.0.1:26379 name=app "), "{info}");
+    assert!(request(&mut session, "COMMAND").starts_with(&format!("*{}|*10|", COMMANDS.len())));
 }
