@@ -55,6 +55,7 @@ fn invalid_document_prevents_every_change() {
         (NAMESPACE, "stdin:7: namespace a is already declared at stdin:2"),
         ("kind: Namespace\nname: b\nmatch: {prefix: 'a:'}", "already matches the same keys"),
         ("kind: Users", "did you mean `User`"),
+        ("kind: User\nname: a b\nrules: +get", "stdin:7: invalid user name \"a b\""),
         ("kind: User\nname: u\nrules: +nosuch", "Unknown command"),
         ("kind: User\nname: u\nrules: +get >hunter2", "must not contain passwords"),
         ("kind: User\nname: u\nrules: +get\npassword: hunter2", "stdin:11"),

@@ -12,7 +12,7 @@ use dcache_protocol::control::API_VERSION;
 use dcache_protocol::namespace::{PinPattern, PinRule};
 use dcache_protocol::settings::SNAPSHOT_SCHEDULE;
 use dcache_protocol::snapshot::Schedule;
-use dcache_protocol::user::hash_password;
+use dcache_protocol::user::{check_user_name, hash_password};
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use std::collections::BTreeMap;
@@ -222,6 +222,8 @@ impl Loader {
 
     fn add_user(&mut self, document: &Document<'_>) -> Result<()> {
         let UserDocument { name, rules, role, enabled, password_file, password_hash, .. } = document.parse()?;
+        check_user_name(&name).map_err(|why| document.error(format!("invalid user name {name:?}: {why}")))?;
+
         let hashes = password_hash.into_iter().flat_map(Strings::into_vec);
         let mut password_hashes: Vec<String> = hashes.map(|hash| hash.to_ascii_lowercase()).collect();
         for file in password_file.into_iter().flat_map(Strings::into_vec) {
