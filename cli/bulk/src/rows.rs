@@ -22,6 +22,12 @@ use std::collections::BTreeMap;
 
 const BASE64: &str = "base64";
 
+/// The TTL that Redis reports for a key without one.
+pub const NO_EXPIRY: i64 = -1;
+
+/// The explanation for any other negative TTL.
+pub const NEGATIVE_EXPIRY: &str = "the only valid negative value is -1, which means no expiry";
+
 /// One key with its value. Hand-written rows may omit most fields, and may give a TTL instead of an expiry time.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -35,9 +41,9 @@ pub struct Row {
     pub value: Value,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "expiry", skip_serializing_if = "Option::is_none")]
     pub expires_at_ms: Option<u64>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "expiry", skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
     /// The TTL, as a duration such as `10m` or a number of seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -54,6 +60,17 @@ pub struct Row {
 #[allow(clippy::trivially_copy_pass_by_ref)]
 fn is_first(database: &u16) -> bool {
     *database == 0
+}
+
+/// Reads an expiry in milliseconds, which may be [`NO_EXPIRY`].
+fn expiry<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    match Value::deserialize(deserializer)? {
+        value if value == NO_EXPIRY => Ok(None),
+        value if value.as_i64().is_some_and(i64::is_negative) => {
+            Err(serde::de::Error::custom(format!("an expiry is {value}; {NEGATIVE_EXPIRY}")))
+        }
+        value => Option::deserialize(value).map_err(serde::de::Error::custom),
+    }
 }
 
 const KINDS: [RdbKind; 6] =
@@ -83,6 +100,8 @@ impl Row {
             (Some(Value::Number(seconds)), None) if seconds.as_f64().is_some_and(|seconds| seconds >= 0.0) => {
                 seconds.as_f64().map(|seconds| (seconds * 1000.0) as u64)
             }
+            (Some(Value::Number(seconds)), None) if seconds.as_f64() == Some(NO_EXPIRY as f64) => None,
+            (Some(Value::Number(seconds)), None) => return Err(format!("ttl is {seconds}; {NEGATIVE_EXPIRY}")),
             (Some(_), _) => return Err("ttl must be a duration such as 10m, or a number of seconds".into()),
         };
         let expires_at_ms = self.expires_at_ms.or_else(|| ttl_ms.map(|ttl| now_ms.saturating_add(ttl)));
@@ -360,6 +379,8 @@ mod tests {
                 r#"{"key":"a","value":"b","ttl":1.5}"#,
                 r#"{"key":"a","type":"string","value":"b","expiresAtMs":1001500}"#,
             ),
+            (r#"{"key":"a","value":"b","ttl":-1}"#, r#"{"key":"a","type":"string","value":"b"}"#),
+            (r#"{"key":"a","value":"b","ttlMs":-1}"#, r#"{"key":"a","type":"string","value":"b"}"#),
             (r#"{"key":"a","value":{"b":true}}"#, r#"{"key":"a","type":"hash","value":{"b":"true"}}"#),
             (r#"{"key":"a","type":"ZSET","value":{"b":"2"}}"#, r#"{"key":"a","type":"zset","value":{"b":2.0}}"#),
         ] {
@@ -373,7 +394,9 @@ mod tests {
             (r#"{"key":"a","value":[]}"#, "a list must not be empty"),
             (r#"{"key":"a","type":"set","value":"b"}"#, "the value of a set must be an array"),
             (r#"{"key":"a","type":"text","value":"b"}"#, "unknown type \"text\""),
-            (r#"{"key":"a","value":"b","ttl":-1}"#, "ttl must be a duration such as 10m, or a number of seconds"),
+            (r#"{"key":"a","value":"b","ttl":true}"#, "ttl must be a duration such as 10m, or a number of seconds"),
+            (r#"{"key":"a","value":"b","ttl":-2}"#, "-1, which means no expiry"),
+            (r#"{"key":"a","value":"b","ttlMs":-2}"#, "-1, which means no expiry"),
             (r#"{"key":"a","value":[["b"]]}"#, "expected a string, found an array or an object"),
         ] {
             let error = again(line).unwrap_err();

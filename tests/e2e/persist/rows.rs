@@ -67,6 +67,19 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     let pandas = import("pandas.csv", pandas, 0, &[("a", "1.0"), ("b", "2")]);
     assert!(pandas.contains("unnamed column 1: 2 keys") && pandas.contains("column \"note\": 1 key (a)"), "{pandas}");
 
+    import("comment", format!("# exported today\n// by hand\n{lines}").as_bytes(), 0, &both);
+    import("mac.ndjson", lines.replace('\n', "\r").as_bytes(), 0, &both);
+    import("forever.csv", b"key,value,ttl,expiresAtMs\na,1,-1,\nb,2,,-1.0\n", 0, &[("a", "1"), ("b", "2")]);
+    for (name, text, line) in [
+        ("first.csv", "key,value,ttl\nc,3,N/A\na,1,600\n", "(line 2)"),
+        ("windows.csv", "key,value,ttl\r\na,1,\r\n\r\nc,\"x\r\ny\",N/A\r\n", "(line 4)"),
+        ("mac.csv", "key,value,ttl\ra,1,\rc,3,N/A", "(line 3)"),
+        ("first.ndjson", "{\"key\":\"c\"}\r{\"key\":\"a\",\"value\":1}\r", "(line 1)"),
+    ] {
+        let output = import(name, text.as_bytes(), 9, &both[..1]);
+        assert!(output.contains(line), "{name}: {output}");
+    }
+
     let partly = import("partly.ndjson", b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"c\"}\nnonsense\n", 9, &both[..1]);
     assert!(partly.contains("missing value: 1 key (line 2)") && partly.contains("(line 3)"), "{partly}");
     let unclosed = import("unclosed.csv", b"key,value\na,1\nb,\"2\nc,3\n", 9, &both[..1]);
@@ -83,6 +96,7 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
         ("twice.csv", b"key,value,Value\na,1,2\n", "more than one value column"),
         ("thousands.csv", b"key;value;ttl\na;1;6.000\n", "write a whole number"),
         ("rounded.csv", b"key,value,expiresAtMs\na,1,4.10244E+12\n", "write a whole number"),
+        ("missing.csv", b"key,value,ttl\na,1,-2\n", "-1, which means no expiry"),
         ("short.csv", b"key,value\na\n", "the row has 1 field, but the header has 2"),
     ] {
         let output = import(name, text, 2, &[]);

@@ -1,12 +1,12 @@
 //! Reads NDJSON or CSV rows, and converts them into the same requests as an RDB import.
 //!
-//! An invalid row is skipped and reported with its line number. If the first row is invalid, the import fails, because
+//! An invalid row is skipped and reported with its line number. If no row is valid, the import fails, because
 //! the file is probably the wrong one. Unknown CSV columns are left out, and reported with the keys that had a value
 //! in them.
 
 use super::requests::{ImportBatch, ImportRequests};
 use super::whole_rows::WholeRows;
-use crate::rows::Row;
+use crate::rows::{NEGATIVE_EXPIRY, NO_EXPIRY, Row};
 use dcache_protocol::text::counted;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::file::Bookmark;
@@ -72,6 +72,10 @@ pub fn format_of(begin: &[u8], name: &str) -> FileFormat {
         // Pass UTF-16, which PowerShell's `>` writes, to the text reader, because it gives a specific error.
         _ if begin.starts_with(b"\xFF\xFE") || begin.starts_with(b"\xFE\xFF") => FileFormat::Ndjson,
         _ if is_table(text) => FileFormat::Csv,
+        _ if has_json_after_comments(text) => FileFormat::Ndjson,
+        Some(_) if [".ndjson", ".jsonl", ".json"].iter().any(|ending| name.to_ascii_lowercase().ends_with(ending)) => {
+            FileFormat::Ndjson
+        }
         _ => FileFormat::Rdb,
     }
 }
@@ -88,7 +92,10 @@ pub struct TextReader<'a> {
     pub send: &'a mut dyn FnMut(ImportBatch) -> bool,
     /// Number of invalid rows since the last valid one.
     wrong: u32,
-    is_first: bool,
+    /// Whether a row was valid, or was imported before a resume.
+    has_valid_row: bool,
+    /// The description of the first invalid row.
+    first_error: Option<String>,
 }
 
 impl<'a> TextReader<'a> {
@@ -99,7 +106,7 @@ impl<'a> TextReader<'a> {
         from: u64,
         send: &'a mut dyn FnMut(ImportBatch) -> bool,
     ) -> TextReader<'a> {
-        TextReader { requests, now_ms, from, send, wrong: 0, is_first: true }
+        TextReader { requests, now_ms, from, send, wrong: 0, has_valid_row: from > 0, first_error: None }
     }
 
     /// Reads all rows of `input`: as CSV if `format` is `Csv`, and as NDJSON otherwise.
@@ -112,8 +119,13 @@ impl<'a> TextReader<'a> {
         let skipped = if begin.starts_with(BOM) { BOM.len() } else { 0 };
         input.consume(skipped);
         match format {
-            FileFormat::Csv => self.read_table(input, skipped as u64),
-            _ => self.read_lines(BufReader::new(WholeRows::new(input, None)), skipped as u64),
+            FileFormat::Csv => self.read_table(input, skipped as u64)?,
+            _ => self.read_lines(BufReader::new(WholeRows::new(input, None)), skipped as u64)?,
+        }
+
+        match self.first_error {
+            Some(why) if !self.has_valid_row => Err(ReadingEnd::Foreign(why)),
+            _ => Ok(()),
         }
     }
 
@@ -121,17 +133,18 @@ impl<'a> TextReader<'a> {
         let mut line = Vec::new();
         for number in 1u64.. {
             line.clear();
-            let length = input.read_until(b'\n', &mut line)? as u64;
+            let length = read_line(&mut input, &mut line)? as u64;
             if length == 0 {
                 break;
             }
             at += length;
             let text = line.trim_ascii();
-            if text.is_empty() || at <= self.from {
+            if text.is_empty() || is_comment(text) || at <= self.from {
                 continue;
             }
 
-            if self.is_first && text.starts_with(b"[") {
+            let is_first = !self.has_valid_row && self.first_error.is_none();
+            if is_first && text.starts_with(b"[") {
                 let why = "expected one JSON object per line, found an array; convert it with `jq -c '.[]'`";
                 return Err(ReadingEnd::Foreign(why.into()));
             }
@@ -155,8 +168,11 @@ impl<'a> TextReader<'a> {
         let foreign = ReadingEnd::Foreign;
         let mut record = csv::ByteRecord::new();
         loop {
-            let line = reader.position().line();
-            match reader.read_byte_record(&mut record) {
+            let read = reader.read_byte_record(&mut record);
+            // The parser's own count is wrong after an empty line or a CR.
+            let line = reader.get_mut().take_row_line();
+
+            match read {
                 Ok(false) if columns.is_empty() => return Err(foreign("the file has no header row".into())),
                 Ok(false) => return Ok(()),
                 Ok(true) => {}
@@ -187,10 +203,11 @@ impl<'a> TextReader<'a> {
 
     /// Imports a row. `omitted` describes the columns that were left out of it.
     fn take(&mut self, row: Result<Row, String>, omitted: &[&str], line: u64, at: u64) -> Result<(), ReadingEnd> {
-        let is_first = std::mem::take(&mut self.is_first);
         match row.and_then(|row| row.records(self.now_ms)) {
             Ok(records) => {
                 self.wrong = 0;
+                self.has_valid_row = true;
+
                 let last = records.len() - 1;
                 for (index, record) in records.into_iter().enumerate() {
                     let bookmark = (index == last).then_some(Bookmark {
@@ -207,8 +224,8 @@ impl<'a> TextReader<'a> {
                     }
                 }
             }
-            Err(why) if is_first => return Err(ReadingEnd::Foreign(format!("line {line}: {why}"))),
             Err(why) => {
+                self.first_error.get_or_insert_with(|| format!("line {line}: {why}"));
                 self.wrong += 1;
                 if self.wrong >= WRONG_MAX {
                     return Err(ReadingEnd::Foreign(format!(
@@ -226,6 +243,36 @@ impl<'a> TextReader<'a> {
         }
         Ok(())
     }
+}
+
+/// Appends the next line to `line`, with its ending of LF, CR LF or CR. Returns the line's length.
+fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<usize> {
+    loop {
+        let available = input.fill_buf()?;
+        let end = available.iter().position(|byte| matches!(byte, b'\r' | b'\n'));
+        let length = end.map_or(available.len(), |end| end + 1);
+
+        line.extend_from_slice(&available[..length]);
+        input.consume(length);
+        if end.is_some() || length == 0 {
+            break;
+        }
+    }
+
+    if line.ends_with(b"\r") && input.fill_buf()?.starts_with(b"\n") {
+        line.push(b'\n');
+        input.consume(1);
+    }
+    Ok(line.len())
+}
+
+fn is_comment(line: &[u8]) -> bool {
+    line.starts_with(b"#") || line.starts_with(b"//")
+}
+
+fn has_json_after_comments(text: &[u8]) -> bool {
+    let mut lines = text.split(|byte| matches!(byte, b'\r' | b'\n')).map(<[u8]>::trim_ascii);
+    lines.find(|line| !line.is_empty() && !is_comment(line)).is_some_and(|line| line.starts_with(b"{"))
 }
 
 /// Returns the error message without its line and column, which are relative to the single line that was parsed.
@@ -321,6 +368,10 @@ fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec
             "expiresAtMs" | "ttlMs" | "database" | "ttl" => match whole_number(text.trim()) {
                 Some(number) => number.into(),
                 None if text.trim().is_empty() => continue,
+                None if name != "database" && text.trim().starts_with('-') => match whole_number(&text.trim()[1..]) {
+                    Some(1) => NO_EXPIRY.into(),
+                    _ => return Err(format!("{name} is {text:?}; {NEGATIVE_EXPIRY}")),
+                },
                 None if name == "ttl" && text.trim().ends_with(char::is_alphabetic) => text.trim().into(),
                 None => {
                     return Err(format!("{name} is {text:?}; write a whole number without separators or an exponent"));

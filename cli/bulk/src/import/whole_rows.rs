@@ -3,6 +3,7 @@
 //! The parsers hold a row in memory, and the CSV parser accepts a quote that is never closed. This filter rejects such
 //! a quote and any oversized row before a parser sees them. It buffers long rows on disk until their end is found.
 
+use std::collections::VecDeque;
 use std::io::{self, BufRead, Read, Seek, Write};
 use tempfile::SpooledTempFile;
 
@@ -27,8 +28,22 @@ pub struct WholeRows<R> {
 impl<R: BufRead> WholeRows<R> {
     /// Wraps `input`, which is CSV if it has a `separator`, and has one row per line otherwise.
     pub fn new(input: R, separator: Option<u8>) -> WholeRows<R> {
-        let scanner = Scanner { separator, state: State::FieldStart, line: 1, row_line: 1, quote_line: 1, length: 0 };
+        let scanner = Scanner {
+            separator,
+            state: State::FieldStart,
+            line: 1,
+            row_line: 1,
+            quote_line: 1,
+            length: 0,
+            follows_cr: false,
+            row_lines: VecDeque::new(),
+        };
         WholeRows { input, scanner, ready: buffer(), pending: buffer(), end: None }
+    }
+
+    /// Returns the line on which the next CSV row starts. Call it once for each row, after the row has been read.
+    pub fn take_row_line(&mut self) -> u64 {
+        self.scanner.row_lines.pop_front().unwrap_or(self.scanner.line)
     }
 
     fn fill(&mut self) -> io::Result<()> {
@@ -88,6 +103,9 @@ struct Scanner {
     quote_line: u64,
     /// Bytes of the current row so far.
     length: u64,
+    follows_cr: bool,
+    /// The first line of each CSV row that has not been parsed yet. An empty line is not a row.
+    row_lines: VecDeque<u64>,
 }
 
 impl Scanner {
@@ -96,12 +114,17 @@ impl Scanner {
         let mut whole = None;
         let is_csv = self.separator.is_some();
         for (index, &byte) in chunk.iter().enumerate() {
-            self.line += u64::from(byte == b'\n');
+            if is_csv && self.length == 0 && !matches!(byte, b'\n' | b'\r') {
+                self.row_lines.push_back(self.line);
+            }
+
+            let follows_cr = std::mem::replace(&mut self.follows_cr, byte == b'\r');
+            self.line += u64::from(byte == b'\r' || (byte == b'\n' && !follows_cr));
             self.length += 1;
             self.state = match (self.state, byte) {
                 (State::Quoted, b'"') => State::Closed,
                 (State::Quoted, _) | (State::Closed, b'"') => State::Quoted,
-                (_, b'\n' | b'\r') if is_csv || byte == b'\n' => {
+                (_, b'\n' | b'\r') => {
                     whole = Some(index + 1);
                     self.row_line = self.line;
                     self.length = 0;
