@@ -11,6 +11,7 @@ mod aof;
 mod at_startup;
 mod commands;
 mod deadlines;
+mod encoded;
 mod expiry;
 mod ledger;
 mod live;
@@ -37,6 +38,7 @@ use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
 use dcache_client::Value;
 use deadlines::Deadlines;
+use encoded::{EncodedPipeline, Replies};
 use expiry::ExpiryRules;
 use ledger::Ledger;
 use report::ImportReport;
@@ -157,6 +159,9 @@ async fn load(
         Ok(()) => {
             run.kept.forget();
             report.print(&app.out, done)?;
+            if report.has_skipped_commands {
+                app.out.status(report::REWRITE_HINT);
+            }
             Ok(if report.is_whole() { Exit::Ok } else { Exit::Partial })
         }
         Err(error) => {
@@ -285,7 +290,7 @@ impl<'a> ImportRun<'a> {
         let mut batches = self.source.read(wanted, self.progress.bookmark(), self.rules.now_ms());
         let mut large = LargeImport { begun: self.progress.begun.clone(), ..LargeImport::default() };
         while let Some(batch) = batches.recv().await {
-            let ImportBatch { requests, report, bookmark, deadlines, stream_database, .. } = batch?;
+            let ImportBatch { requests, whole_keys, report, bookmark, deadlines, stream_database, .. } = batch?;
             if let Some(start) = &mut self.stream_start {
                 start.database = stream_database.unwrap_or(start.database);
                 for (id, scope, at_ms) in deadlines {
@@ -295,6 +300,7 @@ impl<'a> ImportRun<'a> {
 
             self.report.add(report);
             self.send(requests, &mut large).await?;
+            self.send_whole(whole_keys).await?;
             self.shown.show(self.report.bytes, self.report.keys(), self.report.skipped_keys());
 
             if let Some(bookmark) = bookmark {
@@ -309,9 +315,30 @@ impl<'a> ImportRun<'a> {
         }
 
         match &mut self.gateway {
-            Some(gateway) => self.stored.verify(self.app, gateway, &self.rules, &mut self.report).await,
-            None => Ok(()),
+            Some(gateway) if self.source.startup.is_none() => {
+                self.stored.verify(self.app, gateway, &self.rules, &mut self.report).await
+            }
+            _ => Ok(()),
         }
+    }
+
+    /// Sends the keys that a node's first import has not decoded.
+    async fn send_whole(&mut self, mut pipeline: EncodedPipeline) -> Result<()> {
+        let Some(gateway) = self.gateway.as_mut().filter(|_| !pipeline.is_empty()) else { return Ok(()) };
+
+        // The other requests rely on the database that they selected.
+        pipeline.select(self.selected);
+        let mut replies = Replies::default();
+        gateway.connection().pipeline_encoded(pipeline.bytes(), pipeline.len(), |reply| replies.add(reply)).await?;
+
+        for kind in pipeline.stored(&replies) {
+            self.report.imported(kind.name());
+        }
+        pipeline.for_each_failure(replies, |args, error| {
+            let why = error.map(|error| error.message).unwrap_or_default();
+            self.report.skipped(&why, args.get(1).unwrap_or_default());
+        });
+        Ok(())
     }
 
     async fn send(&mut self, mut requests: Vec<ImportRequest>, large: &mut LargeImport) -> Result<()> {

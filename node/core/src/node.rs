@@ -4,7 +4,7 @@ mod busy;
 mod clocks;
 mod compression;
 mod delayed_flush;
-mod files;
+pub mod files;
 pub mod maxmemory;
 mod misplaced;
 mod observe;
@@ -184,6 +184,7 @@ impl Node {
             random: SplitMix::new(config.seed),
             unix: Arc::clone(&time.unix),
             monotonic: config.clock.monotonic,
+            is_clock_frozen: false,
         };
 
         let clients = Clients::new(config.clients_max, config.memory_bytes);

@@ -1,6 +1,7 @@
 //! Operating system interfaces: process information, clocks, threads, timers, sockets and paths.
 
 pub mod allocator;
+pub(crate) mod exemption;
 pub mod os;
 pub mod paths;
 pub mod process;

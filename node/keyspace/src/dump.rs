@@ -19,17 +19,17 @@ use dcache_engine::{Edit, EntryUse, Kind, Op, TagHash, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_rdb;
 use dcache_rdb::RdbVersion;
-use dcache_rdb::payload::{PayloadReader, body_of, of_value};
+use dcache_rdb::payload::{ElementRef, PayloadReader, body_of, of_value, visit_elements};
 use dcache_rdb::value::Element;
 use dcache_rdb::write::{EncodedValue, ValueWriter};
 
 /// Returns the `DUMP` payload of `value`.
 fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
-    of_value(encoded(value, ahead_ms))
+    of_value(encode(value, ahead_ms).1)
 }
 
-/// Encodes `value` for an RDB file. Field expiries are converted to Unix time, which is `ahead_ms` ahead of entry time.
-pub fn encoded(value: ValueRef<'_>, ahead_ms: i64) -> EncodedValue {
+/// Returns the type and the RDB encoding of `value`. Unix time is `ahead_ms` ahead of entry time.
+pub fn encode(value: ValueRef<'_>, ahead_ms: i64) -> (dcache_rdb::RdbKind, EncodedValue) {
     let kind = match value.kind() {
         Kind::List => dcache_rdb::RdbKind::List,
         Kind::Set => dcache_rdb::RdbKind::Set,
@@ -56,7 +56,7 @@ pub fn encoded(value: ValueRef<'_>, ahead_ms: i64) -> EncodedValue {
         });
     }
 
-    writer.finish()
+    (kind, writer.finish())
 }
 
 /// Implements `DUMP key`.
@@ -94,10 +94,25 @@ fn restored(context: &Context<'_>, body: &[u8], version: RdbVersion) -> Option<O
     let value = context.build(kind, |edit| {
         is_whole = match kind {
             Kind::Stream => stream::fill(edit, &mut reader, body.len()).is_some(),
-            _ => fill(edit, &mut reader, epoch_ms).is_some(),
+            _ => fill_borrowed(edit, body).unwrap_or_else(|| fill(edit, &mut reader, epoch_ms).is_some()),
         };
     });
     is_whole.then_some(value)
+}
+
+/// Returns the result of [`fill`] without copying the elements, or `None` if the encoding of `body` does not allow that.
+fn fill_borrowed(edit: &mut Edit, body: &[u8]) -> Option<bool> {
+    let is_valid = visit_elements(body, |element| match element {
+        ElementRef::Item(item) => {
+            edit.push_back(item);
+            true
+        }
+        ElementRef::Member(member) => edit.add(member),
+        ElementRef::Scored(member, score) => edit.put_score(member, score),
+        ElementRef::Field(field, value) => edit.put_field(field, value, None),
+    })?;
+
+    Some(is_valid && !edit.is_empty())
 }
 
 fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, epoch_ms: i64) -> Option<()> {

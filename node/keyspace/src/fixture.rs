@@ -49,6 +49,7 @@ impl Keys {
             random: SplitMix::new(1),
             unix: Default::default(),
             monotonic: || Duration::ZERO,
+            is_clock_frozen: false,
         };
         Keys { keyspace, namespaces: Namespaces::new(&BTreeMap::new(), &BTreeMap::new()) }
     }

@@ -81,6 +81,8 @@ pub struct Keyspace {
     pub unix: Arc<UnixTime>,
     /// A function that reads the monotonic clock, which is used for the deadlines of blocked clients.
     pub monotonic: fn() -> Duration,
+    /// Whether the clock is fixed in the past while a file is replayed, so that any timestamp is plausible.
+    pub is_clock_frozen: bool,
 }
 
 /// A deterministic, thread-safe pseudorandom number generator (splitmix64).

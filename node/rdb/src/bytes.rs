@@ -6,6 +6,7 @@
 //! ```
 
 use super::{Interruption, Parsed};
+use std::borrow::Cow;
 
 /// Maximum length of a string that is read in one piece. Equal to the maximum size of a value.
 pub const TEXT_BYTES_MAX: u64 = 512 << 20;
@@ -81,6 +82,29 @@ impl<'a> UnreadBytes<'a> {
     pub fn skip_text(&mut self) -> Parsed<()> {
         let length = self.length()?;
         self.bytes(length).map(|_| ())
+    }
+
+    /// Skips a string in any encoding, and returns an upper bound of its decoded length.
+    pub fn skip_any_text(&mut self) -> Parsed<u64> {
+        let (stored, decoded) = match self.head()? {
+            LengthPrefix::Length(length) => (length, length),
+            LengthPrefix::Form(form @ 0..=2) => (1 << form, "-2147483648".len() as u64),
+            LengthPrefix::Form(3) => (self.length()?, self.length()?),
+            LengthPrefix::Form(_) => return Err(Interruption::Bad("unknown string encoding")),
+        };
+
+        self.bytes(bounded(stored)?)?;
+        bounded(decoded)
+    }
+
+    /// Reads a string, which is copied only if it is an integer or is compressed.
+    pub fn borrowed_text(&mut self) -> Parsed<Cow<'a, [u8]>> {
+        let mut rest = *self;
+        let LengthPrefix::Length(length) = rest.head()? else { return self.text().map(Cow::Owned) };
+        let text = rest.bytes(bounded(length)?)?;
+
+        *self = rest;
+        Ok(Cow::Borrowed(text))
     }
 
     pub fn text(&mut self) -> Parsed<Vec<u8>> {

@@ -3,6 +3,10 @@
 //! The reader yields each key, then its elements one at a time, then an end marker. Reading can be stopped between two
 //! keys and resumed later from a [`Bookmark`].
 
+mod whole;
+
+pub use whole::{NextKey, WHOLE_BYTES_MAX, WholeKey, WholeValue};
+
 use super::bytes::UnreadBytes;
 use super::value::{Element, ReadStep, Templates, ValueReader, skip_of_module};
 use super::{Interruption, Parsed, RdbKind, RdbVersion, checksum, codes};

@@ -15,6 +15,7 @@
 use super::bytes::UnreadBytes;
 use super::{Interruption, Parsed, whole};
 use dcache_protocol::resp::parse::parse_integer;
+use dcache_protocol::resp::reply::push_integer;
 
 const HEAD: usize = 6;
 const END: u8 = 0xff;
@@ -81,30 +82,80 @@ impl Pack {
     }
 }
 
+/// An element of a listpack.
+#[derive(Clone, Copy)]
+pub enum Packed<'a> {
+    Text(&'a [u8]),
+    Number(i64),
+}
+
+impl<'a> Packed<'a> {
+    /// Returns the element as a string. A number is written to `digits`.
+    #[inline]
+    pub fn text(self, digits: &'a mut Vec<u8>) -> &'a [u8] {
+        match self {
+            Packed::Text(text) => text,
+            Packed::Number(number) => {
+                digits.clear();
+                push_integer(number, digits);
+                digits
+            }
+        }
+    }
+}
+
+/// A reader for a listpack that borrows its elements.
+pub struct Listpack<'a>(UnreadBytes<'a>);
+
+impl<'a> Listpack<'a> {
+    pub fn new(bytes: &'a [u8]) -> Parsed<Listpack<'a>> {
+        let mut rest = UnreadBytes(bytes);
+        rest.bytes(HEAD as u64)?;
+        Ok(Listpack(rest))
+    }
+
+    /// Returns the next element, or `None` at the end of the block.
+    #[inline]
+    pub fn next(&mut self) -> Parsed<Option<Packed<'a>>> {
+        match listpack_element(&mut self.0)? {
+            None if !self.0.0.is_empty() => Err(Interruption::Bad("packed block has trailing data")),
+            element => Ok(element),
+        }
+    }
+}
+
 fn decimal(number: i64) -> Vec<u8> {
     number.to_string().into_bytes()
 }
 
 fn listpack(rest: &mut UnreadBytes<'_>) -> Parsed<Option<Vec<u8>>> {
+    Ok(listpack_element(rest)?.map(|element| match element {
+        Packed::Text(text) => text.to_vec(),
+        Packed::Number(number) => decimal(number),
+    }))
+}
+
+#[inline]
+fn listpack_element<'a>(rest: &mut UnreadBytes<'a>) -> Parsed<Option<Packed<'a>>> {
     let before = rest.0.len();
     let first = rest.byte()?;
     let element = match first {
         END => return Ok(None),
-        0..0x80 => decimal(i64::from(first)),
-        0x80..0xc0 => rest.bytes(u64::from(first & 63))?.to_vec(),
+        0..0x80 => Packed::Number(i64::from(first)),
+        0x80..0xc0 => Packed::Text(rest.bytes(u64::from(first & 63))?),
         0xc0..0xe0 => {
             let value = i64::from(first & 31) << 8 | i64::from(rest.byte()?);
-            decimal(if value >= 1 << 12 { value - (1 << 13) } else { value })
+            Packed::Number(if value >= 1 << 12 { value - (1 << 13) } else { value })
         }
         0xe0..0xf0 => {
             let length = u64::from(first & 15) << 8 | u64::from(rest.byte()?);
-            rest.bytes(length)?.to_vec()
+            Packed::Text(rest.bytes(length)?)
         }
         0xf0 => {
             let length = u32::from_le_bytes(rest.array()?);
-            rest.bytes(u64::from(length))?.to_vec()
+            Packed::Text(rest.bytes(u64::from(length))?)
         }
-        0xf1..=0xf4 => decimal(signed(rest, [2, 3, 4, 8][usize::from(first - 0xf1)])?),
+        0xf1..=0xf4 => Packed::Number(signed(rest, [2, 3, 4, 8][usize::from(first - 0xf1)])?),
         _ => return Err(Interruption::Bad("unknown listpack element encoding")),
     };
     rest.bytes(back_bytes(before - rest.0.len()) as u64)?;

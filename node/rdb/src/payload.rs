@@ -1,5 +1,9 @@
 //! `DUMP` payloads: a single value or a set of function libraries, followed by a version and a checksum.
 
+mod borrowed;
+
+pub use borrowed::{ElementRef, visit_elements};
+
 use super::bytes::{UnreadBytes, put_text};
 use super::value::{Element, ReadStep, Templates, ValueReader};
 use super::write::EncodedValue;

@@ -2,6 +2,8 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod fast_paths;
+
 use super::export::{Export, ExportFilter, RequestBatch};
 use super::file::{Checksum, FileReader, KeyRecord, LastUse, Record};
 use super::payload::{PayloadReader, body_of, of_libraries, of_value};

@@ -347,7 +347,7 @@ fn scored(member: Vec<u8>, score: f64) -> Parsed<Element> {
     if score.is_nan() { Err(Interruption::Bad("score is not a number")) } else { Ok(Element::Scored { member, score }) }
 }
 
-fn score_of(text: &[u8]) -> Parsed<f64> {
+pub(crate) fn score_of(text: &[u8]) -> Parsed<f64> {
     let score = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     score.ok_or(Interruption::Bad("score is not a number"))
 }

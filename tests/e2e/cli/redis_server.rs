@@ -2,6 +2,7 @@
 
 mod access;
 mod directives;
+mod first_import;
 mod saves;
 
 use dcache_harness::resp::RespClient;
@@ -22,7 +23,7 @@ fn command(home: &Home, args: &[&str]) -> Command {
 fn start(home: &Home, args: &[&str]) -> (Process, RespClient) {
     let port = home.free_port().to_string();
     let log = home.file("redis.log", "");
-    let more = ["--bind", home.host(), "--port", &port, "--logfile", "redis.log"];
+    let more = ["--bind", home.host(), "--port", &port, "--logfile", log.to_str().unwrap()];
     let mut process = Process(command(home, args).args(more).spawn().unwrap());
     wait_until("the server is ready", || {
         let text = std::fs::read_to_string(&log).unwrap();

@@ -62,6 +62,9 @@ fn input_that_is_not_replayed_fails_the_import() {
         (log.clone(), 0, "imported 1 key"),
         (log[..log.len() - 3].to_vec(), 9, "truncated"),
         ([&log[..], &commands(&["JSON.SET j $ 1"])].concat(), 9, "JSON.SET: unknown command"),
+        ([&log[..], &commands(&["JSON.SET j $ 1"])].concat(), 9, "BGREWRITEAOF"),
+        ([&log[..], &commands(&["MULTI", "SET c 3"])].concat(), 9, "imported 1 key"),
+        (commands(&["SET a 1", "BLPOP list 0", "SET b 2"]), 9, "cannot replay BLPOP"),
         ([BASE, &log].concat(), 9, "--format aof"),
         ([BASE, &[b'a'; 40]].concat(), 0, "imported 2 keys"),
         (b"\x1f\x8b\x08\0\0\0\0\0\0\x03".to_vec(), 9, "the gzip data is truncated"),
@@ -101,4 +104,33 @@ fn gzipped_input_is_imported_unless_damaged() {
             }
         }
     }
+}
+
+#[test]
+fn pending_entries_keep_their_delivery_time() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let mut client = RespClient::connect(&node.gateway);
+
+    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap();
+    let claim = format!("XCLAIM s g worker 0 1-1 TIME {} RETRYCOUNT 1 FORCE JUSTID", now.as_millis() - 7_200_000);
+    let log = commands(&["XADD s 1-1 f v", "XGROUP CREATE s g 0", &claim, "RENAME s jobs"]);
+    node.ok(&home, &["import", home.file("appendonly.aof", log).to_str().unwrap()]);
+
+    let mut idle_hours = |args: &[&str], line: usize| {
+        let reply = client.request(args);
+        reply.lines().nth(line).unwrap()[1..].parse::<u64>().expect(&reply) / 3_600_000
+    };
+    assert_eq!(idle_hours(&["XPENDING", "jobs", "g", "-", "+", "1"], 6), 2);
+    assert_eq!(idle_hours(&["XINFO", "CONSUMERS", "jobs", "g"], 11), 0);
+}
+
+#[cfg(feature = "volume")]
+#[test]
+fn keys_may_be_larger_than_their_file() {
+    let home = Home::new();
+    let lines: Vec<String> = (0..100).map(|day| format!("SETBIT day{day} 100000000 1")).collect();
+    let file = home.file("appendonly.aof", commands(&lines.iter().map(String::as_str).collect::<Vec<_>>()));
+
+    home.ok(&["import", file.to_str().unwrap(), "--dry-run", "--match", "day99"]);
 }

@@ -1,40 +1,85 @@
-//! Imports a Redis server's dump into a node of this process, before that node accepts clients.
+//! The import of a Redis server's dump when a node first starts in its place.
+//!
+//! The keys are sent without being decoded where possible. No client is connected yet, so the node's count of evictions
+//! replaces the check that `dcache import` makes at the end.
 
 use super::ledger::MISSING;
+use super::report::REWRITE_HINT;
 use super::{ImportFilter, ImportRun, ImportSource};
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::gateway::GatewayClient;
+use dcache_node::commands::Renames;
+use dcache_node::config::redis::RedisConfig;
 use dcache_protocol::text::counted;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::pin::Pin;
 
-/// Imports `file` over a connection that needs no login, and returns a summary. Like Redis, it fails if any key cannot
-/// be loaded, but accepts evictions.
+/// The directives that affect how Redis would load its files.
+#[derive(Clone, Debug)]
+pub(super) struct StartupRules {
+    /// Whether the file is the append-only file, whatever its first bytes are.
+    pub is_append_only: bool,
+    /// Whether an incomplete command or transaction at the end is left out with a warning.
+    pub loads_truncated: bool,
+    pub renames: Renames,
+}
+
+/// Imports `file` over a connection to the node in this process, and returns a summary. Fails unless every key was read
+/// and accepted. Keys may have been evicted afterwards.
 pub fn import_at_startup<'a>(
     app: &'a App,
+    redis: &RedisConfig,
     file: &'a Path,
     connection: UnixStream,
 ) -> Pin<Box<dyn Future<Output = Result<String>> + 'a>> {
-    Box::pin(async {
-        let all = ImportFilter { databases: Vec::new(), pattern: None, replaces: true, begun: None };
-        let mut run =
-            ImportRun::new(app, ImportSource::open(file, None)?, all, Some(GatewayClient::over(app, connection)?));
-        let ended = run.once().await;
-        run.shown.finish();
-        ended?;
+    let rules = StartupRules {
+        is_append_only: redis.value("appendonly") == "yes" && redis.path("dbfilename").as_deref() != Some(file),
+        loads_truncated: redis.value("aof-load-truncated") == "yes",
+        renames: redis.renames.clone(),
+    };
 
-        let report = &run.report;
-        let mut summary = counted(run.report.keys(), "key");
-        for (reason, group) in report.skipped.iter().chain(&report.partly) {
-            summary += &format!("; {}: {reason}", counted(group.keys, "key"));
-        }
+    Box::pin(import(app, rules, file, connection))
+}
 
-        match report.checksum {
-            Some(false) => Err(CliError::failed("the checksum is wrong")),
-            _ if report.skipped.keys().all(|reason| reason.starts_with(MISSING)) => Ok(summary),
-            _ => Err(CliError::failed(format!("loaded only {summary}"))),
-        }
-    })
+async fn import(app: &App, rules: StartupRules, file: &Path, connection: UnixStream) -> Result<String> {
+    let all = ImportFilter { databases: Vec::new(), pattern: None, replaces: true, begun: None };
+    let source = ImportSource::at_startup(file, rules)?;
+    let mut gateway = GatewayClient::over(app, connection)?;
+    let evicted_before = evicted_keys(&mut gateway).await?;
+
+    let mut run = ImportRun::new(app, source, all, Some(gateway));
+    let ended = run.once().await;
+    run.shown.finish();
+    ended?;
+
+    let evicted = match &mut run.gateway {
+        Some(gateway) => evicted_keys(gateway).await?.saturating_sub(evicted_before),
+        None => 0,
+    };
+
+    let report = &run.report;
+    let mut summary = counted(report.keys().saturating_sub(evicted), "key");
+    if evicted > 0 {
+        summary += &format!("; {}: {MISSING}", counted(evicted, "key"));
+    }
+    for (reason, group) in report.skipped.iter().chain(&report.partly) {
+        summary += &format!("; {}: {reason}", counted(group.keys, "key"));
+    }
+
+    match report.checksum {
+        Some(false) => Err(CliError::failed("the checksum is wrong")),
+        _ if report.skipped.is_empty() => Ok(summary),
+        _ if report.has_skipped_commands => Err(CliError::failed(format!("loaded only {summary}; {REWRITE_HINT}"))),
+        _ => Err(CliError::failed(format!("loaded only {summary}"))),
+    }
+}
+
+async fn evicted_keys(gateway: &mut GatewayClient) -> Result<u64> {
+    let info = gateway.call(&["INFO", "stats"]).await?;
+    let text = String::from_utf8_lossy(info.as_bytes().unwrap_or_default());
+    let count = text.lines().find_map(|line| line.strip_prefix("evicted_keys:")?.parse().ok());
+
+    count.ok_or_else(|| CliError::failed("the node does not report its evictions"))
 }

@@ -7,7 +7,7 @@ use dcache_protocol::resp::value::parse_value;
 const BATCH_COMMANDS: usize = 1000;
 
 /// Maximum length of an annotation line in an append-only file.
-const ANNOTATION_BYTES_MAX: usize = 4096;
+pub const ANNOTATION_BYTES_MAX: usize = 4096;
 
 /// A write command, with the source database that it applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +48,15 @@ impl ExpiryArg {
 }
 
 impl SourceWrite {
+    /// Creates a command from its arguments, which start with the name.
+    pub fn new(database: u64, args: Vec<Vec<u8>>, end: u64) -> SourceWrite {
+        let name = args.first().map(|name| String::from_utf8_lossy(name).to_ascii_uppercase()).unwrap_or_default();
+        let mut command = SourceWrite { database, name, args, end };
+
+        command.drop_settled_options();
+        command
+    }
+
     /// Returns argument `index`, or an empty slice if there is none.
     pub fn arg(&self, index: usize) -> &[u8] {
         self.args.get(index).map_or(&[], Vec::as_slice)
@@ -176,11 +185,11 @@ impl CommandReader {
             at += length;
             self.offset += length as u64;
 
-            let Some(name) = args.first().map(|name| String::from_utf8_lossy(name).to_ascii_uppercase()) else {
+            if args.is_empty() {
                 continue;
-            };
-            let mut command = SourceWrite { database: self.database, name, args, end: self.offset };
-            command.drop_settled_options();
+            }
+
+            let command = SourceWrite::new(self.database, args, self.offset);
             match &*command.name {
                 "SELECT" => self.database = command.number(1).ok_or("SELECT has no valid database number")?,
                 // The commands of a transaction are applied individually.

@@ -19,6 +19,10 @@ const OTHER: &str = "another reason";
 /// Maximum length of a reason or an example key, in characters. Both can quote the input.
 const TEXT_CHARS_MAX: usize = 300;
 
+/// The advice for an append-only file with commands that cannot be replayed.
+pub const REWRITE_HINT: &str =
+    "to replace the logged commands with their results, run BGREWRITEAOF on the old server first";
+
 /// A group of keys that share a reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyGroup {
@@ -51,6 +55,9 @@ pub struct ImportReport {
     pub commands: u64,
     /// Whether the file's checksum is correct. `None` if it has none.
     pub checksum: Option<bool>,
+    /// Whether `skipped` includes commands of an append-only file.
+    #[serde(skip)]
+    pub has_skipped_commands: bool,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -89,6 +96,12 @@ impl ImportReport {
         add(&mut self.skipped, reason, 1, vec![show_bytes(key)]);
     }
 
+    /// Reports a command of an append-only file that cannot be replayed.
+    pub fn skipped_command(&mut self, name: &str, why: &str, key: &[u8]) {
+        self.skipped(&format!("{name}: {why}"), key);
+        self.has_skipped_commands = true;
+    }
+
     /// Reports `keys` imported keys of type `kind` as skipped after all. `key` is one of them.
     pub fn missing(&mut self, kind: &str, keys: u64, reason: &str, key: &[u8]) {
         if let Some(imported) = self.imported.get_mut(kind) {
@@ -119,6 +132,7 @@ impl ImportReport {
         self.kept += more.kept;
         self.left_out += more.left_out;
         self.commands += more.commands;
+        self.has_skipped_commands |= more.has_skipped_commands;
         merge(&mut self.skipped, more.skipped);
         merge(&mut self.partly, more.partly);
         self.bytes = self.bytes.max(more.bytes);

@@ -9,11 +9,12 @@
 
 use super::commands::Scope;
 use super::deadlines::key_id;
+use super::encoded::EncodedPipeline;
 use super::report::ImportReport;
 use dcache_protocol::glob::{Case, matches};
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::value::owned_args;
-use dcache_rdb::file::{Bookmark, Checksum, KeyRecord, LastUse, Record};
+use dcache_rdb::file::{Bookmark, Checksum, KeyRecord, LastUse, Record, WholeKey};
 use dcache_rdb::payload::of_value;
 use dcache_rdb::value::{Element, StreamCounts};
 use dcache_rdb::write::ValueWriter;
@@ -90,6 +91,8 @@ pub struct ImportRequest {
 #[derive(Debug, Default)]
 pub struct ImportBatch {
     pub requests: Vec<ImportRequest>,
+    /// The requests for the keys that were added whole. They are independent of `requests`.
+    pub whole_keys: EncodedPipeline,
     pub report: ImportReport,
     /// The position at which to resume once this batch has completed. `None` in the middle of a value.
     pub bookmark: Option<Bookmark>,
@@ -169,6 +172,23 @@ impl ImportRequests {
         self.note(record);
         if is_end {
             self.flush_when_full();
+        }
+    }
+
+    /// Adds a key without decoding its value. The key replaces any existing one, and is not a checkpoint.
+    pub fn take_whole(&mut self, key: &WholeKey<'_>) {
+        debug_assert!(self.wanted.replaces && self.wanted.pattern.is_none(), "whole keys are not filtered");
+        let report = &mut self.batch.report;
+
+        match self.wanted.target(key.database) {
+            None => report.left_out += 1,
+            Some(_) if key.expires_at_ms.is_some_and(|at| at <= self.now_ms) => report.expired += 1,
+            Some(Err(why)) => report.skipped(&why, &key.name),
+            Some(Ok(target)) => self.batch.whole_keys.push_key(target, key),
+        }
+
+        if self.batch.whole_keys.len() >= BATCH_REQUESTS || self.batch.whole_keys.bytes().len() >= BATCH_BYTES {
+            self.flush();
         }
     }
 

@@ -110,7 +110,7 @@ fn count_of_group(files: &[SnapshotFile]) -> usize {
 }
 
 /// Converts all loaded keys into requests. Returns `false` if `send` asked to stop.
-pub(super) fn send_requests(
+fn send_requests(
     loaded: &mut LoadedSnapshot,
     requests: &mut ImportRequests,
     send: &mut dyn FnMut(ImportBatch) -> bool,

@@ -5,7 +5,8 @@
 
 pub(super) mod gzip;
 
-use super::aof::{Replay, files};
+use super::aof::{self, files};
+use super::at_startup::StartupRules;
 use super::ledger::Ledger;
 use super::report::ImportReport;
 use super::requests::{ImportBatch, ImportFilter, ImportRequests};
@@ -15,7 +16,7 @@ use dcache_app::auth::profile::{state_dir, write_private};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::quoted;
-use dcache_rdb::file::{Bookmark, Damage, FileReader};
+use dcache_rdb::file::{Bookmark, Damage, FileReader, NextKey, WholeKey};
 use dcache_rdb::{RdbVersion, checksum};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -65,6 +66,8 @@ pub struct ImportSource {
     snapshot: Option<SnapshotSource>,
     /// The files of a multi-part AOF, oldest first. Empty for any other input.
     parts: Vec<PathBuf>,
+    /// The rules of a node's first import. `None` for `dcache import`.
+    pub(super) startup: Option<StartupRules>,
 }
 
 impl From<SnapshotSource> for ImportSource {
@@ -72,7 +75,7 @@ impl From<SnapshotSource> for ImportSource {
         let name = snapshot.dir();
         let bytes = Some(snapshot.bytes());
         let path = Some(snapshot.manifest());
-        ImportSource { path, name, bytes, format: None, snapshot: Some(snapshot), parts: Vec::new() }
+        ImportSource { path, name, bytes, format: None, snapshot: Some(snapshot), parts: Vec::new(), startup: None }
     }
 }
 
@@ -80,8 +83,15 @@ impl ImportSource {
     /// Creates a source for the file at `path`, or for stdin if `path` is `-`. Unless `format` is set, a part of a
     /// multi-part AOF stands for all its parts.
     pub fn open(path: &Path, format: Option<FileFormat>) -> Result<ImportSource> {
-        let mut source =
-            ImportSource { path: None, name: "stdin".into(), bytes: None, format, snapshot: None, parts: Vec::new() };
+        let mut source = ImportSource {
+            path: None,
+            name: "stdin".into(),
+            bytes: None,
+            format,
+            snapshot: None,
+            parts: Vec::new(),
+            startup: None,
+        };
         if path.as_os_str() == "-" {
             return Ok(source);
         }
@@ -99,6 +109,17 @@ impl ImportSource {
             // A pipe has no length and cannot be read twice.
             source.bytes = Some(source.verified_length(path)?);
         }
+        Ok(source)
+    }
+
+    /// Creates a source for a node's first import.
+    pub(super) fn at_startup(path: &Path, rules: StartupRules) -> Result<ImportSource> {
+        let mut source = ImportSource::open(path, None)?;
+        if rules.is_append_only && source.parts.is_empty() {
+            source.parts.push(path.into());
+        }
+
+        source.startup = Some(rules);
         Ok(source)
     }
 
@@ -181,12 +202,8 @@ impl ImportSource {
 
         let aof_bytes = self.bytes.unwrap_or(PIPED_AOF_BYTES);
         if !self.parts.is_empty() {
-            let mut replay = Replay::new(wanted, aof_bytes, now_ms);
-            let loaded = self.parts.iter().try_for_each(|part| {
-                let name = part.display().to_string();
-                replay.load(&name, gzip::open(part, 0).map_err(|error| unreadable(&name, &error))?)
-            });
-            return replay.finish(send).and(loaded);
+            let replay = aof::Replay::new(wanted, aof_bytes, now_ms, self.startup.as_ref(), send);
+            return replay.read_parts(&self.parts);
         }
 
         let mut input = self.reader(None).map_err(failed)?;
@@ -200,13 +217,17 @@ impl ImportSource {
                 if from.is_some() {
                     input = self.reader(from).map_err(failed)?;
                 }
-                let reader = read_rdb(&self.name, &mut input, from, ImportRequests::new(wanted, now_ms), send)?;
+
+                // The report, the checkpoints and the final check of `dcache import` need the decoded keys.
+                let mut take_whole = |key: &WholeKey<'_>, requests: &mut ImportRequests| requests.take_whole(key);
+                let take_whole = self.startup.as_ref().map(|_| &mut take_whole as TakeWhole<'_>);
+
+                let requests = ImportRequests::new(wanted, now_ms);
+                let reader = read_rdb(&self.name, &mut input, from, requests, take_whole, send)?;
                 self.expect_end(&reader, input)
             }
             FileFormat::Aof => {
-                let mut replay = Replay::new(wanted, aof_bytes, now_ms);
-                let loaded = replay.load(&self.name, input);
-                replay.finish(send).and(loaded)
+                aof::Replay::new(wanted, aof_bytes, now_ms, self.startup.as_ref(), send).read_stream(&self.name, input)
             }
             // Always read from the start, because errors are reported by line number.
             FileFormat::Ndjson | FileFormat::Csv => {
@@ -277,6 +298,9 @@ impl ImportSource {
     }
 }
 
+/// A function that receives the keys that need not be decoded.
+pub(super) type TakeWhole<'a> = &'a mut dyn FnMut(&WholeKey<'_>, &mut ImportRequests);
+
 /// Reads RDB data up to its end mark and passes each batch to `send`, until it returns `false`. `input` must start at
 /// the bookmark `from`. Returns the reader, which holds any bytes that were read beyond the end mark.
 pub(super) fn read_rdb(
@@ -284,24 +308,39 @@ pub(super) fn read_rdb(
     input: &mut dyn Read,
     from: Option<Bookmark>,
     mut requests: ImportRequests,
+    mut take_whole: Option<TakeWhole<'_>>,
     send: &mut dyn FnMut(ImportBatch) -> bool,
 ) -> Result<FileReader> {
     let mut reader = from.map_or_else(FileReader::new, FileReader::resume);
     let mut buffer = vec![0; READ_BYTES];
+    let mut feed = |reader: &mut FileReader| feed(reader, input, &mut buffer).map_err(|error| unreadable(name, &error));
+
     let end = loop {
+        if !requests.ready.is_empty() && !requests.ready.drain(..).all(&mut *send) {
+            return Ok(reader);
+        }
+
+        if let Some(take_whole) = &mut take_whole {
+            match reader.next_whole_key() {
+                NextKey::Whole(key) => {
+                    take_whole(&key, &mut requests);
+                    continue;
+                }
+                NextKey::Incomplete => {
+                    if feed(&mut reader)? {
+                        continue;
+                    }
+                }
+                NextKey::Other => {}
+            }
+        }
+
         match reader.next_record() {
             Ok(Some(record)) => requests.take(record, reader.position(), reader.bookmark()),
             Ok(None) if reader.is_over() => break Ok(()),
-            Ok(None) => match input.read(&mut buffer) {
-                Ok(0) => break reader.finish(),
-                Ok(length) => reader.feed(&buffer[..length]),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(unreadable(name, &error)),
-            },
+            Ok(None) if feed(&mut reader)? => {}
+            Ok(None) => break reader.finish(),
             Err(damage) => break Err(damage),
-        }
-        if !requests.ready.drain(..).all(&mut *send) {
-            return Ok(reader);
         }
     };
 
@@ -313,6 +352,20 @@ pub(super) fn read_rdb(
             .why(why)
             .hint("the keys before that position were read"),
     })
+}
+
+/// Passes the next bytes of `input` to `reader`. Returns `false` at the end of the input.
+fn feed(reader: &mut FileReader, input: &mut dyn Read, buffer: &mut [u8]) -> io::Result<bool> {
+    loop {
+        match input.read(buffer) {
+            Ok(length) => {
+                reader.feed(&buffer[..length]);
+                return Ok(length > 0);
+            }
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
 }
 
 pub(super) fn unreadable(name: &str, error: &io::Error) -> CliError {

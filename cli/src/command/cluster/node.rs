@@ -10,6 +10,7 @@ use dcache_app::output::format_us;
 use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::process_title::original_args;
 use dcache_app::{App, is_describing};
+use dcache_node::config::redis::RedisConfig;
 use dcache_node::{Config, ExitAction, Hooks, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskStats, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
@@ -99,17 +100,23 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
         return redis_server::daemonize(again, &config.redis);
     }
 
-    let import = Box::new(move |file: &Path, connection| import_dump(&app, file, connection));
+    let redis = config.redis.clone();
+    let import = Box::new(move |file: &Path, connection| import_dump(&app, &redis, file, connection));
     match dcache_node::run(config, Hooks { import, on_accepting: redis_server::report_ready })? {
         ExitAction::Stop => Ok(Exit::Ok),
         ExitAction::Restart => Err(CliError::failed(format!("cannot restart {}", program.display())).why(again.exec())),
     }
 }
 
-fn import_dump(app: &App, file: &Path, connection: UnixStream) -> std::result::Result<String, String> {
+fn import_dump(
+    app: &App,
+    redis: &RedisConfig,
+    file: &Path,
+    connection: UnixStream,
+) -> std::result::Result<String, String> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
-    let imported = runtime.block_on(dcache_bulk::import::import_at_startup(app, file, connection));
+    let imported = runtime.block_on(dcache_bulk::import::import_at_startup(app, redis, file, connection));
     imported.map_err(|error| [error.message].into_iter().chain(error.why).collect::<Vec<_>>().join(": "))
 }
 

@@ -5,11 +5,16 @@ use crate::config::Config;
 use crate::time::Clock;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::{Eviction, Incarnation, NamespaceSpec, NodeId, NodeRecord, namespace};
+use dcache_rdb::RdbKind;
+use dcache_rdb::file::{WholeKey, WholeValue};
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The frozen clock of a snapshot-reading node.
 const CLOCK: Clock = Clock { monotonic: || Duration::from_secs(1), unix_ms: || 1000 };
+
+/// Number of keys that [`for_each_key`] visits between checks of whether to stop.
+const SCAN_STEP: usize = 1000;
 
 impl Node {
     /// Creates a node for reading a snapshot that has `partitions` partitions and the given namespaces and pin rules.
@@ -56,8 +61,41 @@ impl Node {
         metadata.pin_rules.extend(pin_rules.iter().cloned());
 
         let metadata = Arc::new(metadata);
-        let node = Arc::new(Node::new(config, Arc::clone(&metadata)));
+        let mut node = Node::new(config, Arc::clone(&metadata));
+        node.keyspace.is_clock_frozen = true;
+
+        let node = Arc::new(node);
         node.publish(metadata, None);
         node
+    }
+}
+
+/// Passes each key of a private `node` to `visit`, until that returns `false`. `visit` runs under the engine's locks.
+pub fn for_each_key(node: &Node, visit: &mut dyn FnMut(WholeKey<'_>) -> bool) {
+    let unix = &node.keyspace.unix;
+    let mut is_wanted = true;
+    let mut cursor = 0;
+
+    loop {
+        cursor = node.engine().scan(cursor, SCAN_STEP, node.unix_ms(), &mut |entry| {
+            let encoded;
+            let (kind, value) = match entry.value.as_string() {
+                Some(text) => (RdbKind::String, WholeValue::Text(text.into())),
+                None => {
+                    encoded = dcache_keyspace::dump::encode(entry.value, unix.ahead_ms());
+                    let (kind, value) = &encoded;
+                    (*kind, WholeValue::Encoded { number: value.number, bytes: &value.value, version: value.version })
+                }
+            };
+
+            let database = entry.database.into();
+            let expires_at_ms = entry.expires_at_ms.map(|at| unix.at(at));
+            let key = WholeKey { database, name: entry.key.into(), expires_at_ms, used: None, kind, value };
+            is_wanted = is_wanted && visit(key);
+        });
+
+        if cursor == 0 || !is_wanted {
+            return;
+        }
     }
 }

@@ -110,7 +110,7 @@ impl Replication {
         let Some(ahead_ms) = wanted else { return };
 
         // A large value must not hold up the other stripes.
-        let value = dcache_keyspace::dump::encoded(entry.value, ahead_ms);
+        let (_, value) = dcache_keyspace::dump::encode(entry.value, ahead_ms);
         let expires_at_ms = entry.expires_at_ms.map(|at| at.saturating_add_signed(ahead_ms));
 
         let mut frozen = self.frozen_keys.0.lock();

@@ -17,6 +17,7 @@
 mod heap;
 
 use crate::state::{Buffers, Shared};
+use crate::sys::exemption::Exemption;
 use crate::sys::os;
 use dcache_core::Node;
 use heap::Heap;
@@ -116,7 +117,7 @@ impl Monitor {
                 POLL_INTERVAL
             });
 
-            let resident @ (taken, _) = os::anonymous_and_file_bytes();
+            let resident @ (taken, _) = counted_bytes(core);
             let (engine, limit) = core.memory();
             let mut deduction = self.0.lock();
             deduction.excess.observe(taken, engine, limit);
@@ -147,7 +148,7 @@ impl Monitor {
         if engine + BURST_BYTES_MAX + self.0.lock().bytes > limit {
             let resident = match are_clients_greedy(core, buffers) {
                 true => self.resident_after_trim(core, buffers),
-                false => os::anonymous_and_file_bytes(),
+                false => counted_bytes(core),
             };
             self.0.lock().update(core, buffers, resident);
             // A gateway's buffers can grow without a write of its own.
@@ -210,7 +211,7 @@ impl Monitor {
     /// thread has its own, so a script or transaction on another thread cannot reuse it.
     fn resident_after_trim(&self, core: &Node, buffers: &Buffers) -> (u64, u64) {
         let (engine, limit) = core.memory();
-        let resident = os::anonymous_and_file_bytes();
+        let resident = counted_bytes(core);
         let has_free_heap = resident.0 > engine + buffers.held() + ALLOWED_BYTES;
         if !has_free_heap || spare_bytes(resident, limit) > 2 * HEADROOM_BYTES {
             return resident;
@@ -223,7 +224,7 @@ impl Monitor {
 
         heap::release_freed_blocks();
         self.0.lock().next_trim_at = Some(began + began.elapsed() * TRIM_TIME_PART);
-        os::anonymous_and_file_bytes()
+        counted_bytes(core)
     }
 }
 
@@ -252,6 +253,14 @@ impl Deduction {
             self.unmapped_at = Some(Instant::now());
         }
     }
+}
+
+/// Returns the process's anonymous and file-backed resident bytes. During an [`Exemption`], only the engine's count.
+fn counted_bytes(core: &Node) -> (u64, u64) {
+    let is_exempt = Exemption::is_active();
+    let (taken, code) = os::anonymous_and_file_bytes();
+
+    (if is_exempt { taken.min(core.memory().0) } else { taken }, code)
 }
 
 /// Returns whether clients hold more than the buffers of an ordinary load, which justifies slower ways to free memory.

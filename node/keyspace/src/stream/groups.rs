@@ -459,7 +459,8 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
             parse_integer(text).ok_or_else(|| error(format!("Invalid {option} option argument for XCLAIM")))
         };
         // A delivery time that is negative or in the future is replaced with the current time.
-        let moment = |at: Option<i64>| at.and_then(|at| u64::try_from(at).ok()).filter(|at| *at <= now_ms);
+        let latest_ms = if context.keyspace.is_clock_frozen { u64::MAX } else { now_ms };
+        let moment = |at: Option<i64>| at.and_then(|at| u64::try_from(at).ok()).filter(|at| *at <= latest_ms);
 
         if is(arg, "force") {
             claim.forces = true;

@@ -9,9 +9,12 @@
 
 use crate::import::source::{READ_BYTES, gzip, unreadable};
 use dcache_app::error::{CliError, Result};
+use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_rdb::file::FileReader;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
 /// Maximum size of a manifest.
@@ -134,19 +137,28 @@ fn listed_in(manifest: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Returns the base file and the incremental files of a manifest, or `None` if it is invalid.
-fn parse_manifest(text: &str) -> Option<Vec<&str>> {
+fn parse_manifest(text: &str) -> Option<Vec<OsString>> {
     let mut files = Vec::new();
+    let mut parser = Parser::new(Limits::default());
+
     for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
-        let (file, rest) = line.strip_prefix("file ")?.rsplit_once(" seq ")?;
-        let file = Some(file.trim_matches('"')).filter(|file| !file.contains('/'))?;
-        match rest.split_whitespace().skip_while(|word| *word != "type").nth(1)? {
-            "b" => files.insert(0, file),
-            "i" => files.push(file),
+        // A line has the quotes and escapes of an inline command.
+        let line = format!(" {line}\n");
+        let Ok(Progress::Request { .. }) = parser.parse(line.as_bytes()) else { return None };
+        let words: Vec<&[u8]> = parser.args(line.as_bytes()).iter().collect();
+        let field = |name: &[u8]| words.chunks(2).find(|pair| pair[0] == name)?.get(1).copied();
+
+        let file = field(b"file").filter(|file| !file.contains(&b'/'))?;
+        let file = OsString::from_vec(file.to_vec());
+        match field(b"type")? {
+            b"b" => files.insert(0, file),
+            b"i" => files.push(file),
             // A history file is superseded by the base file.
-            "h" => {}
+            b"h" => {}
             _ => return None,
         }
     }
+
     Some(files).filter(|files| !files.is_empty())
 }
 
@@ -158,8 +170,13 @@ mod tests {
     fn manifest_lists_the_base_file_first() {
         let text = "file a.1.incr.aof seq 1 type h\nfile a.2.incr.aof seq 2 type i startoffset 9\n\
             file \"a b.2.base.rdb\" seq 2 type b\n";
-        assert_eq!(parse_manifest(text), Some(vec!["a b.2.base.rdb", "a.2.incr.aof"]));
-        for invalid in ["", "hello", "file ../a seq 1 type b", "file a seq 1 type x"] {
+        assert_eq!(parse_manifest(text), Some(vec!["a b.2.base.rdb".into(), "a.2.incr.aof".into()]));
+
+        let escaped = r#"seq 1 type i file "donn\xc3\xa9es \"a\".aof""#;
+        assert_eq!(parse_manifest(escaped), Some(vec!["données \"a\".aof".into()]));
+
+        for invalid in ["", "hello", "file ../a seq 1 type b", "file a seq 1 type x", r#"file "..\x2fa" seq 1 type b"#]
+        {
             assert_eq!(parse_manifest(invalid), None, "{invalid}");
         }
     }

@@ -1,11 +1,14 @@
 //! Loads snapshot files into an in-process node, so that commands such as `SCAN` and `DUMP` can read their keys.
 
 use super::opened::{Opened, SnapshotError};
+use crate::sys::exemption::Exemption;
+use crate::sys::os;
 use dcache_core::{Node, Session, Step};
 use dcache_protocol::PartitionId;
 use dcache_protocol::resp::parse::Limits;
-use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+use dcache_protocol::resp::value::{Value, encode_request, parse_value, skip_value};
 use dcache_protocol::snapshot::SnapshotFile;
+use dcache_rdb::file::WholeKey;
 use std::sync::Arc;
 
 /// The in-process node's memory limit is `MEMORY_EACH` times the file size plus `MEMORY_LEAST` bytes, because entries
@@ -18,6 +21,8 @@ pub struct LoadedSnapshot {
     node: Arc<Node>,
     session: Session,
     held: Vec<PartitionId>,
+    /// Declared last, so that it ends after the node has been freed.
+    _exemption: Option<Exemption>,
 }
 
 impl LoadedSnapshot {
@@ -29,14 +34,18 @@ impl LoadedSnapshot {
         let memory_bytes = most.saturating_mul(MEMORY_EACH) + MEMORY_LEAST;
         let node = Node::for_files(manifest.partitions, &manifest.namespaces, &manifest.pin_rules, memory_bytes);
         let session = Session::of_node(&node, 0, Arc::new(|| {}));
-        LoadedSnapshot { node, session, held: Vec::new() }
+        LoadedSnapshot { node, session, held: Vec::new(), _exemption: None }
     }
 
     /// Creates an empty node that is filled by requests instead of files, with enough memory for `bytes` of them.
     pub fn without_files(bytes: u64) -> LoadedSnapshot {
-        let node = Node::for_files(1, &[], &[], bytes.saturating_mul(MEMORY_EACH) + MEMORY_LEAST);
+        // A short command can create a large value, so the node may also use all of the machine's memory.
+        let estimate = bytes.saturating_mul(MEMORY_EACH) + MEMORY_LEAST;
+        let memory_bytes = estimate.max(os::memory_bytes().unwrap_or(0));
+
+        let node = Node::for_files(1, &[], &[], memory_bytes);
         let session = Session::of_node(&node, 0, Arc::new(|| {}));
-        LoadedSnapshot { node, session, held: Vec::new() }
+        LoadedSnapshot { node, session, held: Vec::new(), _exemption: Some(Exemption::begin()) }
     }
 
     /// Loads a file. If `only` is set, loads only the keys of that namespace.
@@ -70,6 +79,11 @@ impl LoadedSnapshot {
         self.node.replicator().tags_of(database, key)
     }
 
+    /// Passes each key to `visit`, until that returns `false`.
+    pub fn for_each_key(&self, visit: &mut dyn FnMut(WholeKey<'_>) -> bool) {
+        dcache_core::files::for_each_key(&self.node, visit);
+    }
+
     /// Runs `requests` against `database` and returns their replies in order.
     pub fn request(&mut self, database: u16, requests: &[Vec<Vec<u8>>]) -> Vec<Value> {
         let mut input = Vec::new();
@@ -78,25 +92,35 @@ impl LoadedSnapshot {
             encode_request(request, &mut input);
         }
 
-        let mut consumed = 0;
         let mut replies = Vec::new();
-        loop {
-            let mut out = Vec::new();
-            let advance = self.session.advance(&self.node, &input[consumed..], &mut out);
-            consumed += advance.consumed;
-
-            let mut rest = &out[..];
-            while let Ok(Some((value, length))) = parse_value(rest, &Limits::default()) {
+        self.run(&input, &mut |reply| {
+            if let Ok(Some((value, _))) = parse_value(reply, &Limits::default()) {
                 replies.push(value);
-                rest = &rest[length..];
             }
-            if !matches!(advance.step, Step::OutputFull) {
-                break;
-            }
-        }
+        });
 
         // Drop the reply to `SELECT`.
         replies.drain(..1.min(replies.len()));
         replies
+    }
+
+    /// Runs encoded requests, and passes each reply to `take`. Stops at a request that would have to wait.
+    pub fn run(&mut self, mut input: &[u8], take: &mut dyn FnMut(&[u8])) {
+        let mut out = Vec::new();
+
+        loop {
+            out.clear();
+            let advance = self.session.advance(&self.node, input, &mut out);
+            input = &input[advance.consumed..];
+
+            let mut rest = &out[..];
+            while let Ok(Some(length)) = skip_value(rest) {
+                take(&rest[..length]);
+                rest = &rest[length..];
+            }
+            if !matches!(advance.step, Step::OutputFull) {
+                return;
+            }
+        }
     }
 }
