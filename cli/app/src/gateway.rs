@@ -7,12 +7,15 @@
 use super::App;
 use crate::auth::login::spoken;
 use crate::error::{CliError, Result};
+use crate::exit::Exit;
 use crate::output::show_bytes;
 use dcache_client::{Control, Data, Error as ClientError, Tls, Value};
 use dcache_protocol::NamespaceSpec;
+use dcache_protocol::control::NodeIdentity;
 pub use dcache_protocol::glob::glob_of_prefix;
 pub use dcache_protocol::namespace::namespace_of;
 use dcache_protocol::namespace::{DATABASES, Match};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
@@ -60,6 +63,11 @@ impl GatewayClient {
             let name = |index: &Option<u16>| index.and_then(|index| table.nodes.get(usize::from(index)).cloned());
             Ok(table.primary.iter().map(name).collect())
         })
+    }
+
+    /// Returns the identity of the node that responds to the control API.
+    pub fn node(&self) -> ControlRequest<'_, Result<NodeIdentity>> {
+        Box::pin(async { Ok(self.control()?.node().await?) })
     }
 
     /// Returns the cluster's protocol level.
@@ -155,7 +163,11 @@ impl GatewayClient {
         match async { Ok::<_, CliError>(self.control()?.cluster().await?) }.await {
             Ok(cluster) => {
                 let nodes = cluster.nodes.into_iter().filter(|node| node.reachable);
-                addresses.extend(nodes.map(|node| node.addresses.gateway).filter(|address| *address != own));
+                addresses.extend(
+                    nodes
+                        .map(|node| node.addresses.gateway)
+                        .filter(|address| *address != own && !address.ends_with(":0")),
+                );
             }
             Err(error) => self
                 .app
@@ -301,6 +313,11 @@ fn are_reads<A: AsRef<[u8]>>(requests: &[impl AsRef<[A]>]) -> bool {
 async fn connect(app: &App, control: &Control) -> Result<(Data, Option<Tls>)> {
     let node = control.node().await?;
     let timeout = control.timeout();
+    if node.addresses.gateway.ends_with(":0") {
+        let socket = local_socket(control, node.socket)?;
+        return Ok((Data::connect(&[socket], timeout).await?, None));
+    }
+
     let tls = app.target()?.trust.gateway(control, &node)?;
     let first = node.addresses.gateway;
 
@@ -321,6 +338,19 @@ async fn connect(app: &App, control: &Control) -> Result<(Data, Option<Tls>)> {
     };
 
     Ok((data?, tls))
+}
+
+/// Returns the Unix socket of a node without a gateway port. On another machine, that path could be another server's.
+fn local_socket(control: &Control, socket: Option<String>) -> Result<String> {
+    let endpoint = control.endpoint();
+    let address = endpoint.rsplit('/').next().unwrap_or_default();
+    let is_loopback = address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback());
+    let is_local = is_loopback || address.starts_with("localhost:");
+
+    socket.filter(|_| is_local).ok_or_else(|| {
+        CliError::new(Exit::Unreachable, format!("the node at {endpoint} serves keys only on a Unix socket"))
+            .hint("run this command on the node's machine, with a loopback address as --endpoint")
+    })
 }
 
 /// Converts an error reply to `Err`, and returns any other value unchanged.

@@ -149,6 +149,19 @@ pub struct ExportArgs {
     /// Valkey 9 and later [default: 10, or 12 if any hash field has a TTL]
     #[arg(long, requires = "rdb", value_parser = version)]
     pub version: Option<RdbVersion>,
+
+    /// Choose the oldest RDB format in which this server can load all the data [default: redis]
+    #[arg(long = "for", value_name = "SERVER", conflicts_with_all = ["ndjson", "csv", "version"])]
+    pub server: Option<Server>,
+}
+
+/// The server that will load an exported file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Server {
+    /// Redis 7 or later; 7.4 if hash fields have TTLs
+    Redis,
+    /// Any Valkey; 9 or later if hash fields have TTLs
+    Valkey,
 }
 
 fn version(text: &str) -> Result<RdbVersion, String> {

@@ -2,21 +2,23 @@
 //!
 //! The file is written atomically, so it is either complete or absent.
 
+mod local;
 mod rows;
 
 use crate::CommandFuture;
-use crate::args::ExportArgs as Args;
+use crate::args::{ExportArgs as Args, Server};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::gateway::GatewayClient;
 use dcache_app::gateway::glob_of_prefix;
-use dcache_app::output::{Style, TransferProgress, paint};
+use dcache_app::output::{Style, TransferProgress, clean, paint};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
 use dcache_protocol::size::format_size;
 use dcache_protocol::text::counted;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::export::{Export, ExportFilter};
+use local::LocalServer;
 use rows::{RowWriter, TextFormat};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -36,6 +38,31 @@ struct ExportReport<'a> {
     bytes: u64,
     /// Number of keys that were exported incompletely, by the kind of data that was omitted.
     partly: BTreeMap<&'a str, u64>,
+    source: ExportSource,
+    /// Whether the file has a format that Valkey cannot load, although the user did not ask for it.
+    #[serde(skip)]
+    needs_redis: bool,
+}
+
+/// The server that was read.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ExportSource {
+    /// The address of the gateway, or the path of the Unix socket.
+    address: String,
+    /// The name of the cluster. `None` for a standalone node.
+    cluster: Option<String>,
+    /// The data directory of the node that responded.
+    data_dir: String,
+}
+
+impl std::fmt::Display for ExportSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.cluster {
+            Some(name) => write!(f, "cluster {name} at {}", self.address),
+            None => write!(f, "the server at {} ({})", self.address, self.data_dir),
+        }
+    }
 }
 
 /// Runs `dcache export`.
@@ -45,7 +72,11 @@ pub fn export<'a>(app: &'a App, args: &'a Args) -> CommandFuture<'a> {
 
 async fn run_export(app: &App, args: &Args) -> Result<Exit> {
     if is_describing(app) {
-        app.out.describe(&[], "ExportReport", &["file", "keys", "bytes", "partly (by kind of omitted data)"])?;
+        app.out.describe(
+            &[],
+            "ExportReport",
+            &["file", "keys", "bytes", "partly (by kind of omitted data)", "source (address, cluster, dataDir)"],
+        )?;
         return Ok(Exit::Ok);
     }
     let mut signals = CliSignals::listen()?;
@@ -87,13 +118,13 @@ async fn write(app: &App, args: &Args) -> Result<Exit> {
 }
 
 async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
-    let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
-    gateway.select(args.db).await?;
+    let (mut gateway, source) = connect(app, args).await?;
+
     for _ in 0..TRIES {
         let before = gateway.primaries().await?;
         let level = gateway.level().await?;
         let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
-        let report = fill(app, args, &mut gateway, &mut file).await?;
+        let report = fill(app, args, &mut gateway, &source, &mut file).await?;
         if gateway.primaries().await? != before {
             app.out.status("partitions moved during the export, so keys may be missing; restarting the export");
             continue;
@@ -106,6 +137,8 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
         file.finish().map_err(|error| unwritable(path, &error))?;
         if target(args).0 == path {
             print(app, &report)?;
+        } else {
+            app.out.status(&format!("read from {}", clean(&source.to_string())));
         }
         return Ok(Exit::Ok);
     }
@@ -115,11 +148,37 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
         .hint("wait for the moves to finish: dcache op list"))
 }
 
-async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mut NewFile) -> Result<ExportReport<'a>> {
+/// Connects to the selected cluster, or else to the server that the current or the output directory belongs to.
+async fn connect(app: &App, args: &Args) -> Result<(GatewayClient, ExportSource)> {
+    let local = LocalServer::find(app, target(args).0)?;
+    let app = local.as_ref().map_or_else(|| app.clone(), |server| server.select(app));
+
+    let mut gateway = GatewayClient::open(&app, args.namespace.as_deref()).await?;
+    let node = gateway.node().await?;
+    if let Some(server) = local {
+        server.check(&node)?;
+    }
+    gateway.select(args.db).await?;
+
+    let source = ExportSource {
+        address: gateway.connection().address().into(),
+        cluster: (!node.cluster_id.is_empty()).then_some(node.cluster_name),
+        data_dir: node.data_dir,
+    };
+    Ok((gateway, source))
+}
+
+async fn fill<'a>(
+    app: &App,
+    args: &Args,
+    gateway: &mut GatewayClient,
+    source: &ExportSource,
+    file: &mut NewFile,
+) -> Result<ExportReport<'a>> {
     let (path, format) = target(args);
     let mut rows = format.map(RowWriter::new);
     let own_pattern = args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec());
-    let mut export = Export::new(ExportFilter {
+    let wanted = ExportFilter {
         databases: args.db.map_or_else(|| gateway.databases(), |number| vec![number]),
         pattern: own_pattern.or_else(|| gateway.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes()))),
         // Redis 5 and 6 do not support functions, and abort when a file contains a library.
@@ -128,7 +187,8 @@ async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mu
             && args.pattern.is_none()
             && args.version.is_none_or(|version| version >= RdbVersion::REDIS_7),
         version: args.version.or(format.map(|_| RdbVersion::REDIS_7_4)),
-    });
+    };
+    let mut export = if args.server == Some(Server::Valkey) { Export::for_valkey(wanted) } else { Export::new(wanted) };
 
     let shown = TransferProgress::start(&app.out, None);
     let mut selected = None;
@@ -154,18 +214,31 @@ async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mu
 
     let keys = export.keys;
     let mut partly = std::mem::take(&mut export.partly);
+    let mut needs_redis = false;
     match rows {
         Some(rows) => partly.extend(rows.into_partly()),
         None => {
             let (end, head) = export.finish();
+            needs_redis = head.is_some() && args.server.is_none();
             file.write(&end).and_then(|()| file.replace_head(head)).map_err(|error| unwritable(path, &error))?;
         }
     }
 
-    Ok(ExportReport { file: path.display().to_string(), keys, bytes: file.bytes, partly })
+    Ok(ExportReport {
+        file: path.display().to_string(),
+        keys,
+        bytes: file.bytes,
+        partly,
+        source: source.clone(),
+        needs_redis,
+    })
 }
 
 fn print(app: &App, report: &ExportReport<'_>) -> Result<()> {
+    if report.needs_redis {
+        let text = "hash fields have TTLs, so the file needs Redis 7.4 or later; for Valkey, export with --for valkey";
+        app.out.status(&format!("{} {text}", paint(Style::Yellow, "!")));
+    }
     if app.out.is_machine() {
         return app.out.object("ExportReport", report);
     }
@@ -174,10 +247,11 @@ fn print(app: &App, report: &ExportReport<'_>) -> Result<()> {
     }
     let sign = paint(Style::Green, "✔");
     app.out.status(&format!(
-        "{sign} exported {} ({}) to {}",
+        "{sign} exported {} ({}) to {} from {}",
         counted(report.keys, "key"),
         format_size(report.bytes),
-        report.file
+        report.file,
+        clean(&report.source.to_string())
     ));
     Ok(())
 }

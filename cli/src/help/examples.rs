@@ -101,7 +101,8 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "export",
         &[
-            ("dcache export --rdb dump.rdb", "export all keys for Valkey, or Redis 7 and later"),
+            ("dcache export --rdb dump.rdb", "export all keys for Redis 7 and later"),
+            ("dcache export --rdb dump.rdb --for valkey", "export all keys for Valkey"),
             ("dcache export --ndjson - | jq -r .key", "write one JSON object per line"),
             (
                 "dcache export --rdb carts.rdb --namespace carts --version 9",

@@ -29,7 +29,8 @@ pub struct Data {
 }
 
 impl Data {
-    /// Connects to the first of `addresses` (`host:port`) that accepts. `timeout` applies to connecting, and then to
+    /// Connects to the first of `addresses` (`host:port`, or the absolute path of a Unix socket) that
+    /// accepts. `timeout` applies to connecting, and then to
     /// each call.
     pub async fn connect(addresses: &[String], timeout: Duration) -> Result<Data, Error> {
         Data::connect_by(addresses, timeout, None).await
@@ -61,9 +62,7 @@ impl Data {
 
     /// Wraps a connected Unix socket.
     pub fn over(socket: std::os::unix::net::UnixStream, timeout: Duration) -> std::io::Result<Data> {
-        socket.set_nonblocking(true)?;
-        // Reads and writes are the same system calls as for TCP.
-        let stream = DataStream::Plain(tokio::net::TcpStream::from_std(std::os::fd::OwnedFd::from(socket).into())?);
+        let stream = unix_stream(socket)?;
         let address = "this node".into();
         let limits = Limits::default();
         Ok(Data { stream, address, timeout, limits, received: Vec::new(), is_broken: false })
@@ -238,6 +237,10 @@ impl Data {
 }
 
 async fn open(address: &str, tls: Option<&Tls>) -> std::io::Result<DataStream> {
+    if address.starts_with('/') {
+        return unix_stream(tokio::net::UnixStream::connect(address).await?.into_std()?);
+    }
+
     let stream = TcpStream::connect(address).await?;
     // Disable Nagle's algorithm, which delays small requests. The connection still works if this fails.
     let _ = stream.set_nodelay(true);
@@ -245,6 +248,12 @@ async fn open(address: &str, tls: Option<&Tls>) -> std::io::Result<DataStream> {
         None => Ok(DataStream::Plain(stream)),
         Some(tls) => tls.connect(address, stream).await,
     }
+}
+
+fn unix_stream(socket: std::os::unix::net::UnixStream) -> std::io::Result<DataStream> {
+    socket.set_nonblocking(true)?;
+    // Reads and writes are the same system calls as for TCP.
+    Ok(DataStream::Plain(TcpStream::from_std(std::os::fd::OwnedFd::from(socket).into())?))
 }
 
 #[cfg(test)]

@@ -614,6 +614,9 @@ pub struct NodeIdentity {
     pub version: String,
     /// The addresses of the node's ports.
     pub addresses: Addresses,
+    /// The path of the Unix socket for Redis clients, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub socket: Option<String>,
     /// The node's cache memory limit.
     pub memory_bytes: u64,
     /// The node's process ID.

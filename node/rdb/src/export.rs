@@ -76,6 +76,8 @@ pub struct RequestBatch {
 pub struct Export {
     wanted: ExportFilter,
     writer: FileWriter,
+    /// The version that values are encoded for.
+    target: RdbVersion,
     at: ExportPhase,
     /// The index of the current database in `wanted.databases`.
     index: usize,
@@ -108,6 +110,7 @@ impl Export {
         };
         Export {
             at: if wanted.has_libraries { ExportPhase::Libraries } else { ExportPhase::Page },
+            target: wanted.version.unwrap_or(RdbVersion::REDIS_7_4),
             wanted,
             writer,
             index: 0,
@@ -121,6 +124,12 @@ impl Export {
             keys: 0,
             partly: BTreeMap::new(),
         }
+    }
+
+    /// Like [`Export::new`] without a version, but uses Valkey 9's format if the data requires more than Redis 7.0's.
+    pub fn for_valkey(wanted: ExportFilter) -> Export {
+        let target = RdbVersion::VALKEY_9;
+        Export { writer: FileWriter::rising(RdbVersion::REDIS_7, target), target, ..Export::new(wanted) }
     }
 
     /// Creates an export of everything in `databases`, for a driver that cannot rewrite the file's header at the end.
@@ -148,7 +157,7 @@ impl Export {
                 && self.sized.front().is_some_and(|(_, size)| *size > BATCH_BYTES)
                 && let Some((key, size)) = self.sized.pop_front()
             {
-                self.large = Some(LargeExport::new(key, size, self.target()));
+                self.large = Some(LargeExport::new(key, size, self.target));
             }
 
             let requests = if let Some(large) = &self.large {
@@ -176,10 +185,6 @@ impl Export {
             };
             return Some(RequestBatch { database, requests });
         }
-    }
-
-    fn target(&self) -> RdbVersion {
-        self.wanted.version.unwrap_or(RdbVersion::REDIS_7_4)
     }
 
     fn values(&mut self) -> Vec<Vec<Vec<u8>>> {
@@ -272,7 +277,7 @@ impl Export {
 
     /// Counts a key that loses its field TTLs because the target version does not support them.
     fn note_expiries(&mut self, has_expiring_fields: bool) {
-        if has_expiring_fields && self.target() < RdbVersion::REDIS_7_4 {
+        if has_expiring_fields && self.target < RdbVersion::REDIS_7_4 {
             *self.partly.entry(FIELD_EXPIRY).or_default() += 1;
         }
     }
@@ -308,7 +313,7 @@ impl Export {
             types::HASH_WITH_EXPIRIES => RdbVersion::REDIS_7_4,
             _ => RdbVersion::REDIS_5,
         };
-        let target = self.target();
+        let target = self.target;
         let is_plain = number <= types::SORTED_SET || has_expiring_fields || number == types::STREAM_WITH_COUNTS;
         let database = u64::from(self.wanted.databases[self.index]);
 
@@ -318,6 +323,7 @@ impl Export {
         } else {
             let written = rewritten(body, version, target).map_err(|why| format!("cannot read a value: {why}"))?;
             self.note_expiries(has_expiring_fields);
+            self.writer.raise_to(written.version);
             self.writer.key(database, key, expires_at_ms, &written);
         }
         self.keys += 1;

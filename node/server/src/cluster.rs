@@ -92,6 +92,8 @@ pub struct Cluster {
     pub(crate) is_importing: AtomicBool,
     /// The advertised address of the Sentinel port, if it is enabled.
     pub(crate) sentinel: std::sync::OnceLock<String>,
+    /// The absolute path of the Unix socket for Redis clients, if there is one.
+    pub(crate) socket: std::sync::OnceLock<String>,
     /// Set while other nodes may be serving partitions that should fail back to this node.
     pub(crate) wants_failback: AtomicBool,
     /// The reason that the process must exit, once there is one.
@@ -161,6 +163,7 @@ impl Cluster {
             is_leaving: AtomicBool::new(false),
             is_importing: AtomicBool::new(false),
             sentinel: Default::default(),
+            socket: Default::default(),
             wants_failback: AtomicBool::new(true),
             shutdown_reason: watch::channel(None).0,
             speeds: Mutex::default(),

@@ -267,6 +267,7 @@ fn serve(
     acl_store::install(&config, &cluster);
     *cluster.warnings.lock() = ConfigWarnings::of(&config);
     advertise_sentinel(&config, &me, &cluster, &bound);
+    advertise_socket(&config, &cluster);
 
     banner(&config, &me, &cluster, &bound);
     let main_runtime = runtime().context("cannot create the signal runtime")?;
@@ -389,6 +390,15 @@ fn advertise_sentinel(config: &Config, me: &NodeRecord, cluster: &Cluster, bound
         let host = me.addresses.gateway.rsplit_once(':').map(|(host, _)| host);
         let host = config.announce.as_deref().or(host.filter(|_| address.ip().is_unspecified()));
         cluster.sentinel.get_or_init(|| listeners::advertised(address, host));
+    }
+}
+
+/// Sets the path of the Unix socket that the CLI uses if the gateway port is turned off.
+fn advertise_socket(config: &Config, cluster: &Cluster) {
+    if let Some((path, _)) = config.sockets.iter().find(|(_, kind)| *kind == dcache_core::ListenerKind::Gateway)
+        && let Ok(path) = std::path::absolute(path)
+    {
+        cluster.socket.get_or_init(|| path.display().to_string());
     }
 }
 

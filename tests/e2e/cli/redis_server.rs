@@ -2,6 +2,7 @@
 
 mod access;
 mod directives;
+mod export;
 mod first_import;
 mod saves;
 

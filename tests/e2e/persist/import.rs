@@ -183,6 +183,18 @@ fn cluster_round_trips_through_an_rdb_file() {
     let old = home.ok(&["export", "--rdb", out.to_str().unwrap(), "--version", "9"]);
     assert!(old.stderr.contains("without expiry of fields: 2 keys"), "{old:?}");
     assert!(std::fs::read(&out).unwrap().starts_with(b"REDIS0009"));
+
+    let export = |more: &[&str]| {
+        let outcome = home.ok(&[&["export", "--rdb", out.to_str().unwrap()], more].concat());
+        let read_back = home.ok(&["import", out.to_str().unwrap(), "--dry-run", "-o", "json"]).json();
+        assert_eq!(read_back["checksum"], true);
+
+        let head = String::from_utf8_lossy(&std::fs::read(&out).unwrap()[..9]).into_owned();
+        (head, outcome.stderr.contains("--for valkey"))
+    };
+    assert_eq!(export(&[]), ("REDIS0012".into(), true));
+    assert_eq!(export(&["--for", "valkey"]), ("VALKEY080".into(), false));
+    assert_eq!(export(&["--for", "valkey", "--namespace", "some"]), ("REDIS0010".into(), false));
 }
 
 #[test]

@@ -23,6 +23,8 @@ use std::time::Duration;
 /// The control API address to use if no cluster is selected.
 pub const BUILT_IN: &str = "127.0.0.1:7401";
 
+const BUILT_IN_SOURCE: &str = "built in";
+
 /// A named cluster, with the settings for connecting to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -101,6 +103,11 @@ pub struct Target {
 }
 
 impl Target {
+    /// Returns whether no flag, variable or context has selected the target.
+    pub fn is_built_in(&self) -> bool {
+        self.source == BUILT_IN_SOURCE
+    }
+
     /// Returns the context's name if the context is protected.
     pub fn protected_name(&self) -> Option<&str> {
         self.context.as_deref().filter(|_| self.protected)
@@ -224,7 +231,7 @@ impl Profiles {
 
         match &self.current {
             Some(name) => self.named(name, "the selected context"),
-            None => Ok(direct(vec![BUILT_IN.into()], "built in")),
+            None => Ok(direct(vec![BUILT_IN.into()], BUILT_IN_SOURCE)),
         }
     }
 }

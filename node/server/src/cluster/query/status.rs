@@ -53,6 +53,7 @@ impl Cluster {
             weight: identity.node.weight,
             version: identity.node.version,
             addresses: identity.node.addresses,
+            socket: self.socket.get().cloned(),
             memory_bytes: identity.node.memory_bytes,
             pid: std::process::id(),
             cluster_id: identity.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
