@@ -10,7 +10,7 @@ mod misplaced;
 mod observe;
 pub(crate) mod pause;
 mod policies;
-mod saving;
+pub mod saving;
 pub mod settings;
 mod shutdown;
 pub(crate) mod slow;

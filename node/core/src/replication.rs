@@ -868,7 +868,7 @@ impl Partition {
         self.slots.first.number()..=self.slots.last.number()
     }
 
-    /// Tells the engine whether to report the changes of a partition without replicas. The caller holds the `roles` lock.
+    /// Sets whether the engine reports the changes of a partition without replicas. The caller holds the `roles` lock.
     fn update_unreplicated_slots(&self, engine: &Engine) {
         let is_reported = self.is_tapped.load(Relaxed) || self.is_recorded.load(Relaxed);
         let role = if is_reported { SlotRole::Journaled } else { SlotRole::Own };

@@ -240,9 +240,12 @@ impl Saves {
     /// Records that the keys are loaded. `changes` is the engine's count of changes.
     pub fn end_loading(&self, now: Duration, changes: u64) {
         self.update(|state| {
-            state.saved_at = now;
-            state.saved_changes = changes;
-            self.is_loading.store(false, Release);
+            // A later call must not count the first writes of clients as saved.
+            if self.is_loading() {
+                state.saved_at = now;
+                state.saved_changes = changes;
+                self.is_loading.store(false, Release);
+            }
         });
     }
 

@@ -44,6 +44,7 @@ pub use journal::run_journal;
 pub use key::KeySource;
 pub use standalone::recover_standalone;
 pub use stopped::StoppedNode;
+pub use write_log::manifest::stored_chain;
 pub use write_log::{run_log, run_log_sync};
 
 use checkpoint::UnsavedFlushes;

@@ -2,7 +2,6 @@
 
 use crate::cluster::systemd;
 use crate::cluster::{Cluster, ShutdownReason};
-use crate::startup::Saver;
 use anyhow::Context as _;
 use dcache_cluster::metadata::Metadata;
 use dcache_core::saves::Shutdown;
@@ -89,13 +88,13 @@ pub async fn wait_and_stop(
     stop: watch::Sender<StopPhase>,
     cluster: &Arc<Cluster>,
     threads: Vec<JoinHandle<()>>,
-    saver: Option<Arc<Saver>>,
+    finish_dump: Option<impl FnOnce() -> std::io::Result<()> + Send + 'static>,
     persist_within: Duration,
     begun: Instant,
 ) -> (Option<ShutdownReason>, std::io::Result<()>) {
     let mut parts = cluster.shutdown_reason.subscribe();
     let shutdown_reason = tokio::select! {
-        () = until_signalled(&mut signals, cluster, saver.is_some()) => None,
+        () = until_signalled(&mut signals, cluster, finish_dump.is_some()) => None,
         // This cannot fail, because the sender lives as long as `cluster`.
         shutdown_reason = parts.wait_for(Option::is_some) => shutdown_reason.ok().and_then(|shutdown_reason| shutdown_reason.clone()),
         never = systemd::report(cluster) => match never {},
@@ -146,7 +145,7 @@ pub async fn wait_and_stop(
             return last.shared.store.write_last(&last.metadata(), Duration::ZERO);
         }
 
-        let dumped = saver.map_or(Ok(()), |saver| saver.finish());
+        let dumped = finish_dump.map_or(Ok(()), |finish| finish());
         last.shared.store.write_last(&last.metadata(), persist_within).and(dumped)
     });
 

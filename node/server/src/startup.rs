@@ -30,8 +30,6 @@ mod banner;
 mod listeners;
 mod redis;
 
-pub(crate) use redis::Saver;
-
 use crate::cluster::older_releases::ReleaseCheck;
 use crate::cluster::operations::snapshots;
 use crate::cluster::warnings::ConfigWarnings;
@@ -74,6 +72,7 @@ use dcache_node_io::{persist, telemetry};
 use dcache_protocol::peer::LinkKind;
 use dcache_protocol::{LEVEL, LEVEL_OLDEST, NodeId, NodeRecord, VERSION};
 use listeners::{BoundAddresses, Listeners, OwnedFile};
+use redis::Saver;
 use std::net::TcpListener;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -297,8 +296,16 @@ fn serve(
 
     // Only threads that serve clients are joined. The others end with the process.
     let running = [http, acceptor].into_iter().chain(workers).collect();
-    let (shutdown_reason, saved) =
-        main_runtime.block_on(wait_and_stop(signals, stop, &cluster, running, saver, config.persist_within, begun));
+    let finish_dump = saver.map(|saver| move || saver.finish());
+    let (shutdown_reason, saved) = main_runtime.block_on(wait_and_stop(
+        signals,
+        stop,
+        &cluster,
+        running,
+        finish_dump,
+        config.persist_within,
+        begun,
+    ));
 
     finish(&cluster, export, &main_runtime);
     shared.audit.finish();
@@ -523,14 +530,8 @@ fn start_acceptor(
 
 /// Waits until clients no longer get `-LOADING`, or the node is stopping.
 async fn until_loaded(cluster: &Cluster) {
-    let shared = &cluster.shared;
-    let saves = shared.core.saves();
-
-    while saves.is_loading() && *shared.stop.borrow() == StopPhase::No {
-        match cluster.is_loading_keys() {
-            true => tokio::time::sleep(Duration::from_millis(2)).await,
-            false => saves.end_loading(process::monotonic(), shared.core.engine().changes()),
-        }
+    while cluster.poll_loading() && *cluster.shared.stop.borrow() == StopPhase::No {
+        tokio::time::sleep(Duration::from_millis(2)).await;
     }
 }
 

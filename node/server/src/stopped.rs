@@ -31,7 +31,7 @@ impl SavedKeys {
 
         let Some(state) = Identity::peek(dir)? else {
             return Err(ConfigError::usage(format!("{} is not a data directory", dir.display()))
-                .why("it has no node.json")
+                .why(if dir.is_dir() { "it has no node.json" } else { "there is no such directory" })
                 .hint("a server with a redis.conf has one inside its dir, with a name such as dcache-dump@6379"));
         };
         if state.cluster.is_some() {

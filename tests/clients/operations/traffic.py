@@ -59,7 +59,9 @@ def send(deployment, write):
 
 
 def handle_error(deployment, write, error):
-    if error.startswith("TIMEOUT") and deployment.log_may_fail:
+    # dcache saves a flush before it replies, even without a log.
+    is_unsaved_flush = deployment.disk.is_full and write.commands[0][0].startswith("FLUSH")
+    if error.startswith("TIMEOUT") and (deployment.log_may_fail or is_unsaved_flush):
         deployment.note("write with an unknown outcome", error)
         resolve_outcome(deployment, write)
         return

@@ -61,6 +61,8 @@ fn directives_apply_until_they_are_removed() {
     let names = ["requirepass", "timeout", "maxmemory-policy", "maxmemory"];
     assert_eq!(names.map(|name| setting(&mut client, name)), ["a b", "600", "volatile-ttl", "67108864"]);
     assert!(std::fs::read_to_string(home.path().join("redis.log")).unwrap().contains("hz: not needed"));
+    let file = home.path().canonicalize().unwrap().join("redis.conf");
+    assert!(client.request(&["INFO", "server"]).contains(&format!("config_file:{}\r\n", file.display())));
     client.request(&["ACL", "SETUSER", "kept"]);
     stop(server);
     let (_server, mut client) = start(&home, &[]);

@@ -97,6 +97,34 @@ fn damaged_log_waits_for_the_operator() {
 }
 
 #[test]
+fn missing_file_or_segment_waits_for_the_operator() {
+    for (extension, is_cut) in [("part", false), ("part", true), ("log", false)] {
+        let home = Home::new();
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/write-log/plain");
+        copy(&fixture, &home.path().join("data"));
+
+        let mut paths = std::fs::read_dir(home.path().join("data/store")).unwrap().map(|entry| entry.unwrap().path());
+        let path = paths.find(|path| path.extension().unwrap() == extension).unwrap();
+        if is_cut {
+            std::fs::write(path, "cut").unwrap()
+        } else {
+            std::fs::remove_file(path).unwrap()
+        }
+
+        // A restart does not clear the fault.
+        for is_last in [false, true] {
+            let node = start(&home, &[]);
+            wait_until("the damage is reported", || node.readiness().1.contains("damaged").then_some(()));
+
+            if is_last {
+                node.ok(&home, &["node", "discard-files", "n1", "--confirm", "n1", "--yes"]);
+                assert_eq!(connect(&node).request(&["SET", "new", "1"]), "+OK\r\n");
+            }
+        }
+    }
+}
+
+#[test]
 fn stored_log_opens_intact() {
     for (name, args) in [("plain", &[][..]), ("sealed", &["--persist-key", KEY])] {
         let home = Home::new();

@@ -23,15 +23,18 @@ pub async fn discard_files(app: &App, name: &str, is_dry_run: bool) -> Result<Ex
         app.out.status(&format!("{shown} cannot read its persisted files: {}", clean(why)));
     }
 
-    app.out.status("Their partitions will be loaded from other nodes' files, which may be older, or will start empty.");
+    app.out.status(match status.nodes.len() {
+        1 => "The node will load the files that are intact. The other keys will be lost.",
+        _ => "Their partitions will be loaded from other nodes' files, which may be older, or will start empty.",
+    });
     if is_dry_run {
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
 
-    app.confirm(&format!("Delete the unreadable files of {shown}?"), Danger::Severe(name), &app.target()?)?;
+    app.confirm(&format!("Give up the unreadable files of {shown}?"), Danger::Severe(name), &app.target()?)?;
     control.discard_files(name).await?;
-    app.out.status(&format!("{} the unreadable files of {shown} have been deleted", paint(Style::Green, "✔")));
+    app.out.status(&format!("{} the unreadable files of {shown} have been given up", paint(Style::Green, "✔")));
     app.out.next("dcache cluster status");
     Ok(Exit::Ok)
 }

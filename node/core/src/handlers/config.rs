@@ -281,7 +281,7 @@ fn change_saves(
     let mut spec = namespace.take_if(|spec| spec.name == before.name).unwrap_or_else(|| before.clone());
 
     saves.apply_to(&mut spec);
-    node.update_saves(|state| state.settings = Some(saves.settings));
+    crate::node::saving::update_saves(node, |state| state.settings = Some(saves.settings));
 
     if spec != *before {
         let until = node.now() + node.failure_timeout().client_change();

@@ -122,7 +122,7 @@ pub fn ping(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         return Ok(());
     }
 
-    // As in Redis, a health check fails while the disk stops writes.
+    // A health check fails while the disk stops writes, as in Redis.
     let log = &context.node.replication().write_log;
     if log.is_refusing() && !context.client.is_own && context.node.saves().interval_ms().is_some() {
         return Err(log.refusal());

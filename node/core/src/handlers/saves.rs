@@ -49,7 +49,7 @@ impl DiskWait {
                 }
                 write_synced(node, offset, reply);
             }
-            // As in Redis, the connection closes without a reply.
+            // The connection closes without a reply, as in Redis.
             DiskWait::Stopping(_) if node.saves().is_stopping() => {}
             DiskWait::Stopping(refused) if state.refused_shutdowns > refused => {
                 return Err(other("Errors trying to SHUTDOWN. Check logs."));
@@ -197,7 +197,7 @@ pub fn shutdown(context: &mut CommandContext<'_>) -> Result<(), WireError> {
             b"save" if shutdown.saves != Some(false) => shutdown.saves = Some(true),
             b"nosave" if shutdown.saves != Some(true) => shutdown.saves = Some(false),
             b"force" => shutdown.is_forced = true,
-            // There is no replica to wait for.
+            // `NOW` skips a wait for replicas that only Redis has.
             b"now" => {}
             b"abort" if context.args.len() == 2 && saves.refuse_shutdown() => {
                 context.reply.ok();

@@ -15,35 +15,35 @@ impl Node {
     pub fn saves(&self) -> &Saves {
         &self.saves
     }
+}
 
-    /// Changes the state of the saves, and stops or resumes writes as it then requires.
-    pub(crate) fn update_saves(&self, change: impl FnOnce(&mut SaveState)) {
-        self.saves.update(|state| {
-            change(state);
-            self.replication.write_log.set_failed_save(state.stops_writes());
-        });
-    }
+/// Changes the state of the saves, and stops or resumes writes as it then requires.
+pub(crate) fn update_saves(node: &Node, change: impl FnOnce(&mut SaveState)) {
+    node.saves.update(|state| {
+        change(state);
+        node.replication.write_log.set_failed_save(state.stops_writes());
+    });
+}
 
-    /// Ends the current save. A successful `result` has the engine's count of changes at its point in time.
-    pub fn end_save(&self, result: Result<u64, String>) {
-        self.update_saves(|state| {
-            state.end_save(self.now(), self.wall_ms(), result);
+/// Ends the current save. A successful `result` has the engine's count of changes at its point in time.
+pub fn end_save(node: &Node, result: Result<u64, String>) {
+    update_saves(node, |state| {
+        state.end_save(node.now(), node.wall_ms(), result);
 
-            // The node has become a member of a cluster, whose settings apply instead.
-            if self.view().metadata.is_formed() {
-                state.settings = None;
-                state.saves.has_failed = false;
-            }
-        });
-    }
-
-    /// Pauses or resumes writes, which the save before a shutdown would miss.
-    pub fn pause_for_shutdown(&self, is_paused: bool) {
-        if !is_paused {
-            return self.pause.unpause();
+        // The node has become a member of a cluster, whose settings apply instead.
+        if node.view().metadata.is_formed() {
+            state.settings = None;
+            state.saves.has_failed = false;
         }
+    });
+}
 
-        *self.pause.current.lock() = Some(Pause { until: self.now() + SHUTDOWN_PAUSE_MAX, is_for_all: false });
-        self.keyspace.events.set(WatchReason::PAUSED, true);
+/// Pauses or resumes writes, which the save before a shutdown would miss.
+pub fn pause_for_shutdown(node: &Node, is_paused: bool) {
+    if !is_paused {
+        return node.pause.unpause();
     }
+
+    *node.pause.current.lock() = Some(Pause { until: node.now() + SHUTDOWN_PAUSE_MAX, is_for_all: false });
+    node.keyspace.events.set(WatchReason::PAUSED, true);
 }

@@ -47,7 +47,7 @@ pub const NOT_CONFIRMED: &[u8] =
 pub const NOT_CONFIRMED_READ: &[u8] =
     b"-TIMEOUT the value is not confirmed by all in-sync replicas: nothing was changed, retry the read\r\n";
 
-/// The same two errors, if the write log is the cause.
+/// The variants of those two errors for a write that waits for the write log.
 const NOT_IN_LOG: &[u8] =
     b"-TIMEOUT the write log is not responding or cannot be written: the command took effect in memory, but a restart \
       may undo it\r\n";

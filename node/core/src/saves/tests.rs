@@ -1,3 +1,5 @@
+//! Tests of save points and of the state that `INFO` reports.
+
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);

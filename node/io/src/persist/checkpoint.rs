@@ -27,7 +27,9 @@ use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Position;
 use dcache_core::replication::saving::Savable;
+use dcache_core::replication::write_log::Durability;
 use dcache_protocol::PartitionId;
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
@@ -103,14 +105,34 @@ impl Store {
         written: &mut WrittenFiles,
     ) -> io::Result<()> {
         let is_loading = metadata.table.iter().any(|config| config.disk_recovery.is_some());
-        if is_loading && self.unreadable().is_none() {
+
+        // If only some partitions wait for their files, the attempt fails, which refuses the writes to the others.
+        if is_loading && (self.unreadable().is_none() || self.dir.has_log()) {
             return Ok(());
         }
 
         if self.is_checkpoint_urgent() || self.is_checkpoint_due(rules, written) {
             self.checkpoint(metadata, rules, written, Occasion::default())?;
         }
-        self.write_log().failure().map_or(Ok(()), |why| Err(io::Error::other(why)))
+        if let Some(why) = self.write_log().failure() {
+            return Err(io::Error::other(why));
+        }
+        self.record_segment(written)
+    }
+
+    /// Records in the manifest that the current segment has records, so that its deletion is noticed.
+    fn record_segment(&self, written: &mut WrittenFiles) -> io::Result<()> {
+        if written.is_segment_recorded || !self.is_log_live() {
+            return Ok(());
+        }
+
+        let epoch = self.dir.epoch();
+        let synced = self.write_log().reached(Durability::Synced);
+        if let Some(manifest) = self.dir.manifest().filter(|manifest| synced > manifest.synced) {
+            self.dir.write_manifest(epoch, &Manifest { synced, ..manifest })?;
+            written.is_segment_recorded = true;
+        }
+        Ok(())
     }
 
     fn is_checkpoint_due(&self, rules: &DiskRules, written: &mut WrittenFiles) -> bool {
@@ -170,7 +192,10 @@ impl Store {
             self.core.saves().end_rewrite(self.monotonic(), result.is_ok());
         }
         match &result {
-            Ok(()) => written.checkpoint_at = self.monotonic(),
+            Ok(()) => {
+                written.checkpoint_at = self.monotonic();
+                written.is_segment_recorded = false;
+            }
             Err(error) if !self.is_log_live() && self.write_log().is_on() => {
                 self.write_log().set_failing(error.to_string());
             }
@@ -209,7 +234,10 @@ impl Store {
         };
 
         let checkpoint = Checkpoint { store: self, metadata, rules, occasion, publication, epoch, first, logical_time };
-        let result = checkpoint.write_files(written).and_then(|()| checkpoint.commit(is_window));
+        if publication == Publication::Single && is_broken(Rule::SegmentsAwaitTheFiles) {
+            checkpoint.commit(is_window, BTreeSet::new())?;
+        }
+        let result = checkpoint.write_files(written).and_then(|files| checkpoint.commit(is_window, files));
 
         if publication == Publication::Staged && (is_window || result.is_err()) {
             self.abandon_chain();
@@ -252,7 +280,8 @@ impl Store {
 }
 
 impl Checkpoint<'_> {
-    fn write_files(&self, written: &mut WrittenFiles) -> io::Result<()> {
+    /// Writes the partitions that need it. Returns all partitions that have a file afterwards.
+    fn write_files(&self, written: &mut WrittenFiles) -> io::Result<BTreeSet<PartitionId>> {
         let store = self.store;
         let files = store.dir.files();
 
@@ -263,15 +292,18 @@ impl Checkpoint<'_> {
             written.changed.contains(&held.partition) || self.is_outdated(held, files.get(&held.partition))
         });
 
+        let mut with_files: BTreeSet<PartitionId> = files.keys().copied().collect();
         for batch in due.chunks(FILES_PER_SYNC) {
             let mut unsynced = Vec::new();
             for held in batch {
                 let file = self.write_partition(held, files.contains_key(&held.partition))?;
                 unsynced.extend(file.map(|file| (held.partition, file)));
             }
+
             self.publish(&unsynced)?;
+            with_files.extend(unsynced.iter().map(|(partition, _)| partition));
         }
-        Ok(())
+        Ok(with_files)
     }
 
     /// Returns whether a partition needs a new file although its keys have not changed.
@@ -359,8 +391,14 @@ impl Checkpoint<'_> {
         files.iter().try_for_each(|(partition, _)| self.store.dir.publish(self.publication, *partition))
     }
 
-    fn commit(&self, is_window: bool) -> io::Result<()> {
+    fn commit(&self, is_window: bool, mut files: BTreeSet<PartitionId>) -> io::Result<()> {
         let store = self.store;
+
+        // A node with neither a log nor save points is returning to separate files, which may come and go.
+        if is_window && store.core.saves().interval_ms().is_none() {
+            files.clear();
+        }
+
         let saved_flushes = store.unsaved_flushes.count();
         let synced = store.flush_chain(self.first.chain, is_window)?;
 
@@ -374,6 +412,7 @@ impl Checkpoint<'_> {
             logical_time: self.logical_time,
             written_unix_ms: store.unix_ms(),
             flushed: Default::default(),
+            files,
         };
 
         match self.publication {

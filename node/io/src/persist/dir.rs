@@ -162,6 +162,7 @@ impl StoreDir {
 
         // An unreadable manifest locks the store.
         if store.load_manifest().is_ok() {
+            store.keep_orphaned_log()?;
             store.settle()?;
         }
 

@@ -38,6 +38,8 @@ pub struct InvalidationLog {
     tail: Mutex<Option<Vec<Vec<u8>>>>,
     /// The reason why the disk lacks a record, until the log is rewritten or ended. LOCK: taken after `open`.
     failure: Mutex<Option<String>>,
+    /// LOCK: held during a rewrite, which both the disk thread and a save can start; taken before the others.
+    rewriting: Mutex<()>,
     is_unsynced: AtomicBool,
 }
 
@@ -58,6 +60,7 @@ impl InvalidationLog {
             open: Mutex::default(),
             tail: Mutex::default(),
             failure: Mutex::default(),
+            rewriting: Mutex::default(),
             is_unsynced: AtomicBool::new(false),
         }
     }
@@ -104,6 +107,7 @@ impl InvalidationLog {
     ///
     /// Records can be appended while the new file is written and synced.
     pub fn begin(&self, all: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
+        let _rewriting = self.rewriting.lock();
         *self.tail.lock() = Some(Vec::new());
         let result = self.rewrite(&all());
         *self.tail.lock() = None;

@@ -67,7 +67,7 @@ impl Store {
             ),
             Omissions::NoMemory => tracing::error!(
                 "saved keys that must not be evicted do not fit in memory; their files are kept, and their partitions \
-                 are not served: restart the node with more memory"
+                 are not served: restart the node with a higher --memory, or maxmemory in redis.conf"
             ),
         }
     }

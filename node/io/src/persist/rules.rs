@@ -10,7 +10,7 @@ pub struct DiskRules {
     pub sum: u32,
     /// The shortest write interval of any namespace in milliseconds, or `None` if files are written only at shutdown.
     pub every_ms: Option<u64>,
-    /// The same for the default namespace alone, and for the others that have a setting of their own.
+    /// The intervals of the default namespace alone, and of the others that have a setting of their own.
     pub default_every_ms: Option<u64>,
     pub other_every_ms: Option<u64>,
     /// Whether any namespace is written while the node is running.

@@ -39,6 +39,10 @@ impl StoppedNode {
         before: Option<Incarnation>,
         keys: &[KeySource],
     ) -> Result<StoppedNode, String> {
+        if !metadata.persists() {
+            return Err("persistence was off, so the directory lacks the node's latest keys".into());
+        }
+
         for spec in metadata.namespaces.values_mut() {
             spec.eviction = Eviction::None;
             spec.memory_max_bytes = None;
@@ -52,8 +56,9 @@ impl StoppedNode {
 
         let disk = OverlayDisk::new(data_dir, STORE_DIR).map_err(|error| error.to_string())?;
         let store = Store::open_on(Arc::new(disk), core.clone(), data_dir, me.id, keys).map_err(|it| it.to_string())?;
-        if store.dir.is_empty() && !metadata.persists() {
-            return Err("the node saved no keys, because persistence was off".into());
+
+        if store.dir.is_empty() && store.dir.damaged().is_empty() {
+            return Err("it has no saved keys".into());
         }
 
         recover_standalone(&store, &mut metadata, before);
@@ -114,8 +119,11 @@ impl Store {
         if let Some(why) = self.unreadable() {
             return Err(why);
         }
+        if let Some(partition) = self.dir.damaged().first() {
+            return Err(format!("the file {STORE_DIR}/{:05}.part is damaged", partition.0));
+        }
         if self.counts.errors.load(Relaxed) > 0 {
-            return Err("some of its files are damaged".into());
+            return Err("some of its files cannot be read".into());
         }
         if self.counts.has_omitted_keys.load(Relaxed) {
             return Err("some keys do not fit in memory, or the record of their invalidations is missing".into());

@@ -197,7 +197,8 @@ impl Store {
 
         let mut tail = self.log.tail.lock();
         let Some(chain) = tail.chain.as_mut().filter(|chain| chain.synced < chain.written) else { return Ok(()) };
-        let (id, written) = (chain.id, chain.written);
+        let id = chain.id;
+        let written = chain.written;
         let files = std::mem::take(&mut chain.unsynced);
         let has_new_segment = std::mem::take(&mut chain.has_new_segment);
         drop(tail);

@@ -48,6 +48,8 @@ pub struct WrittenFiles {
     pub(super) changed: BTreeSet<PartitionId>,
     /// Monotonic time of the last checkpoint.
     pub(super) checkpoint_at: Duration,
+    /// Whether the manifest proves that the log has a segment from after the last checkpoint or the start.
+    pub(super) is_segment_recorded: bool,
     /// The number of consecutive abandoned writes of each partition that is still due.
     abandoned: BTreeMap<PartitionId, u32>,
     /// The partitions whose files are dated before invalidations that they may already reflect. Loading such a file
@@ -191,6 +193,11 @@ impl Store {
     pub(super) fn write_due(&self, metadata: &Metadata) {
         let mut written = self.writing.lock();
         let now = self.monotonic();
+
+        // Writes are refused while the log is failing, so its repair must not wait for the usual retry.
+        if self.write_log().failure().is_some() {
+            written.not_before = written.not_before.min(now + WRITE_INTERVAL);
+        }
         if now < written.not_before && (written.is_failing || !self.is_checkpoint_urgent()) {
             return;
         }
@@ -213,14 +220,11 @@ impl Store {
         let was_failing = std::mem::replace(&mut written.is_failing, result.is_err());
         if let Err(error) = result {
             self.counts.errors.fetch_add(1, Relaxed);
-            if !was_failing {
+            if !was_failing && !self.is_ending.load(Relaxed) {
                 tracing::error!("cannot write partitions to disk: {error}; keeping the previous files");
             }
             self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
-
-            // Writes are refused while the log is failing.
-            let is_urgent = self.write_log().failure().is_some();
-            written.not_before = self.monotonic() + if is_urgent { WRITE_INTERVAL } else { AGAIN_AFTER };
+            written.not_before = self.monotonic() + AGAIN_AFTER;
         } else if !rules.survives_crash {
             self.core.jobs().remove(Job::Persist);
         } else if written.abandoned.is_empty() {

@@ -129,14 +129,23 @@ impl Cluster {
         }
 
         if !metadata.is_formed() {
-            return None;
+            return self.poll_loading().then(|| "starting the write log".into());
         }
         let ReplicaCount { in_sync, wanted } = self.first_sync.missing(now, self.held(&metadata))?;
         Some(format!("{in_sync} of {wanted} replicas are in sync"))
     }
 
+    /// Returns whether clients still get `-LOADING`. Ends that state once the keys are loaded.
+    pub fn poll_loading(&self) -> bool {
+        let core = &self.shared.core;
+        if core.saves().is_loading() && !self.is_loading_keys() {
+            core.saves().end_loading(process::monotonic(), core.engine().changes());
+        }
+        core.saves().is_loading()
+    }
+
     /// Returns whether keys are being imported, loaded from files that can be read, or saved to start the write log.
-    pub fn is_loading_keys(&self) -> bool {
+    fn is_loading_keys(&self) -> bool {
         let store = &self.shared.store;
         let is_reading = self.unserved().reading > 0 && store.unreadable().is_none();
 

@@ -4,6 +4,10 @@
 //! so a wiped directory becomes a different node. The Raft files are in the `raft/` subdirectory, and are written by
 //! `node/raft`.
 
+mod replace;
+
+pub(crate) use replace::{replace_file, reserve_space};
+
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::metadata::users::{UserRules, Users, changed};
 use dcache_node_io::error::ConfigError;
@@ -111,16 +115,6 @@ impl IdentityFile {
     pub fn write_to(&self, dir: &Path) -> std::io::Result<()> {
         replace_file(dir, "node.json", &serde_json::to_vec_pretty(self)?)
     }
-}
-
-/// Replaces a file in `dir` atomically and durably.
-pub(crate) fn replace_file(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
-    let temporary = dir.join(format!("{name}.tmp"));
-    let mut file = File::create(&temporary)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))?;
-    File::open(dir)?.sync_all()
 }
 
 /// The entries of the data directory that belong to one node id. `node.json` is last, so that an interrupted

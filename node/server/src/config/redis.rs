@@ -67,6 +67,9 @@ const CLUSTER_WIDE: &str = "maxmemory maxmemory-policy save appendonly requirepa
 
 const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
 
+/// The file in the data directory that records the effects of the configuration.
+pub(crate) const RECORD_FILE: &str = "redis-conf.json";
+
 /// The parts of a Redis configuration that have no flag. Empty if the node was started without one.
 #[derive(Clone, Debug, Default)]
 pub struct RedisConfig {
@@ -181,6 +184,12 @@ impl RedisConfig {
     pub fn save_interval_ms(&self) -> u64 {
         let seconds = self.value("save").split(' ').step_by(2).filter_map(|seconds| seconds.parse().ok());
         seconds.min().unwrap_or(INTERVAL_MAX).clamp(1, INTERVAL_MAX) * 1000
+    }
+
+    /// Returns the name under which Redis would keep its append-only file, if it had one.
+    pub fn log_name(&self) -> Option<String> {
+        let name = || format!("{}/{}", self.value("appenddirname"), self.value("appendfilename"));
+        (self.persist() == Persist::Log).then(name)
     }
 
     /// Returns whether every write is synced before its reply.

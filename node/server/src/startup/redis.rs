@@ -6,14 +6,14 @@
 mod saver;
 mod source;
 
-pub(crate) use saver::Saver;
+pub(super) use saver::Saver;
 
 use super::{Importer, OwnedFile};
 use crate::StartError;
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::config::data_dir::{Identity, replace_file};
-use crate::config::redis::RedisConfig;
+use crate::config::data_dir::{Identity, replace_file, reserve_space};
+use crate::config::redis::{RECORD_FILE, RedisConfig};
 use anyhow::{Context as _, anyhow};
 use dcache_cluster::metadata::users::{UserRules, Users, find};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
@@ -28,7 +28,7 @@ use dcache_protocol::user::{DEFAULT_USER, any_command};
 use dcache_protocol::{Consistency, NamespaceSpec, Persist};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use source::RedisFiles;
+use source::{NewerDump, RedisFiles};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -36,8 +36,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Release;
 use std::time::Duration;
-
-const RECORD_FILE: &str = "redis-conf.json";
 
 /// The rules of the `default` user of a new node.
 const OPEN_RULES: [&str; 6] = ["reset", "on", "nopass", "~*", "&*", "+@all"];
@@ -53,9 +51,27 @@ struct Record {
     /// The files that they have superseded, or `None` if an earlier release wrote the record.
     #[serde(skip_serializing_if = "Option::is_none")]
     redis_files: Option<RedisFiles>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    newer_dump: Option<NewerDump>,
+    /// The name of the append-only file that the write log stands in for. It helps to find this directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    log_name: Option<String>,
 }
 
 impl Record {
+    /// Reads the record at a start. `metadata` is the state that the previous process has left.
+    fn read(dir: &Path, metadata: &Metadata) -> anyhow::Result<Record> {
+        match std::fs::read(dir.join(RECORD_FILE)) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                Ok(Record { is_imported: metadata.persists(), ..Record::default() })
+            }
+            read => {
+                let bytes = read.context("cannot read redis-conf.json")?;
+                serde_json::from_slice(&bytes).context("invalid redis-conf.json")
+            }
+        }
+    }
+
     /// Changes the record of a running node.
     fn update<T>(dir: &Path, change: impl FnOnce(&mut Record) -> T) -> anyhow::Result<T> {
         static UPDATING: Mutex<()> = Mutex::new(());
@@ -99,14 +115,16 @@ pub fn apply(
         return Ok(None);
     }
 
-    let before: Record = match std::fs::read(config.data_dir.join(RECORD_FILE)) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            Record { is_imported: metadata.persists(), ..Record::default() }
-        }
-        read => {
-            serde_json::from_slice(&read.context("cannot read redis-conf.json")?).context("invalid redis-conf.json")?
-        }
-    };
+    if let Err(error) = reserve_space(&config.data_dir) {
+        tracing::warn!("cannot reserve disk space for changes of the configuration: {error}");
+    }
+
+    let mut before = Record::read(&config.data_dir, metadata)?;
+    source::undo_restore(&config.data_dir).context("cannot undo an interrupted restore")?;
+    if is_default_saved(metadata) {
+        source::supersede_newer_dump(&mut before, &config.data_dir);
+    }
+
     for command in changes(redis, &before, metadata).map_err(|why| anyhow!(why))? {
         match metadata.apply(&command, process::unix_ms()) {
             Ok(_) | Err(ChangeRefused::NoChange) => {}
@@ -114,11 +132,13 @@ pub fn apply(
         }
     }
 
-    source::undo_restore(&config.data_dir).context("cannot undo an interrupted restore")?;
     let redis_files = RedisFiles::read(redis, &config.data_dir)?;
     let known = before.redis_files.as_ref().filter(|_| before.is_imported);
-    let replaced =
-        known.map(|known| redis_files.replaced(known, config)).transpose().map_err(StartError::from)?.flatten();
+    let is_newer = before.newer_dump.as_ref().is_some_and(|newer| newer.is_among(&redis_files));
+    let replaced = match known {
+        Some(known) => redis_files.replaced(known, is_newer, config).map_err(StartError::from)?,
+        None => None,
+    };
 
     let dump = redis.dump();
     let is_imported = before.is_imported || (dump.is_none() && metadata.persists());
@@ -130,6 +150,13 @@ pub fn apply(
             Some(known) if replaced.is_some() => Some(known.clone()),
             Some(known) => Some(known.confirmed_by(&redis_files, redis)),
             None => Some(redis_files.clone()),
+        },
+        log_name: redis.log_name(),
+        newer_dump: match (is_imported, &dump) {
+            (true, _) => before.newer_dump.clone().filter(|_| replaced.is_some()),
+            (false, None) => Some(NewerDump::among(&redis_files, &config.data_dir)),
+            // The checkpoints of an unfinished import supersede nothing.
+            (false, Some(_)) => None,
         },
     };
 
@@ -147,11 +174,16 @@ pub fn apply(
 
     if let Some(file) = &replaced {
         tracing::warn!("{} was replaced, so it is loaded instead of the keys that this node has saved", file.display());
+    }
 
-        // The files of other namespaces stay, unless they also have the keys that are being replaced.
-        if redis.persist() != Persist::Off || !metadata.persists() {
-            source::begin_restore(&config.data_dir).context("cannot move the saved keys away")?;
-        }
+    // The files of other namespaces stay, unless they also have the keys that are being replaced.
+    let has_others = metadata.namespaces.values().any(|spec| spec.name != DEFAULT && is_on(spec.persist));
+    let replaces_files = match &replaced {
+        Some(_) => redis.persist() != Persist::Off || !has_others,
+        None => !is_imported && dump.is_some() && !has_others && source::has_own_files(&config.data_dir),
+    };
+    if replaces_files {
+        source::begin_restore(&config.data_dir).context("cannot move the saved keys away")?;
     }
 
     let file = replaced.or(dump.filter(|_| !is_imported));
@@ -177,6 +209,15 @@ pub fn prepare_core(config: &Config, core: &dcache_core::Node) {
     if redis.is_always_synced() {
         core.replicator().trust_incomplete_files();
     }
+}
+
+fn is_on(persist: Option<Persist>) -> bool {
+    persist.is_some_and(|mode| mode != Persist::Off)
+}
+
+/// Returns whether the default namespace is saved while the node is running.
+fn is_default_saved(metadata: &Metadata) -> bool {
+    metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist).is_some_and(Persist::survives_crash)
 }
 
 fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<Vec<Command>, String> {
@@ -239,7 +280,6 @@ fn default_persistence(redis: &RedisConfig, before: Option<Persist>, metadata: &
     }
 
     // All namespaces share the files, so saving another one would delete the saved keys of this one.
-    let is_on = |persist: Option<Persist>| persist.is_some_and(|mode| mode != Persist::Off);
     let other = metadata.namespaces.values().find(|spec| spec.name != DEFAULT && is_on(spec.persist))?;
     if is_on(before) {
         tracing::warn!(
@@ -293,7 +333,7 @@ impl PendingImport {
         // Unless the keys have been saved, the dump is still their only copy, and the next start must load it too.
         let metadata = cluster.metadata();
         let persist = metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist);
-        let is_saved = persist.is_some_and(|mode| mode != Persist::Off);
+        let is_saved = is_on(persist);
 
         // A crash in between repeats the restore, and moves the restored keys to the same place.
         if let Some(kept) = source::finish_restore(&self.data_dir)? {
@@ -302,6 +342,7 @@ impl PendingImport {
 
         Record::update(&self.data_dir, |record| {
             record.is_imported = is_saved;
+            record.newer_dump = (!is_saved).then(|| NewerDump::among(&self.redis_files, &self.data_dir));
             record.redis_files = Some(self.redis_files.clone());
         })
     }

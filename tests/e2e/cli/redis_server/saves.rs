@@ -56,7 +56,7 @@ fn backup_restores_the_state_at_bgsave() {
     assert_eq!(value(&mut client).unwrap(), "before");
     assert_eq!(client.request(&["DBSIZE"]), ":1\r\n");
 
-    // The same file is not restored a second time.
+    // A file is restored only once.
     client.request(&["CONFIG", "SET", "appendonly", "yes"]);
     wait_for_info(&mut client, "aof_rewrite_in_progress", "0");
     client.request(&["SET", "key", "later"]);
@@ -88,7 +88,7 @@ fn replaced_dump_beside_a_log_is_refused() {
 
     home.file("dump.rdb", dump(0));
     let outcome = run(&mut command(&home, &["--appendonly", "yes", "--port", "0", "--unixsocket", "redis.sock"]));
-    let choices = ["--appendonly no", "move that file away"];
+    let choices = ["appendonly no", "move that file away"];
     assert!(outcome.code == 1 && choices.iter().all(|it| outcome.stderr.contains(it)), "{}", outcome.stderr);
 
     assert_eq!(value(&mut start(&home, &["--appendonly", "no"]).1).unwrap(), "old");
@@ -191,6 +191,48 @@ fn appendonly_keeps_acknowledged_writes() {
         drop(server);
         assert_eq!(value(&mut start(&home, &args).1).unwrap(), "abc");
     }
+}
+
+#[test]
+fn log_started_at_run_time_supersedes_the_dump() {
+    for is_own_dump in [false, true] {
+        let home = Home::new();
+        home.file("dump.rdb", dump(0));
+        let (server, mut client) = start(&home, &["--save", ""]);
+        if is_own_dump {
+            client.request(&["SET", "key", "saved"]);
+            assert_eq!(client.request(&["SAVE"]), OK);
+        }
+
+        assert_eq!(client.request(&["CONFIG", "SET", "appendonly", "yes"]), OK);
+        client.request(&["DEL", "key"]);
+        assert_eq!(client.request(&["WAITAOF", "1", "0", "0"]), "*2\r\n:1\r\n:0\r\n");
+        drop(server);
+
+        assert_eq!(value(&mut start(&home, &["--save", "", "--appendonly", "yes"]).1), None);
+    }
+}
+
+#[test]
+fn write_log_follows_the_append_only_name() {
+    let home = Home::new();
+    let logged = |more: &[&str]| start(&home, &[&["--appendonly", "yes", "--save", ""], more].concat());
+
+    let (server, mut client) = logged(&[]);
+    client.request(&["SET", "key", "first"]);
+    let port = client.stream().peer_addr().unwrap().port();
+    stop(server);
+
+    assert_eq!(value(&mut logged(&["--appendfilename", "other.aof"]).1), None);
+
+    let port = port.to_string();
+    let host = home.host();
+    let args = ["--appendonly", "yes", "--dbfilename", "new.rdb", "--bind", host, "--port", &port];
+    let _server = Process(command(&home, &args).args(["--logfile", "new.log"]).spawn().unwrap());
+    wait_until("the server is ready", || {
+        std::fs::read_to_string(home.path().join("new.log")).ok()?.contains("node ready").then_some(())
+    });
+    assert_eq!(value(&mut RespClient::connect(&format!("{host}:{port}"))).unwrap(), "first");
 }
 
 #[test]

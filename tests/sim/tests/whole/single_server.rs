@@ -89,10 +89,11 @@ pub fn run(seed: u64) -> Result<Outcome, String> {
 
     for process in 1..=PROCESSES {
         run.trace(&format!("process {process} starts"));
-        let server = Server::start(&run, process);
+        let violation = |why| format!("seed {seed}, {mode:?}, process {process}: {why}");
+        let server = Server::start(&run, process).map_err(violation)?;
         let recovered = server.read_keys();
         let restarted = run.history.borrow_mut().restart(recovered, oldest);
-        restarted.map_err(|why| format!("seed {seed}, {mode:?}, process {process}: {why}"))?;
+        restarted.map_err(violation)?;
 
         for _ in 0..run.within(0..STEPS_MAX) {
             step(&run, &server);

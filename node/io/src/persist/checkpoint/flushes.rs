@@ -124,7 +124,7 @@ impl Store {
     pub(super) fn commit_staged(&self, epoch: u64, mut manifest: Manifest, saved: u64) -> io::Result<()> {
         let _recording = self.unsaved_flushes.recording.lock();
 
-        // A chain that goes on has the later flushes as records.
+        // A live chain has the later flushes as records.
         if !manifest.is_live {
             let state = self.unsaved_flushes.state.lock();
             manifest

@@ -10,7 +10,6 @@ use crate::persist::flushed::FlushedDatabases;
 use crate::persist::seal::SecretKey;
 use crate::persist::write_log::manifest::{MANIFEST_FILE, Manifest};
 use crate::persist::write_log::segment::{SegmentId, SegmentReader, SegmentWriter};
-use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::PartitionId;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -77,10 +76,8 @@ impl StoreDir {
         }
 
         self.disk.create_dir_all(&self.dir)?;
-        if !is_broken(Rule::SegmentsAwaitTheFiles) {
-            self.sync()?;
-        }
-        self.disk.replace(&self.dir.join(MANIFEST_FILE), "tmp", &serde_json::to_vec_pretty(manifest)?)?;
+        self.sync()?;
+        self.disk.replace(&self.dir.join(MANIFEST_FILE), "tmp", &serde_json::to_vec(manifest)?)?;
 
         let mut state = self.state.lock();
         if state.discards_of_all != epoch {
@@ -188,8 +185,9 @@ impl StoreDir {
             }
         }
 
-        // Without a log, the files stand on their own, as in earlier releases.
-        if manifest.is_some_and(|it| !it.is_live && it.synced == it.start && it.flushed.is_empty() && !has_segments) {
+        // A manifest that adds nothing to the files is removed, so that partitions are saved one at a time again.
+        let has_no_log = |it: &Manifest| !it.is_live && it.synced == it.start && !has_segments;
+        if manifest.is_some_and(|it| has_no_log(&it) && it.flushed.is_empty() && it.files.is_empty()) {
             self.sync()?;
             self.remove_manifest()?;
         }
@@ -204,6 +202,40 @@ impl StoreDir {
             Err(error) if !is_corrupt(&error) && error.kind() != io::ErrorKind::InvalidInput => Err(error),
             _ => self.disk.remove_file(path),
         }
+    }
+
+    /// Preserves a log that has no manifest, before [`StoreDir::settle`] deletes it.
+    pub(super) fn keep_orphaned_log(&self) -> io::Result<()> {
+        let is_segment = |path: &PathBuf| path.file_name().and_then(|name| SegmentId::parse(name.to_str()?)).is_some();
+        if self.has_log() || !self.list()?.iter().any(is_segment) {
+            return Ok(());
+        }
+
+        tracing::warn!(
+            "{} is missing, because the first checkpoint was interrupted or the file was deleted; the write log is not \
+             replayed, and is preserved in {KEPT_DIR}/",
+            self.dir.join(MANIFEST_FILE).display()
+        );
+        self.keep_all()
+    }
+
+    /// Fails if a file that `manifest` lists is gone or damaged.
+    pub fn check_files(&self, manifest: &Manifest) -> io::Result<()> {
+        let state = self.state.lock();
+        let is_known = |partition| state.files.contains_key(partition) || state.unreadable.contains_key(partition);
+        let missing: Vec<PartitionId> = manifest.files.iter().filter(|it| !is_known(it)).copied().collect();
+        drop(state);
+
+        let Some(first) = missing.first() else { return Ok(()) };
+        let path = self.path_with(*first, "part");
+        let others =
+            if missing.len() > 1 { format!(", as are {} other files", missing.len() - 1) } else { String::new() };
+        Err(io::Error::other(format!("{} is missing or damaged{others}", path.display())))
+    }
+
+    /// Returns the path of the directory.
+    pub fn location(&self) -> &Path {
+        &self.dir
     }
 
     /// Gives up the log if an older release, which ignores it, has saved keys since.

@@ -3,8 +3,11 @@
 //! Replacing it commits a checkpoint.
 
 use super::segment::SegmentId;
+use crate::persist::dir::STORE_DIR;
+use dcache_protocol::PartitionId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// The name of the file in `store/`.
 pub const MANIFEST_FILE: &str = "log.json";
@@ -31,6 +34,15 @@ pub struct Manifest {
     pub written_unix_ms: u64,
     /// The databases that were flushed after the end of the log.
     pub flushed: BTreeSet<u16>,
+    /// The partitions that have a file. A checkpoint replaces files but never deletes one, so a missing one is damage.
+    pub files: BTreeSet<PartitionId>,
+}
+
+/// Returns the chain of the latest checkpoint in `data_dir`, if there is a readable one.
+pub fn stored_chain(data_dir: &Path) -> Option<u64> {
+    let bytes = std::fs::read(data_dir.join(STORE_DIR).join(MANIFEST_FILE)).ok()?;
+    let manifest: Manifest = serde_json::from_slice(&bytes).ok()?;
+    Some(manifest.chain)
 }
 
 impl Manifest {

@@ -72,8 +72,11 @@ impl Store {
             Ok(None) => {}
             Err(error) => {
                 self.counts.errors.fetch_add(1, Relaxed);
-                tracing::error!("cannot read the write log: {error}; no keys are served");
-                *self.log.unreadable.lock() = Some(format!("the write log: {error}"));
+                tracing::error!(
+                    "cannot load the saved keys: {error}; no keys are served; restore a backup, or continue with the \
+                     intact part: dcache node discard-files"
+                );
+                *self.log.unreadable.lock() = Some(error.to_string());
             }
         }
 
@@ -96,10 +99,13 @@ impl Store {
             Ok(())
         });
 
-        let is_whole = match read {
+        let location = self.dir.location().display();
+        let read = read.map_err(|error| io::Error::other(format!("the write log in {location}: {error}")));
+
+        let is_whole = match read.and_then(|()| self.dir.check_files(manifest)) {
             Ok(()) => true,
             Err(error) if self.log.is_rest_discarded.load(Relaxed) => {
-                tracing::warn!("giving up the write log from offset {end} on: {error}");
+                tracing::warn!("continuing with the intact files and the log up to offset {end}: {error}");
                 false
             }
             Err(error) => return Err(error),
@@ -138,7 +144,7 @@ impl Store {
         }
 
         match is_damaged || offset < manifest.synced || end != u64::MAX && offset < end {
-            true => Err(io::Error::other(format!("it is damaged at offset {offset}"))),
+            true => Err(io::Error::other(format!("it is damaged or incomplete at offset {offset}"))),
             false => Ok(()),
         }
     }
@@ -161,6 +167,11 @@ impl Store {
         let mut omissions = self.load_files(metadata, &log.survey.renewals, is_complete);
         if !self.dir.unreadable().is_empty() {
             return Ok(false);
+        }
+
+        // Damage in the middle of a file shows only now.
+        if !self.log.is_rest_discarded.load(Relaxed) {
+            self.dir.check_files(manifest)?;
         }
 
         let replay = Replay { survey: &log.survey, offsets: &offsets, is_complete };

@@ -1,6 +1,6 @@
 //! Derives a node's options from its Redis configuration. Flags and environment variables take precedence.
 
-use super::{RedisConfig, Verdict, node_memory_for};
+use super::{RECORD_FILE, RedisConfig, Verdict, node_memory_for};
 use crate::config::data_dir::Identity;
 use crate::config::{StartOptions, bind_address};
 use dcache_core::maxmemory::UNLIMITED_PERCENT;
@@ -8,6 +8,7 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::paths::check_writable;
 use dcache_node_io::sys::{os, process, sockets};
 use dcache_protocol::Persist;
+use std::fs::DirEntry;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -187,9 +188,19 @@ impl RedisConfig {
         }
 
         if self.persist() != Persist::Off {
-            // In Redis, the keys follow `dbfilename` when the port changes.
+            // In Redis, the keys follow the append-only file, or else `dbfilename`, when other directives change.
+            let has_own_keys = |entry: &DirEntry| {
+                let name = entry.file_name().to_string_lossy().into_owned();
+                let has_same_port = name.starts_with("dcache-") && name.ends_with(&format!("@{port}"));
+
+                match self.log_name().zip(recorded_log_name(&entry.path())) {
+                    Some((own, recorded)) => own == recorded && (has_same_port || name.starts_with(&prefix)),
+                    None => name.starts_with(&prefix),
+                }
+            };
+
             let siblings = std::fs::read_dir(&dir).into_iter().flatten().flatten();
-            let named = siblings.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+            let named = siblings.filter(has_own_keys);
             return Ok(named.map(|entry| entry.path()).filter(|path| is_unused(path)).min().unwrap_or(own));
         }
 
@@ -200,6 +211,12 @@ impl RedisConfig {
         self.is_data_dir_temporary = true;
         Ok(spare.join(format!("dcache-{number:016x}")))
     }
+}
+
+/// Returns the name of the append-only file with which the node of `dir` last started, if any.
+fn recorded_log_name(dir: &Path) -> Option<String> {
+    let record: serde_json::Value = serde_json::from_slice(&std::fs::read(dir.join(RECORD_FILE)).ok()?).ok()?;
+    Some(record["logName"].as_str()?.into())
 }
 
 /// Returns whether `dir` has the persisted keys of a standalone node that is not running.

@@ -7,15 +7,15 @@
 //! In this order, a restart never prefers own files that are older than the RDB file, and never takes the RDB file for a
 //! backup that an operator has put in place.
 
+use super::is_default_saved;
 use super::source::{self, Fingerprint};
 use crate::cluster::{Cluster, ShutdownReason};
 use crate::config::Config;
 use dcache_core::Node;
 use dcache_core::saves::{SaveCause, SavePoint, SaveSettings, SaveTask, Shutdown};
+use dcache_core::saving::{end_save, pause_for_shutdown};
 use dcache_node_io::sys::paths::check_writable;
 use dcache_node_io::sys::{process, threads};
-use dcache_protocol::Persist;
-use dcache_protocol::namespace::DEFAULT;
 use parking_lot::Mutex;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -114,7 +114,7 @@ impl Saver {
         let mut is_saved = true;
 
         if self.is_saved_by(shutdown) {
-            self.core().pause_for_shutdown(true);
+            pause_for_shutdown(self.core(), true);
             is_saved = self.save(SaveCause::Foreground, &|| saves.shutdown() == Some(shutdown)).is_ok();
         }
 
@@ -127,7 +127,7 @@ impl Saver {
             return;
         }
 
-        self.core().pause_for_shutdown(false);
+        pause_for_shutdown(self.core(), false);
         if saves.refuse_shutdown() {
             tracing::error!(
                 "not stopping, because the keys cannot be saved; SHUTDOWN NOSAVE stops the node without them"
@@ -164,7 +164,7 @@ impl Saver {
             Ok(_) => tracing::info!("saved the keys"),
             Err(error) => tracing::error!("cannot save the keys: {error}"),
         }
-        core.end_save(result.as_ref().copied().map_err(io::Error::to_string));
+        end_save(core, result.as_ref().copied().map_err(io::Error::to_string));
         result.map(drop)
     }
 
@@ -198,11 +198,13 @@ impl Saver {
         let changes = store.write_dump(&file, should_continue)?;
         store.save_now()?;
 
-        // Otherwise the RDB file has the newest keys, and the next start must load it.
-        let metadata = self.cluster.metadata();
-        if metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist).is_some_and(Persist::survives_crash) {
-            source::note_own_dump(&self.data_dir, Fingerprint::of(temporary)?).map_err(io::Error::other)?;
-        }
+        let dump = Fingerprint::of(temporary)?;
+        let noted = match is_default_saved(&self.cluster.metadata()) {
+            true => source::note_own_dump(&self.data_dir, dump),
+            false => source::note_newer_dump(&self.data_dir, dump),
+        };
+
+        noted.map_err(io::Error::other)?;
         Ok(changes)
     }
 }

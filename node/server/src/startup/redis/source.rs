@@ -6,7 +6,10 @@
 //! | replaced | `appendonly no` | `appendonly yes` |
 //! |---|---|---|
 //! | the RDB file | It is loaded | The start is refused, because Redis would ignore it |
-//! | the append-only files | They are ignored, as in Redis | They are loaded |
+//! | the append-only files | They are ignored, as in Redis | The start is refused, because Redis may have run by accident |
+//!
+//! With `save ""`, a dump that the node has loaded or written is newer than its own files, until persistence is turned on
+//! and a checkpoint completes. [`NewerDump`] records that.
 
 use super::Record;
 use crate::config::Config;
@@ -14,6 +17,7 @@ use crate::config::redis::RedisConfig;
 use anyhow::Context as _;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::persist::dir::{KEPT_DIR, REPLACED_DIR, STORE_DIR};
+use dcache_node_io::persist::stored_chain;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -29,7 +33,7 @@ const SAMPLE_BYTES: u64 = 4096;
 pub(super) struct Fingerprint {
     bytes: u64,
     sum: u32,
-    /// The modification time in nanoseconds, which tells a copy from the original.
+    /// The modification time in nanoseconds, which distinguishes a copy from the original.
     modified_ns: i64,
 }
 
@@ -97,16 +101,27 @@ impl RedisFiles {
         RedisFiles { append_only: append_only.clone(), ..current.clone() }
     }
 
-    /// Returns the file to restore, given the files that are `known`.
-    pub fn replaced(&self, known: &RedisFiles, config: &Config) -> Result<Option<PathBuf>, ConfigError> {
+    /// Returns the file to restore, given the files that are `known`. `is_newer` means that the node wrote the dump itself.
+    pub fn replaced(
+        &self,
+        known: &RedisFiles,
+        is_newer: bool,
+        config: &Config,
+    ) -> Result<Option<PathBuf>, ConfigError> {
         let redis = &config.redis;
         let is_append_only = redis.value("appendonly") == "yes";
 
         let mut pairs = self.append_only.iter().zip(&known.append_only);
         let is_same_log =
             self.append_only.len() == known.append_only.len() && pairs.all(|(now, then)| now.has_contents_of(then));
-        if is_append_only && !self.append_only.is_empty() && !is_same_log {
-            return Ok(redis.dump());
+        let has_log = !self.append_only.is_empty();
+        let data_dir = config.data_dir.display();
+
+        if is_append_only && has_log && !is_same_log {
+            return Err(ConfigError::failed(format!("the append-only files in {} have changed", redis.value("dir")))
+                .why("the write log has other keys, and it is unclear which keys you want")
+                .hint(format!("to load those files, move {data_dir} away"))
+                .hint("to keep the keys of the write log, move those files away"));
         }
 
         let counts_copies = self.inode == known.inode;
@@ -115,17 +130,53 @@ impl RedisFiles {
         };
         let Some(path) = redis.path("dbfilename").filter(|_| !self.dumps.iter().all(is_known)) else { return Ok(None) };
 
-        match is_append_only {
-            false => Ok(Some(path)),
-            true => Err(ConfigError::failed(format!("{} was replaced, but appendonly is on", path.display()))
-                .why("the write log has the keys from before, and it is unclear which keys you want")
-                .hint(format!(
-                    "to restore that file, start once with --appendonly no, or move {} away",
-                    config.data_dir.display()
-                ))
-                .hint("to keep the keys of the write log, move that file away")),
+        if !is_append_only || is_newer {
+            return Ok(Some(path));
         }
+
+        let others = if has_log { " and the append-only files" } else { "" };
+        Err(ConfigError::failed(format!("{} was replaced, but appendonly is on", path.display()))
+            .why("the write log has the keys from before, and it is unclear which keys you want")
+            .hint(format!("to restore that file, start once with appendonly no, or move {data_dir}{others} away"))
+            .hint("to keep the keys of the write log, move that file away"))
     }
+}
+
+/// A dump, or the lack of one, that is newer than the node's own files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct NewerDump {
+    dump: Option<Fingerprint>,
+    /// The chain of the node's latest checkpoint at that time. A later checkpoint has another.
+    chain: Option<u64>,
+}
+
+impl NewerDump {
+    /// Describes the dump among `files`, with which the node has started.
+    pub fn among(files: &RedisFiles, data_dir: &Path) -> NewerDump {
+        NewerDump { dump: files.dumps.last().copied(), chain: stored_chain(data_dir) }
+    }
+
+    /// Returns whether the dump is among `files`.
+    pub fn is_among(&self, files: &RedisFiles) -> bool {
+        self.dump.as_ref().is_some_and(|dump| files.dumps.iter().any(|file| file.has_contents_of(dump)))
+    }
+}
+
+/// Makes the node's own files the source again if the previous process has saved the default namespace after its dump.
+pub(super) fn supersede_newer_dump(record: &mut Record, data_dir: &Path) {
+    let chain = stored_chain(data_dir);
+
+    if let Some(newer) = record.newer_dump.take_if(|newer| chain.is_some() && chain != newer.chain) {
+        record.redis_files.get_or_insert_default().dumps.extend(newer.dump);
+        record.is_imported = true;
+    }
+}
+
+/// Records that an RDB file that is about to replace the current one is newer than the node's own files.
+pub(super) fn note_newer_dump(data_dir: &Path, dump: Fingerprint) -> anyhow::Result<()> {
+    let newer = NewerDump { dump: Some(dump), chain: stored_chain(data_dir) };
+    Record::update(data_dir, |record| record.newer_dump = Some(newer))
 }
 
 /// Records that the node's own files supersede an RDB file that is about to replace the current one.
@@ -134,6 +185,7 @@ pub(super) fn note_own_dump(data_dir: &Path, dump: Fingerprint) -> anyhow::Resul
         let known = record.redis_files.get_or_insert_default();
         known.dumps.drain(..known.dumps.len().saturating_sub(1));
         known.dumps.push(dump);
+        record.newer_dump = None;
         record.is_imported = true;
     })
 }
@@ -145,6 +197,11 @@ pub(super) fn forget_previous_dump(data_dir: &Path) -> anyhow::Result<()> {
             known.dumps.drain(..known.dumps.len().saturating_sub(1));
         }
     })
+}
+
+/// Returns whether the node has saved any keys, or a log.
+pub(super) fn has_own_files(data_dir: &Path) -> bool {
+    fs::read_dir(data_dir.join(STORE_DIR)).is_ok_and(|mut entries| entries.next().is_some())
 }
 
 /// Moves the node's own files out of the way of a restore.

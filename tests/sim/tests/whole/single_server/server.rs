@@ -82,7 +82,7 @@ fn no_wake() -> Wake {
 
 impl Server {
     /// Starts process number `count`, and waits until it has recovered its keys.
-    pub fn start(run: &Rc<Run>, count: u64) -> Server {
+    pub fn start(run: &Rc<Run>, count: u64) -> Result<Server, String> {
         let incarnation = Incarnation(count);
         let mut metadata = metadata_of(run.mode, incarnation);
         let config = Config {
@@ -115,12 +115,14 @@ impl Server {
         let process = Rc::new(Process { run: run.clone(), core, store, machine, held: RefCell::default(), synced_at });
         process.step_disk();
         process.step_disk();
-        assert_eq!(process.store.unreadable(), None);
+        if let Some(why) = process.store.unreadable() {
+            return Err(format!("the files are unreadable: {why}"));
+        }
 
         process.core.replication().write_log.on_records(Arc::new(write_during_request));
         let meanwhile = process.clone();
         busy_disk::set_meanwhile(Some(Rc::new(move || meanwhile.run_clients())));
-        Server(process)
+        Ok(Server(process))
     }
 
     /// Stops gracefully. Returns whether all keys were saved.

@@ -21,7 +21,7 @@ fn write_log_mutants_are_caught() {
         (Rule::StrongRepliesAwaitTheSync, "lost writes"),
         (Rule::FilesAwaitTheLog, "never existed"),
         (Rule::SegmentsAwaitTheFiles, "never existed"),
-        (Rule::ReplayedSegmentsAreSynced, "never existed"),
+        (Rule::ReplayedSegmentsAreSynced, "unreadable"),
         (Rule::SavesAreAtomic, "never existed"),
     ] {
         break_rule(Some(rule));
