@@ -121,13 +121,14 @@ impl GatewayClient {
         let mut gateway =
             GatewayClient { data, control: Some(control), tls, login, app: app.clone(), namespace: None, database: 0 };
         if let Some(name) = namespace {
-            gateway.enter(name).await?;
+            let specs = gateway.namespaces().await?;
+            gateway.enter(name, specs).await?;
         }
         Ok(gateway)
     }
 
-    async fn enter(&mut self, name: &str) -> Result<()> {
-        let specs = self.namespaces().await?;
+    /// Selects the namespace `name` among all `specs`.
+    pub async fn enter(&mut self, name: &str, specs: Vec<NamespaceSpec>) -> Result<()> {
         let Some(spec) = specs.iter().find(|spec| spec.name == name) else {
             return Err(CliError::no_such("namespace", name, specs.iter().map(|spec| spec.name.as_str())));
         };

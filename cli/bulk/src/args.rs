@@ -153,6 +153,14 @@ pub struct ExportArgs {
     /// Choose the oldest RDB format in which this server can load all the data [default: redis]
     #[arg(long = "for", value_name = "SERVER", conflicts_with_all = ["ndjson", "csv", "version"])]
     pub server: Option<Server>,
+
+    /// Export the saved keys of a stopped standalone node from this data directory, which is not changed
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+    pub data_dir: Option<PathBuf>,
+
+    /// Encryption key of that directory: file:PATH, env:NAME or command:LINE
+    #[arg(long, requires = "data_dir", value_name = "WHERE")]
+    pub persist_key: Vec<dcache_node::KeySource>,
 }
 
 /// The server that will load an exported file.

@@ -14,6 +14,7 @@ use dcache_app::gateway::glob_of_prefix;
 use dcache_app::output::{Style, TransferProgress, clean, paint};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
+use dcache_node::SavedKeys;
 use dcache_protocol::size::format_size;
 use dcache_protocol::text::counted;
 use dcache_rdb::RdbVersion;
@@ -48,8 +49,8 @@ struct ExportReport<'a> {
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ExportSource {
-    /// The address of the gateway, or the path of the Unix socket.
-    address: String,
+    /// The address of the gateway, or the path of the Unix socket. `None` if the node is stopped.
+    address: Option<String>,
     /// The name of the cluster. `None` for a standalone node.
     cluster: Option<String>,
     /// The data directory of the node that responded.
@@ -58,9 +59,10 @@ struct ExportSource {
 
 impl std::fmt::Display for ExportSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match &self.cluster {
-            Some(name) => write!(f, "cluster {name} at {}", self.address),
-            None => write!(f, "the server at {} ({})", self.address, self.data_dir),
+        match (&self.address, &self.cluster) {
+            (Some(address), Some(name)) => write!(f, "cluster {name} at {address}"),
+            (Some(address), None) => write!(f, "the server at {address} ({})", self.data_dir),
+            (None, _) => write!(f, "the saved keys in {}", self.data_dir),
         }
     }
 }
@@ -118,6 +120,13 @@ async fn write(app: &App, args: &Args) -> Result<Exit> {
 }
 
 async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
+    if let Some(dir) = &args.data_dir {
+        let (mut gateway, source) = open_directory(app, args, dir).await?;
+        let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
+        let report = fill(app, args, &mut gateway, &source, &mut file).await?;
+        return finish(app, args, path, file, &report);
+    }
+
     let (mut gateway, source) = connect(app, args).await?;
 
     for _ in 0..TRIES {
@@ -134,18 +143,43 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
             continue;
         }
 
-        file.finish().map_err(|error| unwritable(path, &error))?;
-        if target(args).0 == path {
-            print(app, &report)?;
-        } else {
-            app.out.status(&format!("read from {}", clean(&source.to_string())));
-        }
-        return Ok(Exit::Ok);
+        return finish(app, args, path, file, &report);
     }
 
     Err(CliError::new(Exit::Conflict, format!("{} was not written", path.display()))
         .why("partitions kept moving between nodes")
         .hint("wait for the moves to finish: dcache op list"))
+}
+
+/// Puts the complete file in its place, and reports the result.
+fn finish(app: &App, args: &Args, path: &Path, file: NewFile, report: &ExportReport<'_>) -> Result<Exit> {
+    file.finish().map_err(|error| unwritable(path, &error))?;
+
+    if target(args).0 == path {
+        print(app, report)?;
+    } else {
+        app.out.status(&format!("read from {}", clean(&report.source.to_string())));
+    }
+    Ok(Exit::Ok)
+}
+
+/// Loads the keys of a stopped node into this process, and connects to them.
+async fn open_directory(app: &App, args: &Args, dir: &Path) -> Result<(GatewayClient, ExportSource)> {
+    let (sender, loaded) = tokio::sync::oneshot::channel();
+    let owned_dir = dir.to_owned();
+    let keys = args.persist_key.clone();
+
+    // The load can take minutes. On its own thread, it does not delay the response to a signal.
+    std::thread::spawn(move || _ = sender.send(SavedKeys::load(&owned_dir, &keys)));
+    let saved = loaded.await.map_err(|_| CliError::failed("the keys could not be loaded"))??;
+
+    let mut gateway = GatewayClient::over(app, saved.socket)?;
+    if let Some(name) = &args.namespace {
+        gateway.enter(name, saved.namespaces).await?;
+    }
+    gateway.select(args.db).await?;
+
+    Ok((gateway, ExportSource { address: None, cluster: None, data_dir: dir.display().to_string() }))
 }
 
 /// Connects to the selected cluster, or else to the server that the current or the output directory belongs to.
@@ -161,7 +195,7 @@ async fn connect(app: &App, args: &Args) -> Result<(GatewayClient, ExportSource)
     gateway.select(args.db).await?;
 
     let source = ExportSource {
-        address: gateway.connection().address().into(),
+        address: Some(gateway.connection().address().into()),
         cluster: (!node.cluster_id.is_empty()).then_some(node.cluster_name),
         data_dir: node.data_dir,
     };

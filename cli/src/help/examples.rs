@@ -103,6 +103,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("dcache export --rdb dump.rdb", "export all keys for Redis 7 and later"),
             ("dcache export --rdb dump.rdb --for valkey", "export all keys for Valkey"),
+            ("dcache export --rdb dump.rdb --data-dir dcache-dump@6379", "export the saved keys of a stopped node"),
             ("dcache export --ndjson - | jq -r .key", "write one JSON object per line"),
             (
                 "dcache export --rdb carts.rdb --namespace carts --version 9",

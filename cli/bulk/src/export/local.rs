@@ -41,6 +41,7 @@ impl LocalServer {
             dirs.iter().filter(|dir| may_be_in_use(dir)).map(|dir| LocalServer::read(dir)).collect();
         match running.len() {
             0 => Err(CliError::new(Exit::Unreachable, format!("the server of {} is not running", first.display()))
+                .hint(format!("to export its saved keys, pass --data-dir {}", first.display()))
                 .hint(format!("start it, or export another server with --endpoint {BUILT_IN}"))),
             1 => Ok(running.pop()),
             _ => Err(ambiguous(&running)),
@@ -91,7 +92,7 @@ fn data_dirs_in(dir: &Path) -> Vec<PathBuf> {
     named.filter_map(|entry| entry.path().canonicalize().ok()).filter(|path| path.is_dir()).collect()
 }
 
-/// Returns whether a node holds the lock of `dir`, or this user cannot tell.
+/// Returns whether a node holds the lock of `dir`, or this user may not check it.
 fn may_be_in_use(dir: &Path) -> bool {
     match File::open(dir.join("lock")) {
         Ok(lock) => lock.try_lock_shared().is_err(),

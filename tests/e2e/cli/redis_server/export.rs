@@ -2,6 +2,8 @@
 
 use super::{command, start, stop};
 use dcache_harness::*;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Returns an export that runs in `dir` and has no cluster selected.
@@ -51,4 +53,50 @@ fn export_reads_the_server_of_its_directory() {
     assert!(run(&mut export(&home, "queue", "-")).text().contains("second.rdb"));
     stop(second);
     assert!(run(&mut export(&home, "queue", "-")).stderr.contains("is not running"));
+}
+
+/// Returns the path and the contents of every file below `dir`.
+fn files_in(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    for path in std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            files.extend(files_in(&path));
+        } else {
+            files.insert(path.clone(), std::fs::read(path).unwrap());
+        }
+    }
+    files
+}
+
+#[test]
+fn stopped_server_is_exported_from_its_directory() {
+    for (appendonly, is_killed) in [("yes", true), ("no", false)] {
+        let home = Home::new();
+        let (server, mut client) = start(&home, &["--appendonly", appendonly, "--requirepass", "secret"]);
+        let port = client.stream().peer_addr().unwrap().port();
+        let dir = home.path().join(format!("dcache-dump@{port}"));
+        let from_dir = |args: &[&str]| run(export(&home, ".", "-").arg("--data-dir").arg(&dir).args(args));
+
+        client.request(&["AUTH", "secret"]);
+        client.request(&["RPUSH", "list", "first", "second"]);
+        client.request(&["SELECT", "3"]);
+        assert_eq!(client.request(&["SET", "other", "third"]), "+OK\r\n");
+        assert!(from_dir(&[]).stderr.contains("is running"));
+        if is_killed {
+            drop(server)
+        } else {
+            stop(server)
+        }
+
+        let before = files_in(&dir);
+        let all = from_dir(&[]);
+        assert!(all.code == 0 && all.text().lines().count() == 2, "{all:?}");
+        assert!(all.text().contains(r#"["first","second"]"#) && all.text().contains("third"), "{all:?}");
+        assert_eq!(from_dir(&["--db", "3", "--namespace", "default"]).text().lines().count(), 1);
+        assert!(files_in(&dir) == before, "the directory has changed");
+
+        std::fs::write(dir.join("store/00000.part"), "no partition file").unwrap();
+        let refused = from_dir(&[]);
+        assert!(refused.code == 1 && refused.stderr.contains("00000.part is damaged"), "{refused:?}");
+    }
 }
