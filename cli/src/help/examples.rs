@@ -102,8 +102,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         "export",
         &[
             ("dcache export --rdb dump.rdb", "export all keys for Redis 7 and later"),
-            ("dcache export --rdb dump.rdb --for valkey", "export all keys for Valkey"),
-            ("dcache export --rdb dump.rdb --data-dir dcache-dump@6379", "export the saved keys of a stopped node"),
+            ("dcache export --rdb dump.rdb --for valkey --data-dir data", "export a stopped node's keys for Valkey"),
             ("dcache export --ndjson - | jq -r .key", "write one JSON object per line"),
             (
                 "dcache export --rdb carts.rdb --namespace carts --version 9",

@@ -270,16 +270,16 @@ mod tests {
     fn report_lists_gaps_and_never_the_password() {
         let info = "maxmemory:67108864\r\nmaxmemory_policy:volatile-lfu\r\ndb0:keys=3\r\ndb20:keys=1\r\ncmdstat_get:calls=9\r\n\
                     cmdstat_JSON.SET:calls=2\r\ncmdstat_swapdb:calls=1\r\ncmdstat_move:calls=1\r\ncmdstat_psync:calls=1\r\n";
-        let config = array("requirepass secret timeout 5 slowlog-max-len 128 appendfsync always hz 10");
+        let config = array("requirepass secret timeout 5 slowlog-max-len 128 appendonly yes hz 10");
         let modules = Value::Array(vec![array("name ReJSON"), array("name vectorset")]);
         let report = Report::of(&Value::Bulk(info.into()), &config, &modules, &array("default"));
         let found: Vec<String> =
             report.findings.iter().map(|found| format!("{} {}", found.status, found.name)).collect();
         let expected =
-            "missing JSON.SET, differs PSYNC, missing SWAPDB, missing db20, missing ReJSON, differs appendfsync";
+            "missing JSON.SET, differs PSYNC, missing SWAPDB, missing db20, missing ReJSON, differs appendonly";
         assert_eq!((&*found.join(", "), report.keys), (expected, 4));
         assert_eq!(report.configuration[0], "dcache node start --memory 112MiB --password-file FILE");
-        assert!(report.configuration[1].ends_with("--eviction lfu --evict expiring --memory-max 67108864"));
+        assert!(report.configuration[1].ends_with("--eviction lfu --evict expiring --memory-max 67108864 --persist log"));
         assert!(report.configuration[2].contains("timeout=5") && report.configuration.len() == 3);
     }
 
