@@ -121,6 +121,10 @@ impl Store {
         end: u64,
         mut visit: impl FnMut(u64, &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
+        if end <= manifest.start {
+            return Ok(());
+        }
+
         let segments = self.dir.segments(manifest)?;
         let mut offset = manifest.start;
         let mut is_damaged = false;
