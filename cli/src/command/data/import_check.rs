@@ -279,7 +279,9 @@ mod tests {
             "missing JSON.SET, differs PSYNC, missing SWAPDB, missing db20, missing ReJSON, differs appendonly";
         assert_eq!((&*found.join(", "), report.keys), (expected, 4));
         assert_eq!(report.configuration[0], "dcache node start --memory 112MiB --password-file FILE");
-        assert!(report.configuration[1].ends_with("--eviction lfu --evict expiring --memory-max 67108864 --persist log"));
+        assert!(
+            report.configuration[1].ends_with("--eviction lfu --evict expiring --memory-max 67108864 --persist log")
+        );
         assert!(report.configuration[2].contains("timeout=5") && report.configuration.len() == 3);
     }
 
