@@ -21,7 +21,9 @@ fn refusal(text: &str) -> String {
 #[test]
 fn spellings_of_a_file_are_equivalent() {
     let clean = "port 7000\nmaxmemory 64mb\nmaxmemory-policy volatile-lru\nsave 60 1\ntimeout 5\n";
-    let result = |text: &str| format!("{:?}", load(text, &[]).expect(text).redis);
+
+    // Each file is in a directory of its own.
+    let result = |text: &str| format!("{:?}", RedisConfig { file: None, ..load(text, &[]).expect(text).redis });
     for text in [
         clean.replace('\n', "\r\n"),
         clean.replace('\n', "\r"),
