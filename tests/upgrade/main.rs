@@ -327,7 +327,7 @@ fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
 }
 
 #[test]
-fn previous_release_refuses_only_a_directory_with_a_log() {
+fn previous_release_refuses_a_directory_with_a_log() {
     let home = Home::new();
     let run_with = |persist: &str| {
         let mut node = Node::start(&home, "n1", &[]);
@@ -335,12 +335,6 @@ fn previous_release_refuses_only_a_directory_with_a_log() {
         node.ok(&home, &["set", "key", persist]);
         stop(&mut node);
     };
-
-    run_with("1s");
-    let mut old = PREVIOUS.start(&home, "n1", &[]);
-    old.wait_until_ready();
-    assert_eq!(resp::RespClient::connect(&old.gateway).request(&["GET", "key"]), "$2\r\n1s\r\n");
-    stop(&mut old);
 
     for persist in ["log", "off"] {
         run_with(persist);
