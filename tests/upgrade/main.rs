@@ -331,6 +331,7 @@ fn previous_release_refuses_a_directory_with_a_log() {
     let home = Home::new();
     let run_with = |persist: &str| {
         let mut node = Node::start(&home, "n1", &[]);
+        node.wait_until_ready();
         node.ok(&home, &["namespace", "set", "default", "--persist", persist]);
         node.ok(&home, &["set", "key", persist]);
         stop(&mut node);
