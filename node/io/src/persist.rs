@@ -14,6 +14,7 @@
 //! missing; see `unreadable.rs`.
 //!
 //! A node with a write log (`write_log.rs`) or with Redis's save points writes its files in checkpoints (`checkpoint.rs`).
+//! Replies do wait for that log.
 
 mod checkpoint;
 mod damaged;
