@@ -151,7 +151,7 @@ pub struct NamespaceSet {
     #[arg(long, value_name = "WORD", value_parser = words(Placement::ALL, Placement::name))]
     pub placement: Option<Placement>,
 
-    /// When to write keys to disk: with every write (`log`, standalone nodes only), at an interval such as 15m, only on
+    /// When to write keys to disk: with every write (`log`), at an interval such as 15m, only on
     /// a graceful `stop`, or `off`; `default` inherits from the default namespace
     #[arg(long, value_name = "WHEN", value_parser = persist)]
     pub persist: Option<PersistOr>,

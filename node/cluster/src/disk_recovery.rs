@@ -10,6 +10,9 @@
 //! nodes that were in sync and then picks the newest file of any node. It prefers the final file of a departed member
 //! ([`Configuration::departed`]), which is complete too, but may lack the last writes of eventual namespaces.
 //!
+//! A file into which a node has folded its write log is complete too, as far as the logged namespaces are concerned. Only
+//! the primary's has every write of an eventual namespace, so the leader waits for all up-to-date nodes before it chooses.
+//!
 //! The complete file of a lossy replica lacks keys that may be evicted, and has no log position. It is used only if no
 //! other in-sync node turns out to have a better one.
 //!
@@ -66,6 +69,22 @@ pub struct StoredPartition {
     /// field treats the flush as one of all databases.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_partly_flushed: bool,
+    /// The processes of this node for which the file has every committed entry of the logged namespaces.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logged_by: Vec<Incarnation>,
+}
+
+impl StoredPartition {
+    /// Returns whether this file of `node` has every acknowledged write, because it was written at shutdown.
+    pub fn is_final_for(&self, node: NodeId, config: &Configuration) -> bool {
+        self.is_final && config.up_to_date().any(|member| *member == Member { node, incarnation: self.written_by })
+    }
+
+    /// Returns whether this file of `node` has every committed write of the logged namespaces.
+    pub fn is_logged_for(&self, node: NodeId, config: &Configuration) -> bool {
+        let is_own = |member: &Member| member.node == node && self.logged_by.contains(&member.incarnation);
+        config.up_to_date().any(is_own) || (is_broken(Rule::LogsOfInSyncNodesDecide) && !self.logged_by.is_empty())
+    }
 }
 
 /// The state of a partition's file on one node, or the reason for its absence.
@@ -171,12 +190,13 @@ impl LostSince {
         self.since.retain(|number, _| lost.iter().any(|(lost, _)| lost == number));
 
         let has_flush_records = metadata.level >= RECORDED_FLUSHES && metadata.persists();
+        let has_log = metadata.has_write_log();
         let mut recoveries = Vec::new();
         for (partition, config) in lost {
             let since = *self.since.entry(partition).or_insert(now);
             let is_over = now.saturating_sub(since) >= RECOVERY_DELAY;
             let found = found.get(&partition).map_or(&[][..], Vec::as_slice);
-            let evidence = Evidence { config, registry: &registry, found, responses: files, is_over };
+            let evidence = Evidence { config, registry: &registry, found, responses: files, is_over, has_log };
             if let Some((from, shortfall)) = evidence.choose(has_flush_records) {
                 recoveries.push(RecoveryDecision { partition, version: config.version, from, shortfall });
             }
@@ -201,6 +221,7 @@ struct Evidence<'a> {
     responses: &'a BTreeMap<Member, Vec<StoredPartition>>,
     /// Whether the partition has been lost for at least [`RECOVERY_DELAY`].
     is_over: bool,
+    has_log: bool,
 }
 
 impl Evidence<'_> {
@@ -219,7 +240,10 @@ impl Evidence<'_> {
 
         // Pick the newest complete file: in an eventual namespace, even an in-sync replica may lack the last writes.
         // A primary that restarts first departs, although its file may be the newest.
-        let rank = |(member, file): &&Found<'_>| (file.term, file.seq, !file.is_empty, self.was_in_sync(member.node));
+        let rank = |(member, file): &&Found<'_>| {
+            let is_final = file.is_final_for(member.node, self.config);
+            (file.term, file.seq, is_final, !file.is_empty, self.was_in_sync(member.node))
+        };
         let complete = usable.iter().filter(|found| self.is_complete(**found)).min_by_key(|found| Reverse(rank(found)));
         let complete = complete
             .map(|(member, file)| (Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)), None));
@@ -230,7 +254,8 @@ impl Evidence<'_> {
             is_final_of(&self.config.in_sync, *found)
                 && (!may_be_lossy(found.1) || returned == self.config.in_sync.len())
         };
-        if usable.iter().any(is_decisive) {
+        let is_first_enough = is_broken(Rule::AllLogsAreAwaited) || is_broken(Rule::LogsOfInSyncNodesDecide);
+        if (usable.iter().any(is_decisive) && !self.has_log) || (is_first_enough && complete.is_some()) {
             return complete;
         }
 
@@ -239,6 +264,9 @@ impl Evidence<'_> {
         let is_early = self.config.up_to_date().any(is_absent) || self.config.replicas.iter().any(is_slow);
         let is_up_to_date = |node| self.config.up_to_date().any(|member| member.node == node);
         let is_blocked = self.holders_of(FileState::Unreadable).any(is_up_to_date);
+        if self.has_log && self.is_over && complete.is_some() {
+            return complete;
+        }
         if (is_early && !self.is_over) || (is_blocked && !is_broken(Rule::UnreadableFilesAreAwaited)) {
             return None;
         }
@@ -295,8 +323,8 @@ impl Evidence<'_> {
         }
     }
 
-    fn is_complete(&self, found: Found<'_>) -> bool {
-        is_final_of(&self.config.in_sync, found) || is_final_of(&self.config.departed, found)
+    fn is_complete(&self, (member, file): Found<'_>) -> bool {
+        file.is_final_for(member.node, self.config) || file.is_logged_for(member.node, self.config)
     }
 
     fn is_usable(&self, (member, file): Found<'_>) -> bool {
@@ -372,8 +400,7 @@ mod tests {
             is_final,
             is_empty: false,
             age_ms: 5,
-            is_partly_flushed: false,
-            state: FileState::Intact,
+            ..StoredPartition::default()
         };
         of.iter()
             .map(|(id, one)| (process(metadata, *id), one.map(|one| file(*id, one)).into_iter().collect()))

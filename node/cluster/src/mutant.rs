@@ -69,6 +69,18 @@ pub enum Rule {
     ReplayedSegmentsAreSynced,
     /// The files of a save replace the previous ones all at once.
     SavesAreAtomic,
+    /// A replica acknowledges a logged entry only once it is on its disk.
+    AcksAwaitTheLog,
+    /// A learner joins the in-sync set only once its data is on its disk.
+    LearnersAwaitTheirFiles,
+    /// Strong keys are recovered only from the log of a node that was in sync.
+    LogsOfInSyncNodesDecide,
+    /// Recovery waits for the logs of all nodes that were in sync, and uses the longest.
+    AllLogsAreAwaited,
+    /// A node that recovers a partition ties the file to its own log before it serves.
+    RecoveredFilesAreAdopted,
+    /// The records of rounds are recovered together with their changes.
+    RoundRecordsAreLogged,
     /// A flush is recorded on disk, so that older files on other nodes are not loaded.
     FlushesAreRecorded,
     /// A flush of one database keeps the saved keys of the others.

@@ -50,6 +50,7 @@
 mod backup;
 mod configure;
 mod dirty;
+mod disk;
 mod error;
 mod groups;
 mod incomplete;
@@ -69,11 +70,13 @@ mod tests;
 use crate::failover::{Configuration, Member};
 use dcache_protocol::FailureTimeout;
 use dirty::Dirty;
+use disk::WithheldAck;
 use log::Log;
 use moving::Carry;
 use primary::ReplicaProgress;
 use std::time::Duration;
 
+pub use disk::{OnDisk, Restart};
 pub use error::Refusal;
 pub use message::{Body, EffectBytes, Entry, Message, Position};
 #[cfg(debug_assertions)]
@@ -140,6 +143,8 @@ pub struct Replica {
     applied: u64,
     commit: u64,
     discarded: u64,
+    on_disk: OnDisk,
+    restart: Option<Restart>,
     // State used by the primary.
     lease_end: Duration,
     parked: Option<Member>,
@@ -168,6 +173,7 @@ pub struct Replica {
     /// from the request for that sync until it starts or is no longer needed.
     attempt: u64,
     awaits_sync: bool,
+    withheld: Option<WithheldAck>,
     /// The bug to inject, if any.
     #[cfg(debug_assertions)]
     pub mutant: Option<Mutant>,
@@ -205,6 +211,8 @@ impl Replica {
             applied: 0,
             commit: 0,
             discarded: 0,
+            on_disk: OnDisk::Unlimited,
+            restart: None,
             lease_end: Duration::ZERO,
             parked: None,
             drains_first: false,
@@ -222,6 +230,7 @@ impl Replica {
             cut_term: 0,
             attempt: 0,
             awaits_sync: false,
+            withheld: None,
             #[cfg(debug_assertions)]
             mutant: None,
         }
@@ -402,6 +411,7 @@ impl Replica {
         self.is_lossy = false;
         self.is_incomplete = false;
         self.is_diverged = false;
+        self.clear_on_disk();
 
         self.attempt += 1;
         self.awaits_sync = false;
@@ -445,15 +455,19 @@ impl Replica {
             Body::Append { .. } if is_primarys && self.is_incomplete => self.request_replacement(out),
             Body::Append { previous, entries, commit, term_start } if is_primarys => {
                 let response = self.append(previous, entries, commit, term_start, out);
-                out.push(ReplicaOutput::Send(from, self.message(response)));
+                if let Some(response) = self.limit_response(now, response) {
+                    out.push(ReplicaOutput::Send(from, self.message(response)));
+                }
             }
             Body::Chunk { attempt, index, start, as_of, state, end } if is_primarys => {
                 if let Some(response) = self.load(attempt, index, start, as_of, state, end, out) {
+                    // Without a response to its last chunk, the sync would time out.
+                    let response = self.limit_response(now, response).unwrap_or(Body::Loaded { attempt, index });
                     out.push(ReplicaOutput::Send(from, self.message(response)));
                 }
             }
             Body::GivenUp { attempt } if is_primarys && attempt == self.attempt => {
-                if let Some(response) = self.request_new_sync(out) {
+                if let Some(response) = self.request_new_sync(out).and_then(|it| self.limit_response(now, it)) {
                     out.push(ReplicaOutput::Send(from, self.message(response)));
                 }
             }

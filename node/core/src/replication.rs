@@ -106,7 +106,7 @@ use std::time::Duration;
 use tables::{Partitions, Tables};
 use throttle::Throttle;
 use warm_restart::AwaitedFromDisk;
-use write_log::{LOG, WriteLog};
+use write_log::{LOG, Logging, WriteLog};
 
 /// Memory limits for the partitions' logs.
 #[derive(Clone, Copy, Debug)]
@@ -286,6 +286,8 @@ struct Partition {
     role: AtomicU8,
     /// Set if the log has open rounds for which this node holds no intents.
     has_inherited: AtomicBool,
+    /// Set if the write log could not recover the partition yet, so that it must not be served.
+    lacks_base: AtomicBool,
     /// Number of in-sync nodes, including the primary.
     in_sync: AtomicU8,
     /// Set if the log may contain uncommitted entries.
@@ -300,6 +302,8 @@ struct Partition {
     is_tapped: AtomicBool,
     /// Set while the write log is recording. LOCK: changed under `roles`.
     is_recorded: AtomicBool,
+    /// Set while the partition is listed as waiting for the write log.
+    awaits_log: AtomicBool,
     has_stale: AtomicBool,
     /// Set while the partition is moving to other nodes. `progress` is the percentage of its data that has been read.
     is_moving: AtomicBool,
@@ -363,6 +367,7 @@ struct PartitionState {
     comparing: Comparing,
     deletions: Vec<AwaitedDeletion>,
     rounds: round_records::RoundRecords,
+    stream: write_log::Stream,
     /// Number of requests that have a [`groups::Group`] open.
     open_groups: u32,
     reservations: capacity::Reservations,
@@ -482,6 +487,7 @@ impl Replication {
         partition: &Partition,
         key: Option<u64>,
         addressee: Option<NodeId>,
+        logging: Logging,
         (tags, effect): (Tags<'_>, Effect<'_>),
     ) -> Option<LogPosition> {
         let length = effect.len_max() + effect::tags_len(tags) + addressee.map_or(0, |_| effect::addressee_len());
@@ -515,10 +521,13 @@ impl Replication {
         });
 
         let replica = replica.as_mut()?;
-        let tapped = tap.is_some().then(|| bytes.clone());
+        let copy = (tap.is_some() || logging != Logging::Omitted).then(|| bytes.clone());
         let seq = replica.write(Duration::ZERO, key, bytes).ok()?;
-        Partition::tap(tap, tapped.iter());
         let position = LogPosition { term: replica.configuration().term, seq };
+        if let Some(bytes) = copy {
+            Partition::tap(tap, [&bytes].into_iter());
+            self.record_entry(partition, &mut state, &bytes, logging);
+        }
         partition.is_unsettled.store(true, Relaxed);
         drop(state);
 
@@ -656,6 +665,10 @@ impl Replication {
 
     pub(crate) fn is_replicated(&self, namespace: NamespaceId) -> bool {
         self.kinds[usize::from(namespace.0)].load(Relaxed) & REPLICATED != 0
+    }
+
+    fn is_logged(&self, namespace: NamespaceId) -> bool {
+        self.kind(namespace) & LOGGED != 0
     }
 
     /// Returns `true` if any namespace is unreplicated.
@@ -831,6 +844,7 @@ impl Partition {
             role: AtomicU8::new(NOTHING),
             tenure: AtomicU64::new(0),
             has_inherited: AtomicBool::new(false),
+            lacks_base: AtomicBool::new(false),
             alone: AtomicU64::new(0),
             is_moving: AtomicBool::new(false),
             progress: AtomicU8::new(0),
@@ -854,6 +868,7 @@ impl Partition {
             has_stale: AtomicBool::new(false),
             is_tapped: AtomicBool::new(false),
             is_recorded: AtomicBool::new(false),
+            awaits_log: AtomicBool::new(false),
             disk_recovery: Mutex::default(),
             is_loading: AtomicBool::new(false),
             awaited: Mutex::default(),
@@ -870,11 +885,22 @@ impl Partition {
 
     /// Sets whether the engine reports the changes of a partition without replicas. The caller holds the `roles` lock.
     fn update_unreplicated_slots(&self, engine: &Engine) {
-        let is_reported = self.is_tapped.load(Relaxed) || self.is_recorded.load(Relaxed);
+        let is_recorded = self.is_recorded.load(Relaxed) && self.alone.load(Acquire) != 0;
+        let is_reported = self.is_tapped.load(Relaxed) || is_recorded;
         let role = if is_reported { SlotRole::Journaled } else { SlotRole::Own };
 
         for slot in self.slots() {
             engine.set_role(slot, role);
+        }
+    }
+
+    /// Sets the generation in which this node serves the partition without replicas, or 0.
+    fn set_alone(&self, engine: &Engine, generation: u64) {
+        let _roles = self.roles.lock();
+        self.alone.store(generation, Release);
+
+        if self.is_recorded.load(Relaxed) && self.role.load(Relaxed) == NOTHING {
+            self.update_unreplicated_slots(engine);
         }
     }
 }

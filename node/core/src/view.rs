@@ -75,6 +75,7 @@ pub struct View {
     /// there is no primary, or while recovering it from disk.
     held: Box<[bool]>,
     has_replicas: bool,
+    is_guarded: bool,
     may_refuse_writes: bool,
     /// Partitions that this node recently switched over to another node, with the time of each switchover.
     handed_over: BTreeMap<PartitionId, Duration>,
@@ -187,6 +188,7 @@ impl View {
         View {
             held: by_partition(&metadata, before, |view| &view.held, is_held),
             has_replicas: replicated.contains(&true),
+            is_guarded: replicated.contains(&true) || (metadata.is_formed() && metadata.has_write_log()),
             may_refuse_writes: metadata
                 .namespaces
                 .values()
@@ -265,6 +267,12 @@ impl View {
     #[inline]
     pub fn has_replicas(&self) -> bool {
         self.has_replicas
+    }
+
+    /// Returns whether an owner may be unable to serve a partition, because it has replicas or is recovered with its rounds.
+    #[inline]
+    pub fn is_guarded(&self) -> bool {
+        self.is_guarded
     }
 
     /// Returns whether some namespace can run out of memory or of replicas. A request with several writes then needs

@@ -13,8 +13,8 @@
 //! file may be removed, and `split.rs` follows a split of the partitions. A file that cannot be read is never treated as
 //! missing; see `unreadable.rs`.
 //!
-//! A node with a write log (`write_log.rs`) or with Redis's save points writes its files in checkpoints (`checkpoint.rs`).
-//! Replies do wait for that log.
+//! A node with a write log (`write_log.rs`) or with Redis's save points writes its files in checkpoints (`checkpoint.rs`,
+//! or `write_log/bases.rs` in a cluster). Replies do wait for that log.
 
 mod checkpoint;
 mod damaged;
@@ -201,11 +201,11 @@ impl Store {
             counts: DiskCounts { errors: AtomicU64::new(dir.damaged().len() as u64), ..DiskCounts::default() },
             key_sum: key.as_ref().map_or(0, |key| crc32fast::hash(key.name().as_bytes())),
             unsaved_flushes: UnsavedFlushes::from_manifest(dir.manifest()),
+            log: LogWriter::new(dir.manifest().as_ref()),
             dir: dir.with_key(key),
             empty,
             invalidations,
             journal: Journal::default(),
-            log: LogWriter::default(),
             locked,
             is_unlockable: AtomicBool::new(false),
             keys: keys.to_vec(),
@@ -256,6 +256,7 @@ impl Store {
                     is_empty: false,
                     age_ms: now_ms.saturating_sub(known.head.written_unix_ms),
                     state: FileState::Intact,
+                    logged_by: known.head.log.map(|link| link.complete_for).unwrap_or_default(),
                 };
                 (file.partition, file)
             })
@@ -277,6 +278,7 @@ impl Store {
                     age_ms: now_ms.saturating_sub(last.written_unix_ms),
                     state: FileState::Intact,
                     is_partly_flushed: false,
+                    logged_by: stored.remove(&partition).map(|file| file.logged_by).unwrap_or_default(),
                 };
                 stored.insert(partition, file);
             }
@@ -290,7 +292,7 @@ impl Store {
         self.retry_unreadable();
 
         let mut command = None;
-        if self.is_registered(metadata) && self.follow_split(metadata).is_ok() {
+        if self.is_registered(metadata) && self.follow_split(metadata).is_ok() && self.fold_log(metadata) {
             self.drop_if_turned_off(metadata);
             self.return_due(metadata);
             self.read_due(metadata);
@@ -426,6 +428,9 @@ pub trait MetadataAccess {
 
 /// Runs the disk thread until the process ends.
 pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
+    let thread = std::thread::current();
+    store.write_log().on_base_wanted(Arc::new(move || thread.unpark()));
+
     while !store.is_ending.load(Relaxed) {
         if let Some(command) = store.step(&cluster.metadata())
             && let Err(error) = cluster.propose(command)
@@ -435,7 +440,7 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
 
         let metadata = cluster.metadata();
         let is_unused = store.core.is_idle() && !store.is_in_use(&metadata) && metadata.operation().is_none();
-        std::thread::sleep(match is_unused {
+        std::thread::park_timeout(match is_unused {
             true => IDLE_POLL_INTERVAL,
             false if store.core.saves().is_loading() => LOADING_POLL_INTERVAL,
             false => POLL_INTERVAL,

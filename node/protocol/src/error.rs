@@ -73,6 +73,11 @@ pub enum WireError {
     },
     /// Fewer nodes are in sync than the namespace requires. The request did not run.
     TooFewReplicas,
+    /// The write log of a cluster member cannot be written. The request did not run.
+    LogUnavailable {
+        /// The error of the disk.
+        reason: String,
+    },
     /// This node is not currently serving the slot. The request did not run. It is retried internally, and this error
     /// never reaches a client.
     NotServing,
@@ -129,6 +134,7 @@ impl fmt::Display for WireError {
             ClusterDown { reason } => write!(f, "CLUSTERDOWN {reason}"),
             TryAgain { reason } => write!(f, "TRYAGAIN {reason}"),
             TooFewReplicas => f.write_str("NOREPLICAS Not enough good replicas to write."),
+            LogUnavailable { reason } => write!(f, "MISCONF Errors writing to the write log: {reason}"),
             NotServing => f.write_str("TRYAGAIN Hash slot is changing hands: this node did not run the request"),
             NoLease => f.write_str(
                 "CLUSTERDOWN Hash slot not served: this node lost contact with the cluster's majority and \

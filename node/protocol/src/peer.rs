@@ -336,11 +336,13 @@ pub enum PeerCommand {
     /// Runs a read on a replica, which refuses it if it is too far behind. Arguments: the maximum lag in microseconds,
     /// and the encoded request.
     ReplicaRead,
+    /// Replies once the node's write log is synced up to its current end, for `WAITAOF`.
+    SyncLog,
 }
 
 impl PeerCommand {
     /// All peer commands.
-    pub const ALL: [PeerCommand; 12] = [
+    pub const ALL: [PeerCommand; 13] = [
         PeerCommand::Acts,
         PeerCommand::Block,
         PeerCommand::ReplicaAcks,
@@ -353,6 +355,7 @@ impl PeerCommand {
         PeerCommand::PubSub,
         PeerCommand::Watch,
         PeerCommand::ReplicaRead,
+        PeerCommand::SyncLog,
     ];
 
     const PREFIX: &[u8] = b"dcache.";
@@ -372,6 +375,7 @@ impl PeerCommand {
             PeerCommand::PubSub => b"dcache.talk",
             PeerCommand::Watch => b"dcache.watch",
             PeerCommand::ReplicaRead => b"dcache.read",
+            PeerCommand::SyncLog => b"dcache.sync",
         }
     }
 

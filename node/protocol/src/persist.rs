@@ -32,11 +32,6 @@ impl Persist {
         }
     }
 
-    /// Returns the closest mode that the members of a cluster support. They have no write log.
-    pub fn in_cluster(self) -> Persist {
-        if self == Persist::Log { Persist::Every(30_000) } else { self }
-    }
-
     /// Returns whether keys are written while the node is running.
     pub fn survives_crash(self) -> bool {
         matches!(self, Persist::Every(_) | Persist::Log)

@@ -545,6 +545,13 @@ fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
 }
 
 fn start_disk(cluster: &Arc<Cluster>) -> std::io::Result<()> {
+    let shared = Arc::downgrade(&cluster.shared);
+    cluster.shared.core.replication().write_log.on_acks(Arc::new(move || {
+        if let Some(shared) = shared.upgrade() {
+            shared.replication_links.write_queued(&shared.core);
+        }
+    }));
+
     let store = cluster.shared.store.clone();
     threads::spawn("journal", move || persist::run_journal(&store))?;
 

@@ -2,6 +2,7 @@
 //!
 //! `tests/fixtures/clusters/record` made each fixture with the release's own binary. The cluster has 16 partitions and
 //! one replica. Its persisted namespace holds `disk:N` with the value `value N`, and its nodes were stopped gracefully.
+//! Those of [`WITH_LOG`] were killed instead.
 //!
 //! The metadata stores the members' addresses, so the nodes restart at those addresses, as in a real upgrade. Each
 //! fixture has its own subnet of 127.0.0.0/16, which no [`Home`] uses. Listeners differ by host and share [`PORT`].
@@ -26,13 +27,19 @@ const FIXTURES: [Fixture; 2] = [
     Fixture { name: "release-0.2.0", subnet: "127.0.102", level: 9 },
 ];
 
+const WITH_LOG: Fixture = Fixture { name: "write-log", subnet: "127.0.103", level: 10 };
+
 #[test]
 fn old_cluster_opens_with_all_keys() {
-    for fixture in &FIXTURES {
+    for fixture in FIXTURES.iter().chain([&WITH_LOG]) {
         let cluster = OldCluster::from_fixture(fixture);
         let nodes = [1, 2, 3].map(|member| cluster.start(member));
 
         cluster.assert_fully_upgraded(&nodes);
+        if fixture.level < WITH_LOG.level {
+            let rules = nodes[0].ok(&cluster.home, &["pin", "list", "-o", "name"]);
+            assert_eq!(rules.text(), "", "no key changes its slot");
+        }
     }
 }
 
@@ -113,7 +120,6 @@ impl OldCluster {
 
             wait_until("all persisted keys are served", || (served_keys(node) == KEYS).then_some(()));
             wait_until("all writes succeed", || (accepted_writes(node) == KEYS).then_some(()));
-            assert_eq!(node.ok(&self.home, &["pin", "list", "-o", "name"]).text(), "", "no key changes its slot");
         }
     }
 }

@@ -4,6 +4,7 @@
 mod every_write;
 mod faulty_disks;
 mod retention;
+mod write_log;
 
 use dcache_harness::history::{formed_of, wait_until_healthy};
 use dcache_harness::resp::{RespClient, request};

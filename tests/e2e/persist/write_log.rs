@@ -140,16 +140,19 @@ fn stored_log_opens_intact() {
 }
 
 #[test]
-fn cluster_refuses_the_log() {
+fn new_cluster_keeps_the_log() {
     let home = Home::new();
-    let (node, _) = with_log(&home, &[]);
-    let spec = home.file("cluster.yaml", format!("name: c\nnodes: ['{}']\n", node.peers));
+    let (mut node, _) = with_log(&home, &[]);
+    let spec = home.file("cluster.yaml", format!("name: c\npartitions: 16\nnodes: ['{}']\n", node.peers));
     node.ok(&home, &["cluster", "init", "-f", &spec.to_string_lossy(), "--yes"]);
+    assert_eq!(connect(&node).request(&["SET", "job:1", "kept"]), "+OK\r\n");
 
-    let jobs = node.ok(&home, &["namespace", "show", "jobs", "-o", "json"]).json();
-    assert_eq!(jobs["spec"]["persist"], "30s");
-    assert!(node.log().contains("a cluster has no write log"), "{}", node.log());
+    dcache_harness::send("KILL", node.process.id());
+    node.process.wait();
 
-    let refused = node.run(&home, &["namespace", "set", "jobs", "--persist", "log"]);
-    assert!(refused.code != 0 && refused.stderr.contains("only on a standalone node"), "{}", refused.stderr);
+    let addresses = node.addresses();
+    let dir = home.path().join("data");
+    let args = ["--data-dir", dir.to_str().unwrap()];
+    let node = Node::start_at(&home, "n1", home.dcache(), addresses.each_ref().map(String::as_str), &args);
+    assert_eq!(connect(&node).request(&["GET", "job:1"]), "$4\r\nkept\r\n");
 }

@@ -116,8 +116,7 @@ fn equivalent(name: &str) -> Option<&'static str> {
         }
         "maxmemory-policy" => "eviction is set per namespace: dcache namespace set default --eviction POLICY",
         "appendonly" | "appendfsync" | "save" => {
-            "persistence is set per namespace: dcache namespace set default --persist 15m; or on a standalone node, \
-             --persist log"
+            "persistence is set per namespace: dcache namespace set default --persist log, or an interval such as 15m"
         }
         "requirepass" => "dcache user passwd default",
         "loglevel" => "dcache node log-level LEVEL",

@@ -210,11 +210,6 @@ impl Report {
         namespace.extend((redis.persist() != Persist::Off).then(|| format!(" --persist {}", redis.persist())));
         self.configuration = vec![start, namespace];
 
-        if redis.persist() == Persist::Log {
-            let detail = format!("a cluster has no write log; use --persist {} there", Persist::Log.in_cluster());
-            self.add("differs", "setting", "appendonly", &detail);
-        }
-
         let settings: BTreeMap<_, _> =
             redis.values.iter().filter_map(|(name, value)| changed_setting(name, value)).cold_collect();
         let set = |(name, value)| format!("dcache config set {}", quoted(&format!("{name}={value}")));

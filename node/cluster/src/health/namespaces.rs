@@ -37,6 +37,11 @@ pub fn findings(metadata: &Metadata) -> Vec<Finding> {
                 format!("namespace {name} inherits persistence, but with replicas 0 a restart drops its keys");
             let hint = format!("dcache namespace set {name} --replicas none, or --persist off");
             findings.push(finding("NS-01", None, message, Some(hint)));
+        } else if inherits_persistence && metadata.persist_of(spec) == Persist::Log && !metadata.is_logged(spec) {
+            let name = &spec.name;
+            let message = format!("namespace {name} inherits persist log, but with replicas 0 it is not logged");
+            let hint = format!("dcache namespace set {name} --replicas none");
+            findings.push(finding("NS-01", None, message, Some(hint)));
         }
     }
 
@@ -59,10 +64,10 @@ pub fn strong_without_replicas(metadata: &Metadata) -> Vec<Finding> {
 
     let mut findings = Vec::new();
     for (name, spec) in &metadata.namespaces {
-        if spec.consistency == Consistency::Strong && metadata.persist_of(spec) != Persist::Off {
+        let is_saved = metadata.persist_of(spec) != Persist::Off;
+        if spec.consistency == Consistency::Strong && is_saved && !metadata.is_logged(spec) {
             let message = format!("namespace {name} is strong and has no replicas, so it starts empty after a crash");
-            let hint =
-                format!("add replicas, or accept older values: dcache namespace set {name} --consistency eventual");
+            let hint = format!("add replicas, or log every write: dcache namespace set {name} --persist log");
             findings.push(finding("NS-01", None, message, Some(hint)));
         }
     }

@@ -24,6 +24,16 @@ impl Metadata {
         self.namespaces.values().any(|spec| self.persist_of(spec) != Persist::Off)
     }
 
+    /// Returns whether a namespace's changes go to the write log. In a cluster, an unreplicated namespace has no log.
+    pub fn is_logged(&self, spec: &NamespaceSpec) -> bool {
+        self.persist_of(spec) == Persist::Log && (spec.replicas != Some(0) || !self.is_formed())
+    }
+
+    /// Returns whether any namespace's changes go to the write log.
+    pub fn has_write_log(&self) -> bool {
+        self.namespaces.values().any(|spec| self.is_logged(spec))
+    }
+
     /// Returns whether a partition is recovered from the other nodes' files after its last in-sync node is replaced or
     /// removed.
     pub(super) fn keeps_files_of_removed(&self) -> bool {

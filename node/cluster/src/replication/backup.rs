@@ -3,6 +3,7 @@
 use super::{Body, Entry, Position, Replica, ReplicaData, ReplicaOutput, broken};
 use crate::failover::Configuration;
 use crate::replication::EffectBytes;
+use std::time::Duration;
 
 impl Replica {
     pub(super) fn append(
@@ -64,22 +65,23 @@ impl Replica {
         self.ack(through)
     }
 
-    fn ack(&self, seq: u64) -> Body {
+    pub(super) fn ack(&self, seq: u64) -> Body {
         let config_version = Some(self.configuration.version);
         Body::Ack { seq, applied: self.applied, attempt: self.attempt, has_data: self.has_data(), config_version }
     }
 
     /// Reports this replica's configuration version to the primary, if the primary may be waiting for it.
-    pub(super) fn ack_config_version(&self, out: &mut Vec<ReplicaOutput>) {
-        let Configuration { term, primary, in_sync, moving, .. } = &self.configuration;
+    pub(super) fn ack_config_version(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
+        let Configuration { term, primary, ref in_sync, ref moving, .. } = self.configuration;
         let is_awaited = moving.is_some() || !in_sync.contains(&self.me);
         if let Some(primary) = primary
             && is_awaited
             && self.has_data()
             && !self.is_incomplete
-            && self.cut_term == *term
+            && self.cut_term == term
+            && let Some(ack) = self.limit_response(now, self.ack(self.commit))
         {
-            out.push(ReplicaOutput::Send(*primary, self.message(self.ack(self.commit))));
+            out.push(ReplicaOutput::Send(primary, self.message(ack)));
         }
     }
 
@@ -94,6 +96,7 @@ impl Replica {
     fn discard(&mut self, after: u64) {
         self.discarded += self.log.last().seq.saturating_sub(after);
         self.log.cut(after);
+        self.cut_on_disk(after);
     }
 
     pub(super) fn behind_of(&mut self, known: Option<Position>) -> Body {

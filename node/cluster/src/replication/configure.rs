@@ -1,6 +1,6 @@
 //! Applies a committed configuration, including a change of term or generation.
 
-use super::{Position, Replica, ReplicaData, ReplicaOutput, broken};
+use super::{Position, Replica, ReplicaData, ReplicaOutput, Restart, broken};
 use crate::failover::{Configuration, Member};
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ impl Replica {
                 self.propose_next(now, out);
             }
         } else if is_newer {
-            self.ack_config_version(out);
+            self.ack_config_version(now, out);
         }
     }
 
@@ -66,6 +66,7 @@ impl Replica {
 
         self.peers.clear();
         self.dirty.clear();
+        self.withheld = None;
         if matches!(self.data, ReplicaData::Some { .. }) {
             // The chunks may contain effects that the new primary never received.
             if broken!(self, ServesHalfInNewTerm) {
@@ -103,6 +104,8 @@ impl Replica {
             return;
         }
 
+        let restart = if self.is_incomplete { Restart::AfterLoss } else { Restart::AfterEvictions };
+        self.restart = self.restart.max(Some(restart));
         self.is_incomplete = false;
         if broken!(self, LossyResumesFromLog) {
             self.is_lossy = false;

@@ -717,7 +717,7 @@ impl Replica {
         }
         let pending = self.pending.filter(|_| !broken!(self, CommitIgnoresPending));
         let everyone = self.others().chain(pending).map(|member| self.acked_by(member)).min();
-        let committed = everyone.unwrap_or(u64::MAX).min(self.log.last().seq);
+        let committed = everyone.unwrap_or(u64::MAX).min(self.log.last().seq).min(self.commit_limit());
         debug_assert!(committed <= self.applied, "a primary commits only entries that it has applied");
         self.commit = self.commit.max(committed);
     }

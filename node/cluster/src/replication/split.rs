@@ -43,6 +43,8 @@ impl Replica {
         child.is_diverged = self.is_diverged;
         child.attempt = self.attempt;
         child.cut_term = self.cut_term;
+        child.on_disk = self.on_disk;
+        child.restart = self.restart;
 
         child.log.begin(self.applied());
         child.applied = child.log.last().seq;

@@ -405,7 +405,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "waitaof",
-        "Waits only for the local write log, and counts no replicas. Use WAIT to check how many replicas have a write.",
+        "In a cluster, the first number is 1 once all primaries have synced the connection's writes, and the second counts \
+         replicas as WAIT does. In a transaction, both are 0 there.",
     ),
     (
         "watch",

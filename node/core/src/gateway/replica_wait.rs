@@ -10,15 +10,20 @@
 //! so `WAIT` replies 0 and the connection closes, as it would have with a Redis primary. The reply comes first, because
 //! a client that resent `WAIT` on a new connection would have no writes there, and would get a confirmation.
 //!
+//! `WAITAOF` waits in the same way, and then has every node sync its write log. A replica logs what it acknowledges.
+//!
 //! ```text
 //! request  dcache.copies, then for each partition: number, term, seq (term 0 means the current end of the log)
 //! reply    for each partition: term, seq, replicas
 //! ```
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
+use crate::handlers::saves::{AofWait, parse_waitaof};
 use crate::node::Node;
 use crate::replication::Reached;
+use crate::replication::reply_buffer::ReplyBuffer;
 use crate::replication::written::{UnconfirmedWrites, WrittenPartitions};
+use crate::sub_request::SubRequest;
 use crate::view::{Owner, View};
 use dcache_keyspace::number;
 use dcache_protocol::error::WireError;
@@ -52,6 +57,18 @@ pub(super) struct AwaitedReplicas {
     writes: Arc<Mutex<UnconfirmedWrites>>,
     /// The partitions covered by each sub-request.
     queried: Vec<Vec<PartitionId>>,
+    /// Whether the command is `WAITAOF`.
+    needs_sync: bool,
+    syncing: Option<Syncing>,
+}
+
+/// The state of a `WAITAOF` while the nodes are syncing their logs.
+#[derive(Clone, Copy, Debug)]
+struct Syncing {
+    /// The number of replicas that had the writes before.
+    replicas: u64,
+    /// The end of this node's log at that time.
+    offset: u64,
 }
 
 /// Plans `WAIT numreplicas timeout`.
@@ -71,22 +88,22 @@ pub(crate) fn wait(
         Some(timeout) => Duration::from_millis(timeout.unsigned_abs()).min(WAIT_MAX),
     };
 
-    let writes = written.for_wait(view);
-    let is_lost = writes.lock().may_be_lost(view);
-    let partitions: BTreeMap<_, _> = match is_lost {
-        true => BTreeMap::new(),
-        false => unpolled(&writes.lock()),
-    };
+    let awaited = AwaitedReplicas::new(view, written, u64::try_from(least).unwrap_or(0), node.now() + timeout);
+    Ok(awaited.into_fanout(view, origin, Duration::ZERO))
+}
 
-    let awaited = AwaitedReplicas {
-        least: u64::try_from(least).unwrap_or(0),
-        until: node.now() + timeout,
-        again_after: AGAIN_AFTER,
-        partitions,
-        count: view.metadata.partitions,
-        writes,
-        queried: Vec::new(),
-    };
+/// Plans `WAITAOF numlocal numreplicas timeout` in a cluster that has a write log.
+pub(crate) fn wait_for_logs(
+    node: &Node,
+    view: &View,
+    origin: Origin,
+    written: &mut WrittenPartitions,
+    args: Args<'_>,
+) -> Result<Fanout, WireError> {
+    let AofWait { replicas, timeout, .. } = parse_waitaof(args)?;
+    let until = node.now() + timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX);
+
+    let awaited = AwaitedReplicas { needs_sync: true, ..AwaitedReplicas::new(view, written, replicas, until) };
     Ok(awaited.into_fanout(view, origin, Duration::ZERO))
 }
 
@@ -95,6 +112,27 @@ fn unpolled(writes: &UnconfirmedWrites) -> BTreeMap<PartitionId, Reached> {
 }
 
 impl AwaitedReplicas {
+    fn new(view: &View, written: &mut WrittenPartitions, least: u64, until: Duration) -> AwaitedReplicas {
+        let writes = written.for_wait(view);
+        let is_lost = writes.lock().may_be_lost(view);
+        let partitions: BTreeMap<_, _> = match is_lost {
+            true => BTreeMap::new(),
+            false => unpolled(&writes.lock()),
+        };
+
+        AwaitedReplicas {
+            least,
+            until,
+            again_after: AGAIN_AFTER,
+            partitions,
+            count: view.metadata.partitions,
+            writes,
+            queried: Vec::new(),
+            needs_sync: false,
+            syncing: None,
+        }
+    }
+
     /// Builds a fan-out that polls the primaries of the remote partitions.
     fn into_fanout(mut self, view: &View, origin: Origin, delay: Duration) -> Fanout {
         let mut by_owner: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
@@ -127,11 +165,26 @@ impl AwaitedReplicas {
         out: &mut Vec<u8>,
     ) -> Option<Fanout> {
         if self.writes.lock().may_be_lost(view) {
-            Reply::new(out, origin.context.version).integer(0);
+            self.write_reply(&origin, None, out);
             if let Some(client) = origin.client(node) {
                 client.end();
             }
             return None;
+        }
+
+        if let Some(syncing) = self.syncing.take() {
+            let are_others_synced = replies.iter().all(|reply| reply.as_deref() == Ok(b"+OK\r\n"));
+            let is_synced = are_others_synced && node.replication().write_log.has_synced(syncing.offset);
+            if is_synced || node.now() >= self.until {
+                self.write_reply(&origin, is_synced.then_some(syncing.replicas), out);
+                return None;
+            }
+
+            // A node that has not replied may have lost its replicas, so they are counted again.
+            return Some(match are_others_synced {
+                true => self.into_sync(origin, syncing, Vec::new(), AGAIN_AFTER),
+                false => self.into_fanout(view, origin, AGAIN_AFTER_MAX),
+            });
         }
 
         // After a split, the replies are for partitions that no longer exist.
@@ -150,13 +203,44 @@ impl AwaitedReplicas {
         };
         let least = least.unwrap_or(0);
         let now = node.now();
-        if least >= self.least || now >= self.until {
-            Reply::new(out, origin.context.version).integer(i64::try_from(least).unwrap_or(i64::MAX));
+        let is_over = least >= self.least || now >= self.until;
+        if is_over && self.needs_sync {
+            return Some(self.begin_sync(node, view, origin, least));
+        }
+        if is_over {
+            self.write_reply(&origin, Some(least), out);
             return None;
         }
+
         let delay = self.again_after.min(self.until - now);
         self.again_after = (self.again_after * 2).min(AGAIN_AFTER_MAX);
         Some(self.into_fanout(view, origin, delay))
+    }
+
+    /// Builds a fan-out that has every node sync its write log.
+    fn begin_sync(self, node: &Node, view: &View, origin: Origin, replicas: u64) -> Fanout {
+        let log = &node.replication().write_log;
+        let offset = log.end();
+        log.request_sync(offset);
+
+        let others = view.nodes().iter().filter(|other| other.id != view.me && (other.is_up || other.is_waited_for));
+        let sub_requests = others.map(|other| origin.sub_request(other.id, &[PeerCommand::SyncLog.word()])).collect();
+        self.into_sync(origin, Syncing { replicas, offset }, sub_requests, Duration::ZERO)
+    }
+
+    fn into_sync(mut self, origin: Origin, syncing: Syncing, sub_requests: Vec<SubRequest>, delay: Duration) -> Fanout {
+        self.syncing = Some(syncing);
+        Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::WaitForReplicas(self)) }
+    }
+
+    /// Writes the reply. `replicas` is `None` if not even the primaries are known to have the writes.
+    fn write_reply(&self, origin: &Origin, replicas: Option<u64>, out: &mut Vec<u8>) {
+        let mut reply = Reply::new(out, origin.context.version);
+        if self.needs_sync {
+            reply.array(2);
+            reply.integer(i64::from(replicas.is_some()));
+        }
+        reply.integer(i64::try_from(replicas.unwrap_or(0)).unwrap_or(i64::MAX));
     }
 
     /// Stores the results of a poll. A partition whose primary has not replied counts no replica.
@@ -216,6 +300,16 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
             reply.integer(i64::try_from(number).unwrap_or(i64::MAX));
         }
     }
+    Ok(())
+}
+
+/// Handles [`PeerCommand::SyncLog`].
+pub(super) fn respond_when_synced(node: &Node, version: Version, out: &mut ReplyBuffer) -> Result<(), WireError> {
+    let wait = node.replication().write_log.wait_for_sync().ok_or(WireError::NotServing)?;
+
+    let start = out.len();
+    Reply::new(out, version).ok();
+    out.hold_until(start, vec![wait]);
     Ok(())
 }
 

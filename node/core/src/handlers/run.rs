@@ -169,7 +169,7 @@ impl<'a> Invocation<'a> {
     #[inline]
     fn needs_guard(&self) -> bool {
         let may_refuse = matches!(self.mode, RunMode::Standalone | RunMode::Admitted);
-        may_refuse && (self.site.view.has_replicas() || self.site.node.is_isolated() || self.flushes())
+        may_refuse && (self.site.view.is_guarded() || self.site.node.is_isolated() || self.flushes())
     }
 
     #[inline]

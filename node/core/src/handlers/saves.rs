@@ -5,10 +5,10 @@
 
 use super::{CommandContext, server};
 use crate::node::Node;
-use crate::replication::write_log::Durability;
 use crate::saves::{SaveCause, Shutdown};
 use dcache_keyspace::number;
 use dcache_protocol::error::WireError;
+use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::{Consistency, Persist};
 use std::time::Duration;
@@ -144,7 +144,9 @@ pub fn lastsave(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 fn is_synced(node: &Node, offset: u64) -> bool {
     let log = &node.replication().write_log;
-    log.is_on() && !log.is_starting() && log.reached(Durability::Synced) >= offset
+
+    // In a cluster, the client's writes may have run on other nodes.
+    !log.is_of_member() && log.has_synced(offset)
 }
 
 fn write_synced(node: &Node, offset: u64, reply: &mut Reply<'_>) {
@@ -153,9 +155,18 @@ fn write_synced(node: &Node, offset: u64, reply: &mut Reply<'_>) {
     reply.integer(0);
 }
 
-/// Handles `WAITAOF numlocal numreplicas timeout`. Only a standalone node has a write log, so no replica is waited for.
-pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
-    let number = |index: usize| number::parse_integer(context.arg(index)).ok_or(WireError::NotInteger);
+/// The arguments of `WAITAOF`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AofWait {
+    pub is_local: bool,
+    pub replicas: u64,
+    /// The time limit, or `None` for none.
+    pub timeout: Option<Duration>,
+}
+
+/// Parses `WAITAOF numlocal numreplicas timeout`.
+pub(crate) fn parse_waitaof(args: Args<'_>) -> Result<AofWait, WireError> {
+    let number = |index: usize| args.get(index).and_then(number::parse_integer).ok_or(WireError::NotInteger);
     let local = number(1)?;
     let replicas = number(2)?;
     let timeout = number(3)?;
@@ -163,21 +174,26 @@ pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if !(0..=1).contains(&local) {
         return Err(other("value is out of range, value must between 0 and 1"));
     }
-    if replicas < 0 {
-        return Err(other("value is out of range, must be positive"));
-    }
+    let replicas = u64::try_from(replicas).map_err(|_| other("value is out of range, must be positive"))?;
     let timeout = u64::try_from(timeout).map_err(|_| other("timeout is negative"))?;
+
+    Ok(AofWait { is_local: local > 0, replicas, timeout: (timeout > 0).then(|| Duration::from_millis(timeout)) })
+}
+
+/// Handles `WAITAOF` on a standalone node, in a transaction, or without a write log. A gateway handles it otherwise.
+pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
+    let AofWait { is_local, timeout, .. } = parse_waitaof(context.args)?;
 
     let node = context.node;
     let log = &node.replication().write_log;
-    if local > 0 && !log.is_on() {
+    if is_local && !log.is_on() {
         return Err(other("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
 
     let offset = log.end();
     write_synced(node, offset, &mut context.reply);
-    if local > 0 && !is_synced(node, offset) {
-        let until = (timeout > 0).then(|| node.now().saturating_add(Duration::from_millis(timeout)));
+    if is_local && !is_synced(node, offset) && !log.is_of_member() {
+        let until = timeout.map(|timeout| node.now().saturating_add(timeout));
         context.client.disk_wait = Some(Box::new(DiskWait::Synced { offset, until }));
         log.request_sync(offset);
     }

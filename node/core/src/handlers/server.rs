@@ -44,6 +44,7 @@ pub fn flushdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         return Ok(());
     }
 
+    context.node.replication().check_flush(context.view)?;
     context.node.replication().interrupt_dump();
 
     // Flushing database 0 also flushes the memcached item metadata for its keys.
@@ -84,6 +85,7 @@ pub fn flushall(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         return Ok(());
     }
 
+    context.node.replication().check_flush(context.view)?;
     context.node.replication().interrupt_dump();
     match context.view.has_replicas() {
         false => context.node.engine().clear(),

@@ -8,6 +8,7 @@ use super::capacity::protected_namespace;
 use super::comparing::Inventory;
 use super::prefetch::{prefetch, prefetch_bytes};
 use super::staging::Stagings;
+use super::write_log::Logging;
 use super::{Partition, Replicator, UnreplicatedChunk, WantedChunk, effect, round_records, walk, wire};
 use crate::view::View;
 use bytes::Bytes;
@@ -451,8 +452,9 @@ impl Replicator<'_> {
                 bytes += tagged.1.len_max();
                 let mut time = Default::default();
                 let tagged = (tagged.0.or_time(self.engine.invalidations().newest_retired(), &mut time), tagged.1);
+                let to = Some(rest.to.node);
                 is_reported &=
-                    self.replication.append(rest.partition, partition, None, Some(rest.to.node), tagged).is_some();
+                    self.replication.append(rest.partition, partition, None, to, Logging::Omitted, tagged).is_some();
             })
         });
 
@@ -496,7 +498,7 @@ impl Replicator<'_> {
         });
 
         if chunk.cursor.is_none() {
-            partition.state.lock().rounds.push_to_chunk(&mut bytes);
+            partition.state.lock().rounds.push_to_chunk(&mut bytes, |_| true);
         }
         if let Some(comparison) = comparison {
             bytes = comparison.chunk(&bytes, next.is_none());

@@ -21,7 +21,7 @@ use super::capacity::protected_namespace;
 use super::effect::{self, Effect};
 use super::invalidated::Loaded;
 use super::saving::Omissions;
-use super::{LOGGED, Partition, Replicator, SAVED};
+use super::{Partition, Replicator, SAVED, STRONG, round_records};
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, DiskRecovery, Member};
 use dcache_engine::{NamespaceId, Tags};
@@ -81,6 +81,8 @@ pub struct SavedAs<'a> {
     pub is_complete: bool,
     /// Whether they do so in the logged namespaces, together with the write log.
     pub has_complete_log: bool,
+    /// The namespaces that were not logged yet when the effects were saved.
+    pub unlogged: &'a [String],
     /// A function that returns whether a later effect may extend the TTL of the key with the given hash.
     pub is_renewed: &'a dyn Fn(u64) -> bool,
 }
@@ -140,10 +142,13 @@ impl<'a> Loader<'a> {
             return Omissions::None;
         }
 
-        let is_complete = self.saved_as.is_complete || (self.saved_as.has_complete_log && kind & LOGGED != 0);
+        let is_complete = self.is_complete(namespace);
         let is_trusted = namespace == NamespaceId::DEFAULT && replication.trusts_incomplete_files.load(Acquire);
         if !is_complete && !is_trusted && view.namespace(namespace).consistency == Consistency::Strong {
             lost_keys.add(LossCause::Abandoned, u64::from(effect.ends_value()));
+            if view.metadata.is_formed() {
+                replication.write_log.note_omission(kind);
+            }
             return Omissions::Unverified;
         }
 
@@ -156,8 +161,31 @@ impl<'a> Loader<'a> {
             };
 
         lost_keys.add(cause, u64::from(effect.ends_value()));
-        replication.write_log.mark_gap();
+        replication.write_log.note_omission(kind);
         omissions
+    }
+
+    /// Applies a record of a round, unless its undo could bring back a key that must not be loaded.
+    fn load_record(&self, record: &[u8]) {
+        let Applier { view, partition, .. } = self.applier;
+        let undo = round_records::undo_effect(record).and_then(effect::decode_tagged);
+
+        if let Some((database, _, key)) = undo.and_then(|(_, effect)| effect.place()) {
+            let namespace = view.namespace_of(database, key);
+            let kind = self.replicator.replication.kind(namespace);
+            if kind & SAVED == 0 || (kind & STRONG != 0 && !self.is_complete(namespace)) {
+                return;
+            }
+        }
+        partition.receive_record(record);
+    }
+
+    /// Returns whether the saved effects include every acknowledged write of a namespace.
+    fn is_complete(&self, namespace: NamespaceId) -> bool {
+        let SavedAs { is_complete, has_complete_log, unlogged, .. } = self.saved_as;
+        let was_logged = || !unlogged.contains(&self.applier.view.namespace(namespace).name);
+
+        is_complete || (has_complete_log && self.replicator.replication.is_logged(namespace) && was_logged())
     }
 }
 
@@ -193,7 +221,7 @@ impl Replicator<'_> {
             return false;
         }
 
-        self.drop_everything(partition, false);
+        self.discard_recovered(partition);
         partition.replace_recovery_stage(RecoveryStage::Loading);
         true
     }
@@ -210,6 +238,12 @@ impl Replicator<'_> {
             omissions = omissions.max(loader.load(tagged));
             if omissions == Omissions::NoMemory {
                 break;
+            }
+        }
+
+        if view.metadata.is_formed() {
+            for record in round_records::records_in(chunk) {
+                loader.load_record(record);
             }
         }
         omissions
@@ -245,9 +279,16 @@ impl Replicator<'_> {
 
         partition.stagings.lock().clear();
         if !is_whole {
-            self.drop_everything(partition, false);
+            self.discard_recovered(partition);
         }
         partition.replace_recovery_stage(if is_whole { RecoveryStage::Loaded } else { RecoveryStage::Due });
+    }
+
+    /// Drops everything that an attempt to recover a partition may have loaded.
+    fn discard_recovered(&self, partition: &Partition) {
+        self.drop_everything(partition, false);
+        partition.end_tenure(false);
+        self.replication.stop_stream(partition, &mut partition.state.lock().stream);
     }
 }
 
@@ -332,7 +373,8 @@ mod tests {
         }
 
         let is_renewed = &|hash| renewals.contains(hash);
-        let saved_as = SavedAs { logical_time: 0, is_complete: true, has_complete_log: false, is_renewed };
+        let saved_as =
+            SavedAs { logical_time: 0, is_complete: true, has_complete_log: false, unlogged: &[], is_renewed };
         for chunk in chunks {
             assert_eq!(node.replicator().load_recovered_chunk(FIRST, saved_as, chunk), Omissions::None);
 

@@ -36,7 +36,8 @@
 //! - `undo` occurs only at the end of a file, and reverses a change of a round that was still open. [`decode_chunk`]
 //!   stops there, because a replica that resumes from the log needs the change. Release 0.2.0 stops there too.
 
-use crate::commit::message::take_bytes;
+use super::round_records;
+use crate::commit::message::{put_bytes, take_bytes};
 use bytes::BufMut;
 use dcache_engine::{Kind, Patch, Tags, ValueRef};
 use dcache_protocol::NodeId;
@@ -568,6 +569,25 @@ pub fn decode_with_undo(mut chunk: &[u8]) -> impl Iterator<Item = (Tags<'_>, Eff
         [UNDO, effect @ ..] => decode_tagged(effect),
         effect => decode_tagged(effect),
     })
+}
+
+/// Returns the effects and the records of rounds in a file's chunk for whose database and slot `is_kept` is true. Effects
+/// that undo open rounds become ordinary ones.
+pub fn filter_chunk(chunk: &[u8], is_kept: impl Fn(u16, u16) -> bool) -> Vec<u8> {
+    let is_wanted =
+        |(_, effect): &(Tags<'_>, Effect<'_>)| effect.place().is_none_or(|(database, slot, _)| is_kept(database, slot));
+
+    let mut kept = Vec::with_capacity(chunk.len());
+    for tagged in decode_with_undo(chunk).filter(is_wanted) {
+        push_to_chunk(tagged, &mut kept);
+    }
+
+    for record in round_records::records_in(chunk) {
+        if round_records::undo_effect(record).and_then(decode_tagged).as_ref().is_none_or(is_wanted) {
+            put_bytes(record, &mut kept);
+        }
+    }
+    kept
 }
 
 #[cfg(test)]

@@ -92,7 +92,7 @@ impl Replication {
     /// atomic request. A read is valid if the number is the same before and after it.
     pub(crate) fn replica_version(&self, number: PartitionId) -> Option<u64> {
         let sequence = self.of(number)?.settled_sequence()?;
-        (!self.has_inherited(number)).then_some(sequence)
+        (!self.is_blocked(number)).then_some(sequence)
     }
 
     /// Records that a write to `slots`, which this node forwarded to their primary, has just completed.

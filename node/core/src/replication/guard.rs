@@ -142,7 +142,9 @@ impl GuardedRequest<'_> {
             return Err(WireError::NoLease);
         }
         if !self.view.is_replicated(partition) {
-            return Ok(());
+            // Only the write log can block such a partition.
+            let is_blocked = self.view.is_guarded() && self.replication.is_blocked(partition);
+            return if is_blocked { Err(WireError::NotServing) } else { Ok(()) };
         }
         if self.replication.is_leaving.load(Relaxed) {
             return Err(WireError::NotServing);
@@ -161,7 +163,7 @@ impl GuardedRequest<'_> {
                 return Err(WireError::NoLease);
             }
 
-            if !self.replication.is_primary(partition) || self.replication.has_inherited(partition) {
+            if !self.replication.is_primary(partition) || self.replication.is_blocked(partition) {
                 return Err(WireError::NotServing);
             }
             // The successor of a parked primary may have committed a round that is visible in the other partition.
@@ -181,7 +183,7 @@ impl GuardedRequest<'_> {
             return Err(WireError::NoLease);
         }
         let term = self.replication.serving(partition);
-        if term == 0 || self.replication.has_inherited(partition) || !self.replication.is_numbered_as(self.view) {
+        if term == 0 || self.replication.is_blocked(partition) || !self.replication.is_numbered_as(self.view) {
             return Err(WireError::NotServing);
         }
 

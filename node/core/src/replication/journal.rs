@@ -1,7 +1,8 @@
 //! The engine's journal: turns each change into an effect for the partition's log, and each removal into an event.
 
 use super::effect::Effect;
-use super::{BACKUP, NOTHING, RECORDED, REPLICATED, Replication, STRONG};
+use super::write_log::Logging;
+use super::{BACKUP, LOGGED, NOTHING, RECORDED, REPLICATED, Replication, STRONG};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::{Cause, EntryChange, Journal, NamespaceId, Tags, Visit};
 use dcache_keyspace::events::{EventClass, KeyEvent};
@@ -138,7 +139,7 @@ impl Replication {
             let serves = partition.alone.load(Acquire) != 0;
             if serves {
                 partition.tap_unlogged(effect);
-                self.record_change(namespace, effect, cause, partition.is_loading.load(Acquire));
+                self.record_change(partition, namespace, effect, cause);
             }
             return serves;
         }
@@ -175,12 +176,18 @@ impl Replication {
                     }
                     serves
                 }
-                node => self.append(number, partition, None, Some(NodeId(node)), effect).is_some(),
+                node => self.append(number, partition, None, Some(NodeId(node)), Logging::Omitted, effect).is_some(),
             };
         }
 
         let is_strong = kind & STRONG != 0;
-        let Some(position) = self.append(number, partition, is_strong.then_some(key), None, effect) else {
+        let logging = match cause {
+            _ if kind & LOGGED == 0 => Logging::Omitted,
+            None | Some(Cause::Deleted) => Logging::Requested,
+            Some(_) => Logging::Background,
+        };
+
+        let Some(position) = self.append(number, partition, is_strong.then_some(key), None, logging, effect) else {
             return false;
         };
         if is_strong && cause != Some(Cause::Evicted) {

@@ -6,14 +6,18 @@
 //! commit   13 │ 2 │ round │ 0                                in the anchor's log: the round is committed
 //! ```
 //!
-//! Like effects, records are idempotent and are part of a full sync. A file has only the undo effects of open rounds.
+//! Like effects, records are idempotent and are part of a full sync. A file has only the undo effects of open rounds,
+//! unless the cluster has a write log. The records then go to disk, except for the undo of keys that are not logged.
 //! A primary serves no keys of a partition while it has *inherited* rounds: open ones for which it holds no intents.
 
 use super::commit_wait::CommitWait;
+use super::write_log::Logging;
 use super::{NOTHING, PRIMARY, Partition, PartitionState, Replication};
 use crate::commit::message::{put_bytes, put_round, take_bytes, take_round};
 use crate::commit::{Anchor, ChainId, RoundId};
+use crate::view::View;
 use bytes::{Buf, BufMut, Bytes};
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
 use std::collections::BTreeMap;
@@ -31,6 +35,18 @@ const COMMIT: u8 = 2;
 #[inline]
 pub(super) fn is_record(bytes: &[u8]) -> bool {
     bytes.first() == Some(&RECORD)
+}
+
+/// Iterates over the records in a chunk.
+pub(super) fn records_in(mut chunk: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || take_bytes(&mut chunk)).filter(|item| is_record(item))
+}
+
+/// Returns the encoded effect of an undo record, which is empty for a read. Returns `None` for any other record.
+pub(super) fn undo_effect(record: &[u8]) -> Option<&[u8]> {
+    let mut rest = record.strip_prefix(&[RECORD, UNDO])?;
+    take_round(&mut rest)?;
+    rest.get(size_of::<u32>()..)
 }
 
 fn record(kind: u8, id: RoundId, anchor: Option<Anchor>) -> Vec<u8> {
@@ -64,6 +80,8 @@ struct OpenRound {
     anchor: Option<Anchor>,
     undo: BTreeMap<u32, Bytes>,
     is_inherited: bool,
+    /// Whether this node, as the primary, has put undo records of the round in the write log.
+    is_on_disk: bool,
 }
 
 impl RoundRecords {
@@ -90,21 +108,25 @@ impl RoundRecords {
         !self.open.is_empty()
     }
 
-    /// Returns the effects that undo the rounds which are open after the log entries `unapplied`, in the order in which
-    /// to apply them.
-    pub fn undo_of_open(&self, unapplied: &[Bytes]) -> Vec<Bytes> {
-        let mut after = RoundRecords { open: self.open.clone(), ..RoundRecords::default() };
+    /// Returns the state after the log entries `unapplied`.
+    pub fn after(&self, unapplied: &[Bytes]) -> RoundRecords {
+        let mut after = RoundRecords { open: self.open.clone(), committed: self.committed.clone(), ..*self };
+
         for record in unapplied.iter().filter(|entry| is_record(entry)) {
             after.apply(record, true);
         }
-
-        after.open.values().flat_map(|round| round.undo.values().rev().cloned()).collect()
+        after
     }
 
-    /// Appends all records to a full-sync chunk, after its effects.
-    pub fn push_to_chunk(&self, chunk: &mut Vec<u8>) {
+    /// Iterates over the effects that undo the open rounds, in the order in which to apply them.
+    pub fn undo_of_open(&self) -> impl Iterator<Item = &Bytes> {
+        self.open.values().flat_map(|round| round.undo.values().rev())
+    }
+
+    /// Appends the records to a chunk, after its effects. Leaves out the undo effects for which `is_kept` is false.
+    pub fn push_to_chunk(&self, chunk: &mut Vec<u8>, is_kept: impl Fn(&[u8]) -> bool) {
         for (id, round) in &self.open {
-            for (index, undo) in &round.undo {
+            for (index, undo) in round.undo.iter().filter(|(_, undo)| is_kept(undo)) {
                 put_bytes(&undo_record(*id, round.anchor, *index, undo), chunk);
             }
         }
@@ -143,9 +165,8 @@ impl Partition {
     }
 
     /// Applies the records in a full-sync chunk.
-    pub(super) fn load_records(&self, mut chunk: &[u8]) {
-        let items = std::iter::from_fn(|| take_bytes(&mut chunk));
-        for record in items.filter(|item| is_record(item)) {
+    pub(super) fn load_records(&self, chunk: &[u8]) {
+        for record in records_in(chunk) {
             self.receive_record(record);
         }
     }
@@ -188,8 +209,19 @@ impl CommitCleanup {
     }
 }
 
-/// The entry to wait for, or `None` if the partition has no replicas. Fails if this node is not serving the partition.
+/// The entry to wait for, or `None` if the partition has neither replicas nor a write log. Fails if this node is not
+/// serving the partition.
 type Logged = Result<Option<CommitWait>, WireError>;
+
+/// The conditions under which a record is logged.
+#[derive(Clone, Copy, Debug, Default)]
+struct RecordOptions {
+    only_in_term: Option<u64>,
+    /// Whether the record alone makes changes final.
+    commits: bool,
+    /// Whether the record goes to the write log, if there is one.
+    is_for_disk: bool,
+}
 
 impl Replication {
     /// Returns a number that changes when this node stops being a partition's primary.
@@ -205,12 +237,20 @@ impl Replication {
 
     /// Returns whether a round may use a partition that this node owns.
     pub(crate) fn is_open(&self, number: PartitionId) -> bool {
-        self.accepts_changes(number) && !self.has_inherited(number)
+        self.accepts_changes(number) && !self.is_blocked(number)
     }
 
+    /// Returns whether a partition serves no keys, because it has inherited rounds or is not on disk yet.
     #[inline]
-    pub(super) fn has_inherited(&self, number: PartitionId) -> bool {
-        self.of(number).is_some_and(|partition| partition.has_inherited.load(Acquire))
+    pub(super) fn is_blocked(&self, number: PartitionId) -> bool {
+        let is_blocked = |it: &Partition| it.has_inherited.load(Acquire) || it.lacks_base.load(Acquire);
+        self.of(number).is_some_and(is_blocked)
+    }
+
+    /// Fails if a flush would reach a partition that is blocked.
+    pub(crate) fn check_flush(&self, view: &View) -> Result<(), WireError> {
+        let is_blocked = || view.metadata.partitions_of(view.me).any(|number| self.is_blocked(number));
+        if self.write_log.is_of_member() && is_blocked() { Err(WireError::NotServing) } else { Ok(()) }
     }
 
     /// Returns the inherited rounds of the partitions that this node serves.
@@ -254,20 +294,22 @@ impl Replication {
         state.rounds.open.get(&id).iter().flat_map(|round| round.undo.values().rev().cloned()).collect()
     }
 
+    /// Logs one undo effect of a round. `is_for_disk` is set if its key is in a logged namespace.
     pub(super) fn log_undo(
         &self,
         number: PartitionId,
-        id: RoundId,
-        anchor: Option<Anchor>,
+        (id, anchor): (RoundId, Option<Anchor>),
         index: u32,
         effect: &[u8],
+        is_for_disk: bool,
     ) -> Logged {
-        self.log(number, undo_record(id, anchor, index, effect), None, false)
+        let options = RecordOptions { is_for_disk, ..RecordOptions::default() };
+        self.log(number, id, undo_record(id, anchor, index, effect), options)
     }
 
     /// Logs the end of a round. `commits` is set if nothing else records that the round is committed.
     pub(super) fn log_end(&self, number: PartitionId, id: RoundId, commits: bool) -> Logged {
-        self.log(number, record(END, id, None), None, commits)
+        self.log(number, id, record(END, id, None), RecordOptions { commits, ..RecordOptions::default() })
     }
 
     /// Returns the last entry of a partition's log, and has it sent at once.
@@ -286,9 +328,25 @@ impl Replication {
         Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false, hangs_up: false }))
     }
 
-    /// Commits a round in its anchor's log.
-    pub(crate) fn log_commit(&self, anchor: Anchor, id: RoundId) -> Logged {
-        self.log(anchor.partition, record(COMMIT, id, None), Some(anchor.term), false)
+    /// Commits a round in its anchor's log. Returns the entries that make that final.
+    pub(crate) fn log_commit(&self, anchor: Anchor, id: RoundId) -> Result<Vec<CommitWait>, WireError> {
+        if self.depends_on_own_disk(anchor.partition) && self.write_log.is_unavailable() {
+            return Err(self.write_log.refusal());
+        }
+
+        let options = RecordOptions { only_in_term: Some(anchor.term), commits: false, is_for_disk: true };
+        let wait = self.log(anchor.partition, id, record(COMMIT, id, None), options)?;
+        Ok(wait.into_iter().chain(self.wait_for_own_disk(anchor.partition)).collect())
+    }
+
+    /// Returns whether a partition's records reach no write log but this node's.
+    fn depends_on_own_disk(&self, number: PartitionId) -> bool {
+        self.write_log.is_of_member() && self.in_sync(number) < 2
+    }
+
+    /// Returns a wait for a commit record that must be on this node's disk. A failing primary commits without it.
+    fn wait_for_own_disk(&self, number: PartitionId) -> Option<CommitWait> {
+        self.depends_on_own_disk(number).then(|| self.write_log.wait_for_end())
     }
 
     /// Returns whether this node serves the anchor in its term, and has logged the commit record of a round.
@@ -299,8 +357,8 @@ impl Replication {
         })
     }
 
-    /// Returns whether the anchor's log has the commit record of a round, and the entry that makes this answer final.
-    pub(crate) fn is_committed(&self, anchor: Anchor, id: RoundId) -> Result<(bool, Option<CommitWait>), WireError> {
+    /// Returns whether the anchor's log has the commit record of a round, and the entries that make this answer final.
+    pub(crate) fn is_committed(&self, anchor: Anchor, id: RoundId) -> Result<(bool, Vec<CommitWait>), WireError> {
         let table = self.table().ok_or(WireError::NotServing)?;
         let number =
             table.splits.successor(anchor.partition, anchor.term, table.count()).ok_or(WireError::NotServing)?;
@@ -308,10 +366,13 @@ impl Replication {
 
         // Only a node that is still the primary can get an empty entry committed.
         let term = partition.serving.load(Acquire).max(anchor.term);
-        let wait = self.log(number, Vec::new(), Some(term), false)?;
+        let options = RecordOptions { only_in_term: Some(term), ..RecordOptions::default() };
+        let wait = self.log(number, id, Vec::new(), options)?;
+
         let state = partition.state.lock();
         let is_committed = state.rounds.has_commit(id);
-        if partition.serving.load(Acquire) == term { Ok((is_committed, wait)) } else { Err(WireError::NotServing) }
+        let waits = wait.into_iter().chain(self.wait_for_own_disk(number).filter(|_| is_committed)).collect();
+        if partition.serving.load(Acquire) == term { Ok((is_committed, waits)) } else { Err(WireError::NotServing) }
     }
 
     /// Drops the old commit records of a few partitions. Returns the rest of the pass, if any.
@@ -319,7 +380,8 @@ impl Replication {
         pass.step(&self.partitions.get()?.list, now)
     }
 
-    fn log(&self, number: PartitionId, record: Vec<u8>, only_in_term: Option<u64>, commits: bool) -> Logged {
+    fn log(&self, number: PartitionId, id: RoundId, record: Vec<u8>, options: RecordOptions) -> Logged {
+        let RecordOptions { only_in_term, commits, .. } = options;
         let partition = self.of(number).ok_or(WireError::NotServing)?;
         let record = Bytes::from(record);
 
@@ -333,8 +395,12 @@ impl Replication {
 
         let written = state.replica.as_mut().map(|replica| replica.write(Duration::ZERO, None, record.clone()));
         let seq = written.transpose().map_err(|_| WireError::NotServing)?;
-        partition.change_records(&mut state, |records| _ = records.apply(&record, false));
-        let Some(seq) = seq else { return Ok(None) };
+        let is_on_disk = self.apply_own_record(partition, &mut state, id, &record, options.is_for_disk);
+
+        let Some(seq) = seq else {
+            let is_end = is_on_disk && !options.is_for_disk;
+            return Ok(is_end.then(|| self.write_log.wait_for_end()));
+        };
         if commits {
             state.rounds.last_commit = (term, seq);
         }
@@ -350,6 +416,30 @@ impl Replication {
         }
         self.note_changed(number, partition);
         Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false, hangs_up: false }))
+    }
+
+    /// Applies a record that this node has logged as the primary. Returns whether it also went to the write log.
+    fn apply_own_record(
+        &self,
+        partition: &Partition,
+        state: &mut PartitionState,
+        id: RoundId,
+        record: &Bytes,
+        is_for_disk: bool,
+    ) -> bool {
+        let has_undo_on_disk = state.rounds.open.get(&id).is_some_and(|round| round.is_on_disk || round.is_inherited);
+        let is_for_disk = is_for_disk || (has_undo_on_disk && record.starts_with(&[RECORD, END]));
+        partition.change_records(state, |records| _ = records.apply(record, false));
+
+        if let Some(round) = state.rounds.open.get_mut(&id) {
+            round.is_on_disk |= is_for_disk;
+        }
+
+        let is_logged = is_for_disk && self.write_log.is_of_member() && !is_broken(Rule::RoundRecordsAreLogged);
+        if is_logged {
+            self.record_entry(partition, state, record, Logging::Round);
+        }
+        is_logged
     }
 }
 

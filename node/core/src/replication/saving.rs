@@ -11,14 +11,18 @@
 //! persistence.
 //!
 //! The last step runs at a barrier (`barrier.rs`), so it splits no request that holds intents on this node. Rounds
-//! can still be open in the log of a replica, of a new primary, or at shutdown. The file then ends with their undo.
+//! can still be open in the log of a replica, of a new primary, or at shutdown. The file then ends with their undo. For
+//! logged namespaces it ends with their records instead, so that recovery can ask for their outcome.
 //!
 //! Only namespaces with persistence enabled are included, except that a snapshot includes all namespaces. The caller
 //! writes the files and decides how often to save.
 
 use super::apply::CHUNK_BYTES;
 use super::barrier::{Barrier, BarrierState};
+use super::round_records::RoundRecords;
+use super::write_log::{Base, PendingBase, Start};
 use super::{NOTHING, Partition, Replication, Replicator, SAVED, SAVED_WHILE_RUNNING, effect, walk};
+use crate::view::View;
 use bytes::Bytes;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::replication::{Position, Replica};
@@ -37,6 +41,11 @@ const TAPPED_BYTES: usize = size_of::<Bytes>() + 32;
 
 /// The ID of the next save. IDs are never reused, so an abandoned save cannot take another one's changes.
 static NEXT_SAVE: AtomicU64 = AtomicU64::new(0);
+
+/// Returns the ID for a new save.
+pub(super) fn next_save() -> u64 {
+    NEXT_SAVE.fetch_add(1, Relaxed)
+}
 
 /// A function that selects a position of a replica's log, or returns `None` if the replica's data does not qualify.
 type PositionOf = fn(&Replica) -> Option<Position>;
@@ -77,10 +86,24 @@ pub struct Saving {
     is_final: bool,
     /// The flag that a namespace must have to be saved, or `None` to save all namespaces.
     wanted: Option<u16>,
+    position_of: PositionOf,
+    /// Set if the write log continues the saved state.
+    as_base: Option<BaseSave>,
     cursor: Option<u64>,
     barrier: Barrier,
     /// The offset up to which the output so far has the partition's records of the write log.
     log_offset: u64,
+}
+
+/// The additional state of a save that starts a stream of the write log.
+#[derive(Debug)]
+struct BaseSave {
+    /// The invalidation time of the file.
+    logical_time: u64,
+    /// A later time up to which all invalidations were applied to the store, or else 0.
+    valid_at: u64,
+    /// Set by the last step.
+    pending: Option<PendingBase>,
 }
 
 /// The effects that one step emits besides its chunk.
@@ -88,8 +111,8 @@ struct Pending {
     /// The log position after `changes`.
     position: Position,
     changes: Vec<Bytes>,
-    /// The effects that undo the open rounds. Only the last step has any.
-    undo: Vec<Bytes>,
+    /// The records of rounds. Only the last step has any.
+    rounds: RoundRecords,
 }
 
 /// The result of one save step.
@@ -120,6 +143,21 @@ pub enum Omissions {
 }
 
 impl Saving {
+    /// Returns the ID by which the write log refers to this save.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// Returns the partition's generation when the save began.
+    pub fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Returns the start record of a complete save that was begun with [`Replicator::begin_base`].
+    pub fn pending_base(&self) -> Option<PendingBase> {
+        self.as_base.as_ref()?.pending
+    }
+
     /// Returns the cluster's partition count when the save began.
     pub fn partitions(&self) -> u16 {
         self.partitions
@@ -215,8 +253,8 @@ impl Replicator<'_> {
         self.list_savable(applied_if_complete)
     }
 
-    /// Returns the partitions to save after this node has stopped serving. These include its lossy replicas.
-    pub fn savable_at_shutdown(&self) -> Vec<Savable> {
+    /// Returns the partitions to save at shutdown, or for the write log. These include this node's lossy replicas.
+    pub fn savable_with_lossy(&self) -> Vec<Savable> {
         self.list_savable(|replica| replica.final_position().map(|_| replica.applied()))
     }
 
@@ -243,10 +281,6 @@ impl Replicator<'_> {
     /// includes the unapplied log entries, because they may have been acknowledged.
     pub fn final_position(&self, number: PartitionId) -> Option<Position> {
         self.position_of(&self.view().metadata, number, Replica::final_position)
-    }
-
-    fn saved_position(&self, metadata: &Metadata, number: PartitionId, is_final: bool) -> Option<Position> {
-        self.position_of(metadata, number, if is_final { Replica::final_position } else { applied_if_complete })
     }
 
     /// Returns the position of a partition that this node holds. `of_replica` chooses it if the partition has a log.
@@ -276,7 +310,17 @@ impl Replicator<'_> {
         let is_periodic = self.replication.kinds.iter().any(|kind| kind.load(Relaxed) & SAVED_WHILE_RUNNING != 0);
         let wanted = if is_periodic && !is_final { SAVED_WHILE_RUNNING } else { SAVED };
 
-        self.begin_save(number, is_final, Some(wanted))
+        let position_of = if is_final { Replica::final_position } else { applied_if_complete };
+        self.begin_save(number, is_final, Some(wanted), position_of)
+    }
+
+    /// Starts a save that the write log continues, for a file with the invalidation time `logical_time`.
+    pub fn begin_base(&self, number: PartitionId, logical_time: u64) -> Option<Saving> {
+        let settled = self.engine.invalidations().settled_clock();
+        let valid_at = if logical_time < settled { settled } else { 0 };
+        let saving = self.begin_save(number, false, Some(SAVED_WHILE_RUNNING), applied_even_if_lossy)?;
+
+        Some(Saving { as_base: Some(BaseSave { logical_time, valid_at, pending: None }), ..saving })
     }
 
     /// Returns whether the partition's entries may have changed since the previous call.
@@ -296,10 +340,16 @@ impl Replicator<'_> {
 
     /// Starts saving all namespaces of a partition while this node is running.
     pub fn begin_saving_all(&self, number: PartitionId) -> Option<Saving> {
-        self.begin_save(number, false, None)
+        self.begin_save(number, false, None, applied_if_complete)
     }
 
-    fn begin_save(&self, number: PartitionId, is_final: bool, wanted: Option<u16>) -> Option<Saving> {
+    fn begin_save(
+        &self,
+        number: PartitionId,
+        is_final: bool,
+        wanted: Option<u16>,
+        position_of: PositionOf,
+    ) -> Option<Saving> {
         // A split closes the taps that were opened before it.
         let _configured = self.replication.configured.lock();
         let view = self.view();
@@ -307,9 +357,9 @@ impl Replicator<'_> {
             return None;
         }
 
-        self.saved_position(&view.metadata, number, is_final)?;
+        self.position_of(&view.metadata, number, position_of)?;
         let partition = self.replication.of(number)?;
-        let id = NEXT_SAVE.fetch_add(1, Relaxed);
+        let id = next_save();
         if !is_final {
             partition.open_tap(self.engine, id);
         }
@@ -317,7 +367,19 @@ impl Replicator<'_> {
         let generation = view.metadata.table[number.index()].generation;
         let partitions = view.metadata.partitions;
         let barrier = Barrier::default();
-        Some(Saving { id, number, partitions, generation, is_final, wanted, cursor, barrier, log_offset: 0 })
+        Some(Saving {
+            id,
+            number,
+            partitions,
+            generation,
+            is_final,
+            wanted,
+            position_of,
+            as_base: None,
+            cursor,
+            barrier,
+            log_offset: 0,
+        })
     }
 
     /// Appends the next part of the save to `out`, in the format of a full-sync chunk.
@@ -356,23 +418,41 @@ impl Replicator<'_> {
                 effect::push_to_chunk(tagged, out);
             }
         }
-        for undo in &pending.undo {
-            if effect::decode_tagged(undo).is_some_and(|tagged| is_wanted(tagged.1)) {
-                effect::push_undo(undo, out);
-            }
-        }
+        self.push_rounds(&view, saving, &pending.rounds, out);
 
         let Some(cursor) = saving.cursor else {
             return if is_last { SavingStep::All(pending.position) } else { SavingStep::Waiting };
         };
         let end_slot = partition.slots.last.number() + 1;
-        saving.cursor = walk::walk(self.engine, cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
+        let valid_at = saving.as_base.as_ref().map_or(0, |base| base.valid_at);
+        let next = walk::walk(self.engine, cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, (tags, effect)| {
             // Skip invalidated entries, which would be treated as valid when the file is loaded.
             if !is_dead {
-                effect::push_to_chunk(tagged, out);
+                let mut time = Default::default();
+                effect::push_to_chunk((tags.or_time(valid_at, &mut time), effect), out);
             }
         });
+
+        saving.cursor = next;
         SavingStep::More
+    }
+
+    /// Appends the undo of open rounds, or their records where recovery can use those.
+    fn push_rounds(&self, view: &View, saving: &Saving, rounds: &RoundRecords, out: &mut Vec<u8>) {
+        let has_log = saving.as_base.is_some() || (saving.is_final && self.replication.write_log.is_of_member());
+        let namespace_of = |undo: &[u8]| {
+            let (database, _, key) = effect::decode_tagged(undo)?.1.place()?;
+            Some(view.namespace_of(database, key))
+        };
+        let is_saved = |undo: &[u8]| namespace_of(undo).is_some_and(|id| self.replication.is_saved(id, saving.wanted));
+        let is_logged = |undo: &[u8]| has_log && namespace_of(undo).is_some_and(|id| self.replication.is_logged(id));
+
+        for undo in rounds.undo_of_open().filter(|undo| is_saved(undo) && !is_logged(undo)) {
+            effect::push_undo(undo, out);
+        }
+        if has_log {
+            rounds.push_to_chunk(out, is_logged);
+        }
     }
 
     /// Takes the changes since the previous step. Returns `None` if the save must be abandoned.
@@ -380,7 +460,7 @@ impl Replicator<'_> {
         &self,
         metadata: &Metadata,
         partition: &Partition,
-        saving: &Saving,
+        saving: &mut Saving,
         is_last: bool,
     ) -> Option<Pending> {
         if metadata.table.get(saving.number.index())?.generation != saving.generation {
@@ -394,7 +474,7 @@ impl Replicator<'_> {
             return None;
         }
 
-        let position = self.saved_position(metadata, saving.number, saving.is_final)?;
+        let position = self.position_of(metadata, saving.number, saving.position_of)?;
         let mut state = partition.state.lock();
 
         // The client may already have the reply to a flush that is acknowledged but not yet applied, so its keys must
@@ -414,8 +494,16 @@ impl Replicator<'_> {
             Vec::new()
         };
 
-        let undo = if is_last { state.rounds.undo_of_open(&changes) } else { Vec::new() };
-        Some(Pending { position, changes, undo })
+        if let Some(base) = saving.as_base.as_mut().filter(|_| is_last) {
+            let Saving { id: save, generation, .. } = *saving;
+            let logical_time = base.logical_time;
+
+            let start = Start { save, base: Base::Saved, generation, position, logical_time, is_lossy: false };
+            base.pending = Some(self.start_stream(partition, &mut state, start));
+        }
+
+        let rounds = if is_last { state.rounds.after(&changes) } else { RoundRecords::default() };
+        Some(Pending { position, changes, rounds })
     }
 
     /// Returns whether the partition's log has open rounds. Their undo needs a file even if no key is left.
@@ -437,4 +525,10 @@ impl Replicator<'_> {
 /// Returns the last applied position of a replica that has every key.
 fn applied_if_complete(replica: &Replica) -> Option<Position> {
     (replica.has_data() && !replica.is_lossy()).then(|| replica.applied())
+}
+
+/// Like [`applied_if_complete`], but accepts a lossy replica, whose sequence number is then 0.
+fn applied_even_if_lossy(replica: &Replica) -> Option<Position> {
+    let applied = replica.final_position().map(|_| replica.applied())?;
+    Some(if replica.is_lossy() { Position { seq: 0, ..applied } } else { applied })
 }

@@ -174,9 +174,12 @@ impl Partition {
         self.alone.store(parent.alone.load(Relaxed), Relaxed);
         self.ceased_at.store(parent.ceased_at.load(Relaxed), Relaxed);
         self.stale_until.store(parent.stale_until.load(Relaxed), Relaxed);
+        self.is_recorded.store(parent.is_recorded.load(Relaxed), Relaxed);
+        self.lacks_base.store(parent.lacks_base.load(Relaxed), Relaxed);
 
         let mut state = self.state.lock();
         state.replica = parent_state.replica.as_ref().map(Replica::child);
         state.deletions.clone_from(&parent_state.deletions);
+        state.stream.clone_from(&parent_state.stream);
     }
 }

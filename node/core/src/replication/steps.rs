@@ -11,6 +11,7 @@ use super::effect::Effect;
 use super::persistence_hook;
 use super::saving::Tap;
 use super::wire::{self, NodeMessage};
+use super::write_log::{LogEnd, Logging};
 use super::{
     ANY_REPLICA, BACKUP, CONFIRM, LOGGED, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED,
     REPLICATED, Replicator, SAVED, SAVED_WHILE_RUNNING, STRONG, SYNCED, ZONE_REPLICA, is_settled, wake_committed,
@@ -19,7 +20,7 @@ use crate::view::View;
 use dcache_cluster::failover::{Configuration, Member, Registry};
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_cluster::replication::{Body, Replica, ReplicaOutput, SyncState};
+use dcache_cluster::replication::{Body, OnDisk, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{NamespaceId, SlotRole, Tags};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
@@ -68,7 +69,7 @@ impl Replicator<'_> {
             let persist = metadata.persist_of(spec);
             let is_replicated = spec.replicas != Some(0);
             let strong = if spec.consistency == Consistency::Strong { STRONG } else { 0 };
-            let is_logged = persist == Persist::Log && !metadata.is_formed();
+            let is_logged = metadata.is_logged(spec);
             let also = [
                 (CONFIRM, spec.strong_read == StrongRead::Confirm),
                 (ANY_REPLICA, spec.reads == Reads::Any || spec.reads_in_zone()),
@@ -108,19 +109,20 @@ impl Replicator<'_> {
                     partition.follow_disk_recovery(config, self.config.member());
                     partition.alone.store(1, Release);
                 }
-                self.configure_write_log(is_serving);
+                self.configure_write_log(view, is_serving);
             }
             return;
         }
         if let Some(alone) = self.replication.standalone.get().filter(|_| self.replication.partitions.get().is_none()) {
-            self.configure_write_log(true);
-            self.set_log_window(false);
+            self.end_standalone_log();
             self.replication.close_taps(self.engine, alone.list.iter());
         }
         self.replication.throttle.set_rate(metadata.operation().map_or(0, |operation| operation.pace.rate_bytes));
 
         let mut configured = self.replication.configured.lock();
         let Some(partitions) = self.table_for(metadata) else { return };
+        self.configure_write_log(view, false);
+
         let registry = metadata.registry();
         // Node liveness determines the learners, so a liveness change requires reconfiguring unchanged partitions too.
         let before = configured.as_ref().filter(|before| before.registry() == registry);
@@ -166,7 +168,9 @@ impl Replicator<'_> {
         let recovery = partition.follow_disk_recovery(config, me);
         if config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me) {
             // The data is being recovered from disk rather than from another node.
-            self.drop_replica(partition);
+            if recovery == RecoveryStage::Idle {
+                self.drop_replica(partition);
+            }
             return;
         }
         if !config.is_replicated() && config.primary == Some(me) {
@@ -242,7 +246,7 @@ impl Replicator<'_> {
         let _order = partition.order.lock();
         self.drop_all_stale(partition);
         partition.is_goal.store(false, Relaxed);
-        partition.alone.store(config.generation, Release);
+        partition.set_alone(self.engine, config.generation);
         // Nothing is appended to the log after this point.
         self.set_role(partition, NOTHING);
 
@@ -253,6 +257,7 @@ impl Replicator<'_> {
         state.comparing = Comparing::default();
         state.reservations.release(None, &self.replication.reserved_bytes);
         self.replication.trim(partition, None);
+        self.replication.continue_stream_alone(&mut state.stream);
 
         partition.in_sync.store(1, Relaxed);
         partition.addressee.store(0, Release);
@@ -266,12 +271,13 @@ impl Replicator<'_> {
     pub(super) fn drop_replica(&self, partition: &Partition) {
         let _order = partition.order.lock();
         partition.is_goal.store(false, Relaxed);
-        partition.alone.store(0, Release);
+        partition.set_alone(self.engine, 0);
         partition.addressee.store(0, Release);
         partition.serving.store(0, Release);
         partition.end_tenure(false);
 
         let mut state = partition.state.lock();
+        self.replication.stop_stream(partition, &mut state.stream);
         if state.replica.take().is_some() {
             state.comparing = Comparing::default();
             state.reservations.release(None, &self.replication.reserved_bytes);
@@ -324,14 +330,35 @@ impl Replicator<'_> {
         let _order = partition.order.lock();
         let mut state = partition.state.lock();
         let PartitionState {
-            replica, waiters, ended, checkpoints, awaited_level, tap, comparing, reservations, ..
+            replica,
+            waiters,
+            ended,
+            checkpoints,
+            awaited_level,
+            tap,
+            comparing,
+            reservations,
+            stream,
+            ..
         } = &mut *state;
         let replica = replica.as_mut()?;
         let outputs = &mut Vec::new();
         let before = BeforeStep::from_replica(replica);
         replica.drain_before_parking();
         let now = self.now();
+
+        let has_log = self.replication.write_log.is_of_member();
+        let is_limited = replica.on_disk() != OnDisk::Unlimited;
+        let log_end = (has_log || is_limited).then(|| LogEnd::of(replica));
+        if let Some(log_end) = log_end.filter(|_| !is_limited && !before.is_primary) {
+            // The step may send an acknowledgement.
+            self.follow_replica(partition, (replica, stream), log_end, now, outputs);
+        }
+
         let result = step(replica, reservations, now, outputs);
+        if let Some(log_end) = log_end {
+            self.follow_replica(partition, (replica, stream), log_end, now, outputs);
+        }
         reservations.release(Some(replica), &self.replication.reserved_bytes);
 
         let is_drained = self.drain_intents(partition, replica, now, outputs);
@@ -514,7 +541,7 @@ impl Replicator<'_> {
             state.review_deletions(self.config.member());
         }
 
-        if let Some(replica) = state.replica.as_mut() {
+        if let PartitionState { replica: Some(replica), stream, .. } = &mut *state {
             match (stored, fresh_at) {
                 (Stored::All, Some(requested_at)) => partition.note_fresh(requested_at),
                 (Stored::All, None) => {}
@@ -526,6 +553,7 @@ impl Replicator<'_> {
                 partition.raise(&partition.is_busy);
             }
             if replica.serves(Duration::ZERO) {
+                self.stop_if_restarted(partition, replica, stream);
                 partition.serving.store(replica.configuration().term, Release);
                 self.lost_keys.add(LossCause::NoMemory, partition.missing_keys.swap(0, Relaxed));
             }
@@ -642,6 +670,7 @@ impl Replicator<'_> {
         self.read_chunks();
         self.read_unreplicated_chunks();
         if worker == 0 {
+            self.confirm_logged();
             is_busy |= self.prepare_split();
             is_busy |= self.query_freshness();
             is_busy |= self.maintain_backpressure(compact_step, is_over);
@@ -688,18 +717,18 @@ impl Replicator<'_> {
         for number in served() {
             let Some(partition) = self.replication.of(number) else { continue };
             let _order = partition.order.lock();
-            if self.replication.has_inherited(number) || !self.replication.is_numbered_as(view) {
+            if self.replication.is_blocked(number) || !self.replication.is_numbered_as(view) {
                 return Err(WireError::NotServing);
             }
-            let Some(position) =
-                self.replication.append(number, partition, None, None, (Tags::NONE, Effect::Clear { database }))
+            let effect = (Tags::NONE, Effect::Clear { database });
+            let Some(position) = self.replication.append(number, partition, None, None, Logging::Requested, effect)
             else {
                 return Err(WireError::NotServing);
             };
             partition.serving.store(0, Release);
             let now_ms = self.unix_ms();
             let mut applier = Applier::new(self.engine, view, now_ms, partition, self.config.id);
-            applier.apply((Tags::NONE, Effect::Clear { database }));
+            applier.apply(effect);
             let state = partition.state.lock();
             if let Some(replica) = state.replica.as_ref().filter(|replica| replica.serves(Duration::ZERO)) {
                 partition.serving.store(replica.configuration().term, Release);

@@ -128,8 +128,8 @@ impl UndoLog {
 
     /// Logs that the round uses a partition, so that a new primary waits for its outcome.
     pub fn enlist(&mut self, replication: &Replication, number: PartitionId) -> Result<(), WireError> {
-        if let Some((id, anchor)) = self.logged_as.filter(|_| !self.logged.contains_key(&number)) {
-            let wait = replication.log_undo(number, id, anchor, 0, &[])?;
+        if let Some(round) = self.logged_as.filter(|_| !self.logged.contains_key(&number)) {
+            let wait = replication.log_undo(number, round, 0, &[], false)?;
             self.note_record(number, wait);
         }
         Ok(())
@@ -153,7 +153,7 @@ impl UndoLog {
 
     /// Logs the undo data that has been kept in memory so far. The round must be set in `logged_as`.
     pub fn log_earlier(&mut self, replication: &Replication, view: &View) -> Result<(), WireError> {
-        let Some((id, anchor)) = self.logged_as else { return Ok(()) };
+        let Some(round) = self.logged_as else { return Ok(()) };
         debug_assert!(self.logged.is_empty(), "a round starts logging once");
 
         let earlier = std::mem::take(&mut self.effects);
@@ -165,12 +165,12 @@ impl UndoLog {
         let mut kept = Vec::new();
         for (index, effect) in effects.into_iter().enumerate().rev() {
             let partition = replicated_partition_of(replication, view, effect).filter(|_| result.is_ok());
-            let Some(number) = partition else {
+            let Some((number, is_for_disk)) = partition else {
                 kept.push(effect);
                 continue;
             };
 
-            match replication.log_undo(number, id, anchor, index as u32 + 1, effect) {
+            match replication.log_undo(number, round, index as u32 + 1, effect, is_for_disk) {
                 Ok(wait) => self.note_record(number, wait),
                 Err(error) => {
                     result = Err(error);
@@ -222,7 +222,7 @@ impl UndoLog {
             self.bytes += (self.effects.len() - start) as u64;
             self.count += 1;
 
-            let Some((id, anchor)) = self.logged_as.filter(|_| replication.is_replicated(namespace)) else {
+            let Some(round) = self.logged_as.filter(|_| replication.is_replicated(namespace)) else {
                 return true;
             };
             let Some((number, partition)) = replication.of_slot(slot) else { return true };
@@ -230,7 +230,8 @@ impl UndoLog {
                 return true;
             }
 
-            let logged = replication.log_undo(number, id, anchor, self.count, &self.effects[start + 4..]);
+            let is_for_disk = replication.is_logged(namespace);
+            let logged = replication.log_undo(number, round, self.count, &self.effects[start + 4..], is_for_disk);
             self.effects.truncate(start);
             logged.map(|wait| self.note_record(number, wait)).is_ok()
         })
@@ -282,13 +283,15 @@ impl UndoLog {
     }
 }
 
-/// Returns the partition of an encoded effect if its key belongs in that partition's log.
-fn replicated_partition_of(replication: &Replication, view: &View, effect: &[u8]) -> Option<PartitionId> {
+/// Returns the partition of an encoded effect if its key belongs in that partition's log, and whether it also belongs in
+/// the write log.
+fn replicated_partition_of(replication: &Replication, view: &View, effect: &[u8]) -> Option<(PartitionId, bool)> {
     let (database, slot, key) = effect::decode_tagged(effect)?.1.place()?;
     let (number, partition) = replication.of_slot(slot)?;
 
-    let is_replicated = replication.is_replicated(view.namespace_of(database, key));
-    (is_replicated && partition.keeps_records()).then_some(number)
+    let namespace = view.namespace_of(database, key);
+    let is_kept = replication.is_replicated(namespace) && partition.keeps_records();
+    is_kept.then(|| (number, replication.is_logged(namespace)))
 }
 
 /// The way in which a round's tentative changes end.

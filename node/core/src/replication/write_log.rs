@@ -12,20 +12,31 @@
 //!
 //! The effects of an atomic request are marked as one unit (`write_log/unit.rs`). The persistence layer stores the
 //! stream, and `write_log/replay.rs` applies it after a restart.
+//!
+//! A cluster member also logs its replicas (`write_log/member.rs`). Its partitions are recovered separately, so it first
+//! appends the log to their files (`write_log/fold.rs`).
 
+mod fold;
+mod member;
 mod record;
 mod replay;
 pub(crate) mod unit;
 mod waits;
 
+pub use fold::{FileOrigin, StreamSurvey, Tail};
+pub use member::PendingBase;
+pub(super) use member::{LogEnd, Logging, Stream};
+pub(super) use record::{Base, Start};
 pub use replay::{Renewals, Replay, Survey};
 pub use waits::Durability;
 pub(super) use waits::LOG;
 
 use super::effect::Effect;
-use super::{LOGGED, NOTHING, Replication, Replicator, SAVED_WHILE_RUNNING, SYNCED};
+use super::{LOGGED, NOTHING, Partition, Replication, Replicator, SAVED_WHILE_RUNNING, SYNCED};
 use crate::clients::Wake;
+use crate::view::View;
 use dcache_engine::{Cause, NamespaceId, Tags};
+use member::Streams;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
@@ -57,6 +68,7 @@ pub struct WriteLog {
     /// The offset of the end of the last record on which a strong read can depend.
     strong_end: AtomicU64,
     progress: Progress,
+    streams: Streams,
     wake_writer: OnceLock<Wake>,
 }
 
@@ -168,9 +180,9 @@ impl WriteLog {
         }
     }
 
-    /// Calls `encode` to append records to the buffer.
+    /// Calls `encode` to append records to the buffer. Returns the offset of their end.
     #[inline]
-    fn append(&self, is_strong: bool, encode: impl FnOnce(&mut Buffer)) {
+    fn append(&self, is_strong: bool, encode: impl FnOnce(&mut Buffer)) -> u64 {
         let mut buffer = self.buffer.lock();
         if buffer.bytes.len() > BUFFER_BYTES_MAX {
             let start = buffer.end();
@@ -180,9 +192,10 @@ impl WriteLog {
         let before = buffer.bytes.len();
         encode(&mut buffer);
 
-        self.end.store(buffer.end(), Release);
+        let end = buffer.end();
+        self.end.store(end, Release);
         if is_strong {
-            self.strong_end.store(buffer.end(), Release);
+            self.strong_end.store(end, Release);
         }
 
         let has_filled = before < WAKE_BYTES && buffer.bytes.len() >= WAKE_BYTES;
@@ -191,32 +204,49 @@ impl WriteLog {
         if has_filled {
             self.wake_writer();
         }
+        end
     }
 
-    /// Appends an effect. `is_requested` means that the current request has asked for it, unlike an eviction.
+    /// Like [`WriteLog::append`], for changes that were made at the invalidation time `logical_time`.
     #[inline]
-    fn append_effect(&self, effect: (Tags<'_>, Effect<'_>), logical_time: u64, is_requested: bool, is_strong: bool) {
+    fn append_at(&self, logical_time: u64, is_strong: bool, encode: impl FnOnce(&mut Buffer)) -> u64 {
         self.append(is_strong, |buffer| {
             if buffer.logical_time != logical_time {
                 buffer.logical_time = logical_time;
                 record::put_clock(logical_time, &mut buffer.bytes);
             }
+            encode(buffer);
+        })
+    }
 
+    /// Appends an effect. `is_requested` means that the current request has asked for it, unlike an eviction.
+    #[inline]
+    fn append_effect(&self, effect: (Tags<'_>, Effect<'_>), logical_time: u64, is_requested: bool, is_strong: bool) {
+        self.append_at(logical_time, is_strong, |buffer| {
             let unit = if is_requested { unit::join(buffer.end()) } else { None };
             record::put_effect(unit, effect, &mut buffer.bytes);
         });
     }
+
+    /// Records that loading has left out a key of a namespace with the flags `kind`.
+    pub(super) fn note_omission(&self, kind: u16) {
+        if !self.is_of_member() {
+            self.mark_gap();
+        } else if kind & LOGGED != 0 {
+            self.streams.omissions.fetch_add(1, Relaxed);
+        }
+    }
 }
 
 impl Replication {
-    /// Records a change to a partition that this node serves, if its namespace is being recorded.
+    /// Records a change to a partition without replicas, if its namespace is being recorded.
     #[inline]
     pub(super) fn record_change(
         &self,
+        partition: &Partition,
         namespace: NamespaceId,
         effect: (Tags<'_>, Effect<'_>),
         cause: Option<Cause>,
-        is_loading: bool,
     ) {
         let log = &self.write_log;
         let kind = self.kind(namespace);
@@ -224,7 +254,7 @@ impl Replication {
             return;
         }
 
-        if is_loading {
+        if partition.is_loading.load(Acquire) {
             // A key that is only on disk would come back after the next crash, even if a client has deleted it.
             if cause == Some(Cause::Evicted) {
                 log.mark_gap();
@@ -233,10 +263,13 @@ impl Replication {
         }
 
         let is_requested = cause.is_none_or(|cause| cause == Cause::Deleted);
-        log.append_effect(effect, self.invalidations.clock(), is_requested, kind & SYNCED != 0);
+        match log.is_of_member() {
+            true => self.record_unreplicated(partition, effect, is_requested, kind & SYNCED != 0),
+            false => log.append_effect(effect, self.invalidations.clock(), is_requested, kind & SYNCED != 0),
+        }
     }
 
-    /// Records that a standalone node has removed the keys of `database`, or all keys.
+    /// Records that the partitions without replicas have lost the keys of `database`, or all keys.
     ///
     /// While the log is recording, the caller holds intents on all slots. The flush thus has one place in the log.
     pub(crate) fn record_flush(&self, database: Option<u16>) {
@@ -246,25 +279,58 @@ impl Replication {
         }
 
         let effect = (Tags::NONE, Effect::Clear { database });
-        for partition in self.table().into_iter().flat_map(|table| &table.list) {
+        let has_strong = log.has_strong.load(Relaxed);
+        let partitions = self.table().into_iter().flat_map(|table| &table.list);
+
+        for partition in partitions.filter(|partition| partition.alone.load(Acquire) != 0) {
             partition.tap_unlogged(effect);
+            if log.is_of_member() {
+                self.record_unreplicated(partition, effect, true, has_strong);
+            }
         }
-        log.append_effect(effect, self.invalidations.clock(), true, log.has_strong.load(Relaxed));
+
+        if !log.is_of_member() {
+            log.append_effect(effect, self.invalidations.clock(), true, has_strong);
+        }
     }
 }
 
 impl Replicator<'_> {
-    /// Starts or stops logging, as the namespaces' flags require. `is_serving` means that the node may already have
-    /// taken writes.
-    pub(super) fn configure_write_log(&self, is_serving: bool) {
+    /// Starts or stops logging, as the namespaces in `view` require. `is_serving` means that a standalone node may
+    /// already have taken writes.
+    pub(super) fn configure_write_log(&self, view: &View, is_serving: bool) {
         let log = &self.replication.write_log;
-        let has_flag = |flag: u16| self.replication.kinds.iter().any(|kind| kind.load(Relaxed) & flag != 0);
+        let metadata = &view.metadata;
+        let logged = || view.namespaces().filter(|(_, spec)| metadata.is_logged(spec));
 
-        log.has_strong.store(has_flag(SYNCED), Relaxed);
-        let is_on = has_flag(LOGGED);
+        log.has_strong.store(logged().any(|(id, _)| self.replication.kind(id) & SYNCED != 0), Relaxed);
+        log.streams.may_evict.store(logged().any(|(_, spec)| !spec.protects(true)), Relaxed);
+
+        let is_on = logged().next().is_some();
         if is_on == log.is_on() {
             return;
         }
+
+        if !metadata.is_formed() {
+            return self.switch_write_log(is_on, is_serving);
+        }
+
+        log.streams.is_on.store(is_on, SeqCst);
+        let holds_partitions = self.replication.reset_streams();
+        self.switch_write_log(is_on, holds_partitions);
+        log.request_base();
+    }
+
+    /// Ends the log of a standalone node that joins a cluster.
+    pub(super) fn end_standalone_log(&self) {
+        if self.replication.write_log.is_on() {
+            self.switch_write_log(false, true);
+        }
+        self.set_log_window(false);
+    }
+
+    fn switch_write_log(&self, is_on: bool, is_serving: bool) {
+        let log = &self.replication.write_log;
 
         // The gap spans the whole change, so the log that is on disk gets no part of a unit.
         log.mark_gap();

@@ -38,7 +38,7 @@ impl WrittenPartitions {
     /// Records a command whose only key is in `slot`, if it may write.
     #[inline]
     pub fn note_single(&mut self, view: &View, command: &Command, slot: Slot) {
-        if view.has_replicas() && command.may_write() {
+        if view.is_guarded() && command.may_write() {
             self.recent.insert(view, slot);
         }
     }
@@ -52,7 +52,7 @@ impl WrittenPartitions {
         args: Args<'_>,
         (database, first): (u16, Option<Slot>),
     ) {
-        if !view.has_replicas() || !command.may_write() {
+        if !view.is_guarded() || !command.may_write() {
             return;
         }
 

@@ -92,6 +92,9 @@ impl Participant {
         undo.logged_as = Some((id, anchor));
         undo.log_earlier(cx.node.replication(), cx.view)?;
 
+        if anchor.is_some() {
+            cx.node.replication().write_log.dissolve_unit(&mut self.unit);
+        }
         self.close_group(cx.node);
         Ok(())
     }

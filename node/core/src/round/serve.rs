@@ -209,10 +209,10 @@ impl Chain {
         self.ballot.promise();
         let Some(anchor) = anchor else { return self.ballot.status() };
 
-        let Ok((is_committed, wait)) = cx.node.replication().is_committed(anchor, id) else {
+        let Ok((is_committed, waits)) = cx.node.replication().is_committed(anchor, id) else {
             return Status::NotServing;
         };
-        out.commit_waits.extend(wait);
+        out.commit_waits.extend(waits);
         Status::Decided(if is_committed { Cut::COMMIT } else { Cut::ABORT })
     }
 
@@ -225,8 +225,8 @@ impl Chain {
         }
 
         // The coordinator asks only once, so a round whose record is not written now has aborted.
-        let Ok(wait) = cx.node.replication().log_commit(anchor, id) else { return Status::Decided(Cut::ABORT) };
-        out.commit_waits.extend(wait);
+        let Ok(waits) = cx.node.replication().log_commit(anchor, id) else { return Status::Decided(Cut::ABORT) };
+        out.commit_waits.extend(waits);
         Status::Decided(Cut::COMMIT)
     }
 

@@ -300,7 +300,7 @@ impl ScriptHost {
 }
 
 /// The errors with which the node refuses a script's first write. They mean that nothing was applied.
-const REFUSALS: [&[u8]; 2] = [b"-OOM ", b"-NOREPLICAS "];
+const REFUSALS: [&[u8]; 3] = [b"-OOM ", b"-NOREPLICAS ", b"-MISCONF "];
 
 pub(super) fn stopped(job: &Job) -> &'static str {
     match job.end() {

@@ -119,7 +119,11 @@ impl Request<'_> {
         };
         let is_full =
             self.node.is_out_of_memory_for(self.view, command, self.args, state.context.database) && is_known();
-        let on_disk = self.node.replication().check_disk(self.view, command, self.args, state.context.database);
+        let on_disk = match self.view.metadata.is_formed() {
+            // The keys' owners check their own disks.
+            true => Ok(()),
+            false => self.node.replication().check_disk(self.view, command, self.args, state.context.database),
+        };
         let Some(transaction) = &mut state.transaction else { return Executed::Refused };
         let routed = match () {
             () if command.internal_flags.has(InternalFlags::NOT_QUEUED) => {

@@ -224,6 +224,12 @@ impl Request<'_> {
                 Ok(Some(self.job(command, state)))
             }
             Route::Local if command.may_await_disk() => {
+                if command.name == "waitaof" && self.node.replication().write_log.is_of_member() {
+                    let origin = self.origin(command, state);
+                    return replica_wait::wait_for_logs(self.node, self.view, origin, &mut state.written, self.args)
+                        .map(Some);
+                }
+
                 let start = out.checkpoint();
                 state.disk_wait = None;
                 self.invocation(command, state, RunMode::Standalone).run(state, out)?;

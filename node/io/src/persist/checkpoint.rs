@@ -38,7 +38,7 @@ use std::time::Instant;
 const LOG_BYTES_MIN: u64 = 64 << 20;
 
 /// Number of files that are written before they are synced together, which takes the disk far fewer commits.
-const FILES_PER_SYNC: usize = 64;
+pub(super) const FILES_PER_SYNC: usize = 64;
 
 /// Number of attempts to write one partition.
 const ATTEMPTS_MAX: usize = 3;
@@ -121,7 +121,7 @@ impl Store {
     }
 
     /// Records in the manifest that the current segment has records, so that its deletion is noticed.
-    fn record_segment(&self, written: &mut WrittenFiles) -> io::Result<()> {
+    pub(super) fn record_segment(&self, written: &mut WrittenFiles) -> io::Result<()> {
         if written.is_segment_recorded || !self.is_log_live() {
             return Ok(());
         }
@@ -192,10 +192,7 @@ impl Store {
             self.core.saves().end_rewrite(self.monotonic(), result.is_ok());
         }
         match &result {
-            Ok(()) => {
-                written.checkpoint_at = self.monotonic();
-                written.is_segment_recorded = false;
-            }
+            Ok(()) => written.note_checkpoint(self.monotonic()),
             Err(error) if !self.is_log_live() && self.write_log().is_on() => {
                 self.write_log().set_failing(error.to_string());
             }
@@ -272,10 +269,7 @@ impl Store {
             }
         }
 
-        self.write_journal();
-        self.invalidations.sync();
-        self.dir.sweep()?;
-        self.invalidations.check().map_err(io::Error::other)
+        self.finish_last_write()
     }
 }
 
@@ -373,12 +367,7 @@ impl Checkpoint<'_> {
 
     /// Syncs a batch of files, and puts them into use unless they are staged.
     fn publish(&self, files: &[(PartitionId, FileWriter)]) -> io::Result<()> {
-        for (_, file) in files {
-            file.0.start_writeback();
-        }
-        for (_, file) in files {
-            file.sync_and_release()?;
-        }
+        sync_together(files)?;
 
         if files.is_empty() || (self.publication == Publication::Staged && !is_broken(Rule::SavesAreAtomic)) {
             return Ok(());
@@ -413,6 +402,7 @@ impl Checkpoint<'_> {
             written_unix_ms: store.unix_ms(),
             flushed: Default::default(),
             files,
+            member: None,
         };
 
         match self.publication {
@@ -420,4 +410,12 @@ impl Checkpoint<'_> {
             Publication::Staged => store.commit_staged(self.epoch, manifest, saved_flushes),
         }
     }
+}
+
+/// Syncs several files, with far fewer commits of the disk than one after the other.
+pub(super) fn sync_together(files: &[(PartitionId, FileWriter)]) -> io::Result<()> {
+    for (_, file) in files {
+        file.0.start_writeback();
+    }
+    files.iter().try_for_each(|(_, file)| file.sync_and_release())
 }

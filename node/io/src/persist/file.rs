@@ -60,9 +60,33 @@ pub struct FileHead {
     /// The chain of the write log, if the file belongs to a checkpoint. The footer then has a log offset as its `seq`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<u64>,
+    /// Set if a cluster member with a write log wrote the file. It may then have records of rounds among its effects.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log: Option<LogLink>,
     /// Salt for deriving the file's encryption key, or `None` if the file is unencrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
+}
+
+/// The relation of a cluster member's file to its write log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct LogLink {
+    /// The chain that continues the file or was folded into it, or `None` for a file that was written at shutdown.
+    pub chain: Option<u64>,
+    /// The ID of the file's start record, or `None` if the file needs no records.
+    pub save: Option<u64>,
+    /// The processes for which the file has every committed entry of the logged namespaces.
+    pub complete_for: Vec<Incarnation>,
+    /// The namespaces that were not logged when the file was started.
+    pub unlogged: Vec<String>,
+}
+
+impl FileHead {
+    /// Returns the chain of the write log to which the file belongs, on a standalone node or on a cluster member.
+    pub fn any_chain(&self) -> Option<u64> {
+        self.chain.or_else(|| self.log.as_ref()?.chain)
+    }
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -341,6 +365,7 @@ mod tests {
             rules: 5,
             keys: 0,
             chain: None,
+            log: None,
             salt: None,
         }
     }

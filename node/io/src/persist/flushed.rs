@@ -9,7 +9,7 @@
 //! brings no flushed key back either.
 
 use super::dir::split::split_map;
-use dcache_core::replication::effect::{decode_with_undo, push_to_chunk};
+use dcache_core::replication::effect::filter_chunk;
 use dcache_protocol::PartitionId;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,19 +49,8 @@ impl FlushedDatabases {
             return frame.into();
         }
 
-        filter_frame(frame, |database, _| !self.0.contains(&database)).into()
+        filter_chunk(frame, |database, _| !self.0.contains(&database)).into()
     }
-}
-
-/// Returns the effects in `frame` for whose database and slot `is_kept` is true. Open rounds are undone.
-pub fn filter_frame(frame: &[u8], is_kept: impl Fn(u16, u16) -> bool) -> Vec<u8> {
-    let mut kept = Vec::with_capacity(frame.len());
-    for (tags, effect) in decode_with_undo(frame) {
-        if effect.place().is_none_or(|(database, slot, _)| is_kept(database, slot)) {
-            push_to_chunk((tags, effect), &mut kept);
-        }
-    }
-    kept
 }
 
 /// The flushes of every partition that has had a file or a draft. Does no I/O.

@@ -20,6 +20,7 @@ use dcache_core::clients::Wake;
 use dcache_core::replication::persistence_hook::PersistenceHook;
 use dcache_protocol::SlotRange;
 use parking_lot::Mutex;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -32,6 +33,8 @@ pub(super) struct Journal {
     queue: Mutex<Queue>,
     /// Whether the last attempt failed. LOCK: held while queued work is carried out, so that it completes in order.
     is_failing: Mutex<bool>,
+    /// Whether a flush is missing from the log of a cluster member, which has been turned off but not deleted yet.
+    is_log_outdated: AtomicBool,
     wake: OnceLock<Wake>,
 }
 
@@ -79,6 +82,18 @@ impl PersistenceHook for StoreHook {
             return;
         }
 
+        // A flush is a record of the log, and a full sync ends with a new file.
+        let has_member_log = store.dir.has_member_log();
+        if has_member_log && (store.write_log().is_on() || store.awaits_fold()) {
+            if slots.is_none() {
+                store.core.saves().request_rewrite();
+            }
+            return;
+        }
+        if has_member_log {
+            store.journal.is_log_outdated.store(true, Relaxed);
+        }
+
         let has_files = store.writing.is_locked() || !store.dir.is_empty();
         if has_files {
             let database = database.filter(|_| !is_broken(Rule::FlushesSpareOtherDatabases));
@@ -124,6 +139,15 @@ impl Store {
         self.journal.wake.get_or_init(|| wake);
     }
 
+    fn void_outdated_log(&self) -> std::io::Result<()> {
+        let is_outdated = &self.journal.is_log_outdated;
+
+        match is_outdated.swap(false, Relaxed) && !self.is_log_live() {
+            true => self.void_manifest().inspect_err(|_| is_outdated.store(true, Relaxed)),
+            false => Ok(()),
+        }
+    }
+
     /// Carries out the queued I/O and any that failed earlier, and releases the replies that wait for it.
     pub fn write_journal(&self) {
         let mut is_failing = self.journal.is_failing.lock();
@@ -145,7 +169,8 @@ impl Store {
             }
         }
 
-        let flushed = self.record_flushed_databases().map_err(|error| format!("{MANIFEST_FILE}: {error}"));
+        let flushed = self.record_flushed_databases().and_then(|()| self.void_outdated_log());
+        let flushed = flushed.map_err(|error| format!("{MANIFEST_FILE}: {error}"));
         if !records.is_empty() && self.write_log().is_on() {
             // An invalidation must be as durable as a logged deletion.
             self.invalidations.sync();

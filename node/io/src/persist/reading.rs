@@ -4,8 +4,11 @@ use super::Store;
 use super::dir::KEPT_DIR;
 use super::file::{FileHead, FileSummary};
 use super::rules::DiskRules;
+use dcache_cluster::disk_recovery::StoredPartition;
 use dcache_cluster::failover::DiskRecovery;
 use dcache_cluster::metadata::Metadata;
+use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_cluster::replication::Position;
 use dcache_core::replication::SavedAs;
 use dcache_core::replication::saving::Omissions;
 use dcache_core::replication::write_log::Renewals;
@@ -13,7 +16,8 @@ use dcache_protocol::PartitionId;
 use dcache_protocol::text::counted;
 use parking_lot::Mutex;
 use std::cell::LazyCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 
@@ -40,15 +44,38 @@ impl Store {
             }
         }
 
+        // The log must be able to continue the files.
+        let has_log = self.write_log().is_of_member();
+        let chain = self.dir.manifest().filter(|_| has_log && self.is_log_live()).map(|manifest| manifest.chain);
+        if has_log && chain.is_none() {
+            return;
+        }
+
+        let files: BTreeMap<_, _> = self.intact().into_iter().map(|file| (file.partition, file)).collect();
+        let removals = self.core.replicator().unlogged_removals();
+        let loaded = Mutex::new(Vec::new());
+
         let begun = Instant::now();
         let next = AtomicUsize::new(0);
         let all_omissions = Mutex::new(BTreeSet::new());
         self.in_parallel(due.len(), || {
             while let Some((partition, recovery)) = due.get(next.fetch_add(1, Relaxed)) {
-                let omissions = self.recover(metadata, *partition, recovery.is_complete);
+                let file = files.get(partition).filter(|_| recovery.is_complete);
+                let Some(omissions) = self.recover(metadata, *partition, file) else { continue };
+
                 all_omissions.lock().insert(omissions);
+                if omissions != Omissions::NoMemory {
+                    loaded.lock().push((*partition, file));
+                }
             }
         });
+
+        let loaded = loaded.into_inner();
+        let complete: Vec<&StoredPartition> = loaded.iter().filter_map(|(_, file)| *file).collect();
+        let is_ready = chain.is_none_or(|chain| self.adopt_files(chain, &complete, removals).is_ok());
+        for (partition, _) in loaded {
+            self.core.replicator().end_disk_recovery(partition, is_ready);
+        }
 
         tracing::info!(partitions = due.len(), "read from disk in {} ms", begun.elapsed().as_millis());
         for omissions in all_omissions.into_inner() {
@@ -73,26 +100,75 @@ impl Store {
     }
 
     /// Loads one partition. If keys are left out, ensures that the next save does not destroy their only copy.
-    fn recover(&self, metadata: &Metadata, partition: PartitionId, is_complete: bool) -> Omissions {
-        if !self.core.replicator().begin_disk_recovery(partition) {
-            return Omissions::None;
+    /// `complete` describes the file, if it has every acknowledged write.
+    ///
+    /// Unless this returns `None` or [`Omissions::NoMemory`], the caller must end the recovery.
+    fn recover(
+        &self,
+        metadata: &Metadata,
+        partition: PartitionId,
+        complete: Option<&StoredPartition>,
+    ) -> Option<Omissions> {
+        let replicator = self.core.replicator();
+        if !replicator.begin_disk_recovery(partition) {
+            return None;
         }
 
-        let Some(omissions) = self.load_file(partition, is_complete, false, &Renewals::default()) else {
+        let me = self.core.config().id;
+        let config = &metadata.table[partition.index()];
+        let is_only_logged = complete.is_some_and(|it| it.is_logged_for(me, config) && !it.is_final_for(me, config));
+        let is_complete = complete.is_some() && !is_only_logged;
+
+        let Some(omissions) = self.load_file(partition, is_complete, is_only_logged, &Renewals::default()) else {
             // A standalone node has no replica to fall back on, so it keeps whatever it could read of a corrupt file.
             let is_served = !metadata.is_formed() && !self.dir.unreadable().contains_key(&partition);
-            self.core.replicator().end_disk_recovery(partition, is_served);
-            return Omissions::None;
+            replicator.end_disk_recovery(partition, is_served);
+            return None;
         };
 
         match omissions {
             Omissions::None => {}
             Omissions::Unverified => self.keep_copy(partition),
-            Omissions::NoMemory => self.dir.note_oversized(partition),
+            Omissions::NoMemory => {
+                self.dir.note_oversized(partition);
+                replicator.end_disk_recovery(partition, false);
+            }
+        }
+        Some(omissions)
+    }
+
+    /// Makes complete files that have just been loaded the bases of the log's `chain`, so that they are also complete
+    /// after the next crash. `removals` is the count of unlogged removals before they were loaded.
+    fn adopt_files(&self, chain: u64, files: &[&StoredPartition], removals: u64) -> io::Result<()> {
+        let replicator = self.core.replicator();
+        let mut bases = Vec::new();
+
+        for file in files {
+            let position = Position { term: file.term, seq: file.seq };
+            let Some(base) = replicator.adopt_file(file.partition, file.generation, position) else { continue };
+            if file.is_empty {
+                replicator.record_empty_base(base);
+            }
+            bases.push(base);
         }
 
-        self.core.replicator().end_disk_recovery(partition, omissions != Omissions::NoMemory);
-        omissions
+        if !is_broken(Rule::RecoveredFilesAreAdopted) {
+            self.flush_chain(chain, false)?;
+        }
+        for base in bases {
+            replicator.confirm_base(base);
+        }
+
+        // A key that is only on disk would come back after the next crash, even if a client has deleted it.
+        if replicator.unlogged_removals() != removals {
+            for file in files {
+                replicator.give_up_base(file.partition);
+            }
+        }
+
+        // The files have grown by the whole log.
+        self.core.saves().request_rewrite();
+        Ok(())
     }
 
     /// Loads all files of a standalone node in parallel, before its log is replayed. The log has the `renewals`.
@@ -132,7 +208,9 @@ impl Store {
         let read = self.dir.read(partition, |head, frame| {
             self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
             if omissions != Omissions::NoMemory {
-                let saved_as = SavedAs { logical_time: head.logical_time, is_complete, has_complete_log, is_renewed };
+                let logical_time = head.logical_time;
+                let unlogged = head.log.as_ref().map_or(&[][..], |link| &link.unlogged);
+                let saved_as = SavedAs { logical_time, is_complete, has_complete_log, unlogged, is_renewed };
                 omissions = omissions.max(replicator.load_recovered_chunk(partition, saved_as, frame));
             }
         });
@@ -172,7 +250,8 @@ impl Store {
         let rules = rules.filter(|rules| !rules.has_off && !rules.has_unlogged);
         let has_all = |known: &&FileSummary| {
             let is_by = |rules: &DiskRules| known.head.rules == rules.sum && (known.head.is_final || !rules.has_stop);
-            rules.as_ref().is_some_and(is_by) && self.dir.flushed(known.head.partition).is_empty()
+            let is_exact = known.head.any_chain().is_none();
+            is_exact && rules.as_ref().is_some_and(is_by) && self.dir.flushed(known.head.partition).is_empty()
         };
 
         let begun = Instant::now();

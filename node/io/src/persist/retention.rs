@@ -29,6 +29,7 @@ impl Store {
 
         is_periodic
             && !keeps_a_holder
+            && !self.core.replicator().is_based(partition)
             && !self.dir.has_durable_file(partition)
             && self.core.replicator().has_entries(partition)
     }
@@ -85,7 +86,7 @@ impl Store {
 
         let me = self.core.config().member();
         if let Some(cluster) = metadata.cluster_id {
-            if self.dir.has_log() {
+            if self.dir.has_standalone_log() {
                 self.abandon_chain();
                 self.dir.forget(None);
             }
@@ -134,7 +135,7 @@ impl Store {
 
 /// Moves the files that the node wrote before it joined `cluster` to [`KEPT_DIR`].
 pub(super) fn keep_standalone_files(dir: &StoreDir, cluster: NodeId, is_member: bool) -> io::Result<()> {
-    let has_log = is_member && dir.has_log();
+    let has_log = is_member && dir.has_standalone_log();
     if has_log {
         dir.keep_all()?;
         dir.forget(None);

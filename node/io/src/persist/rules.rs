@@ -46,7 +46,7 @@ impl DiskRules {
             default_every_ms: metadata.namespaces.get(DEFAULT).and_then(every_ms),
             other_every_ms: specs().filter(|spec| spec.name != DEFAULT).filter_map(every_ms).min(),
             survives_crash: saved().any(|(_, persist, _)| persist.survives_crash()),
-            is_all_logged: saved().all(|(_, persist, _)| *persist == Persist::Log),
+            is_all_logged: specs().all(|spec| metadata.is_logged(spec) || metadata.persist_of(spec) == Persist::Off),
             needs_final_files: specs().any(needs_final_files),
             sum: crc32fast::hash(&serde_json::to_vec(&all).unwrap_or_default()),
             every_ms: saved().filter_map(|(_, persist, _)| persist.every_ms()).min(),

@@ -81,8 +81,9 @@ impl Store {
         }
 
         // The log spans all partitions.
-        if self.dir.has_log() && self.unreadable().is_some() {
-            partitions.extend((0..self.core.view().metadata.partitions).map(PartitionId));
+        let is_blocked = self.dir.has_log() && !self.dir.has_member_log() && self.unreadable().is_some();
+        if is_blocked || self.awaits_fold() {
+            partitions.extend((0..self.file_count(&self.core.view().metadata)).map(PartitionId));
         }
         partitions
     }

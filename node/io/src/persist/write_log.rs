@@ -8,9 +8,14 @@
 //! A *chain* is a stretch of the log without gaps. It begins with a checkpoint (`checkpoint.rs`), and counts only once
 //! the manifest names it. It is then *live*, unless it was only the window of one save.
 //!
+//! A standalone node replays the log at startup (`write_log/recovery.rs`). A cluster member folds it into its files
+//! (`write_log/fold.rs`), and has its own kind of checkpoint (`write_log/bases.rs`).
+//!
 //! A failed write is repeated in a new segment. A failed sync ends the chain, because the kernel may have dropped the
 //! pages. Writes are then refused until a checkpoint has begun a new one.
 
+mod bases;
+mod fold;
 pub(super) mod manifest;
 mod recovery;
 pub(super) mod segment;
@@ -18,6 +23,7 @@ pub(super) mod segment;
 use super::Store;
 use super::disk::FileWriter;
 use dcache_core::replication::write_log::{Batch, Durability, WriteLog};
+use manifest::Manifest;
 use parking_lot::Mutex;
 use segment::{SegmentId, SegmentWriter};
 use std::io;
@@ -31,6 +37,9 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Interval between syncs if no reply waits for one.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A cluster member checks its free space whenever the log has grown by this many bytes.
+const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
 /// The state of the log's threads.
 #[derive(Debug, Default)]
@@ -46,6 +55,16 @@ pub(super) struct LogWriter {
     unreadable: Mutex<Option<String>>,
     /// Whether the operator has given up the part of the log that cannot be read.
     is_rest_discarded: AtomicBool,
+    /// Whether the log on disk is that of a cluster member's previous process.
+    awaits_fold: AtomicBool,
+}
+
+impl LogWriter {
+    /// Starts without a chain. `manifest` is that of the previous process.
+    pub fn new(manifest: Option<&Manifest>) -> LogWriter {
+        let awaits_fold = AtomicBool::new(manifest.is_some_and(|manifest| manifest.member.is_some()));
+        LogWriter { awaits_fold, ..LogWriter::default() }
+    }
 }
 
 /// The end of the log.
@@ -120,12 +139,21 @@ impl Store {
     pub fn append_to_log(&self) {
         // The failure has been reported to the node.
         let _ = self.write_tail(&mut self.log.tail.lock());
+        self.confirm_logged(Durability::Written);
     }
 
     /// Runs one iteration of the `log-sync` thread: makes the written records durable.
     pub fn sync_log(&self) {
         // The failure has been reported to the node.
         let _ = self.sync_tail();
+        self.confirm_logged(Durability::Synced);
+    }
+
+    /// Releases the acknowledgements and commits that wait for `reached`.
+    fn confirm_logged(&self, reached: Durability) {
+        if self.write_log().is_of_member() && self.write_log().ack_durability() == reached {
+            self.core.replicator().confirm_logged();
+        }
     }
 
     fn write_tail(&self, tail: &mut Tail) -> io::Result<()> {
@@ -172,6 +200,12 @@ impl Store {
 
     fn append_frame(&self, chain: &mut Chain, batch: &Batch) -> io::Result<()> {
         debug_assert_eq!(batch.start, chain.written, "a chain has no gaps");
+
+        let is_check_due =
+            chain.segment.is_none() || batch.start / SPACE_CHECK_BYTES != batch.end() / SPACE_CHECK_BYTES;
+        if is_check_due && self.write_log().is_of_member() {
+            self.dir.require_free_space(batch.bytes.len() as u64, bases::METADATA_RESERVE)?;
+        }
 
         let mut segment = match chain.segment.take() {
             Some(segment) => segment,

@@ -38,6 +38,9 @@ const BARRIER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Number of consecutive abandoned writes of a partition that count as a failure.
 const ABANDONED_MAX: u32 = 3;
 
+/// Number of consecutive interrupted checkpoints that count as a failure.
+const INTERRUPTIONS_MAX: u32 = 20;
+
 /// Free space, in bytes, that is left for the node's small files if it has no metadata log to append to.
 pub(super) const SMALL_RESERVE: u64 = 1 << 20;
 
@@ -56,11 +59,33 @@ pub struct WrittenFiles {
     /// would drop a key that was written again after its invalidation, so it is replaced even if nothing changes.
     backdated: BTreeSet<PartitionId>,
     /// Monotonic time before which no file is written.
-    not_before: Duration,
+    pub(super) not_before: Duration,
+    /// Number of consecutive checkpoints of a cluster member that were interrupted.
+    interruptions: u32,
     /// Whether the last write failed. Only the first of consecutive failures is logged.
     is_failing: bool,
     /// The partitions that had neither keys nor a file at the previous check.
     empty: BTreeMap<PartitionId, EmptyRecord>,
+}
+
+impl WrittenFiles {
+    /// Has the next iteration of the disk thread write the files that are due.
+    pub(super) fn retry_soon(&mut self) {
+        self.not_before = Duration::ZERO;
+    }
+
+    /// Counts an interrupted checkpoint. Fails if that keeps happening.
+    pub(super) fn note_interruption(&mut self, error: io::Error) -> io::Result<()> {
+        self.interruptions += 1;
+        if self.interruptions >= INTERRUPTIONS_MAX { Err(error) } else { Ok(()) }
+    }
+
+    /// Records that a checkpoint was completed at the monotonic time `now`.
+    pub(super) fn note_checkpoint(&mut self, now: Duration) {
+        self.checkpoint_at = now;
+        self.is_segment_recorded = false;
+        self.interruptions = 0;
+    }
 }
 
 impl Store {
@@ -102,6 +127,7 @@ impl Store {
             rules,
             keys: 0,
             chain: None,
+            log: None,
             salt: None,
         }
     }
@@ -174,7 +200,7 @@ impl Store {
             return saved.map(|()| result).map_err(|error| format!("the keys could not be saved: {error}"));
         }
 
-        written.not_before = Duration::ZERO;
+        written.retry_soon();
         drop(written);
 
         self.write_due(metadata);
@@ -194,11 +220,12 @@ impl Store {
         let mut written = self.writing.lock();
         let now = self.monotonic();
 
-        // Writes are refused while the log is failing, so its repair must not wait for the usual retry.
-        if self.write_log().failure().is_some() {
+        // Writes are refused while the log is failing or lacks a base, so they must not wait for the usual retry.
+        if self.write_log().failure().is_some() || self.write_log().is_of_member() {
             written.not_before = written.not_before.min(now + WRITE_INTERVAL);
         }
-        if now < written.not_before && (written.is_failing || !self.is_checkpoint_urgent()) {
+        let is_base_wanted = self.write_log().is_of_member() && self.write_log().is_base_wanted();
+        if now < written.not_before && (written.is_failing || !(is_base_wanted || self.is_checkpoint_urgent())) {
             return;
         }
 
@@ -211,12 +238,8 @@ impl Store {
             return;
         };
 
-        let result = self.keep_loaded_files(metadata).and_then(|()| self.drop_superseded(metadata)).and_then(|()| {
-            match self.uses_checkpoints(metadata) {
-                true => self.checkpoint_if_due(metadata, &rules, &mut written),
-                false => self.write_pass(metadata, &rules, &mut written),
-            }
-        });
+        let result = self.keep_loaded_files(metadata).and_then(|()| self.drop_superseded(metadata));
+        let result = result.and_then(|()| self.write_by_rules(metadata, &rules, &mut written));
         let was_failing = std::mem::replace(&mut written.is_failing, result.is_err());
         if let Err(error) = result {
             self.counts.errors.fetch_add(1, Relaxed);
@@ -230,6 +253,29 @@ impl Store {
         } else if written.abandoned.is_empty() {
             self.core.jobs().record(Job::Persist, self.unix_ms(), Ok(()));
         }
+    }
+
+    fn write_by_rules(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
+        if self.uses_checkpoints(metadata) {
+            return self.checkpoint_if_due(metadata, rules, written);
+        }
+
+        // The node may not have applied the same settings yet.
+        match (self.write_log().is_of_member(), metadata.is_formed() && metadata.has_write_log()) {
+            (true, true) => return self.write_bases(metadata, rules, written),
+            (false, false) => self.write_pass(metadata, rules, written)?,
+            _ => {
+                written.retry_soon();
+                return Ok(());
+            }
+        }
+
+        // A log that has been turned off is needed until the files have its keys.
+        if self.dir.has_member_log() && written.abandoned.is_empty() {
+            self.abandon_chain();
+            self.drop_log()?;
+        }
+        Ok(())
     }
 
     /// Writes every partition that is due. A failure does not hold up the others; the first error is returned.
@@ -324,6 +370,9 @@ impl Store {
 
         // The header comes first, so that its invalidation time precedes every change in the file.
         let head = FileHead { keys: items, ..self.head_of(metadata, partition, rules.sum, is_final) };
+        let has_log = is_final && self.write_log().is_of_member();
+        let head = FileHead { log: has_log.then(|| self.new_link(metadata)), ..head };
+
         // The draft precedes the save, so that it learns of every flush that affects a buffered change.
         let written = self.dir.create(head).and_then(|draft| {
             let Some(mut saving) = self.core.replicator().begin_saving(partition, is_final) else { return Ok(false) };
@@ -438,16 +487,22 @@ impl Store {
         };
 
         let begun = Instant::now();
-        let mut all = self.core.replicator().savable_at_shutdown();
+        let mut all = self.core.replicator().savable_with_lossy();
         self.require_no_split(metadata)?;
 
         if !metadata.is_formed() {
             // A partition that is listed as unserved must keep its file, even if its recovery has just committed.
             all.retain(|held| metadata.table.get(held.partition.index()).is_some_and(|it| it.disk_recovery.is_none()));
         }
-        if let Some(why) = &self.locked {
-            let has_keys = all.iter().any(|held| held.items > 0);
-            return if has_keys { Err(io::Error::other(why.clone())) } else { Ok(()) };
+        let unfolded = || self.awaits_fold().then(|| "the write log of the previous process is not recovered".into());
+        if let Some(why) = self.locked.clone().or_else(unfolded) {
+            // A node with a write log is in sync only for the partitions that it has saved.
+            let has_keys = all.iter().any(|held| held.items > 0) && !self.write_log().is_of_member();
+            return if has_keys { Err(io::Error::other(why)) } else { Ok(()) };
+        }
+
+        if self.write_log().is_of_member() && self.close_member_log(&rules, &all) {
+            return self.finish_last_write();
         }
 
         self.keep_loaded_files(metadata)?;
@@ -457,6 +512,14 @@ impl Store {
             true => self.checkpoint_last(metadata, &rules, &mut written, begun + timeout),
             false => self.write_last_files(metadata, &rules, &mut written, &all, (begun, timeout)),
         }
+    }
+
+    /// Makes the flushes and invalidations durable at shutdown.
+    pub(super) fn finish_last_write(&self) -> io::Result<()> {
+        self.write_journal();
+        self.invalidations.sync();
+        self.dir.sweep()?;
+        self.invalidations.check().map_err(io::Error::other)
     }
 
     /// Writes the final files of `all` partitions, one independently of the other.
@@ -477,6 +540,7 @@ impl Store {
 
         let files = self.dir.files();
         let next = AtomicUsize::new(0);
+        let has_member_log = self.write_log().is_of_member() || self.dir.has_member_log();
         let as_before = Mutex::new(Vec::new());
         let errors = Mutex::new(Vec::new());
         self.in_parallel(all.len(), || {
@@ -506,7 +570,9 @@ impl Store {
                     && position.is_some_and(|position| position.seq == done.seq)
                     && (known.is_none() || !config.is_replicated() || is_broken(Rule::EmptiedFilesAreReplaced));
 
-                if let Some(Position { term, seq }) = position.filter(|_| is_empty || known.is_some_and(is_same)) {
+                // Only a file has the records of rounds, and supersedes the write log.
+                let needs_no_file = (is_empty || known.is_some_and(is_same)) && !has_member_log;
+                if let Some(Position { term, seq }) = position.filter(|_| needs_no_file) {
                     let partition = *partition;
                     if is_empty {
                         self.dir.forget(Some(partition));

@@ -96,8 +96,8 @@ impl NamespaceSpec {
             _ => {}
         }
 
-        if self.persist == Some(Persist::Log) && shape.replicas.is_some() {
-            add(Impossible, "persist log is available only on a standalone node; use an interval such as 30s".into());
+        if self.persist == Some(Persist::Log) && self.replicas == Some(0) && shape.replicas == Some(0) {
+            add(Impossible, "persist log cannot be combined with replicas 0 in a cluster; omit replicas".into());
         }
 
         let has_replicas = shape.replicas.is_some_and(|kept| kept > 0);
@@ -144,10 +144,11 @@ impl NamespaceSpec {
     pub fn adapted_to(&self, shape: ClusterShape) -> NamespaceSpec {
         let Some(kept) = shape.replicas else { return self.clone() };
         let persists = self.persist.is_some_and(|persist| persist != Persist::Off);
+        let needs_replication = (kept > 0 && persists) || self.persist == Some(Persist::Log);
+
         NamespaceSpec {
-            replicas: self.replicas.filter(|wanted| *wanted <= kept && !(*wanted == 0 && kept > 0 && persists)),
+            replicas: self.replicas.filter(|wanted| *wanted <= kept && !(*wanted == 0 && needs_replication)),
             min_in_sync: self.min_in_sync.map(|least| least.min(kept.saturating_add(1))),
-            persist: self.persist.map(Persist::in_cluster),
             ..self.clone()
         }
     }

@@ -21,9 +21,7 @@ use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, In
 use dcache_protocol::namespace::{ClusterShape, REPLICAS_MAX, is_name};
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::sort::ColdCollect;
-use dcache_protocol::{
-    Addresses, FailureTimeout, LEVEL, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist, SLOTS, Share, VERSION,
-};
+use dcache_protocol::{Addresses, FailureTimeout, LEVEL, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -82,7 +80,7 @@ impl Cluster {
         let pin_rules = initial_pin_rules(&records, inherited.unwrap_or_default());
         for namespace in mine.into_iter().flat_map(|metadata| metadata.namespaces.into_values()) {
             if !namespaces.iter().any(|n| n.name == namespace.name) {
-                namespaces.push(self.carried_over(namespace));
+                namespaces.push(namespace);
             }
         }
 
@@ -103,19 +101,6 @@ impl Cluster {
         self.await_formed(&spec).await?;
         self.await_spread_voters().await;
         Ok(InitResult { outcome: InitOutcome::Formed, cluster_id: cluster_id.to_string(), plan })
-    }
-
-    /// Returns a namespace of this standalone node as its cluster gets it, and warns if that changes a setting.
-    fn carried_over(&self, namespace: NamespaceSpec) -> NamespaceSpec {
-        let persist = namespace.persist.map(Persist::in_cluster);
-
-        if let Some(persist) = persist.filter(|_| persist != namespace.persist) {
-            let name = &namespace.name;
-            self.add_config_warning(format!(
-                "a cluster has no write log, so namespace {name} now has persist {persist}"
-            ));
-        }
-        NamespaceSpec { persist, ..namespace }
     }
 
     /// Identifies all nodes concurrently and checks that each can join. Returns their identities in `spec` order.

@@ -53,6 +53,17 @@ fn transfers_keep_their_total() {
 }
 
 #[test]
+fn write_log_keeps_transfers_through_outages() {
+    for (seed, consistency) in [(1, Consistency::Strong), (3, Consistency::Eventual)] {
+        let setting = world::Setting { transfers: Some(consistency), has_write_log: true, ..world::Setting::default() };
+        let outcome = world::run(seed, setting);
+
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert!(outcome.successes.contains_key(transfers::outages::OUTAGES), "seed {seed} has no outage");
+    }
+}
+
+#[test]
 fn restarts_neither_lose_nor_revive_keys() {
     for seed in 1..=dcache_test_size::sized(1, 4) {
         let outcome = world::run(seed, world::Setting { restarts: Some(INVALIDATIONS), ..world::Setting::default() });

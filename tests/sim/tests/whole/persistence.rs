@@ -1,8 +1,8 @@
-//! The tasks of a process that persists keys: its disk and journal threads, the leader's recovery decisions, and
+//! The tasks of a process that persists keys: its disk, journal and log threads, the leader's recovery decisions, and
 //! graceful shutdown. The store and the decisions are production code.
 
 use crate::net::{self, MS, now};
-use crate::process::Process;
+use crate::process::{Process, Signal};
 use crate::world::World;
 use dcache_cluster::disk_recovery::{LostSince, lost};
 use dcache_cluster::failover::Member;
@@ -40,6 +40,60 @@ pub async fn run_journal(process: Rc<Process>, world: Rc<World>) {
         process.with(|_| store.write_journal());
         has_work.notified().await;
         sleep(MS * world.random(0..20) as u32).await;
+    }
+}
+
+/// Runs the `log` thread.
+pub async fn run_log(process: Rc<Process>, world: Rc<World>) {
+    let Some(store) = &process.store else { return };
+    let log = &process.core.replication().write_log;
+    let has_records = Signal::default();
+    log.on_records(has_records.waker());
+
+    loop {
+        match log.is_recording() {
+            true => _ = timeout(MS * 100, has_records.wait()).await,
+            false => has_records.wait().await,
+        }
+
+        sleep(disk_delay(&world)).await;
+        world.net.awake(process.index).await;
+        process.with(|_| store.append_to_log());
+        process.flush();
+
+        if log.is_sync_awaited() {
+            process.sync_due.notify();
+        }
+    }
+}
+
+/// Runs the `log-sync` thread.
+pub async fn run_log_sync(process: Rc<Process>, world: Rc<World>) {
+    let Some(store) = &process.store else { return };
+    process.core.replication().write_log.on_sync_needed(process.sync_due.waker());
+
+    loop {
+        let _ = timeout(Duration::from_secs(1), process.sync_due.wait()).await;
+
+        sleep(disk_delay(&world)).await;
+        world.net.awake(process.index).await;
+        process.with(|_| store.sync_log());
+        process.flush();
+    }
+}
+
+/// Returns the duration of a write or sync of the log. Some take longer than a request across nodes.
+fn disk_delay(world: &World) -> Duration {
+    let longest_ms = if world.random(0..20) == 0 { 40 } else { 3 };
+    MS * world.random(0..longest_ms) as u32
+}
+
+/// Has some of the nodes take a checkpoint, if they have a write log.
+pub fn request_checkpoints(world: &World) {
+    let nodes = world.nodes().filter(|_| world.layout.has_write_log() && world.random(0..3) == 0);
+
+    for process in nodes.filter_map(|node| world.process(node)) {
+        process.core.saves().request_rewrite();
     }
 }
 

@@ -9,7 +9,7 @@
 use crate::disk::SimDisk;
 use crate::mixed::features::Feature;
 use crate::net::{self, MS, NodeClock, now};
-use crate::persistence::{decide_recoveries, run_disk, run_journal};
+use crate::persistence::{decide_recoveries, run_disk, run_journal, run_log, run_log_sync};
 use crate::requests::drive_rounds;
 use crate::script_threads::{self, OUTSIDE};
 use crate::volume::{DATA_DIR, Mount};
@@ -64,6 +64,8 @@ pub struct Process {
     pub machine: RefCell<LuaVm>,
     /// Notified when a script thread may be able to continue.
     pub scripts_due: Signal,
+    /// Notified when a reply waits for a sync of the write log.
+    pub sync_due: Signal,
     world: Weak<World>,
 }
 
@@ -170,6 +172,7 @@ impl Process {
             is_flush_scheduled: Cell::new(false),
             machine: RefCell::new(LuaVm::of_worker(&core, 0, OUTSIDE)),
             scripts_due: Signal::default(),
+            sync_due: Signal::default(),
             core,
             log,
             clock,
@@ -219,6 +222,10 @@ impl Process {
             process.task(run_disk);
             process.task(run_journal);
             process.task(decide_recoveries);
+        }
+        if world.layout.has_write_log() {
+            process.task(run_log);
+            process.task(run_log_sync);
         }
         for other in world.nodes().filter(|other| *other != index) {
             for stream in 0..streams {

@@ -5,6 +5,9 @@
 //!
 //! Two events void the guarantees, so later reads are not checked: a failover in an eventual namespace, and the loss of
 //! all in-sync nodes of a partition. The cluster must still release its intents and serve all keys again.
+//! With a write log, the latter voids nothing; see `transfers/outages.rs`.
+
+pub mod outages;
 
 use crate::audit::{Audit, Group, JOBS, Read, WriteOutcome};
 use crate::client::Connection;
@@ -113,7 +116,10 @@ impl Scenario {
             // Partitions move fastest before the first fault.
             let calm = if remaining == FAULTS - 1 && world.moves() { 20..500 } else { 20..120 };
             sleep(MS * world.random(calm) as u32).await;
-            self.inject_fault(self.is_strong || remaining == 0 && world.seed.is_multiple_of(5)).await;
+            match world.setting.has_write_log {
+                true => self.inject_fault_with_log().await?,
+                false => self.inject_fault(self.is_strong || remaining == 0 && world.seed.is_multiple_of(5)).await,
+            }
             self.is_quiet.set(false);
         }
         world.heal().await;
@@ -137,7 +143,8 @@ impl Scenario {
             let read = self.read(&mut Connection::open(process), group, Reader::Transaction).await;
             read.ok_or_else(|| format!("{group:?} cannot be read after healing"))?;
         }
-        if !wait_until(STUCK_TIMEOUT, || self.is_stable() && world.diverged().is_empty()).await {
+        if !wait_until(STUCK_TIMEOUT, || self.is_stable() && (self.copies() == 1 || world.diverged().is_empty())).await
+        {
             return Err(format!("replicas of {:?} differ after healing", world.diverged()));
         }
         if self.has_guarantees() {
@@ -259,7 +266,7 @@ impl Scenario {
         };
         let reply = self.send(connection, &requests).await?.pop().filter(|reply| error_in(reply).is_none())?;
         let values = reply.as_slice().expect("a read returns an array").iter().map(numbers_in).collect();
-        if self.has_guarantees() {
+        if self.has_guarantees() && self.is_checked(group) {
             let is_ordered = self.is_strong || reader != Reader::Mget;
             self.audit.borrow_mut().reads.push(Read { group, began, ended: now(), is_ordered, values });
             self.world.count_success(format!("{reader:?}"));
@@ -322,7 +329,7 @@ impl Scenario {
 
     async fn move_partitions(self: Rc<Self>) {
         while self.world.moves() && !self.is_healed.get() {
-            if self.world.metadata().operation().is_none() {
+            if self.is_running() && self.world.metadata().operation().is_none() {
                 operator::act(&self.world).await;
             }
             wait_until(MS * 1000, || !self.is_quiet.get()).await;
@@ -332,12 +339,16 @@ impl Scenario {
 
     /// Notices a node that is marked down only between two reads.
     async fn watch_guarantees(self: Rc<Self>) {
-        while self.has_guarantees() {
+        while self.has_guarantees() && !self.world.setting.has_write_log {
             sleep(MS * 10).await;
         }
     }
 
     fn has_guarantees(&self) -> bool {
+        if self.world.setting.has_write_log {
+            return !self.is_void.get();
+        }
+
         let metadata = self.world.metadata();
         let has_failed_over =
             self.world.has_restarted() || metadata.nodes.values().any(|node| node.state != NodeState::Up);
@@ -348,13 +359,17 @@ impl Scenario {
         !self.is_void.get()
     }
 
-    /// Returns whether every partition is in sync on at least two running processes.
+    /// Returns the number of nodes that hold each partition.
+    fn copies(&self) -> usize {
+        usize::from(self.world.layout.replicas) + 1
+    }
+
+    /// Returns whether every partition is in sync on as many running processes as it should be.
     fn is_redundant(&self, metadata: &Metadata) -> bool {
         let running: Vec<_> = self.world.nodes().filter_map(|node| Some(self.world.process(node)?.member())).collect();
-        metadata
-            .table
-            .iter()
-            .all(|partition| partition.in_sync.iter().filter(|member| running.contains(member)).count() >= 2)
+        metadata.table.iter().all(|partition| {
+            partition.in_sync.iter().filter(|member| running.contains(member)).count() >= self.copies()
+        })
     }
 
     /// Returns whether all nodes see a redundant cluster in which no partition is moving.
@@ -363,7 +378,7 @@ impl Scenario {
             let metadata = &process.core.view().metadata;
             metadata.is_formed()
                 && metadata.operation().is_none()
-                && metadata.table.iter().all(|partition| partition.in_sync.len() == 2)
+                && metadata.table.iter().all(|partition| partition.in_sync.len() == self.copies())
                 && self.is_redundant(metadata)
         })
     }

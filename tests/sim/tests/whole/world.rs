@@ -19,7 +19,8 @@ use dcache_protocol::control::{ClusterSpec, ClusterSpecNode};
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::operation::OperationState;
 use dcache_protocol::{
-    Addresses, Consistency, FailureTimeout, Incarnation, Match, NamespaceSpec, NodeId, NodeRecord, PartitionId, slot_of,
+    Addresses, Consistency, FailureTimeout, Incarnation, Match, NamespaceSpec, NodeId, NodeRecord, PartitionId,
+    Persist, slot_of,
 };
 use dcache_sim::linearizable::{self, Operation};
 use dcache_sim::random::Random;
@@ -77,6 +78,8 @@ pub struct Setting {
     pub episode: Option<Episode>,
     /// If set, runs only the scenario of `transfers.rs`, in a namespace with this consistency.
     pub transfers: Option<Consistency>,
+    /// Whether that scenario has a write log, and the outages of `transfers/outages.rs`.
+    pub has_write_log: bool,
     /// Whether to run only the scenario of `full_nodes.rs`.
     pub fills_nodes: bool,
     /// If set, runs only the scenario of `mixed.rs`, with these features.
@@ -105,6 +108,10 @@ pub struct Layout {
 }
 
 impl Layout {
+    pub fn has_write_log(&self) -> bool {
+        self.namespaces.iter().any(|spec| spec.persist == Some(Persist::Log))
+    }
+
     fn new(seed: u64, setting: Setting) -> Layout {
         if let Some(features) = setting.mixed {
             return mixed::layout::choose(seed, features);
@@ -140,6 +147,10 @@ impl Layout {
             ..NamespaceSpec::default_namespace()
         };
         let persisted = NamespaceSpec { persist: Some(restarts::policy(seed)), ..NamespaceSpec::default_namespace() };
+        if setting.has_write_log {
+            return transfers::outages::layout(seed, setting, strong);
+        }
+
         let (namespaces, rebuild_after_ms) = match setting.restarts {
             Some(_) => (vec![strong, persisted], 300_000),
             None if setting.fills_nodes => (vec![crate::full_nodes::protect(strong, seed)], 3000),
@@ -449,6 +460,13 @@ impl World {
         }
     }
 
+    /// Crashes a node, and undoes some of the changes that its disk has not synced.
+    pub fn lose_power(&self, index: usize) {
+        self.crash(index);
+        self.note(&format!("node {index} loses power"));
+        self.volumes[index].borrow().lock().lose_power_unordered(&mut self.random.borrow_mut());
+    }
+
     /// Crashes a node and erases its disk. It restarts with the same name and a new id.
     pub fn wipe(&self, index: usize) {
         self.crash(index);
@@ -649,7 +667,7 @@ impl World {
                 held if self.setting.changes_replicas => {
                     held == partition.replicas.len() && held > usize::from(view.metadata.replica_count())
                 }
-                held if self.setting.mixed.is_some() => held == partition.replicas.len(),
+                held if self.setting.mixed.is_some() || self.setting.has_write_log => held == partition.replicas.len(),
                 held => held == 2,
             });
             if outcome.violation.is_none() && !whole {

@@ -4,10 +4,10 @@
 //! [`Replay`] then applies each effect that is newer than its partition's file.
 
 use super::record::{self, Record};
-use crate::replication::Replicator;
 use crate::replication::disk_recovery::{Loader, SavedAs};
 use crate::replication::effect::{self, Effect};
 use crate::replication::saving::Omissions;
+use crate::replication::{Replicator, round_records};
 use dcache_engine::Tags;
 use dcache_protocol::PartitionId;
 use std::collections::BTreeSet;
@@ -56,6 +56,11 @@ impl Replicator<'_> {
         for (_, effect) in effect::decode_with_undo(chunk) {
             self.note_renewal(renewals, effect);
         }
+
+        let undo = round_records::records_in(chunk).filter_map(round_records::undo_effect);
+        for (_, effect) in undo.filter_map(effect::decode_tagged) {
+            self.note_renewal(renewals, effect);
+        }
     }
 
     /// Adds a batch of the log to `survey`. Returns `false` if it has a record that this release does not know.
@@ -68,7 +73,7 @@ impl Replicator<'_> {
                 }
                 Some(Record::End { unit }) => _ = survey.open_units.remove(&unit),
                 Some(Record::Clock { logical_time }) => self.engine.invalidations().raise(logical_time),
-                None => return false,
+                Some(Record::Stream { .. }) | None => return false,
             }
         }
         true
@@ -94,7 +99,7 @@ impl Replicator<'_> {
 
             match record {
                 Record::Clock { logical_time: now } => logical_time = now,
-                Record::End { .. } => {}
+                Record::End { .. } | Record::Stream { .. } => {}
                 Record::Effect { unit: Some(unit), .. } if replay.survey.open_units.contains(&unit) => {}
                 Record::Effect { effect: (_, Effect::Clear { database }), .. } => {
                     omissions = omissions.max(self.apply_due(replay, &mut due));
@@ -132,6 +137,7 @@ impl Replicator<'_> {
                 logical_time,
                 is_complete: false,
                 has_complete_log: replay.is_complete,
+                unlogged: &[],
                 is_renewed: &is_renewed,
             };
 

@@ -3,6 +3,8 @@
 //! A request runs its commands inside [`Unit::enter`], on any number of threads, and calls [`WriteLog::end_unit`] before
 //! it releases its keys. No later change to those keys can thus precede the end record. A request that was undone ends
 //! like any other, because the undo is among its effects.
+//!
+//! A round with an anchor is no unit. It may commit before it ends on this node, so its own records keep it whole.
 
 use super::{WriteLog, record};
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -21,6 +23,8 @@ pub(crate) struct Unit {
     id: Option<u64>,
     /// Whether the unit's first write was allowed to run. A failure of the disk must not split the unit.
     is_admitted: Option<bool>,
+    /// Whether each further effect counts on its own.
+    is_dissolved: bool,
 }
 
 impl Unit {
@@ -44,7 +48,7 @@ pub(super) fn is_entered() -> bool {
 /// Returns the ID of the current unit, if any, for an effect that is about to be appended at `offset`.
 #[inline]
 pub(super) fn join(offset: u64) -> Option<u64> {
-    let mut unit = CURRENT.get().filter(|_| !is_broken(Rule::UnitsReplayWhole))?;
+    let mut unit = CURRENT.get().filter(|unit| !unit.is_dissolved && !is_broken(Rule::UnitsReplayWhole))?;
     let id = *unit.id.get_or_insert(offset);
 
     CURRENT.set(Some(unit));
@@ -82,6 +86,14 @@ impl WriteLog {
         let result = unit.enter(run);
         self.end_unit(&mut unit);
         result
+    }
+
+    /// Makes the unit's past and future effects count, because its round has logged their undo.
+    pub(crate) fn dissolve_unit(&self, unit: &mut Unit) {
+        let is_admitted = unit.is_admitted;
+
+        self.end_unit(unit);
+        *unit = Unit { id: None, is_admitted, is_dissolved: true };
     }
 
     /// Makes the unit's effects count. The unit can then be used for another request.

@@ -120,6 +120,11 @@ impl WriteLog {
         }
     }
 
+    /// Returns whether the log is in effect, and synced up to `offset`.
+    pub(crate) fn has_synced(&self, offset: u64) -> bool {
+        self.is_on() && !self.is_starting() && self.reached(Durability::Synced) >= offset
+    }
+
     /// Reports that a restart would recover every change up to `offset`, and releases the replies that wait for that.
     pub fn advance(&self, durability: Durability, offset: u64) {
         self.progress.written.fetch_max(offset, Release);
@@ -163,6 +168,16 @@ impl WriteLog {
     /// Returns whether the disk has reported an error that still stands.
     pub fn is_failing(&self) -> bool {
         self.progress.is_failing.load(Acquire)
+    }
+
+    /// Returns whether logged writes are refused, because the disk is failing or stalled.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        self.progress.refused.load(Relaxed) & LOGGED != 0
+    }
+
+    /// Returns whether replies are sent without the log's guarantees.
+    pub(super) fn is_waived(&self) -> bool {
+        self.progress.is_waived.load(Acquire)
     }
 
     /// Returns the reason why the log cannot be written, if so.
@@ -243,7 +258,9 @@ impl WriteLog {
     /// Returns the error for a write that is refused.
     pub(crate) fn refusal(&self) -> WireError {
         match self.failure() {
-            Some(why) => WireError::Other(format!("MISCONF Errors writing to the write log: {why}")),
+            Some(reason) if self.is_of_member() => WireError::LogUnavailable { reason },
+            // A standalone node refuses a request at its first write, so there is nothing to undo.
+            Some(reason) => WireError::Other(WireError::LogUnavailable { reason }.to_string()),
             None => WireError::Other(SAVE_FAILED.into()),
         }
     }
@@ -263,7 +280,7 @@ impl WriteLog {
     pub(in crate::replication) fn state(&self, wait: &CommitWait) -> CommitState {
         let durability = if wait.term == Durability::Synced as u64 { Durability::Synced } else { Durability::Written };
 
-        if self.reached(durability) >= wait.seq || !self.is_on() || self.progress.is_waived.load(Acquire) {
+        if self.reached(durability) >= wait.seq || !self.is_on() || self.is_waived() {
             CommitState::Ready
         } else if self.progress.is_failing.load(Acquire) {
             CommitState::Lost

@@ -121,7 +121,7 @@ impl Store {
     }
 
     /// Commits a staged checkpoint, which includes the first `saved` flushes, and puts a live log into effect.
-    pub(super) fn commit_staged(&self, epoch: u64, mut manifest: Manifest, saved: u64) -> io::Result<()> {
+    pub(in crate::persist) fn commit_staged(&self, epoch: u64, mut manifest: Manifest, saved: u64) -> io::Result<()> {
         let _recording = self.unsaved_flushes.recording.lock();
 
         // A live chain has the later flushes as records.

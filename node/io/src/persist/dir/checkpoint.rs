@@ -11,6 +11,7 @@ use crate::persist::seal::SecretKey;
 use crate::persist::write_log::manifest::{MANIFEST_FILE, Manifest};
 use crate::persist::write_log::segment::{SegmentId, SegmentReader, SegmentWriter};
 use dcache_protocol::PartitionId;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -45,6 +46,16 @@ impl StoreDir {
     /// Returns whether there is a manifest, even if it cannot be read.
     pub fn has_log(&self) -> bool {
         self.state.lock().has_log
+    }
+
+    /// Returns whether the write log is that of a cluster member.
+    pub fn has_member_log(&self) -> bool {
+        self.state.lock().manifest.as_ref().is_some_and(|manifest| manifest.member.is_some())
+    }
+
+    /// Returns whether the write log is that of a standalone node.
+    pub fn has_standalone_log(&self) -> bool {
+        self.state.lock().manifest.as_ref().is_some_and(|manifest| manifest.member.is_none())
     }
 
     /// Returns the manifest, if there is one.
@@ -123,7 +134,7 @@ impl StoreDir {
     pub fn create_for(&self, publication: Publication, head: &FileHead) -> io::Result<PartitionWriter> {
         let head = FileHead { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head.clone() };
 
-        self.disk.create_dir_all(&self.dir)?;
+        self.disk.create_dir_all(&self.files_dir())?;
         let file = self.disk.create(&self.path_with(head.partition, publication.extension()))?;
         PartitionWriter::new(file, &head, self.key.as_ref())
     }
@@ -150,6 +161,7 @@ impl StoreDir {
         let mut state = self.state.lock();
         if state.discards_of_all == epoch && !state.forgotten.contains(&None) {
             state.unlist(partition);
+            state.forgotten.remove(&Some(partition));
             state.flushes.add_file(partition, FlushedDatabases::default());
             state.files.insert(partition, file);
         }
@@ -196,7 +208,7 @@ impl StoreDir {
 
     fn settle_file(&self, path: &Path, manifest: Option<&Manifest>) -> io::Result<()> {
         match inspect(&*self.disk, path) {
-            Ok(file) if manifest.is_some_and(|manifest| file.head.chain == Some(manifest.chain)) => {
+            Ok(file) if manifest.is_some_and(|manifest| file.head.any_chain() == Some(manifest.chain)) => {
                 self.install(path, file)
             }
             Err(error) if !is_corrupt(&error) && error.kind() != io::ErrorKind::InvalidInput => Err(error),
@@ -240,7 +252,7 @@ impl StoreDir {
 
     /// Gives up the log if an older release, which ignores it, has saved keys since.
     pub(super) fn drop_log_if_overtaken(&self) -> io::Result<()> {
-        let Some(manifest) = self.manifest().filter(|manifest| !manifest.is_live) else { return Ok(()) };
+        let Some(manifest) = self.manifest().filter(|it| !it.is_live && it.member.is_none()) else { return Ok(()) };
         let is_newer = |head: &FileHead| head.chain.is_none() && head.written_unix_ms > manifest.written_unix_ms;
 
         if self.files().values().any(|file| is_newer(&file.head)) {
@@ -278,7 +290,14 @@ impl StoreDir {
         self.disk.sync_dir(&kept)
     }
 
+    /// Lists the log and the partition files. After a split, the latter are in a subdirectory.
     fn list(&self) -> io::Result<Vec<PathBuf>> {
-        Ok(unless_missing(self.disk.list(&self.dir))?.unwrap_or_default())
+        let mut paths = Vec::new();
+        for dir in BTreeSet::from([self.dir.clone(), self.files_dir()]) {
+            paths.extend(unless_missing(self.disk.list(&dir))?.unwrap_or_default());
+        }
+
+        paths.retain(|path| path.extension().is_some());
+        Ok(paths)
     }
 }

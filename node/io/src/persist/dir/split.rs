@@ -11,8 +11,9 @@
 use super::{StoreDir, StoreDirState};
 use crate::persist::disk::unless_missing;
 use crate::persist::file::{FileHead, FileSummary};
-use crate::persist::flushed::{FlushedDatabases, filter_frame};
+use crate::persist::flushed::FlushedDatabases;
 use crate::persist::last::{LAST_FILE, Last};
+use dcache_core::replication::effect::filter_chunk;
 use dcache_protocol::{PartitionId, SLOTS};
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -190,7 +191,7 @@ pub(super) fn own_keys<'f>(
     let Some(count) = partitions.filter(|_| sharers(head, partitions) > 1) else { return frame.into() };
 
     let slots = partition.slots(count);
-    filter_frame(frame, |_, slot| (slots.first.number()..=slots.last.number()).contains(&slot)).into()
+    filter_chunk(frame, |_, slot| (slots.first.number()..=slots.last.number()).contains(&slot)).into()
 }
 
 /// Returns the number of partitions that share a file.

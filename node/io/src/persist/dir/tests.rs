@@ -27,6 +27,7 @@ fn head(partition: u16) -> FileHead {
         rules: 5,
         keys: 0,
         chain: None,
+        log: None,
         salt: None,
     }
 }

@@ -4,7 +4,7 @@
 
 use super::segment::SegmentId;
 use crate::persist::dir::STORE_DIR;
-use dcache_protocol::PartitionId;
+use dcache_protocol::{Incarnation, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -34,8 +34,11 @@ pub struct Manifest {
     pub written_unix_ms: u64,
     /// The databases that were flushed after the end of the log.
     pub flushed: BTreeSet<u16>,
-    /// The partitions that have a file. A checkpoint replaces files but never deletes one, so a missing one is damage.
+    /// The partitions that have a file on a standalone node. Its checkpoints delete none, so a missing one is damage.
     pub files: BTreeSet<PartitionId>,
+    /// The process that writes the log, if it is a cluster member.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub member: Option<Incarnation>,
 }
 
 /// Returns the chain of the latest checkpoint in `data_dir`, if there is a readable one.

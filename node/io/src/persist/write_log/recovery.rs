@@ -38,7 +38,7 @@ impl Store {
 
     /// Reads an unreadable log again, and lets the recovery resume if that succeeds.
     pub(in crate::persist) fn retry_log(&self) {
-        let manifest = self.unreadable_log().and(self.dir.manifest());
+        let manifest = self.unreadable_log().and(self.dir.manifest()).filter(|manifest| manifest.member.is_none());
 
         if manifest.is_some_and(|manifest| self.survey_log(&manifest).is_ok()) {
             *self.log.unreadable.lock() = None;
@@ -86,13 +86,25 @@ impl Store {
         }
     }
 
-    /// Finds the end of the log, and makes everything before it durable.
     fn survey_log(&self, manifest: &Manifest) -> io::Result<IntactLog> {
         let mut survey = Survey::default();
+        let replicator = self.core.replicator();
+        let (end, is_whole) = self.find_end(manifest, |_, batch| replicator.survey_batch(&mut survey, batch))?;
+
+        Ok(IntactLog { survey, end, is_whole })
+    }
+
+    /// Passes each intact batch to `survey`, which returns whether it knows all records. Returns the offset of their
+    /// end, and whether nothing is missing. Fails if something is, unless the operator has given it up.
+    pub(super) fn find_end(
+        &self,
+        manifest: &Manifest,
+        mut survey: impl FnMut(u64, &[u8]) -> bool,
+    ) -> io::Result<(u64, bool)> {
         let mut end = manifest.start;
 
         let read = self.read_log(manifest, u64::MAX, |start, batch| {
-            if !self.core.replicator().survey_batch(&mut survey, batch) {
+            if !survey(start, batch) {
                 return Err(io::Error::other("it has a record from a newer release"));
             }
             end = start + batch.len() as u64;
@@ -102,20 +114,18 @@ impl Store {
         let location = self.dir.location().display();
         let read = read.map_err(|error| io::Error::other(format!("the write log in {location}: {error}")));
 
-        let is_whole = match read.and_then(|()| self.dir.check_files(manifest)) {
-            Ok(()) => true,
+        match read.and_then(|()| self.dir.check_files(manifest)) {
+            Ok(()) => Ok((end, true)),
             Err(error) if self.log.is_rest_discarded.load(Relaxed) => {
                 tracing::warn!("continuing with the intact files and the log up to offset {end}: {error}");
-                false
+                Ok((end, false))
             }
-            Err(error) => return Err(error),
-        };
-
-        Ok(IntactLog { survey, end, is_whole })
+            Err(error) => Err(error),
+        }
     }
 
     /// Calls `visit` with the offset and the records of each batch before `end`. Fails if the log is damaged.
-    fn read_log(
+    pub(super) fn read_log(
         &self,
         manifest: &Manifest,
         end: u64,

@@ -107,6 +107,10 @@ features! {
     GradualSwitchovers: 500,
     /// Nodes have one to three replication streams to each peer, so the messages of partitions overtake each other.
     Streams: 300,
+    /// Persistence uses the write log, and checkpoints happen between incidents.
+    WriteLog: 500,
+    /// A crash is also a power failure, if there is a write log.
+    PowerFailures: 500,
 }
 
 impl Feature {

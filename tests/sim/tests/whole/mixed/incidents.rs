@@ -113,6 +113,7 @@ impl Incident {
         let downtime = MS * world.random(50..4000) as u32;
         let running: Vec<usize> = world.nodes().filter(|node| world.process(*node).is_some()).collect();
         world.note(&format!("INCIDENT {self:?}"));
+        persistence::request_checkpoints(world);
 
         match self {
             Incident::Switchover(node) => switch_over(world, node).await,
@@ -129,12 +130,12 @@ impl Incident {
             }
             Incident::Crash(node, silence) => {
                 cut(world, |from, _| from == node, silence).await;
-                world.crash(node);
+                crash(world, node);
                 start_after(world, &[node], downtime).await;
             }
             Incident::FullCrash => {
                 for node in &running {
-                    world.crash(*node);
+                    crash(world, *node);
                 }
                 start_after(world, &running, downtime).await;
             }
@@ -180,6 +181,15 @@ pub async fn until_mid_split(world: Rc<World>, fault: Incident) {
 
     if fault == Incident::FullCrash && world.layout.has_disks && world.metadata().partitions > before {
         Rare::FullCrashAfterSplit.count(&world);
+    }
+}
+
+fn crash(world: &World, node: usize) {
+    let has_power_failures = world.setting.mixed.is_some_and(|features| features.has(Feature::PowerFailures));
+
+    match has_power_failures && world.layout.has_write_log() {
+        true => world.lose_power(node),
+        false => world.crash(node),
     }
 }
 

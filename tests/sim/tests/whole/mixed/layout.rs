@@ -53,6 +53,7 @@ fn namespace(random: &mut Random, features: Features, prefix: &str, replicas: us
     let scope = *random.pick(&EvictionScope::ALL);
     let strong_read = *random.pick(&StrongRead::ALL);
     let persist = *random.pick(&[Persist::Stop, Persist::Every(1000), Persist::Every(1000)]);
+    let persist = if features.has(Feature::WriteLog) { Persist::Log } else { persist };
 
     let mut uses = |feature, per_mille| random.chance(per_mille) && features.has(feature);
     let is_strong = uses(Feature::Strong, 650);

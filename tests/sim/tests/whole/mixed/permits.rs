@@ -153,7 +153,7 @@ impl Causes {
         let is_reloaded = self.newest.of_slot(slot).generation > self.audited.of_slot(slot).generation;
         let may_be_old = self.has_failed_save || self.newest.persist_of(&self.specs[key]) == Persist::Stop;
 
-        is_reloaded && self.has_fault() && may_be_old
+        is_reloaded && self.has_fault() && may_be_old && !self.newest.is_logged(&self.specs[key])
     }
 
     fn permit(&self, key: usize) -> Permit {
@@ -166,7 +166,8 @@ impl Causes {
         let is_eventual = spec.consistency == Consistency::Eventual;
         let is_persisted = self.newest.persists();
         let has_new_primary = self.has_new_primary(key);
-        let is_lost = after.generation > before.generation && (self.has_fault() || !is_persisted);
+        let is_logged = self.newest.is_logged(spec);
+        let is_lost = after.generation > before.generation && (self.has_fault() || !is_persisted) && !is_logged;
         let is_reloaded = is_lost && is_persisted && is_eventual;
 
         // Only a move transfers unreplicated keys ("planned changes" in `guarantees.md`).

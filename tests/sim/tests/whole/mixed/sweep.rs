@@ -187,8 +187,12 @@ fn regression_seeds_pass() {
         (1216466, "the checker expects leases during the election that follows a pause"),
     ] {
         // A feature that is newer than the seed would change its run.
-        let first_seeds =
-            [(Feature::Users, 1_100_000), (Feature::GradualSwitchovers, 1_100_000), (Feature::Streams, 1_120_000)];
+        let first_seeds = [
+            (Feature::Users, 1_100_000),
+            (Feature::GradualSwitchovers, 1_100_000),
+            (Feature::Streams, 1_120_000),
+            (Feature::WriteLog, 1_260_000),
+        ];
         let newer = first_seeds.into_iter().filter(|(_, first)| seed < *first);
         let features = newer.fold(Features::from_seed(seed), |features, (feature, _)| features.without(feature));
 

@@ -1,0 +1,64 @@
+//! The long tests of the cluster's write log: `DCACHE_SIM_SEEDS` seeds from `DCACHE_SIM_FIRST` on, and a mutant for each
+//! rule. Every fourth seed is eventual.
+
+use crate::runs::{first_panic, number};
+use crate::world::{self, Setting};
+use dcache_cluster::mutant::{Rule, break_rule};
+use dcache_protocol::Consistency;
+use std::panic::AssertUnwindSafe;
+
+/// Runs one seed on a thread of its own, and returns its violation. A panic counts as one.
+fn run(seed: u64, broken: Option<Rule>) -> Option<String> {
+    let consistency = if seed % 4 == 3 { Consistency::Eventual } else { Consistency::Strong };
+    let is_traced = std::env::var_os("DCACHE_SIM_TRACE").is_some();
+    let setting = Setting { transfers: Some(consistency), has_write_log: true, is_traced, ..Setting::default() };
+
+    let simulate = move || {
+        break_rule(broken);
+
+        let mut violation = None;
+        let panic = first_panic(AssertUnwindSafe(|| violation = world::run(seed, setting).violation));
+        panic.or(violation)
+    };
+    std::thread::spawn(simulate).join().expect("panics are caught")
+}
+
+#[test]
+fn cluster_log_survives_outages() {
+    let first = number("DCACHE_SIM_FIRST", 1);
+    let mut failures = 0;
+
+    for seed in first..first + number("DCACHE_SIM_SEEDS", 60) {
+        if let Some(violation) = run(seed, None) {
+            eprintln!("seed {seed}: {violation}");
+            failures += 1;
+        }
+    }
+    assert_eq!(failures, 0, "failed seeds");
+}
+
+#[test]
+fn cluster_log_mutants_are_caught() {
+    let mut missed = Vec::new();
+
+    for (rule, first_seed) in [
+        (Rule::UnitsReplayWhole, 1),
+        (Rule::FilesAwaitTheLog, 1),
+        (Rule::SegmentsAwaitTheFiles, 1),
+        (Rule::StrongRepliesAwaitTheSync, 1),
+        (Rule::AcksAwaitTheLog, 1),
+        (Rule::LearnersAwaitTheirFiles, 1),
+        (Rule::LogsOfInSyncNodesDecide, 1),
+        (Rule::AllLogsAreAwaited, 1),
+        (Rule::ReplayedSegmentsAreSynced, 1),
+        (Rule::RecoveredFilesAreAdopted, 1),
+        (Rule::RoundRecordsAreLogged, 1),
+    ] {
+        let mut seeds = first_seed..first_seed + number("DCACHE_SIM_SEEDS", 300);
+        let seen = seeds.find_map(|seed| Some((seed, run(seed, Some(rule))?)));
+
+        eprintln!("{rule:?}: {:?}", seen.as_ref().map(|(seed, violation)| (seed, violation.split(" in ").next())));
+        missed.extend(seen.is_none().then_some(rule));
+    }
+    assert!(missed.is_empty(), "not caught: {missed:?}");
+}
