@@ -97,6 +97,7 @@ pub struct Node {
     pub(crate) blocking: Arc<blocking::Waiters>,
     pub(crate) pause: PauseState,
     saves: Saves,
+    memory_limits: maxmemory::MemoryLimits,
     pub(crate) slow: SlowLogs,
     pub(crate) tracer: Tracer,
     pub(crate) spans: SpanListener,
@@ -155,6 +156,7 @@ impl Node {
             None => Engine::with_ceiling(engine_config, config.memory_ceiling_bytes.unwrap_or(0)),
         };
 
+        let memory_limits = maxmemory::MemoryLimits::new(&engine);
         let started = (config.clock.monotonic)();
         let threads = config.workers.max(1) + script::THREADS_MAX;
 
@@ -212,6 +214,7 @@ impl Node {
             blocking: Arc::new(blocking::Waiters::new(client_memory.buffer_limit())),
             pause,
             saves: Saves::default(),
+            memory_limits,
             slow: SlowLogs::default(),
             tracer: Tracer::default(),
             spans: SpanListener::default(),
@@ -272,7 +275,7 @@ impl Node {
             next.follow(&before, now);
         }
 
-        maxmemory::follow(&self.config, self.engine(), &next);
+        self.memory_limits.follow(&self.config, self.engine(), &next);
         configure(self.engine(), &next);
         self.engine().use_compact_encodings(next.level() >= COMPACT_ENCODINGS);
         configure_tags(self.engine(), Some(&before), &next);

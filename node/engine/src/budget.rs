@@ -127,9 +127,12 @@ impl Budget {
         }
     }
 
-    pub fn configure(&self, configs: &[NamespaceConfig; NAMESPACES]) {
-        for (namespace, config) in self.namespaces.iter().zip(configs) {
-            namespace.max_bytes.store(config.memory_max_bytes.unwrap_or(u64::MAX), Relaxed);
+    pub fn configure(&self, configs: &[NamespaceConfig; NAMESPACES], is_default_max_suspended: bool) {
+        for (id, (namespace, config)) in self.namespaces.iter().zip(configs).enumerate() {
+            let is_suspended = is_default_max_suspended && id == NamespaceId::DEFAULT.index();
+            let max_bytes = config.memory_max_bytes.filter(|_| !is_suspended);
+
+            namespace.max_bytes.store(max_bytes.unwrap_or(u64::MAX), Relaxed);
             namespace.min_bytes.store(config.memory_min_bytes, Relaxed);
             namespace.is_evictable.store(config.policy != Policy::None, Relaxed);
         }

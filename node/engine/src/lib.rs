@@ -248,6 +248,8 @@ pub struct Engine {
     /// The configuration last passed to [`Engine::configure`]. LOCK: serializes those calls; taken before the stripe
     /// locks.
     configuring: Mutex<Option<Box<[NamespaceConfig; NAMESPACES]>>>,
+    /// Changed only while `configuring` is locked.
+    is_default_max_suspended: AtomicBool,
 }
 
 /// A stripe behind its lock. Aligned so that no two locks share a cache line.
@@ -274,7 +276,7 @@ impl Engine {
         Engine::with_ceiling(config, config.memory_bytes)
     }
 
-    /// Like [`Engine::new`], but [`Engine::raise_limit`] can raise the memory limit up to `ceiling_bytes`. The sizes of
+    /// Like [`Engine::new`], but [`Engine::resize`] can raise the memory limit up to `ceiling_bytes`. The sizes of
     /// segments and auxiliary tables still follow the initial limit.
     pub fn with_ceiling(config: EngineConfig, ceiling_bytes: u64) -> Engine {
         Engine::made(config, SeedableRandomState::random(), 0, ceiling_bytes)
@@ -355,6 +357,7 @@ impl Engine {
             shared,
             is_auto: std::array::from_fn(|_| AtomicBool::new(Policy::default() == Policy::Auto)),
             configuring: Mutex::default(),
+            is_default_max_suspended: AtomicBool::new(false),
         }
     }
 
@@ -376,7 +379,7 @@ impl Engine {
             return;
         }
 
-        self.budget.configure(&configs);
+        self.budget.configure(&configs, self.is_default_max_suspended.load(Relaxed));
         let policies = configs.map(|config| config.policy);
         let refreshes = configs.map(|config| config.refresh);
         for stripe in &self.stripes {
@@ -587,14 +590,25 @@ impl Engine {
         self.budget.arena().limit_bytes()
     }
 
-    /// Returns the highest limit that [`Engine::raise_limit`] can set, in bytes.
+    /// Returns the highest limit that [`Engine::resize`] can set, in bytes.
     pub fn ceiling_bytes(&self) -> u64 {
         self.budget.arena().ceiling_bytes()
     }
 
-    /// Raises the memory limit to `bytes`, or to the ceiling if that is lower. The limit never decreases.
-    pub fn raise_limit(&self, bytes: u64) {
-        self.budget.arena().raise_limit(bytes);
+    /// Sets the memory limit to `bytes`, or to the ceiling if that is lower. `bytes` must be at least the initial limit.
+    /// Calls must not overlap.
+    pub fn resize(&self, bytes: u64) {
+        self.budget.arena().resize(bytes);
+    }
+
+    /// Suspends the maximum of the default namespace, or enforces it again.
+    pub fn suspend_default_max(&self, is_suspended: bool) {
+        let configured = self.configuring.lock();
+        self.is_default_max_suspended.store(is_suspended, Relaxed);
+
+        if let Some(configs) = configured.as_deref() {
+            self.budget.configure(configs, is_suspended);
+        }
     }
 
     /// Returns the number of lock stripes, which bounds the `stripe` argument of [`Engine::expire_step`].

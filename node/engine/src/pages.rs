@@ -189,6 +189,8 @@ pub struct Arena {
     /// Limit for writes. The pages above it are reserved, so that reclamation can always copy the entries that it
     /// keeps.
     soft_limit_pages: AtomicU64,
+    /// The distance between the two limits.
+    reserve_pages: u64,
     /// The part of the limit that is currently used outside the engine.
     outside_pages: AtomicU64,
     granted_pages: AtomicU64,
@@ -272,6 +274,7 @@ impl Arena {
             limit_pages: AtomicU64::new(limit_pages),
             ceiling_pages,
             soft_limit_pages: AtomicU64::new(limit_pages - reserve_pages),
+            reserve_pages,
             outside_pages: AtomicU64::new(0),
             granted_pages: AtomicU64::new(0),
             holes: Mutex::new(holes),
@@ -328,18 +331,19 @@ impl Arena {
         self.limit_pages.load(Relaxed) * PAGE as u64
     }
 
-    /// Returns the highest limit that [`Arena::raise_limit`] can set, in bytes.
+    /// Returns the highest limit that [`Arena::resize`] can set, in bytes.
     pub fn ceiling_bytes(&self) -> u64 {
         self.ceiling_pages * PAGE as u64
     }
 
-    /// Raises the limit to `bytes`, or to the ceiling if that is lower. The limit never decreases.
-    pub fn raise_limit(&self, bytes: u64) {
+    /// Sets the limit to `bytes`, or to the ceiling if that is lower. Granted runs are unaffected.
+    pub fn resize(&self, bytes: u64) {
         let unit_pages = u64::from(self.unit_pages);
         let pages = (bytes / PAGE as u64 / unit_pages * unit_pages).min(self.ceiling_pages);
+        debug_assert!(pages >= self.reserve_pages, "the limit includes the reserve for reclamation");
 
-        let before = self.limit_pages.fetch_max(pages, Relaxed);
-        self.soft_limit_pages.fetch_add(pages.saturating_sub(before), Relaxed);
+        self.limit_pages.store(pages, Relaxed);
+        self.soft_limit_pages.store(pages.saturating_sub(self.reserve_pages), Relaxed);
     }
 
     /// Returns the bytes in granted runs and heap charges.

@@ -4,6 +4,7 @@ mod access;
 mod directives;
 mod export;
 mod first_import;
+mod maxmemory;
 mod saves;
 
 use dcache_harness::resp::RespClient;

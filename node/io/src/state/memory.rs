@@ -106,7 +106,7 @@ struct Deduction {
 impl Monitor {
     /// Samples the process's memory and adjusts the engine's limit. Runs until the process exits.
     pub fn watch(&self, core: &Node, buffers: &Buffers) {
-        let mut heap = Heap::new(core.memory().1);
+        let mut heap = Heap::new(core.config().memory_bytes);
         let mut is_settled = false;
         let mut engine_before = u64::MAX;
 

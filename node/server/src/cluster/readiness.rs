@@ -139,6 +139,7 @@ impl Cluster {
     pub fn poll_loading(&self) -> bool {
         let core = &self.shared.core;
         if core.saves().is_loading() && !self.is_loading_keys() {
+            dcache_core::maxmemory::end_load(core);
             core.saves().end_loading(process::monotonic(), core.engine().changes());
         }
         core.saves().is_loading()

@@ -205,6 +205,7 @@ pub fn prepare_core(config: &Config, core: &dcache_core::Node) {
 
     if redis.is_standalone {
         core.saves().begin_loading();
+        dcache_core::maxmemory::begin_load(core);
     }
     if redis.is_always_synced() {
         core.replicator().trust_incomplete_files();
