@@ -2,8 +2,9 @@
 //!
 //! A file is written under a temporary name, synced and renamed, so a crash leaves either the old or the new version.
 //! Files that become invalid are removed before the request that invalidated them is answered. To discard all files at
-//! once, the directory is renamed. The removal is synced to disk shortly afterwards. A flush of one database only
-//! renames the files; see `flushed.rs`.
+//! once, the directory is renamed. Shortly afterwards, that is synced to disk and an empty directory takes its place, so
+//! that a flush can be told from the loss of the directory. A flush of one database only renames the files; see
+//! `flushed.rs`.
 //!
 //! A corrupt file is renamed to `*.bad`. A file that fails to read for any other reason is left as it is, and is listed
 //! as unreadable until it can be read or is discarded.
@@ -41,6 +42,11 @@ pub const REPLACED_DIR: &str = "store.replaced";
 
 /// The directory, next to `store/`, for files with keys that were not loaded. A node never reads it.
 pub const KEPT_DIR: &str = "kept";
+
+/// Returns whether `path` is a former [`STORE_DIR`] whose files have been discarded.
+pub fn is_void_dir(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("store.void"))
+}
 
 /// Returns the number of bytes to keep free on a disk of `all` bytes.
 fn kept_free(all: u64) -> u64 {
@@ -140,11 +146,8 @@ impl StoreDir {
     /// Scans the directory, and deletes unfinished and discarded files. A file for which `is_own` returns `false` is
     /// renamed to `*.bad`.
     pub fn open(disk: Arc<dyn Disk>, data_dir: &Path, is_own: impl Fn(&FileHead) -> bool) -> io::Result<StoreDir> {
-        for path in disk.list(data_dir)? {
-            if path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("store.void")) {
-                disk.remove_dir_all(&path)?;
-            }
-        }
+        let mut void = disk.list(data_dir)?;
+        void.retain(|path| is_void_dir(path));
 
         let store = StoreDir {
             disk,
@@ -155,6 +158,8 @@ impl StoreDir {
             is_unsynced: AtomicBool::new(false),
             sweeping: Mutex::default(),
         };
+
+        store.delete_void(&void)?;
 
         let partitions = store.newest_count()?;
         store.state.lock().partitions = partitions;
@@ -575,7 +580,26 @@ impl StoreDir {
         self.state.lock().unsynced.retain(|partition| !added.contains(partition));
 
         let void = std::mem::take(&mut self.names.lock().paths);
-        void.iter().try_for_each(|aside| self.disk.remove_dir_all(aside))
+        self.delete_void(&void)
+    }
+
+    /// Deletes discarded directories. They are the evidence of a flush, so the directory is created again first.
+    fn delete_void(&self, void: &[PathBuf]) -> io::Result<()> {
+        if void.is_empty() {
+            return Ok(());
+        }
+
+        let create = || self.disk.create_dir_all(&self.dir).and_then(|()| self.sync());
+        let created = create();
+        for path in void {
+            self.disk.remove_dir_all(path)?;
+        }
+
+        // A full disk may have space now. The flush itself is durable either way.
+        if let Err(error) = created.or_else(|_| create()) {
+            tracing::warn!("cannot create {}: {error}", self.dir.display());
+        }
+        Ok(())
     }
 }
 

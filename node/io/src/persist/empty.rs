@@ -2,7 +2,7 @@
 //!
 //! A partition without a file may be empty, or its file may have been lost. Only these records distinguish the two, and
 //! they keep the older files of other nodes from bringing flushed keys back. The file is outside `store/`, which a
-//! flush removes.
+//! flush empties.
 
 use super::disk::Disk;
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};

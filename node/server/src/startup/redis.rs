@@ -56,6 +56,8 @@ struct Record {
     /// The name of the append-only file that the write log stands in for. It helps to find this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     log_name: Option<String>,
+    /// Whether `store/` is kept even if it is empty, so that its absence is a loss. Earlier releases remove it at a flush.
+    has_store: bool,
 }
 
 impl Record {
@@ -124,6 +126,7 @@ pub fn apply(
     if is_default_saved(metadata) {
         source::supersede_newer_dump(&mut before, &config.data_dir);
     }
+    source::fall_back_if_store_is_lost(&mut before, config).map_err(StartError::from)?;
 
     for command in changes(redis, &before, metadata).map_err(|why| anyhow!(why))? {
         match metadata.apply(&command, process::unix_ms()) {
@@ -142,7 +145,7 @@ pub fn apply(
 
     let dump = redis.dump();
     let is_imported = before.is_imported || (dump.is_none() && metadata.persists());
-    let record = Record {
+    let mut record = Record {
         users: redis.users.keys().cloned().collect(),
         settings: redis.settings.keys().cloned().collect(),
         is_imported,
@@ -152,6 +155,7 @@ pub fn apply(
             None => Some(redis_files.clone()),
         },
         log_name: redis.log_name(),
+        has_store: before.has_store,
         newer_dump: match (is_imported, &dump) {
             (true, _) => before.newer_dump.clone().filter(|_| replaced.is_some()),
             (false, None) => Some(NewerDump::among(&redis_files, &config.data_dir)),
@@ -170,6 +174,9 @@ pub fn apply(
     }
     identity.state.set_standalone(metadata.clone());
     identity.save().context("cannot write node.json")?;
+
+    // The loss of the directory is on record by now. A full disk must not prevent the start.
+    record.has_store = source::create_store(&config.data_dir).is_ok();
     record.save(&config.data_dir)?;
 
     if let Some(file) = &replaced {

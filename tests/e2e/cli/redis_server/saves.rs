@@ -261,3 +261,61 @@ fn clients_get_loading_until_the_import_ends() {
     });
     assert!(was_loading);
 }
+
+/// Returns the directory with the partition files of the only server in `home`.
+fn store_dir(home: &Home) -> std::path::PathBuf {
+    let mut paths = std::fs::read_dir(home.path()).unwrap().map(|entry| entry.unwrap().path());
+    paths.find(|path| path.join("redis-conf.json").exists()).unwrap().join("store")
+}
+
+#[test]
+fn dump_replaces_a_deleted_store() {
+    for appendonly in ["no", "yes"] {
+        let home = Home::new();
+        let args = ["--appendonly", appendonly];
+        let (server, mut client) = start(&home, &args);
+        client.request(&["SET", "key", "saved"]);
+        stop(server);
+
+        std::fs::remove_dir_all(store_dir(&home)).unwrap();
+        assert_eq!(value(&mut start(&home, &args).1).as_deref(), Some("saved"));
+    }
+}
+
+#[test]
+fn deleted_store_never_revives_append_only_files() {
+    let home = Home::new();
+    let args = ["--appendonly", "yes"];
+    home.file("appendonly.aof", request(&["SET", "key", "outdated"]));
+    let (server, mut client) = start(&home, &args);
+    client.request(&["SET", "key", "saved"]);
+    let port = client.stream().peer_addr().unwrap().port().to_string();
+    stop(server);
+
+    std::fs::remove_dir_all(store_dir(&home)).unwrap();
+    let outcome = run(command(&home, &args).args(["--bind", home.host(), "--port", &port]));
+    assert!(outcome.code == 1 && outcome.stderr.contains("store is missing"), "{}", outcome.stderr);
+
+    std::fs::remove_file(home.path().join("appendonly.aof")).unwrap();
+    assert_eq!(value(&mut start(&home, &args).1).as_deref(), Some("saved"));
+}
+
+#[test]
+fn flush_does_not_revive_the_dump() {
+    for is_swept in [false, true] {
+        let home = Home::new();
+        home.file("dump.rdb", dump(0));
+        let (server, mut client) = start(&home, &[]);
+
+        // The dump keeps the key, because the flush cannot replace it.
+        block_saves(&home);
+        assert_eq!(client.request(&["FLUSHALL"]), OK);
+        if is_swept {
+            let discarded = store_dir(&home).with_extension("void-0");
+            wait_until("the files are deleted", || (!discarded.exists()).then_some(()));
+        }
+        drop(server);
+
+        assert_eq!(value(&mut start(&home, &[]).1), None);
+    }
+}

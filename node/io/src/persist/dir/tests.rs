@@ -162,7 +162,8 @@ fn concurrent_sweeps_both_wait_for_the_deletion() {
     let sweep = || {
         start.wait();
         directory.sweep().expect("swept");
-        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 0);
+        assert_eq!(fs::read_dir(dir.path()).expect("listed").count(), 1);
+        assert_eq!(fs::read_dir(dir.path().join("store")).expect("listed").count(), 0);
     };
     std::thread::scope(|scope| {
         scope.spawn(sweep);

@@ -222,6 +222,8 @@ fn recorded_log_name(dir: &Path) -> Option<String> {
 /// Returns whether `dir` has the persisted keys of a standalone node that is not running.
 fn is_unused(dir: &Path) -> bool {
     let state = Identity::peek(dir).ok().flatten().filter(|state| state.cluster.is_none());
-    state.and_then(|state| state.standalone).is_some_and(|metadata| metadata.persists() || dir.join("store").exists())
+    let has_files = || std::fs::read_dir(dir.join("store")).is_ok_and(|mut entries| entries.next().is_some());
+
+    state.and_then(|state| state.standalone).is_some_and(|metadata| metadata.persists() || has_files())
         && std::fs::File::open(dir.join("lock")).is_ok_and(|lock| lock.try_lock().is_ok())
 }

@@ -8,6 +8,8 @@
 //! | the RDB file | It is loaded | The start is refused, because Redis would ignore it |
 //! | the append-only files | They are ignored, as in Redis | The start is refused, because Redis may have run by accident |
 //!
+//! If `store/` has been deleted, the node has no files of its own, and imports the RDB file again.
+//!
 //! With `save ""`, a dump that the node has loaded or written is newer than its own files, until persistence is turned on
 //! and a checkpoint completes. [`NewerDump`] records that.
 
@@ -16,12 +18,12 @@ use crate::config::Config;
 use crate::config::redis::RedisConfig;
 use anyhow::Context as _;
 use dcache_node_io::error::ConfigError;
-use dcache_node_io::persist::dir::{KEPT_DIR, REPLACED_DIR, STORE_DIR};
+use dcache_node_io::persist::dir::{KEPT_DIR, REPLACED_DIR, STORE_DIR, is_void_dir};
 use dcache_node_io::persist::stored_chain;
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// Number of bytes at each end of a file that identify its contents. An RDB file ends with a checksum.
@@ -204,12 +206,49 @@ pub(super) fn has_own_files(data_dir: &Path) -> bool {
     fs::read_dir(data_dir.join(STORE_DIR)).is_ok_and(|mut entries| entries.next().is_some())
 }
 
+/// Makes the RDB file the source again if the directory of the node's own files has been deleted.
+pub(super) fn fall_back_if_store_is_lost(record: &mut Record, config: &Config) -> Result<(), ConfigError> {
+    let data_dir = &config.data_dir;
+    if !record.has_store || !record.is_imported || !is_store_missing(data_dir) {
+        return Ok(());
+    }
+
+    let store = data_dir.join(STORE_DIR);
+    let source = config.redis.dump();
+    if source.is_some() && source != config.redis.path("dbfilename") {
+        return Err(ConfigError::failed(format!("{} is missing", store.display()))
+            .why("Redis's append-only files lack all writes since their import, and it is unclear which keys you want")
+            .hint("to load the RDB file, or to start empty if there is none, move the append-only files away")
+            .hint(format!("to load the append-only files, move {} away", data_dir.display())));
+    }
+
+    match source {
+        Some(dump) => tracing::warn!("{} is missing, so {} is loaded", store.display(), dump.display()),
+        None => tracing::warn!("{} is missing, so the node starts empty", store.display()),
+    }
+    record.is_imported = false;
+    Ok(())
+}
+
+/// Returns whether `store/` is absent, unless a flush has just renamed it.
+fn is_store_missing(data_dir: &Path) -> bool {
+    let Ok(entries) = fs::read_dir(data_dir) else { return false };
+
+    !entries.flatten().any(|entry| entry.file_name() == STORE_DIR || is_void_dir(&entry.path()))
+}
+
+/// Creates `store/` unless it exists.
+pub(super) fn create_store(data_dir: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(data_dir.join(STORE_DIR))?;
+    File::open(data_dir)?.sync_all()
+}
+
 /// Moves the node's own files out of the way of a restore.
 pub(super) fn begin_restore(data_dir: &Path) -> io::Result<()> {
     let store = data_dir.join(STORE_DIR);
     fs::create_dir_all(&store)?;
     fs::rename(store, data_dir.join(REPLACED_DIR))?;
-    File::open(data_dir)?.sync_all()
+    create_store(data_dir)
 }
 
 /// Preserves the files that a restore has replaced, if any. Returns their directory.
