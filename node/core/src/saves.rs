@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Only a standalone node that was started with a Redis configuration has [`SaveSettings`]. Any node with a write log
-//! has rewrites, which are its checkpoints.
+//! has rewrites, which are its checkpoints. Without a log, the `save` thread takes the checkpoint for `BGREWRITEAOF`.
 
 #[cfg(test)]
 mod tests;
@@ -79,6 +79,8 @@ pub enum SaveCause {
 pub enum SaveTask {
     /// Call [`Saves::begin_save`], and save the keys.
     Save(SaveCause),
+    /// Call [`Saves::begin_checkpoint`], and save the node's own files but not the RDB file.
+    Checkpoint,
     /// Stop the node, or call [`Saves::refuse_shutdown`].
     Stop(Shutdown),
 }
@@ -120,6 +122,8 @@ pub(crate) struct SaveState {
     failed_at: Option<Duration>,
     pub rewrites: Runs,
     pub is_rewrite_requested: bool,
+    /// Whether a rewrite has been requested while there is no write log.
+    pub is_checkpoint_requested: bool,
     /// The size of the partition files, and the offset from which the write log is needed.
     pub base_bytes: u64,
     pub log_start: u64,
@@ -257,7 +261,11 @@ impl Saves {
         }
 
         let is_due = || state.has_points() && !self.is_loading() && state.has_reached_point(now, changes());
-        state.requested.or_else(|| is_due().then_some(SaveCause::Background)).map(SaveTask::Save)
+        let cause = state.requested.or_else(|| is_due().then_some(SaveCause::Background));
+        let checkpoint = state.is_checkpoint_requested.then_some(SaveTask::Checkpoint);
+
+        // Failing or frequent saves must not starve the checkpoint.
+        checkpoint.or(cause.map(SaveTask::Save))
     }
 
     /// Returns whether there is a save point.
@@ -325,6 +333,13 @@ impl Saves {
     /// Returns whether a checkpoint has been asked for.
     pub fn is_rewrite_requested(&self) -> bool {
         self.state.lock().is_rewrite_requested
+    }
+
+    /// Records the start of a [`SaveTask::Checkpoint`], which ends with [`Saves::end_rewrite`].
+    pub fn begin_checkpoint(&self, now: Duration) {
+        let mut state = self.state.lock();
+        state.is_checkpoint_requested = false;
+        state.rewrites.running_since = Some(now);
     }
 
     /// Records the start of a checkpoint of the write log.

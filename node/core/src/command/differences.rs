@@ -86,7 +86,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("acl|setuser", CHANGES),
     ("asking", "Has no effect, because a slot has exactly one owner at any time."),
     ("auth", "The reply to a wrong password is delayed by 100 ms, to slow down guessing."),
-    ("bgrewriteaof", "Takes a checkpoint of the write log, which is not in Redis's format. Refused without a log."),
+    ("bgrewriteaof", "Takes a checkpoint, which is not in Redis's format. Needs a write log or Redis's save points."),
     ("bgsave", AS_REDIS_SERVER),
     ("client|capa", "Added in Valkey 8. Any capability is accepted, and none affects replies."),
     ("client|id", "IDs are unique in the cluster, and increase on each node."),

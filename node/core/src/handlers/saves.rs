@@ -119,14 +119,24 @@ pub(super) fn save_after_flush(node: &Node) {
     }
 }
 
+/// Handles `BGREWRITEAOF`. As in Redis, a later start with `appendonly yes` has the keys even if the log is off now.
 pub fn bgrewriteaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
-    if !context.node.replication().write_log.is_on() {
+    let saves = context.node.saves();
+    let persist = context.view.namespace(dcache_engine::NamespaceId::DEFAULT).persist;
+    let has_checkpoints = saves.settings().is_some()
+        && !context.view.metadata.is_formed()
+        && persist.is_some_and(Persist::survives_crash);
+
+    if context.node.replication().write_log.is_on() {
+        saves.request_rewrite();
+    } else if has_checkpoints {
+        saves.update(|state| state.is_checkpoint_requested = true);
+    } else {
         return Err(other(
             "there is no write log to rewrite; set appendonly yes, or use dcache namespace set --persist log",
         ));
     }
 
-    context.node.saves().request_rewrite();
     context.reply.simple("Background append only file rewriting started");
     Ok(())
 }

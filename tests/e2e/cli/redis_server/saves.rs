@@ -319,3 +319,23 @@ fn flush_does_not_revive_the_dump() {
         assert_eq!(value(&mut start(&home, &[]).1), None);
     }
 }
+
+#[test]
+fn rewrite_without_a_log_takes_a_checkpoint() {
+    let home = Home::new();
+    let (server, mut client) = start(&home, &[]);
+    client.request(&["SET", "key", "rewritten"]);
+
+    assert!(client.request(&["BGREWRITEAOF"]).starts_with("+Background append only file rewriting"));
+    wait_for_info(&mut client, "aof_rewrite_in_progress", "0");
+    assert_eq!(info(&mut client, "aof_last_bgrewrite_status"), "ok");
+    assert_eq!(info(&mut client, "aof_rewrites"), "1");
+    assert!(!home.path().join("dump.rdb").exists());
+    drop(server);
+
+    assert_eq!(value(&mut start(&home, &["--appendonly", "yes"]).1).unwrap(), "rewritten");
+
+    let unsaved = Home::new();
+    let (_server, mut client) = start(&unsaved, &["--save", ""]);
+    assert!(client.request(&["BGREWRITEAOF"]).starts_with("-ERR"));
+}

@@ -90,6 +90,7 @@ impl Saver {
                 Some(SaveTask::Stop(shutdown)) => self.shut_down(shutdown),
                 // The failure is logged, and clients see it in INFO.
                 Some(SaveTask::Save(cause)) => _ = self.save(cause, &|| saves.shutdown().is_none()),
+                Some(SaveTask::Checkpoint) => self.checkpoint(),
                 None if !saves.has_points() => std::thread::park(),
                 None if self.core().is_idle() => std::thread::park_timeout(IDLE_POLL_INTERVAL),
                 None => std::thread::park_timeout(POLL_INTERVAL),
@@ -166,6 +167,23 @@ impl Saver {
         }
         end_save(core, result.as_ref().copied().map_err(io::Error::to_string));
         result.map(drop)
+    }
+
+    /// Saves the node's own files for a `BGREWRITEAOF` without a write log.
+    fn checkpoint(&self) {
+        let _saving = self.saving.lock();
+        let saves = self.core().saves();
+        saves.begin_checkpoint(process::monotonic());
+
+        let result = match is_default_saved(&self.cluster.metadata()) {
+            true => self.cluster.shared.store.save_now(),
+            false => Err(io::Error::other("persistence has been turned off")),
+        };
+
+        if let Err(error) = &result {
+            tracing::error!("cannot save the keys for BGREWRITEAOF: {error}");
+        }
+        saves.end_rewrite(process::monotonic(), result.is_ok());
     }
 
     fn save_with_dump(&self, path: &Path, should_continue: &dyn Fn() -> bool) -> io::Result<u64> {
