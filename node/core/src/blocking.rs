@@ -567,6 +567,7 @@ impl Blocked {
     /// Marks the client as blocked, so that other threads can serve or unblock it.
     pub(crate) fn park(&self) {
         self.waiter.client.is_blocked.store(true, Relaxed);
+        self.waiter.client.is_blocked_with_timeout.store(self.until.is_some(), Relaxed);
         self.waiter.state.lock().is_busy = false;
     }
 
@@ -672,6 +673,7 @@ impl Blocked {
 impl Drop for Blocked {
     fn drop(&mut self) {
         self.waiter.client.is_blocked.store(false, Relaxed);
+        self.waiter.client.is_blocked_with_timeout.store(false, Relaxed);
         self.registry.forget(&self.waiter);
     }
 }

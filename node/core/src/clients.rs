@@ -119,6 +119,8 @@ pub struct Client {
     pub(crate) is_monitor: AtomicBool,
     /// Set while the client is blocked on keys.
     pub(crate) is_blocked: AtomicBool,
+    /// Set while the client is blocked, if its request has a timeout.
+    pub(crate) is_blocked_with_timeout: AtomicBool,
     /// Set while the client's request is delayed by `CLIENT PAUSE`.
     pub(crate) is_paused: AtomicBool,
     /// Number of requests queued in the transaction plus one, or 0 outside a transaction.
@@ -367,6 +369,7 @@ impl Clients {
             redirect_broken: AtomicBool::new(false),
             is_monitor: AtomicBool::new(false),
             is_blocked: AtomicBool::new(false),
+            is_blocked_with_timeout: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
             queued: AtomicU32::new(0),
             watched: AtomicU32::new(0),

@@ -522,6 +522,11 @@ impl Engine {
         is_done
     }
 
+    /// Returns the number of deleted collections that are waiting for [`Engine::free_step`]. Locks each stripe once.
+    pub fn pending_frees(&self) -> usize {
+        self.stripes.iter().map(|stripe| stripe.lock().pending_frees()).sum()
+    }
+
     /// Returns the heap bytes of all large collections.
     pub fn collection_bytes(&self) -> u64 {
         self.stripes.iter().map(|stripe| stripe.lock().collection_bytes()).sum()

@@ -21,6 +21,19 @@ fn field(client: &mut Caller<'_>, name: &str) -> String {
 }
 
 #[test]
+fn info_counts_blocked_clients_with_a_timeout() {
+    let cluster = Cluster::new(1);
+    let mut pusher = cluster.client(0, ListenerKind::Gateway);
+    let _forever = waiting(&cluster, "BLPOP a 0");
+    let mut limited = waiting(&cluster, "BLPOP b 100");
+    assert_eq!(field(&mut pusher, "clients_in_timeout_table"), "1");
+
+    pusher.request("RPUSH b x");
+    limited.received();
+    assert_eq!(field(&mut pusher, "clients_in_timeout_table"), "0");
+}
+
+#[test]
 fn blocked_clients_are_served_in_order() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);

@@ -129,7 +129,7 @@ fn clients_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("blocked_clients", count(&|client| client.is_waiting()));
     lines.add("tracking_clients", context.node.interests.tracking.lock().count());
     lines.add("pubsub_clients", count(&|client| client.is_subscriber()));
-    lines.add("clients_in_timeout_table", 0);
+    lines.add("clients_in_timeout_table", count(&|client| client.is_blocked_with_timeout.load(Relaxed)));
     let now = context.node.now();
     let pause = context.node.pause.current.lock().filter(|pause| pause.until > now);
     lines.add("paused_reason", pause.map_or("none", |_| "client_pause"));
@@ -212,8 +212,8 @@ fn memory_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     lines.add("mem_clients_normal", context.node.process().buffer_bytes());
     lines.add("mem_aof_buffer", context.node.replication().write_log.buffered_bytes());
     lines.add("mem_allocator", "system");
-    lines.add("active_defrag_running", 0);
-    lines.add("lazyfree_pending_objects", 0);
+    lines.add("active_defrag_running", u8::from(context.node.process().is_defragmenting()));
+    lines.add("lazyfree_pending_objects", context.node.engine().pending_frees());
 }
 
 /// Returns the namespace of the keys in the client's database that match no namespace prefix.
@@ -513,6 +513,7 @@ pub(super) mod tests {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let other = cluster.client(0, ListenerKind::Cluster);
         client.node.process().set_process_memory(9 << 20, 77);
+        client.node.process().set_defragmenting(true);
         client.run("SET k v");
         client.run("SET t v EX 100000");
         client.run("GET k");
@@ -537,6 +538,7 @@ pub(super) mod tests {
             ("maxmemory_human", "64.00M"),
             ("maxmemory_policy", "allkeys-lru"),
             ("mem_clients_normal", "77"),
+            ("active_defrag_running", "1"),
             ("loading", "0"),
             ("total_connections_received", "2"),
             ("total_commands_processed", "5"),
@@ -658,5 +660,22 @@ pub(super) mod tests {
         {
             assert_eq!(human(bytes), text);
         }
+    }
+
+    #[test]
+    fn deleted_collections_are_pending_until_freed() {
+        let cluster = fixture::Cluster::new(1);
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        for number in 0..1000 {
+            client.run(&format!("RPUSH list {number:x<100}"));
+        }
+
+        client.run("UNLINK list");
+        assert!(client.run("INFO memory").contains("lazyfree_pending_objects:1"));
+
+        for _ in 0..100 {
+            client.node.maintain(0, 1);
+        }
+        assert!(client.run("INFO memory").contains("lazyfree_pending_objects:0"));
     }
 }

@@ -1,8 +1,8 @@
 //! The process's memory and CPU usage. The I/O layer measures them, and `INFO` and `MEMORY` show them.
 
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 /// The latest measurements of the process.
@@ -15,6 +15,7 @@ pub struct ProcessUsage {
     /// The machine's memory or the process's memory limit, or 0 if unknown.
     system_bytes: AtomicU64,
     buffer_bytes: AtomicU64,
+    is_defragmenting: AtomicBool,
     paths: OnceLock<ProcessPaths>,
 }
 
@@ -66,6 +67,15 @@ impl ProcessUsage {
 
     pub(crate) fn buffer_bytes(&self) -> u64 {
         self.buffer_bytes.load(Relaxed)
+    }
+
+    /// Records whether the heap is being defragmented, for `INFO`.
+    pub fn set_defragmenting(&self, is_defragmenting: bool) {
+        self.is_defragmenting.store(is_defragmenting, Relaxed);
+    }
+
+    pub(crate) fn is_defragmenting(&self) -> bool {
+        self.is_defragmenting.load(Relaxed)
     }
 
     /// Updates the peak memory usage of entries and tables with the current usage `used`, and returns the peak.

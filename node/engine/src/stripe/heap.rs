@@ -201,6 +201,11 @@ impl Stripe {
         Some(freed)
     }
 
+    /// Returns the number of deleted collections that are waiting to be freed.
+    pub fn pending_frees(&self) -> usize {
+        self.garbage.len()
+    }
+
     /// Returns the heap bytes of all large collections.
     pub fn collection_bytes(&self) -> u64 {
         self.spaces.iter().flatten().map(|space| space.heap_bytes).sum()

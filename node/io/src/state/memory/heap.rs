@@ -90,6 +90,8 @@ impl Backoff {
 
 /// Moves all large collections to this thread's part of the heap, where the blocks of each are adjacent.
 fn defragment(core: &Node) {
+    core.process().set_defragmenting(true);
+
     // The samples were allocated between the blocks, and would pin the same pages.
     free_elsewhere(core.relocate_samples());
 
@@ -104,6 +106,8 @@ fn defragment(core: &Node) {
         }
         os::trim_heap();
     }
+
+    core.process().set_defragmenting(false);
 }
 
 /// Frees memory on another thread, if one can be started. glibc would hand blocks that this thread frees straight back to it.
