@@ -82,7 +82,13 @@ impl ReplicaHealth {
                 "{} unavailable until an in-sync node returns",
                 counted_as(self.waiting, "partition is", "partitions are")
             );
-            finding("COPY-01", message, "restart the nodes that are down, using their existing data directories")
+            let hint = match all_up {
+                true => {
+                    "all nodes are running; see whether they are loading or cannot read their files: dcache node show"
+                }
+                false => "restart the nodes that are down, using their existing data directories",
+            };
+            finding("COPY-01", message, hint)
         });
 
         let behind = self.behind();
@@ -116,6 +122,9 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     for node in snapshot.nodes.iter().filter(|node| !node.serves()) {
         findings.push(lost(node));
     }
+
+    // Unreadable files are a cause of unavailable partitions, so they come first.
+    findings.extend(snapshot.nodes.iter().filter_map(unreadable_files));
     if !snapshot.unowned.is_empty() {
         findings.push(finding("SLOT-01", None, format!("slots {} have no owner", list(snapshot.unowned)), None));
     }
@@ -135,7 +144,6 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     }
 
     findings.extend(snapshot.nodes.iter().filter_map(stopped));
-    findings.extend(snapshot.nodes.iter().filter_map(unreadable_files));
     findings.extend(configuration::findings(snapshot.nodes));
     findings.extend(snapshot.nodes.iter().filter_map(off));
     findings.extend(snapshot.nodes.iter().filter_map(refusing));

@@ -456,7 +456,7 @@ impl Waiter {
                 let address = format!("{}:{}", node.host, node.port);
                 self.end(WaitEnd::Failed(WireError::Moved { slot, address }));
             }
-            Owner::Down(node) => self.end(WaitEnd::Failed(route::down(node))),
+            Owner::Down(node) => self.end(WaitEnd::Failed(route::down(view, node))),
             Owner::Unassigned => self.end(WaitEnd::Failed(route::unassigned_slot())),
         }
     }

@@ -142,7 +142,7 @@ fn route_cluster<'a>(
         Owner::Me => Ok(Route::Local),
         Owner::Other(node) if view.has_handed_over(slot, now) => Ok(Route::Remote(node)),
         Owner::Other(node) => Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) }),
-        Owner::Down(node) => Err(down(node)),
+        Owner::Down(node) => Err(down(view, node)),
         Owner::Unassigned => Err(unassigned_slot()),
     }
 }
@@ -237,7 +237,7 @@ pub(crate) fn to_owner(view: &View, slot: Slot) -> Result<Route<'_>, WireError> 
     match view.owner(slot) {
         Owner::Me => Ok(Route::Local),
         Owner::Other(node) => Ok(Route::Remote(node)),
-        Owner::Down(node) => Err(down(node)),
+        Owner::Down(node) => Err(down(view, node)),
         Owner::Unassigned => Err(unassigned_slot()),
     }
 }
@@ -269,9 +269,10 @@ fn to_common_owner<'a>(
     Ok(if differ { None } else { Some(common.unwrap_or(Route::Local)) })
 }
 
-/// Returns the error for a slot whose owner is marked down.
-pub fn down(node: &ViewNode) -> WireError {
-    WireError::ClusterDown { reason: format!("Hash slot not served: node {} is down", node.name) }
+/// Returns the error for a slot whose owner is marked down or is not ready.
+#[cold]
+pub fn down(view: &View, node: &ViewNode) -> WireError {
+    WireError::ClusterDown { reason: format!("Hash slot not served: {}", view.why_unavailable(node)) }
 }
 
 /// Returns the error for a slot that is not assigned to any node.

@@ -35,7 +35,7 @@ use failovers::Failovers;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Acquire, Ordering::Release};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Acquire, Ordering::Release};
 use std::time::Duration;
 use topology::Topology;
 
@@ -89,6 +89,8 @@ pub struct View {
     /// A copy of the metadata's protocol level, stored next to the other fields that every request reads.
     level: u16,
     pub(crate) topology: Topology,
+    /// Whether this node cannot read some of its persisted files. All views share it, and only error messages use it.
+    has_unreadable_files: Arc<AtomicBool>,
 }
 
 /// The routing information for one node of the cluster.
@@ -150,6 +152,8 @@ impl View {
             Some(before) => Arc::clone(&before.users),
             None => Arc::new(UserPermissions::new(&metadata, before.map(|before| &*before.users))),
         };
+        let has_unreadable_files = before.map_or_else(Arc::default, |before| Arc::clone(&before.has_unreadable_files));
+
         // Reuse the unchanged parts of the previous view. While partitions move, each update changes only a few of many
         // entries.
         let before = before.filter(|before| before.is_of(&metadata, member));
@@ -203,6 +207,7 @@ impl View {
             my_index,
             owns_everything: my_index != NO_OWNER && owners.iter().all(|&owner| owner == my_index),
             topology: Topology::default(),
+            has_unreadable_files,
             nodes,
             owners,
             slot_shift,
@@ -437,6 +442,24 @@ impl View {
     /// Returns `true` if `node` is this node or is marked up.
     pub fn is_reachable(&self, node: &ViewNode) -> bool {
         node.is_up || node.id == self.me
+    }
+
+    /// Returns the reason why `node` does not serve one of its slots, for an error reply.
+    pub(crate) fn why_unavailable(&self, node: &ViewNode) -> String {
+        let name = &node.name;
+
+        if node.id == self.me && self.has_unreadable_files.load(Acquire) {
+            format!("node {name} cannot read its persisted files (run dcache doctor)")
+        } else if node.is_up {
+            format!("node {name} does not serve all its slots yet")
+        } else {
+            format!("node {name} is down")
+        }
+    }
+
+    /// Records whether this node has persisted files that it cannot read, in this view and in all later ones.
+    pub fn note_unreadable_files(&self, has_any: bool) {
+        self.has_unreadable_files.store(has_any, Release);
     }
 
     /// Returns `true` if this node owns every slot, so that its local reply is valid for the whole cluster.

@@ -438,6 +438,8 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
             tracing::debug!("cannot start serving the partitions loaded from disk yet: {error}");
         }
 
+        store.core.view().note_unreadable_files(store.unreadable().is_some());
+
         let metadata = cluster.metadata();
         let is_unused = store.core.is_idle() && !store.is_in_use(&metadata) && metadata.operation().is_none();
         std::thread::park_timeout(match is_unused {

@@ -242,7 +242,7 @@ fn fragments_of(
         let owner = match view.owner(view.slot_in(database, args.get(index).unwrap_or_default())) {
             Owner::Me => None,
             Owner::Other(owner) => Some(owner.id),
-            Owner::Down(owner) => return Err(route::down(owner)),
+            Owner::Down(owner) => return Err(route::down(view, owner)),
             Owner::Unassigned => return Err(route::unassigned_slot()),
         };
         let place = match groups.len() < FRAGMENTS_MAX {

@@ -84,11 +84,14 @@ fn plan(
     let lacking = owners.iter().find(|owner| !view.is_reachable(owner) || (is_of_slots && owner.is_waited_for));
     let unreached = match (gather, lacking) {
         (Gather::Sum | Gather::Concat, Some(owner)) => {
-            return Err(WireError::ClusterDown { reason: format!("{}: its keys are unavailable", why(owner)) });
+            return Err(WireError::ClusterDown {
+                reason: format!("{}: its keys are unavailable", view.why_unavailable(owner)),
+            });
         }
         (Gather::Any, _) => None,
-        (_, lacking) => lacking
-            .map(|owner| format!("{}: its keys were skipped, but the command ran on all other nodes", why(owner))),
+        (_, lacking) => lacking.map(|owner| {
+            format!("{}: its keys were skipped, but the command ran on all other nodes", view.why_unavailable(owner))
+        }),
     };
 
     let mut here = Vec::new();
@@ -119,13 +122,6 @@ fn is_of_slots(origin: &Origin, gather: Gather) -> bool {
         Gather::Sum | Gather::Concat => true,
         Gather::Ok => origin.command.is_write(),
         Gather::Cursor | Gather::Any | Gather::Most | Gather::AnyOk => false,
-    }
-}
-
-fn why(owner: &ViewNode) -> String {
-    match owner.is_up {
-        true => format!("node {} does not serve all its slots yet", owner.name),
-        false => format!("node {} is down", owner.name),
     }
 }
 

@@ -47,7 +47,7 @@ impl Fanout {
             match view.owner(view.slot_in(0, key)) {
                 Owner::Me => leading += usize::from(leading == index),
                 Owner::Other(_) => {}
-                Owner::Down(owner) => return Err(route::down(owner)),
+                Owner::Down(owner) => return Err(route::down(view, owner)),
                 Owner::Unassigned => return Err(route::unassigned_slot()),
             }
         }
@@ -109,7 +109,7 @@ impl Fanout {
                 self.sub_requests.push(self.origin.sub_request(owner.id, request));
                 Ok(OrderedReply::OfSubRequest(self.sub_requests.len() - 1))
             }
-            Owner::Down(owner) => Err(route::down(owner)),
+            Owner::Down(owner) => Err(route::down(view, owner)),
             Owner::Unassigned => Err(route::unassigned_slot()),
         }
     }

@@ -137,7 +137,7 @@ impl Page {
             let owner = view.node(step.owner).expect("the step was planned with this view");
             if !view.is_reachable(owner) || owner.is_waited_for {
                 if self.found == 0 {
-                    return Err(unreached(owner, step.extent));
+                    return Err(unreached(view, owner, step.extent));
                 }
                 self.write(self.cursor, version, out);
                 return Ok(None);
@@ -283,12 +283,14 @@ fn next_node(view: &View, cursor: u64) -> Option<Step> {
     Some(Step { owner: owner.id, start, extent: Extent::Node { tag: owner.tag, next_tag } })
 }
 
-fn unreached(owner: &ViewNode, extent: Extent) -> WireError {
+fn unreached(view: &View, owner: &ViewNode, extent: Extent) -> WireError {
     let advice = match extent.cursor_after() {
         0 => "all other nodes have been scanned".to_string(),
         next => format!("resume scanning at cursor {next} to skip them"),
     };
-    WireError::ClusterDown { reason: format!("node {} is down: its keys cannot be scanned; {advice}", owner.name) }
+    let why = view.why_unavailable(owner);
+
+    WireError::ClusterDown { reason: format!("{why}: its keys cannot be scanned; {advice}") }
 }
 
 fn has_slot_cursor(reply: &[u8]) -> bool {

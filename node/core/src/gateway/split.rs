@@ -60,7 +60,7 @@ impl Split {
             let target = match view.owner(view.slot_in(self.origin.context.database, key)) {
                 Owner::Me => Destination::Local,
                 Owner::Other(owner) => Destination::Remote(owner.id),
-                Owner::Down(owner) => return Err(route::down(owner)),
+                Owner::Down(owner) => return Err(route::down(view, owner)),
                 Owner::Unassigned => return Err(route::unassigned_slot()),
             };
             match groups.iter_mut().find(|(known, _)| *known == target) {

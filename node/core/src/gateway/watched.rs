@@ -15,7 +15,7 @@ impl Fanout {
     pub(crate) fn watched(view: &View, origin: Origin, watched: WatchedKeys) -> Result<Fanout, WireError> {
         let sub_request = |key: &[u8]| match view.owner(view.slot_in(origin.context.database, key)) {
             Owner::Other(owner) => Ok(origin.sub_request(owner.id, &[PeerCommand::Watch.word(), key])),
-            Owner::Down(owner) => Err(route::down(owner)),
+            Owner::Down(owner) => Err(route::down(view, owner)),
             // A sub-request to this node is refused, which causes another retry.
             Owner::Me => Ok(origin.sub_request(view.me, &[PeerCommand::Watch.word(), key])),
             Owner::Unassigned => Err(route::unassigned_slot()),

@@ -87,7 +87,7 @@ pub(crate) fn all_owners(view: &View) -> Result<Vec<&ViewNode>, WireError> {
     let owners = view.owners_by_tag();
 
     match owners.iter().find(|owner| !view.is_reachable(owner) || owner.is_waited_for) {
-        Some(owner) => Err(route::down(owner)),
+        Some(owner) => Err(route::down(view, owner)),
         None => Ok(owners),
     }
 }

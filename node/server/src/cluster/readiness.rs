@@ -139,6 +139,9 @@ impl Cluster {
     pub fn poll_loading(&self) -> bool {
         let core = &self.shared.core;
         if core.saves().is_loading() && !self.is_loading_keys() {
+            // The first client may arrive before the disk thread reports this.
+            core.view().note_unreadable_files(self.shared.store.unreadable().is_some());
+
             dcache_core::maxmemory::end_load(core);
             core.saves().end_loading(process::monotonic(), core.engine().changes());
         }

@@ -339,3 +339,33 @@ fn rewrite_without_a_log_takes_a_checkpoint() {
     let (_server, mut client) = start(&unsaved, &["--save", ""]);
     assert!(client.request(&["BGREWRITEAOF"]).starts_with("-ERR"));
 }
+
+#[test]
+fn unreadable_files_are_named_as_the_cause() {
+    let home = Home::new();
+    let (server, mut client) = start(&home, &[]);
+    client.request(&["SET", "key", "saved"]);
+    stop(server);
+
+    let manifest = store_dir(&home).join("log.json");
+    std::fs::remove_file(&manifest).unwrap();
+    std::fs::create_dir(&manifest).unwrap();
+
+    let port = home.free_port();
+    let control = home.free_address();
+    let mut server = command(&home, &["--bind", home.host(), "--port", &port.to_string(), "--logfile", "redis.log"]);
+    let _server = Process(server.env("DCACHE_CONTROL", &control).spawn().unwrap());
+    let timeout = std::time::Duration::from_secs(60);
+    let mut client = wait_until("it listens", || RespClient::try_connect(&format!("{}:{port}", home.host()), timeout));
+
+    for refused in [&["GET", "key"][..], &["MSET", "a", "1", "b", "2"], &["DBSIZE"], &["SCAN", "0"]] {
+        let reply = client.request(refused);
+        assert!(reply.starts_with("-CLUSTERDOWN") && reply.contains("cannot read its persisted files"), "{reply}");
+    }
+
+    let report = wait_until("the files are reported", || {
+        let report = run(home.dcache().env("DCACHE_ENDPOINTS", &control).arg("doctor")).text().to_string();
+        report.contains("DISK-03").then_some(report)
+    });
+    assert!(report.find("DISK-03") < report.find("COPY-01") && !report.contains("nodes that are down"), "{report}");
+}
