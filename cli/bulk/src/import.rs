@@ -104,7 +104,7 @@ async fn run_import(app: &App, args: &Import) -> Result<Exit> {
         databases: args.database.clone(),
         pattern: args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec()),
         replaces: args.on_conflict == OnConflict::Replace,
-        begun: None,
+        ..ImportFilter::default()
     };
     run(app, source, wanted, (args.dry_run, args.from_start), ["imported", "would import"]).await
 }

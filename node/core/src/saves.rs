@@ -33,6 +33,8 @@ pub struct SaveSettings {
     pub interval_ms: u64,
     /// The reason why no RDB file may be written, if so.
     pub without_dump: Option<&'static str>,
+    /// Whether the data directory is removed when the node stops, so that nothing can be saved.
+    pub is_temporary: bool,
 }
 
 /// A rule that saves the keys after this much time, if they have changed this often.

@@ -34,7 +34,7 @@ pub use dcache_node_io::sys::paths::expand_dir;
 pub use dcache_node_io::sys::sockets::is_address_free;
 pub use dcache_node_io::sys::xdg;
 pub use http::{HttpRoute, control_routes};
-pub use startup::{Hooks, run};
+pub use startup::{Hooks, ImportRequest, KeyFilter, run};
 pub use stopped::SavedKeys;
 
 /// The notice that identifies a dev build, or `None` in a release build. It is not part of the version, which nodes

@@ -2,6 +2,7 @@
 
 use crate::cluster::systemd;
 use crate::cluster::{Cluster, ShutdownReason};
+use crate::config::redis::RedisConfig;
 use anyhow::Context as _;
 use dcache_cluster::metadata::Metadata;
 use dcache_core::saves::Shutdown;
@@ -42,10 +43,19 @@ pub struct StopSignals {
     is_on_terminal: bool,
     /// The TLS configuration to reload on SIGHUP.
     tls: Option<Arc<ListenerTls>>,
+    /// The options of the `SHUTDOWN` that SIGTERM and SIGINT stand for, if the node has a Redis configuration.
+    as_redis: Option<[Shutdown; 2]>,
+}
+
+/// A signal that stops the node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum StopSignal {
+    Terminate,
+    Interrupt,
 }
 
 impl StopSignals {
-    pub fn listen(tls: Option<Arc<ListenerTls>>) -> anyhow::Result<StopSignals> {
+    pub fn listen(tls: Option<Arc<ListenerTls>>, redis: &RedisConfig) -> anyhow::Result<StopSignals> {
         let listen = |kind, name| signal(kind).with_context(|| format!("cannot install the {name} handler"));
         Ok(StopSignals {
             stop: [listen(SignalKind::terminate(), "SIGTERM")?, listen(SignalKind::interrupt(), "SIGINT")?],
@@ -53,18 +63,33 @@ impl StopSignals {
             other: [listen(SignalKind::user_defined1(), "SIGUSR1")?, listen(SignalKind::user_defined2(), "SIGUSR2")?],
             is_on_terminal: std::io::stderr().is_terminal(),
             tls,
+            as_redis: redis.is_given().then(|| ["sigterm", "sigint"].map(|signal| redis.shutdown_on(signal))),
         })
     }
 
-    async fn recv(&mut self) {
+    /// Returns whether a signal ends a shutdown at once. As in Redis, a repeated SIGTERM must not abort the last save.
+    fn forces(&self, signal: StopSignal) -> bool {
+        self.as_redis.is_none() || signal == StopSignal::Interrupt
+    }
+
+    async fn until_forced(&mut self) {
+        loop {
+            let signal = self.recv().await;
+            if self.forces(signal) {
+                return;
+            }
+        }
+    }
+
+    async fn recv(&mut self) -> StopSignal {
         let [terminate, interrupt] = &mut self.stop;
         let [first, second] = &mut self.other;
         loop {
             let ignored = tokio::select! {
-                _ = terminate.recv() => return,
-                _ = interrupt.recv() => return,
+                _ = terminate.recv() => return StopSignal::Terminate,
+                _ = interrupt.recv() => return StopSignal::Interrupt,
                 _ = self.hangup.recv() => match self.is_on_terminal {
-                    true => return,
+                    true => return StopSignal::Terminate,
                     false => {
                         if let Some(tls) = &self.tls {
                             tls.schedule_check();
@@ -94,7 +119,7 @@ pub async fn wait_and_stop(
 ) -> (Option<ShutdownReason>, std::io::Result<()>) {
     let mut parts = cluster.shutdown_reason.subscribe();
     let shutdown_reason = tokio::select! {
-        () = until_signalled(&mut signals, cluster, finish_dump.is_some()) => None,
+        () = until_signalled(&mut signals, cluster) => None,
         // This cannot fail, because the sender lives as long as `cluster`.
         shutdown_reason = parts.wait_for(Option::is_some) => shutdown_reason.ok().and_then(|shutdown_reason| shutdown_reason.clone()),
         never = systemd::report(cluster) => match never {},
@@ -115,10 +140,11 @@ pub async fn wait_and_stop(
         }
         Some(ShutdownReason::OlderPeer(error)) => tracing::error!(clients, "{error}: stopping"),
         None | Some(ShutdownReason::Restart | ShutdownReason::Requested { .. }) => {
-            tracing::info!(clients, "stopping (SIGTERM or Ctrl-C again to force)");
+            let how = if signals.forces(StopSignal::Terminate) { "SIGTERM or Ctrl-C" } else { "Ctrl-C" };
+            tracing::info!(clients, "stopping ({how} again to force)");
             tokio::select! {
                 () = leave(cluster) => {}
-                () = signals.recv() => force(),
+                () = signals.until_forced() => force(),
             }
         }
     }
@@ -151,7 +177,7 @@ pub async fn wait_and_stop(
 
     let saved = tokio::select! {
         joined = ended => joined.unwrap_or_else(|error| Err(error.into())),
-        () = signals.recv() => force(),
+        () = signals.until_forced() => force(),
     };
     if let Err(error) = &saved {
         tracing::error!("cannot save all keys: {error}");
@@ -161,18 +187,18 @@ pub async fn wait_and_stop(
 }
 
 /// Waits for a stop signal. On a node with a Redis configuration, the signal acts like `SHUTDOWN` instead.
-async fn until_signalled(signals: &mut StopSignals, cluster: &Cluster, has_saver: bool) {
+async fn until_signalled(signals: &mut StopSignals, cluster: &Cluster) {
     let saves = cluster.shared.core.saves();
 
     loop {
-        signals.recv().await;
-        if !has_saver {
-            return;
-        }
-        if saves.shutdown().is_some() {
+        let signal = signals.recv().await;
+        let Some(options) = signals.as_redis else { return };
+
+        if saves.shutdown().is_none() {
+            saves.request_shutdown(options[signal as usize]);
+        } else if signals.forces(signal) {
             force();
         }
-        saves.request_shutdown(Shutdown::default());
     }
 }
 

@@ -27,8 +27,11 @@
 
 mod acl_store;
 mod banner;
+mod hooks;
 mod listeners;
 mod redis;
+
+pub use hooks::{Hooks, ImportRequest, KeyFilter};
 
 use crate::cluster::older_releases::ReleaseCheck;
 use crate::cluster::operations::snapshots;
@@ -71,10 +74,9 @@ use dcache_node_io::telemetry::audit::Audit;
 use dcache_node_io::{persist, telemetry};
 use dcache_protocol::peer::LinkKind;
 use dcache_protocol::{LEVEL, LEVEL_OLDEST, NodeId, NodeRecord, VERSION};
-use listeners::{BoundAddresses, Listeners, OwnedFile};
+use listeners::{BoundAddresses, Listeners};
 use redis::Saver;
 use std::net::TcpListener;
-use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -90,17 +92,6 @@ const LOADING_GRACE: Duration = Duration::from_millis(200);
 
 /// Maximum number of clients, regardless of the open file limit.
 const CLIENTS_MAX: u64 = 100_000;
-
-/// Imports a file over a connection to the node, and returns a summary or the reason for its failure.
-type Importer = Box<dyn FnOnce(&Path, UnixStream) -> Result<String, String> + Send>;
-
-/// The parts of a start that the command line provides.
-pub struct Hooks {
-    /// Imports the dump of a Redis configuration.
-    pub import: Importer,
-    /// Called when the node starts to accept clients.
-    pub on_accepting: fn(),
-}
 
 /// Starts a node and runs it until it shuts down.
 pub fn run(mut config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
@@ -271,7 +262,7 @@ fn serve(
     banner(&config, &me, &cluster, &bound);
     let main_runtime = runtime().context("cannot create the signal runtime")?;
     // Listen before the node reports that it is ready: from then on it may receive SIGTERM.
-    let signals = main_runtime.block_on(async { StopSignals::listen(tls) })?;
+    let signals = main_runtime.block_on(async { StopSignals::listen(tls, &config.redis) })?;
     let saver = config.redis.is_given().then(|| Saver::start(&config, &cluster)).transpose()?;
     import.map(|import| import.start(&cluster, pool.clone(), hooks.import)).transpose()?;
     if config.debug_commands {

@@ -71,8 +71,6 @@ def handle_refusal(deployment, rng, method):
     deployment.note("free the disk")
     deployment.disk.free()
 
-    # A second signal would force dcache to exit.
-    method = "SHUTDOWN" if method == "SIGTERM" else method
     deployment.note(method)
     shut_down(deployment, method)
 

@@ -23,10 +23,14 @@ fn command(home: &Home, args: &[&str]) -> Command {
 
 /// Starts a server on a new port, and waits until it is ready.
 fn start(home: &Home, args: &[&str]) -> (Process, RespClient) {
+    start_command(home, &mut command(home, args))
+}
+
+fn start_command(home: &Home, command: &mut Command) -> (Process, RespClient) {
     let port = home.free_port().to_string();
     let log = home.file("redis.log", "");
     let more = ["--bind", home.host(), "--port", &port, "--logfile", log.to_str().unwrap()];
-    let mut process = Process(command(home, args).args(more).spawn().unwrap());
+    let mut process = Process(command.args(more).spawn().unwrap());
     wait_until("the server is ready", || {
         let text = std::fs::read_to_string(&log).unwrap();
         assert!(process.0.try_wait().unwrap().is_none(), "{text}");

@@ -9,11 +9,10 @@ use super::{ImportFilter, ImportRun, ImportSource};
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::gateway::GatewayClient;
+use dcache_node::ImportRequest;
 use dcache_node::commands::Renames;
 use dcache_node::config::redis::RedisConfig;
 use dcache_protocol::text::counted;
-use std::os::unix::net::UnixStream;
-use std::path::Path;
 use std::pin::Pin;
 
 /// The directives that affect how Redis would load its files.
@@ -26,25 +25,25 @@ pub(super) struct StartupRules {
     pub renames: Renames,
 }
 
-/// Imports `file` over a connection to the node in this process, and returns a summary. Fails unless every key was read
+/// Imports a file into the node in this process, and returns a summary. Fails unless every key was read
 /// and accepted. Keys may have been evicted afterwards.
 pub fn import_at_startup<'a>(
     app: &'a App,
     redis: &RedisConfig,
-    file: &'a Path,
-    connection: UnixStream,
+    request: ImportRequest<'a>,
 ) -> Pin<Box<dyn Future<Output = Result<String>> + 'a>> {
     let rules = StartupRules {
-        is_append_only: redis.value("appendonly") == "yes" && redis.path("dbfilename").as_deref() != Some(file),
+        is_append_only: redis.value("appendonly") == "yes" && redis.path("dbfilename").as_deref() != Some(request.file),
         loads_truncated: redis.value("aof-load-truncated") == "yes",
         renames: redis.renames.clone(),
     };
 
-    Box::pin(import(app, rules, file, connection))
+    Box::pin(import(app, rules, request))
 }
 
-async fn import(app: &App, rules: StartupRules, file: &Path, connection: UnixStream) -> Result<String> {
-    let all = ImportFilter { databases: Vec::new(), pattern: None, replaces: true, begun: None };
+async fn import(app: &App, rules: StartupRules, request: ImportRequest<'_>) -> Result<String> {
+    let ImportRequest { file, connection, is_excluded } = request;
+    let all = ImportFilter { replaces: true, is_excluded, ..ImportFilter::default() };
     let source = ImportSource::at_startup(file, rules)?;
     let mut gateway = GatewayClient::over(app, connection)?;
     let evicted_before = evicted_keys(&mut gateway).await?;
@@ -63,6 +62,10 @@ async fn import(app: &App, rules: StartupRules, file: &Path, connection: UnixStr
     let mut summary = counted(report.keys().saturating_sub(evicted), "key");
     if evicted > 0 {
         summary += &format!("; {}: {MISSING}", counted(evicted, "key"));
+    }
+    if report.left_out > 0 {
+        summary +=
+            &format!("; {}: left out, because their namespace has its own files", counted(report.left_out, "key"));
     }
     for (reason, group) in report.skipped.iter().chain(&report.partly) {
         summary += &format!("; {}: {reason}", counted(group.keys, "key"));

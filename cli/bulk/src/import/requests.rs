@@ -11,6 +11,7 @@ use super::commands::Scope;
 use super::deadlines::key_id;
 use super::encoded::EncodedPipeline;
 use super::report::ImportReport;
+use dcache_node::KeyFilter;
 use dcache_protocol::glob::{Case, matches};
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::value::owned_args;
@@ -38,6 +39,8 @@ pub struct ImportFilter {
     pub databases: Vec<(u64, u16)>,
     /// A glob pattern that keys must match.
     pub pattern: Option<Vec<u8>>,
+    /// The keys to leave out, by their target database.
+    pub is_excluded: Option<KeyFilter>,
     /// Whether to overwrite existing keys.
     pub replaces: bool,
     /// The source database and key of a large value that an interrupted run wrote in part. That key is always replaced.
@@ -53,6 +56,18 @@ impl ImportFilter {
             return Some(own.ok_or_else(|| format!("database {database}: dcache has {DATABASES}; see --database")));
         }
         self.databases.iter().find(|(from, _)| *from == database).map(|(_, to)| Ok(*to))
+    }
+
+    /// Like [`ImportFilter::target`], but also returns `None` if the key is not selected.
+    fn target_of_key(&self, database: u64, key: &[u8]) -> Option<Result<u16, String>> {
+        if self.pattern.as_ref().is_some_and(|pattern| !matches(pattern, key, Case::Sensitive)) {
+            return None;
+        }
+
+        match (self.target(database)?, &self.is_excluded) {
+            (Ok(target), Some(KeyFilter(is_excluded))) if is_excluded(target, key) => None,
+            (target, _) => Some(target),
+        }
     }
 }
 
@@ -177,10 +192,10 @@ impl ImportRequests {
 
     /// Adds a key without decoding its value. The key replaces any existing one, and is not a checkpoint.
     pub fn take_whole(&mut self, key: &WholeKey<'_>) {
-        debug_assert!(self.wanted.replaces && self.wanted.pattern.is_none(), "whole keys are not filtered");
+        debug_assert!(self.wanted.replaces, "whole keys replace existing ones");
         let report = &mut self.batch.report;
 
-        match self.wanted.target(key.database) {
+        match self.wanted.target_of_key(key.database, &key.name) {
             None => report.left_out += 1,
             Some(_) if key.expires_at_ms.is_some_and(|at| at <= self.now_ms) => report.expired += 1,
             Some(Err(why)) => report.skipped(&why, &key.name),
@@ -253,9 +268,7 @@ impl ImportRequests {
     }
 
     fn begin(&mut self, key: KeyRecord) {
-        let is_requested =
-            self.wanted.pattern.as_ref().is_none_or(|pattern| matches(pattern, &key.name, Case::Sensitive));
-        let target = self.wanted.target(key.database).filter(|_| is_requested);
+        let target = self.wanted.target_of_key(key.database, &key.name);
         let report = &mut self.batch.report;
         let Some(target) = target else {
             report.left_out += 1;

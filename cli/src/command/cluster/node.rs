@@ -11,15 +11,14 @@ use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::process_title::original_args;
 use dcache_app::{App, is_describing};
 use dcache_node::config::redis::RedisConfig;
-use dcache_node::{Config, ExitAction, Hooks, StartOptions, TlsOptions};
+use dcache_node::{Config, ExitAction, Hooks, ImportRequest, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskStats, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::{NodeState, Share};
-use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
@@ -101,22 +100,17 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     }
 
     let redis = config.redis.clone();
-    let import = Box::new(move |file: &Path, connection| import_dump(&app, &redis, file, connection));
+    let import = Box::new(move |request: ImportRequest<'_>| import_dump(&app, &redis, request));
     match dcache_node::run(config, Hooks { import, on_accepting: redis_server::report_ready })? {
         ExitAction::Stop => Ok(Exit::Ok),
         ExitAction::Restart => Err(CliError::failed(format!("cannot restart {}", program.display())).why(again.exec())),
     }
 }
 
-fn import_dump(
-    app: &App,
-    redis: &RedisConfig,
-    file: &Path,
-    connection: UnixStream,
-) -> std::result::Result<String, String> {
+fn import_dump(app: &App, redis: &RedisConfig, request: ImportRequest<'_>) -> std::result::Result<String, String> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
-    let imported = runtime.block_on(dcache_bulk::import::import_at_startup(app, redis, file, connection));
+    let imported = runtime.block_on(dcache_bulk::import::import_at_startup(app, redis, request));
     imported.map_err(|error| [error.message].into_iter().chain(error.why).collect::<Vec<_>>().join(": "))
 }
 

@@ -45,7 +45,7 @@ pub fn flushdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     }
 
     context.node.replication().check_flush(context.view)?;
-    context.node.replication().interrupt_dump();
+    context.node.replicator().dump_database(context.database);
 
     // Flushing database 0 also flushes the memcached item metadata for its keys.
     let notes = (context.database == 0).then_some(dcache_protocol::namespace::NOTES_DATABASE);

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Each key is copied once, before its first change. The keys of the slots that the scan has not finished are remembered
-//! by their hashes. A value is copied whole, under its stripe lock. A flush does not copy its keys, so the dump must then
-//! start again.
+//! by their hashes. A value is copied whole, under its stripe lock. `FLUSHDB` copies its keys first too. After `FLUSHALL`,
+//! which ends Redis's save, the dump starts again.
 
 use super::barrier::{Barrier, BarrierState};
 use super::{Replication, Replicator};
@@ -133,6 +133,31 @@ impl Replication {
 }
 
 impl Replicator<'_> {
+    /// Copies the keys of `database` to the dump in progress, if any. Call this before they are flushed.
+    pub(crate) fn dump_database(&self, database: u16) {
+        let frozen_keys = &self.replication.frozen_keys.0;
+        let next_slot = || frozen_keys.lock().as_ref().filter(|it| it.interruption.is_none()).map(|it| it.next_slot);
+        let mut cursor = 0;
+
+        while let Some(next_slot) = next_slot() {
+            let mut keys: Vec<(u16, Box<[u8]>)> = Vec::new();
+            let list = &mut |entry: Visit<'_>| keys.push((entry.slot, entry.key.into()));
+            cursor = self.engine.scan_slots(&|slot| slot >= next_slot, Some(database), cursor, KEYS_PER_STEP, 0, list);
+
+            for (slot, key) in keys {
+                self.engine.lock(slot).preserve(database, &key);
+            }
+            if cursor == 0 {
+                break;
+            }
+        }
+
+        // A new dump is better than a failed save, which may stop writes.
+        if frozen_keys.lock().as_ref().is_some_and(|frozen| frozen.interruption.is_some()) {
+            self.replication.interrupt_dump();
+        }
+    }
+
     /// Takes the next step of a dump, and replaces `out` with its output.
     pub fn dump_on(&self, dump: &mut Dump, out: &mut Vec<u8>) -> DumpStep {
         out.clear();
@@ -287,13 +312,44 @@ mod tests {
     }
 
     #[test]
-    fn flush_interrupts_a_dump() {
+    fn dump_keeps_a_database_that_is_flushed() {
+        let cluster = Cluster::new(1);
+        let mut client = cluster.client(0, Gateway);
+        for number in 0..1000 {
+            client.run(&format!("SET key{number} old"));
+        }
+
+        let replicator = cluster.nodes[0].replicator();
+        let mut dump = Dump::default();
+        let mut file = Vec::new();
+        let mut out = Vec::new();
+
+        for step in 0.. {
+            let result = replicator.dump_on(&mut dump, &mut out);
+            file.append(&mut out);
+            if result != DumpStep::More {
+                break;
+            }
+
+            if step > 0 {
+                client.run("FLUSHDB");
+                client.run("SET key1 new");
+            }
+        }
+
+        let keys = keys_in(&file);
+        assert_eq!(client.run("DBSIZE"), ":1\r\n");
+        assert!(keys.len() == 1000 && keys.iter().all(|(_, value)| value == "old"), "{keys:?}");
+    }
+
+    #[test]
+    fn flushall_interrupts_a_dump() {
         let cluster = Cluster::new(1);
         let replicator = cluster.nodes[0].replicator();
         let mut dump = Dump::default();
 
         assert_eq!(replicator.dump_on(&mut dump, &mut Vec::new()), DumpStep::More);
-        cluster.client(0, Gateway).run("FLUSHDB");
+        cluster.client(0, Gateway).run("FLUSHALL");
         assert_eq!(replicator.dump_on(&mut dump, &mut Vec::new()), DumpStep::Flushed);
     }
 }

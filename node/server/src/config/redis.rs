@@ -22,6 +22,7 @@ pub use users::{UserSources, check_command_names};
 use super::StartOptions;
 use super::data_dir::Identity;
 use dcache_core::command::Renames;
+use dcache_core::saves::Shutdown;
 use dcache_core::settings::{bytes_of, check_directive};
 use dcache_core::tuning;
 use dcache_node_io::error::ConfigError;
@@ -195,6 +196,14 @@ impl RedisConfig {
     /// Returns whether every write is synced before its reply.
     pub fn is_always_synced(&self) -> bool {
         self.value("appendonly") == "yes" && self.value("appendfsync") == "always"
+    }
+
+    /// Returns the options of the `SHUTDOWN` that `sigterm` or `sigint` stands for.
+    pub fn shutdown_on(&self, signal: &str) -> Shutdown {
+        let has = |option| self.value(&format!("shutdown-on-{signal}")).split(' ').any(|word| word == option);
+        let saves = (has("save") || has("nosave")).then(|| has("save"));
+
+        Shutdown { saves, is_forced: has("force") }
     }
 
     /// Returns the file or directory with the keys of the Redis server, if it exists.

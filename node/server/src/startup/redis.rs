@@ -8,7 +8,8 @@ mod source;
 
 pub(super) use saver::Saver;
 
-use super::{Importer, OwnedFile};
+use super::hooks::{ImportRequest, Importer, KeyFilter};
+use super::listeners::OwnedFile;
 use crate::StartError;
 use crate::cluster::Cluster;
 use crate::config::Config;
@@ -28,7 +29,7 @@ use dcache_protocol::user::{DEFAULT_USER, any_command};
 use dcache_protocol::{Consistency, NamespaceSpec, Persist};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use source::{NewerDump, RedisFiles};
+use source::{Fingerprint, NewerDump, RedisFiles};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
@@ -53,6 +54,9 @@ struct Record {
     redis_files: Option<RedisFiles>,
     #[serde(skip_serializing_if = "Option::is_none")]
     newer_dump: Option<NewerDump>,
+    /// The append-only files that have been imported. They lack all later writes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    imported_log: Vec<Fingerprint>,
     /// The name of the append-only file that the write log stands in for. It helps to find this directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     log_name: Option<String>,
@@ -101,6 +105,9 @@ pub struct PendingImport {
     data_dir: PathBuf,
     /// Redis's files before the import.
     redis_files: RedisFiles,
+    is_append_only: bool,
+    /// Whether the node's own files stay, because they have the keys of other namespaces.
+    keeps_others: bool,
 }
 
 /// Logs the treatment of each directive, and applies those that belong to the metadata.
@@ -143,7 +150,12 @@ pub fn apply(
         None => None,
     };
 
-    let dump = redis.dump();
+    if known.is_some_and(RedisFiles::has_dump) && !redis_files.has_dump() && redis.persist() != Persist::Log {
+        let data_dir = config.data_dir.display();
+        tracing::warn!("the RDB file is gone, but the saved keys are loaded; to start empty, remove {data_dir} too");
+    }
+
+    let dump = redis_files.source(redis, &before.imported_log);
     let is_imported = before.is_imported || (dump.is_none() && metadata.persists());
     let mut record = Record {
         users: redis.users.keys().cloned().collect(),
@@ -154,6 +166,7 @@ pub fn apply(
             Some(known) => Some(known.confirmed_by(&redis_files, redis)),
             None => Some(redis_files.clone()),
         },
+        imported_log: before.imported_log.clone(),
         log_name: redis.log_name(),
         has_store: before.has_store,
         newer_dump: match (is_imported, &dump) {
@@ -186,7 +199,7 @@ pub fn apply(
     // The files of other namespaces stay, unless they also have the keys that are being replaced.
     let has_others = metadata.namespaces.values().any(|spec| spec.name != DEFAULT && is_on(spec.persist));
     let replaces_files = match &replaced {
-        Some(_) => redis.persist() != Persist::Off || !has_others,
+        Some(_) => is_on(metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist)) || !has_others,
         None => !is_imported && dump.is_some() && !has_others && source::has_own_files(&config.data_dir),
     };
     if replaces_files {
@@ -194,7 +207,13 @@ pub fn apply(
     }
 
     let file = replaced.or(dump.filter(|_| !is_imported));
-    Ok(file.map(|file| PendingImport { file, data_dir: config.data_dir.clone(), redis_files }))
+    Ok(file.map(|file| PendingImport {
+        is_append_only: redis.path("dbfilename").as_ref() != Some(&file),
+        file,
+        data_dir: config.data_dir.clone(),
+        redis_files,
+        keeps_others: has_others && !replaces_files,
+    }))
 }
 
 /// Makes the node's commands and its loading behave as the Redis configuration requires, if there is one.
@@ -335,7 +354,10 @@ impl PendingImport {
         server.set_nonblocking(true)?;
         let arrival = Arrival::Own(Incoming::plain(OwnedFd::from(server).into()));
         pool.give(arrival).map_err(|_| anyhow!("the node is stopping"))?;
-        let summary = cluster.shared.store.save_after(|| importer(&self.file, client));
+
+        let is_excluded = self.keeps_others.then(|| keys_of_persisted_namespaces(cluster));
+        let request = ImportRequest { file: &self.file, connection: client, is_excluded };
+        let summary = cluster.shared.store.save_after(|| importer(request));
         tracing::info!("imported {}: {}", self.file.display(), summary.map_err(|why| anyhow!(why))?);
 
         // Unless the keys have been saved, the dump is still their only copy, and the next start must load it too.
@@ -352,6 +374,19 @@ impl PendingImport {
             record.is_imported = is_saved;
             record.newer_dump = (!is_saved).then(|| NewerDump::among(&self.redis_files, &self.data_dir));
             record.redis_files = Some(self.redis_files.clone());
+            if self.is_append_only {
+                record.imported_log = self.redis_files.log().to_vec();
+            }
         })
     }
+}
+
+/// Selects the keys of the other namespaces that are persisted. Their own files are newer than the dump.
+fn keys_of_persisted_namespaces(cluster: &Cluster) -> KeyFilter {
+    let view = Arc::clone(&cluster.shared.core.view());
+
+    KeyFilter(Arc::new(move |database, key| {
+        let spec = view.namespace(view.namespace_of(view.database(database), key));
+        spec.name != DEFAULT && is_on(spec.persist)
+    }))
 }

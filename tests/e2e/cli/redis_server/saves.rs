@@ -1,6 +1,6 @@
 //! Saves, backups, restores and `SHUTDOWN`, as operators script them for Redis.
 
-use super::{command, dump, setting, start, stop};
+use super::{command, dump, setting, start, start_command, stop};
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
 
@@ -368,4 +368,101 @@ fn unreadable_files_are_named_as_the_cause() {
         report.contains("DISK-03").then_some(report)
     });
     assert!(report.find("DISK-03") < report.find("COPY-01") && !report.contains("nodes that are down"), "{report}");
+}
+
+#[test]
+fn signals_follow_their_directives() {
+    let home = Home::new();
+    for (save, option, written, expected) in [("", "save", "first", "first"), ("60 1", "nosave", "second", "first")] {
+        let (server, mut client) = start(&home, &["--save", save, "--shutdown-on-sigterm", option]);
+        client.request(&["SET", "key", written]);
+        stop(server);
+
+        assert_eq!(value(&mut start(&home, &["--save", save]).1).unwrap(), expected, "{option}");
+    }
+}
+
+#[test]
+fn repeated_sigterm_does_not_abort_the_save() {
+    let home = Home::new();
+    let (mut server, mut client) = start(&home, &[]);
+    client.request(&["SET", "key", "saved"]);
+
+    wait_until("the server has stopped", || {
+        send("TERM", server.id());
+        server.0.try_wait().unwrap()
+    });
+
+    assert_eq!(server.wait(), 0);
+    assert_eq!(value(&mut start(&home, &[]).1).unwrap(), "saved");
+}
+
+#[test]
+fn shutdown_save_fails_if_nothing_can_be_saved() {
+    let home = Home::new();
+    let (_server, mut client) = start(&home, &["--save", "", "--dbfilename", ""]);
+    client.request(&["SET", "key", "unsaved"]);
+
+    assert!(client.request(&["SHUTDOWN", "SAVE"]).starts_with("-ERR Errors trying to SHUTDOWN"));
+    assert_eq!(value(&mut client).unwrap(), "unsaved");
+}
+
+/// Like [`start`], but keeps the data directory. Without persistence, each port has its own.
+fn start_in_place(home: &Home, args: &[&str]) -> (Process, RespClient) {
+    start_command(home, command(home, args).env("DCACHE_DATA_DIR", home.path().join("own")))
+}
+
+#[test]
+fn imported_append_only_file_never_returns() {
+    let home = Home::new();
+    let start_with = |appendonly| start_in_place(&home, &["--save", "", "--appendonly", appendonly]);
+    home.file("appendonly.aof", request(&["SET", "key", "outdated"]));
+    stop(start_with("yes").0);
+
+    home.file("dump.rdb", dump(0));
+    for appendonly in ["no", "yes", "yes"] {
+        let (server, mut client) = start_with(appendonly);
+        assert_eq!(value(&mut client).unwrap(), "old");
+        stop(server);
+    }
+}
+
+/// Starts a server, and gives the keys `job:*` a write log of their own.
+fn start_with_logged_jobs(home: &Home, args: &[&str]) -> (Process, RespClient) {
+    let control = home.free_address();
+    let mut command = command(home, args);
+    command.env("DCACHE_CONTROL", &control).env("DCACHE_DATA_DIR", home.path().join("own"));
+
+    let (server, mut client) = start_command(home, &mut command);
+    home.ok(&["namespace", "set", "jobs", "--prefix", "job:", "--persist", "log", "--endpoint", &control]);
+
+    assert_eq!(client.request(&["WAITAOF", "1", "0", "0"]), "*2\r\n:1\r\n:0\r\n");
+    (server, client)
+}
+
+#[test]
+fn dump_does_not_overwrite_a_logged_namespace() {
+    let home = Home::new();
+    let (server, mut client) = start_with_logged_jobs(&home, &["--save", ""]);
+    client.request(&["MSET", "key", "dumped", "job:1", "old", "job:2", "old"]);
+    assert_eq!(client.request(&["SAVE"]), OK);
+
+    client.request(&["SET", "job:1", "new"]);
+    client.request(&["DEL", "job:2"]);
+    stop(server);
+
+    let values = start_in_place(&home, &["--save", ""]).1.request(&["MGET", "key", "job:1", "job:2"]);
+    assert_eq!(values, "*3\r\n$6\r\ndumped\r\n$3\r\nnew\r\n$-1\r\n");
+}
+
+#[test]
+fn restore_beside_another_namespace_replaces_all_keys() {
+    let home = Home::new();
+    let (server, mut client) = start_with_logged_jobs(&home, &[]);
+    client.request(&["SET", "other", "1"]);
+    stop(server);
+
+    home.file("dump.rdb", dump(0));
+    let (_server, mut client) = start_in_place(&home, &["--save", ""]);
+    assert_eq!(client.request(&["KEYS", "*"]), "*1\r\n$3\r\nkey\r\n");
 }

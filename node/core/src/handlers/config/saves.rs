@@ -54,6 +54,10 @@ impl SaveParameters {
             "save" => self.settings.points = SavePoint::parse_all(&value).ok_or("Invalid save parameters")?,
             _ => self.settings.stops_writes = switch()?,
         }
+
+        if self.settings.is_temporary && (self.is_append_only || !self.settings.points.is_empty()) {
+            return Err("nothing can be saved, because dir was not writable at startup");
+        }
         Ok(())
     }
 

@@ -52,10 +52,13 @@ enum Syntax {
     Octal,
     Policy,
     SavePoints,
+    ShutdownOptions,
 }
 
 const SWITCH: Rule = Applied(Syntax::OneOf(&["yes", "no"]));
 const TEXT: Rule = Applied(Syntax::Text);
+/// The last two are Valkey's. A stopping node always switches its partitions over.
+const SHUTDOWN_OPTIONS: [&str; 7] = ["default", "save", "nosave", "now", "force", "safe", "failover"];
 const UP_TO_16: &[&str] = &["1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15", "16"];
 
 /// Patterns of names, their rule and its explanation. The first match applies. The runtime settings that `CONFIG SET`
@@ -91,6 +94,7 @@ const RULES: &[(&str, Rule, &str)] = &[
     ("maxmemory", Applied(Syntax::Memory), "as --memory-max of the default namespace"),
     ("maxmemory-policy", Applied(Syntax::Policy), "as --eviction and --evict of the default namespace"),
     ("save", Applied(Syntax::SavePoints), "as in Redis"),
+    ("shutdown-on-sigterm shutdown-on-sigint", Applied(Syntax::ShutdownOptions), "as in Redis"),
     ("stop-writes-on-bgsave-error", SWITCH, "as in Redis"),
     ("appendonly", SWITCH, "as --persist log of the default namespace; the log is not in Redis's format"),
     ("appendfsync", Applied(Syntax::OneOf(&["always", "everysec", "no"])), "always makes the default namespace strong; otherwise the log is synced every second"),
@@ -115,7 +119,6 @@ const RULES: &[(&str, Rule, &str)] = &[
     ("proto-max-bulk-len", Differs(&["512mb", "536870912"]), "the limit is always 512 MiB"),
     ("client-query-buffer-limit maxmemory-clients", Differs(&["0", "1gb", "1073741824"]), "client buffers are limited in proportion to the node's memory"),
     ("tracking-table-max-keys", Differs(&["1000000"]), "the limit is always 1,000,000"),
-    ("shutdown-on-sig*", Differs(&["default"]), "a signal always acts like SHUTDOWN without options"),
     ("lua-enable-insecure-api lua-enable-deprecated-api", Differs(&["no"]), "scripts never have getfenv, setfenv and newproxy"),
     ("locale-collate", Differs(&["", "C", "POSIX"]), "strings are compared by their bytes"),
     ("oom-score-adj *-cpulist *_cpulist socket-mark-id bind-source-addr mptcp rdma-port", Differs(&["", "no", "0"]), "this is left to the operating system"),
@@ -225,6 +228,13 @@ impl Syntax {
             (Syntax::SavePoints, _) => {
                 let are_pairs = words.len().is_multiple_of(2) && words.iter().all(|word| word.parse::<u64>().is_ok());
                 (are_pairs.then(|| words.join(" ")), "pairs of seconds and changes, or \"\"".into())
+            }
+            (Syntax::ShutdownOptions, _) => {
+                let options = words.join(" ").to_ascii_lowercase();
+                let has = |option| options.split(' ').any(|word| word == option);
+                let are_known = options.split(' ').all(|word| SHUTDOWN_OPTIONS.contains(&word));
+                let is_valid = are_known && !(has("save") && has("nosave"));
+                (is_valid.then_some(options), "default, or now, force and one of save and nosave".into())
             }
             (Syntax::Text, [value]) => return Ok(value.clone()),
             (Syntax::OneOf(choices), [value]) => (

@@ -7,8 +7,8 @@
 //! In this order, a restart never prefers own files that are older than the RDB file, and never takes the RDB file for a
 //! backup that an operator has put in place.
 
-use super::is_default_saved;
 use super::source::{self, Fingerprint};
+use super::{is_default_saved, is_on};
 use crate::cluster::{Cluster, ShutdownReason};
 use crate::config::Config;
 use dcache_core::Node;
@@ -16,6 +16,7 @@ use dcache_core::saves::{SaveCause, SavePoint, SaveSettings, SaveTask, Shutdown}
 use dcache_core::saving::{end_save, pause_for_shutdown};
 use dcache_node_io::sys::paths::check_writable;
 use dcache_node_io::sys::{process, threads};
+use dcache_protocol::namespace::DEFAULT;
 use parking_lot::Mutex;
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -58,6 +59,7 @@ pub fn settings(config: &Config) -> SaveSettings {
         fsync: redis.value("appendfsync").into(),
         interval_ms: redis.save_interval_ms(),
         without_dump,
+        is_temporary: redis.is_data_dir_temporary,
     }
 }
 
@@ -154,10 +156,7 @@ impl Saver {
 
         let result = match &self.dump {
             Some(path) => self.save_with_dump(path, should_continue),
-            None => {
-                let changes = core.engine().changes();
-                self.cluster.shared.store.save_now().map(|()| changes)
-            }
+            None => self.save_without_dump(),
         };
 
         match &result {
@@ -186,12 +185,23 @@ impl Saver {
         saves.end_rewrite(process::monotonic(), result.is_ok());
     }
 
+    fn save_without_dump(&self) -> io::Result<u64> {
+        let persist = self.cluster.metadata().namespaces.get(DEFAULT).and_then(|spec| spec.persist);
+        if !is_on(persist) {
+            let why = self.core().saves().settings().and_then(|settings| settings.without_dump).unwrap_or_default();
+            return Err(io::Error::other(format!("there is no save point, and no RDB file is written because {why}")));
+        }
+
+        let changes = self.core().engine().changes();
+        self.cluster.shared.store.save_now().map(|()| changes)
+    }
+
     fn save_with_dump(&self, path: &Path, should_continue: &dyn Fn() -> bool) -> io::Result<u64> {
         // The name is constant, so that the file of a killed process does not stay forever.
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         let temporary = path.with_file_name(format!("temp-dcache-{name}"));
 
-        let result = self.write_files(&temporary, should_continue).and_then(|changes| {
+        let result = self.write_files(&temporary, path, should_continue).and_then(|changes| {
             fs::rename(&temporary, path)?;
             File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()?;
             source::forget_previous_dump(&self.data_dir).map_err(io::Error::other)?;
@@ -205,7 +215,7 @@ impl Saver {
         result
     }
 
-    fn write_files(&self, temporary: &Path, should_continue: &dyn Fn() -> bool) -> io::Result<u64> {
+    fn write_files(&self, temporary: &Path, path: &Path, should_continue: &dyn Fn() -> bool) -> io::Result<u64> {
         let store = &self.cluster.shared.store;
 
         // A link that someone has left under this name must not be followed.
@@ -218,7 +228,7 @@ impl Saver {
 
         let dump = Fingerprint::of(temporary)?;
         let noted = match is_default_saved(&self.cluster.metadata()) {
-            true => source::note_own_dump(&self.data_dir, dump),
+            true => source::note_own_dump(&self.data_dir, dump, Fingerprint::of(path).ok()),
             false => source::note_newer_dump(&self.data_dir, dump),
         };
 

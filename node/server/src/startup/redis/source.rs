@@ -94,6 +94,29 @@ impl RedisFiles {
         })
     }
 
+    /// Returns the append-only files.
+    pub fn log(&self) -> &[Fingerprint] {
+        &self.append_only
+    }
+
+    fn has_log(&self, log: &[Fingerprint]) -> bool {
+        let mut pairs = self.append_only.iter().zip(log);
+        self.append_only.len() == log.len() && pairs.all(|(now, then)| now.has_contents_of(then))
+    }
+
+    /// Returns whether there is an RDB file.
+    pub fn has_dump(&self) -> bool {
+        !self.dumps.is_empty()
+    }
+
+    /// Returns the file that Redis would load. Append-only files are outdated once they have been `imported`.
+    pub fn source(&self, redis: &RedisConfig, imported: &[Fingerprint]) -> Option<PathBuf> {
+        match !imported.is_empty() && self.has_log(imported) {
+            true => redis.path("dbfilename").filter(|_| self.has_dump()),
+            false => redis.dump(),
+        }
+    }
+
     /// Returns the files to remember after a start that has found the `current` ones and restores nothing.
     pub fn confirmed_by(&self, current: &RedisFiles, redis: &RedisConfig) -> RedisFiles {
         // Files that are ignored now may be restored by a later start.
@@ -113,9 +136,7 @@ impl RedisFiles {
         let redis = &config.redis;
         let is_append_only = redis.value("appendonly") == "yes";
 
-        let mut pairs = self.append_only.iter().zip(&known.append_only);
-        let is_same_log =
-            self.append_only.len() == known.append_only.len() && pairs.all(|(now, then)| now.has_contents_of(then));
+        let is_same_log = self.has_log(&known.append_only);
         let has_log = !self.append_only.is_empty();
         let data_dir = config.data_dir.display();
 
@@ -181,11 +202,12 @@ pub(super) fn note_newer_dump(data_dir: &Path, dump: Fingerprint) -> anyhow::Res
     Record::update(data_dir, |record| record.newer_dump = Some(newer))
 }
 
-/// Records that the node's own files supersede an RDB file that is about to replace the current one.
-pub(super) fn note_own_dump(data_dir: &Path, dump: Fingerprint) -> anyhow::Result<()> {
+/// Records that the node's own files supersede an RDB file that is about to replace the `current` one.
+pub(super) fn note_own_dump(data_dir: &Path, dump: Fingerprint, current: Option<Fingerprint>) -> anyhow::Result<()> {
     Record::update(data_dir, |record| {
+        // The latest known file is not the current one if its rename has failed.
         let known = record.redis_files.get_or_insert_default();
-        known.dumps.drain(..known.dumps.len().saturating_sub(1));
+        known.dumps.retain(|known| Some(*known) == current);
         known.dumps.push(dump);
         record.newer_dump = None;
         record.is_imported = true;
@@ -220,6 +242,15 @@ pub(super) fn fall_back_if_store_is_lost(record: &mut Record, config: &Config) -
             .why("Redis's append-only files lack all writes since their import, and it is unclear which keys you want")
             .hint("to load the RDB file, or to start empty if there is none, move the append-only files away")
             .hint(format!("to load the append-only files, move {} away", data_dir.display())));
+    }
+
+    if let Some(dump) = &source
+        && let Some(why) = super::saver::settings(config).without_dump
+    {
+        return Err(ConfigError::failed(format!("{} is missing", store.display()))
+            .why(format!("{} is not kept up to date, because {why}", dump.display()))
+            .hint("to start empty, move that file away")
+            .hint(format!("to load it, move {} away", data_dir.display())));
     }
 
     match source {
