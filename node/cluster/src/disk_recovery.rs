@@ -72,6 +72,9 @@ pub struct StoredPartition {
     /// The processes of this node for which the file has every committed entry of the logged namespaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub logged_by: Vec<Incarnation>,
+    /// Whether the file is unreadable only until the node has added its write log to it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_folding: bool,
 }
 
 impl StoredPartition {
@@ -264,7 +267,8 @@ impl Evidence<'_> {
         let is_early = self.config.up_to_date().any(is_absent) || self.config.replicas.iter().any(is_slow);
         let is_up_to_date = |node| self.config.up_to_date().any(|member| member.node == node);
         let is_blocked = self.holders_of(FileState::Unreadable).any(is_up_to_date);
-        if self.has_log && self.is_over && complete.is_some() {
+        let is_folding = self.found.iter().any(|(member, file)| file.is_folding && is_up_to_date(member.node));
+        if self.has_log && self.is_over && complete.is_some() && !is_folding {
             return complete;
         }
         if (is_early && !self.is_over) || (is_blocked && !is_broken(Rule::UnreadableFilesAreAwaited)) {
@@ -359,9 +363,9 @@ fn is_final_of(members: &[Member], (from, file): Found<'_>) -> bool {
 mod tests {
     use super::*;
     use crate::metadata::tests::{cluster, node};
-    use dcache_protocol::NodeRecord;
     use dcache_protocol::namespace::DEFAULT;
     use dcache_protocol::persist::Persist;
+    use dcache_protocol::{NamespaceSpec, NodeRecord};
 
     /// Returns metadata in which all nodes were killed at once. Nodes 1 and 2 were in sync for partition 0, and node 3
     /// was behind. The nodes in `back` have restarted, with their incarnation increased by 10.
@@ -443,6 +447,32 @@ mod tests {
     fn source(metadata: &Metadata, after: u64, of: &[(u64, Option<(FileState, u64)>)]) -> Option<Option<NodeId>> {
         let Command::RecoverFromDisk { recoveries } = command(metadata, after, of)? else { return None };
         Some(recoveries[0].from.map(|(source, _)| source.member.node))
+    }
+
+    #[test]
+    fn slow_fold_is_awaited_unlike_a_damaged_log() {
+        let mut metadata = killed(&[1, 2, 3]);
+        let spec = NamespaceSpec { persist: Some(Persist::Log), ..metadata.namespaces[DEFAULT].clone() };
+        metadata.apply(&Command::SetNamespace { spec: Box::new(spec) }, 0).expect("the spec changed");
+
+        for is_folding in [true, false] {
+            let mut stored = files(&metadata, &[(1, Some((false, 0))), (2, Some((false, 5))), (3, None)]);
+            let mut entries = stored.values_mut().flatten();
+
+            let primary = entries.next().expect("node 1 has an entry");
+            *primary = StoredPartition { state: FileState::Unreadable, is_folding, ..StoredPartition::default() };
+            let replica = entries.next().expect("node 2 has an entry");
+            replica.logged_by = vec![replica.written_by];
+
+            let mut waiting = LostSince::default();
+            waiting.step(Duration::ZERO, &metadata, &BTreeMap::new());
+            let recoveries = match waiting.step(2 * RECOVERY_DELAY, &metadata, &stored) {
+                Some(Command::RecoverFromDisk { recoveries }) => recoveries,
+                _ => Vec::new(),
+            };
+
+            assert_eq!(recoveries.iter().any(|recovery| recovery.partition == PartitionId(0)), !is_folding);
+        }
     }
 
     #[test]

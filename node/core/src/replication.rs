@@ -44,6 +44,7 @@ mod pacing;
 pub mod persistence_hook;
 mod prefetch;
 pub mod queue;
+mod reclassification;
 mod replicator;
 pub mod reply_buffer;
 pub(crate) mod round_records;
@@ -205,6 +206,7 @@ pub struct Replication {
     /// The changes that are on their way to the write log on disk.
     pub write_log: WriteLog,
     frozen_keys: dump::FrozenKeys,
+    pub(crate) reclassification: reclassification::Reclassification,
     /// Set by [`Replicator::trust_incomplete_files`].
     trusts_incomplete_files: AtomicBool,
     /// The partition files found at startup, until they are no longer awaited.
@@ -296,10 +298,15 @@ struct Partition {
     is_changed: AtomicBool,
     /// Set if the state machine may have work to do on the next tick.
     is_busy: AtomicBool,
-    /// The marks of all partitions, and the index of this one. See [`Partition::raise`].
-    due: Option<(due::Marks, usize)>,
     /// Set while changes are being captured for a file that is being written.
     is_tapped: AtomicBool,
+    /// Whether `disk_recovery` is [`RecoveryStage::Loading`]. Expiry reads this instead of taking the lock.
+    is_loading: AtomicBool,
+    /// The generation in which this node serves the partition without replicas, and therefore without a log. Otherwise
+    /// 0.
+    alone: AtomicU64,
+    /// The marks of all partitions, and the index of this one. See [`Partition::raise`].
+    due: Option<(due::Marks, usize)>,
     /// Set while the write log is recording. LOCK: changed under `roles`.
     is_recorded: AtomicBool,
     /// Set while the partition is listed as waiting for the write log.
@@ -312,9 +319,6 @@ struct Partition {
     /// Time at which this node last stopped serving the partition, such as for a switchover, in nanoseconds on the
     /// monotonic clock.
     ceased_at: AtomicU64,
-    /// The generation in which this node serves the partition without replicas, and therefore without a log. Otherwise
-    /// 0.
-    alone: AtomicU64,
     progress: AtomicU8,
     /// Set while this node is the destination of a move, and so also receives the partition's unreplicated keys.
     is_goal: AtomicBool,
@@ -335,8 +339,6 @@ struct Partition {
     stale: Mutex<Option<StaleSweep>>,
     /// The progress of a recovery from this node's disk. LOCK: changed under `order`, and taken last.
     disk_recovery: Mutex<RecoveryStage>,
-    /// Whether `disk_recovery` is [`RecoveryStage::Loading`]. Expiry reads this instead of taking the lock.
-    is_loading: AtomicBool,
     /// Set while the state machine's start is deferred until the partition's file is loaded. LOCK: taken last.
     awaited: Mutex<Option<AwaitedFromDisk>>,
     order: Mutex<()>,
@@ -436,6 +438,7 @@ impl Replication {
             disk_writes: DiskWrites::default(),
             write_log: WriteLog::default(),
             frozen_keys: dump::FrozenKeys::default(),
+            reclassification: reclassification::Reclassification::default(),
             trusts_incomplete_files: AtomicBool::new(false),
             files: Mutex::default(),
             chunks: Mutex::default(),
@@ -804,7 +807,10 @@ impl Replication {
         }
         let state = partition.state.lock();
         let had_all = state.ended.0 == wait.term && wait.seq <= state.ended.1;
-        let Some(replica) = &state.replica else { return if had_all { CommitState::Ready } else { CommitState::Lost } };
+        let Some(replica) = &state.replica else {
+            let on_disk = self.wait_for_pending(&state.stream, wait.seq).map(|wait| self.write_log.state(&wait));
+            return if had_all { on_disk.unwrap_or(CommitState::Ready) } else { CommitState::Lost };
+        };
         if replica.configuration().term == wait.term && replica.is_primary() {
             return if wait.seq <= replica.commit() { CommitState::Ready } else { CommitState::Waiting(wait.seq) };
         }
@@ -829,6 +835,9 @@ impl Replication {
                 state.waiters.push((wait.seq, wake));
                 self.pacing.hurry();
                 return;
+            }
+            if state.replica.is_none() && state.ended.0 == wait.term {
+                return self.wake_when_logged(&state.stream, wait.seq, wake);
             }
         }
         wake();

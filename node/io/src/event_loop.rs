@@ -29,6 +29,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
+use std::thread::Thread;
 use std::time::Duration;
 use time::Timers;
 
@@ -40,6 +41,9 @@ const PASSES_MAX: usize = 4;
 
 /// Number of ready operations after which a task yields, so that a socket that is always ready cannot starve the others.
 const BUDGET: u8 = 32;
+
+/// Number of events up to which a busy loop postpones [`unpark_later`].
+const EVENTS_PER_UNPARK_MAX: usize = 32;
 
 const REMOTE_WAKE: Token = Token(usize::MAX);
 
@@ -63,6 +67,8 @@ struct EventLoop {
     running: Cell<usize>,
     /// Number of tasks in the current pass.
     pass_size: Cell<usize>,
+    /// The threads that [`unpark_later`] has been called for.
+    to_unpark: RefCell<Vec<Thread>>,
 }
 
 #[derive(Default)]
@@ -114,6 +120,7 @@ pub fn block_on(main: impl Future<Output = ()> + 'static) -> io::Result<()> {
         timers: RefCell::default(),
         running: Cell::new(0),
         pass_size: Cell::new(0),
+        to_unpark: RefCell::default(),
     });
 
     CURRENT.set(Some(event_loop.clone()));
@@ -123,6 +130,7 @@ pub fn block_on(main: impl Future<Output = ()> + 'static) -> io::Result<()> {
     // Destructors may wake tasks and cancel timers, so they run while the loop is current and not borrowed.
     let unfinished: Vec<_> = event_loop.tasks.borrow_mut().slab.iter_mut().map(|slot| slot.task.take()).collect();
     drop(unfinished);
+    event_loop.unpark_all();
     CURRENT.take();
     result
 }
@@ -142,6 +150,18 @@ pub fn on_receive(hook: ReceiveHook) {
 fn count_received(bytes: usize) {
     let call_hook = || RECEIVE_HOOK.with_borrow(|hook| hook.as_ref().map_or(0, |hook| hook()));
     RECEIVE_LEFT.set(RECEIVE_LEFT.get().checked_sub(bytes).unwrap_or_else(call_hook));
+}
+
+/// Unparks `thread`. On a worker, that waits until no socket is ready, so that one wake-up serves many clients.
+pub fn unpark_later(thread: &Thread) {
+    CURRENT.with_borrow(|current| {
+        let Some(event_loop) = current else { return thread.unpark() };
+
+        let mut to_unpark = event_loop.to_unpark.borrow_mut();
+        if to_unpark.iter().all(|listed| listed.id() != thread.id()) {
+            to_unpark.push(thread.clone());
+        }
+    });
 }
 
 /// Returns `true` if no other task runs in this pass.
@@ -192,9 +212,12 @@ impl EventLoop {
     fn run(&self, poller: &mut mio::Poll) -> io::Result<()> {
         let mut events = Events::with_capacity(EVENTS_MAX);
         let mut pass = Vec::new();
+        let mut events_since_unpark = 0;
+
         while self.tasks.borrow().slab[0].task.is_some() {
             let until_timer = self.timers.borrow_mut().expire();
-            let is_busy = self.tasks.borrow().has_work();
+            let must_unpark = !self.to_unpark.borrow().is_empty();
+            let is_busy = must_unpark || self.tasks.borrow().has_work();
             match poller.poll(&mut events, if is_busy { Some(Duration::ZERO) } else { until_timer }) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 result => result?,
@@ -208,8 +231,22 @@ impl EventLoop {
                     self.poll_task(index);
                 }
             }
+
+            if !self.to_unpark.borrow().is_empty() {
+                events_since_unpark += events.iter().count();
+                if events.is_empty() || events_since_unpark >= EVENTS_PER_UNPARK_MAX {
+                    events_since_unpark = 0;
+                    self.unpark_all();
+                }
+            }
         }
         Ok(())
+    }
+
+    fn unpark_all(&self) {
+        for thread in self.to_unpark.borrow_mut().drain(..) {
+            thread.unpark();
+        }
     }
 
     /// Schedules the tasks that have events, followed by those that have yielded.

@@ -228,9 +228,12 @@ impl Store {
         let unreadable = self.unreadable_partitions();
         stored.retain(|file| !unreadable.contains(&file.partition));
 
+        let is_fold_running = self.awaits_fold() && self.unreadable().is_none();
         for (partitions, state) in [(unreadable, FileState::Unreadable), (self.dir.damaged(), FileState::Damaged)] {
-            let entry = |partition| StoredPartition { partition, is_empty: true, state, ..StoredPartition::default() };
-            stored.extend(partitions.into_iter().map(entry));
+            let is_folding = is_fold_running && state == FileState::Unreadable;
+            let entry = StoredPartition { is_empty: true, state, is_folding, ..StoredPartition::default() };
+
+            stored.extend(partitions.into_iter().map(|partition| StoredPartition { partition, ..entry.clone() }));
         }
         stored
     }
@@ -257,6 +260,7 @@ impl Store {
                     age_ms: now_ms.saturating_sub(known.head.written_unix_ms),
                     state: FileState::Intact,
                     logged_by: known.head.log.map(|link| link.complete_for).unwrap_or_default(),
+                    is_folding: false,
                 };
                 (file.partition, file)
             })
@@ -279,6 +283,7 @@ impl Store {
                     state: FileState::Intact,
                     is_partly_flushed: false,
                     logged_by: stored.remove(&partition).map(|file| file.logged_by).unwrap_or_default(),
+                    is_folding: false,
                 };
                 stored.insert(partition, file);
             }
@@ -298,7 +303,10 @@ impl Store {
             self.read_due(metadata);
             self.count_damaged_files(metadata);
             command = self.serve_recovered(metadata);
-            if self.locked.is_none() {
+
+            if let Some(why) = &self.locked {
+                self.fail_starting_log(why);
+            } else {
                 self.persist_invalidations(self.is_in_use(metadata));
                 // Writing files would delay the recovered partitions.
                 if command.is_none() {

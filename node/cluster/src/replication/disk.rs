@@ -118,7 +118,7 @@ impl Replica {
         let Some((withheld, primary)) = withheld.zip(self.configuration.primary) else { return };
         let Some(ack) = self.limit_ack(now, withheld.seq) else { return };
 
-        // It supersedes an acknowledgement from the same step.
+        // This one supersedes an acknowledgement from the same step.
         out.pop_if(|last| matches!(last, ReplicaOutput::Send(_, Message { body: Body::Ack { .. }, .. })));
         out.push(ReplicaOutput::Send(primary, self.message(ack)));
     }

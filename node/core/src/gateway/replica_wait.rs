@@ -100,8 +100,9 @@ pub(crate) fn wait_for_logs(
     written: &mut WrittenPartitions,
     args: Args<'_>,
 ) -> Result<Fanout, WireError> {
-    let AofWait { replicas, timeout, .. } = parse_waitaof(args)?;
-    let until = node.now() + timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX);
+    let AofWait { is_local, replicas, timeout } = parse_waitaof(args)?;
+    let timeout = if is_local || replicas > 0 { timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX) } else { Duration::ZERO };
+    let until = node.now() + timeout;
 
     let awaited = AwaitedReplicas { needs_sync: true, ..AwaitedReplicas::new(view, written, replicas, until) };
     Ok(awaited.into_fanout(view, origin, Duration::ZERO))

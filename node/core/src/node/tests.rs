@@ -109,6 +109,31 @@ fn saves_follow_a_namespace_change_before_reclassification() {
 }
 
 #[test]
+fn log_follows_a_namespace_change_before_reclassification() {
+    let cluster = Cluster::new(1);
+    let node = &cluster.nodes[0];
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    client.call(&["SET", "job:1", "v"]);
+
+    let jobs = NamespaceSpec { persist: Some(Persist::Log), ..namespace("jobs", Match::Prefix("job:".into())) };
+    let mut metadata = fixture::metadata(1);
+    metadata.namespaces.insert(jobs.name.clone(), jobs);
+    node.publish(Arc::new(metadata), None);
+
+    let log = &node.replication().write_log;
+    log.waive();
+    for held in node.replicator().savable() {
+        let base = node.replicator().adopt_file(held.partition, 0, Default::default()).expect("the node holds it");
+        node.replicator().confirm_base(base);
+    }
+
+    let before = log.end();
+
+    assert_eq!(client.call(&["DEL", "job:1"]), ":1\r\n");
+    assert!(log.end() > before, "the deletion is not logged");
+}
+
+#[test]
 fn keys_are_reclassified_when_namespaces_change() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];

@@ -80,6 +80,11 @@ impl Upkeep {
     /// Drops the stale entries that `next` would serve, and cancels any pending drop of the slots that this node gains.
     /// Called before `next` is published.
     pub fn about_to_publish(&self, node: &Node, before: &View, next: &View) {
+        // A pass that is in progress must not end, because it has not seen the new namespaces.
+        if !before.classifies_as(next) {
+            *self.sorting.lock() = Some(Sorting { next: 0, not_before: Duration::MAX });
+        }
+
         self.misplaced.about_to_publish(node, before, next);
 
         let mut lost = self.lost.lock();
@@ -255,6 +260,7 @@ impl Upkeep {
         let mut sorting = self.sorting.lock();
         if sorting.is_some_and(|walk| walk.next >= SLOTS) {
             *sorting = None;
+            node.replication().reclassification.end();
             drop(sorting);
             node.settle_namespaces();
         }

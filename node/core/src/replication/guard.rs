@@ -143,7 +143,8 @@ impl GuardedRequest<'_> {
         }
         if !self.view.is_replicated(partition) {
             // Only the write log can block such a partition.
-            let is_blocked = self.view.is_guarded() && self.replication.is_blocked(partition);
+            let kind = || self.replication.kind(self.view.namespace_of(self.database, key));
+            let is_blocked = self.view.is_guarded() && self.replication.is_blocked_for(partition, kind());
             return if is_blocked { Err(WireError::NotServing) } else { Ok(()) };
         }
         if self.replication.is_leaving.load(Relaxed) {
@@ -163,7 +164,7 @@ impl GuardedRequest<'_> {
                 return Err(WireError::NoLease);
             }
 
-            if !self.replication.is_primary(partition) || self.replication.is_blocked(partition) {
+            if !self.replication.is_primary(partition) || self.replication.is_blocked_for(partition, kind) {
                 return Err(WireError::NotServing);
             }
             // The successor of a parked primary may have committed a round that is visible in the other partition.
@@ -183,7 +184,8 @@ impl GuardedRequest<'_> {
             return Err(WireError::NoLease);
         }
         let term = self.replication.serving(partition);
-        if term == 0 || self.replication.is_blocked(partition) || !self.replication.is_numbered_as(self.view) {
+        if term == 0 || self.replication.is_blocked_for(partition, kind) || !self.replication.is_numbered_as(self.view)
+        {
             return Err(WireError::NotServing);
         }
 

@@ -81,7 +81,7 @@ impl Replicator<'_> {
 
 impl Replication {
     /// Returns the log entries whose commit proves that the replicas have this node's deletions of the keys in
-    /// `targets`.
+    /// `targets`, and a wait for the sync of the write log. Key records do not apply to a log.
     pub(crate) fn await_deletions(
         &self,
         view: &View,
@@ -101,7 +101,14 @@ impl Replication {
         }
 
         let waits: Option<Vec<CommitWait>> = numbers.into_iter().filter(is_primary).map(wait).collect();
-        waits.filter(|_| self.is_numbered_as(view)).ok_or(WireError::NotServing)
+        let mut waits = waits.filter(|_| self.is_numbered_as(view)).ok_or(WireError::NotServing)?;
+
+        // A failing log must not stop the invalidations in other namespaces.
+        let has_own_key = targets.iter().filter_map(slot_of).any(|slot| view.is_mine(slot));
+        if has_own_key && !self.write_log.is_unavailable() {
+            waits.extend(self.write_log.wait_for_sync());
+        }
+        Ok(waits)
     }
 
     /// Notes a record that is about to be stored, if it is for a key that this node may hold as a replica.

@@ -118,7 +118,8 @@ impl Replication {
                 (namespace, hash, Effect::Remove { database, slot, key })
             }
         };
-        take(namespace, key, (tags_of_value, effect))
+
+        take(self.reclassification.namespace_of(&effect, namespace), key, (tags_of_value, effect))
     }
 
     /// Returns `false` if the change must not be made. `cause` is set for a removal.

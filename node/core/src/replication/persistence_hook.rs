@@ -20,6 +20,9 @@ pub trait PersistenceHook: Send + Sync {
     /// set, only its keys become invalid.
     fn discard(&self, slots: Option<SlotRange>, database: Option<u16>);
 
+    /// Reports that a replica has applied a flush, so that a new file would lack its keys.
+    fn flush_applied(&self) {}
+
     /// Persists new invalidations. `record` is later passed to [`crate::Invalidator::load_persisted_invalidations`].
     fn record_invalidation(&self, record: &[u8]);
 }
@@ -43,6 +46,16 @@ impl Replication {
     pub(crate) fn persist_invalidations(&self, record: &[u8]) {
         if let Some(persistence_hook) = self.persistence_hook.0.get() {
             persistence_hook.record_invalidation(record);
+        }
+    }
+
+    /// Reports that a replica with `slots` has applied the flushes of `databases`, if any.
+    pub(super) fn note_applied_flushes(&self, slots: SlotRange, databases: &[Option<u16>]) {
+        // A save may have started since the flush entry arrived.
+        self.discard(Some(slots), databases);
+
+        if let Some(hook) = self.persistence_hook.0.get().filter(|_| !databases.is_empty()) {
+            hook.flush_applied();
         }
     }
 

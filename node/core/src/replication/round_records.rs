@@ -12,7 +12,7 @@
 
 use super::commit_wait::CommitWait;
 use super::write_log::Logging;
-use super::{NOTHING, PRIMARY, Partition, PartitionState, Replication};
+use super::{LOGGED, NOTHING, PRIMARY, Partition, PartitionState, Replication};
 use crate::commit::message::{put_bytes, put_round, take_bytes, take_round};
 use crate::commit::{Anchor, ChainId, RoundId};
 use crate::view::View;
@@ -245,6 +245,13 @@ impl Replication {
     pub(super) fn is_blocked(&self, number: PartitionId) -> bool {
         let is_blocked = |it: &Partition| it.has_inherited.load(Acquire) || it.lacks_base.load(Acquire);
         self.of(number).is_some_and(is_blocked)
+    }
+
+    /// Like [`Replication::is_blocked`], for a key of a namespace with the flags `kind`. Only logged keys need the disk.
+    #[inline]
+    pub(super) fn is_blocked_for(&self, number: PartitionId, kind: u16) -> bool {
+        let lacks_base = |it: &Partition| it.lacks_base.load(Acquire) && kind & LOGGED != 0;
+        self.of(number).is_some_and(|it| it.has_inherited.load(Acquire) || lacks_base(it))
     }
 
     /// Fails if a flush would reach a partition that is blocked.

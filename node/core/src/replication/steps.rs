@@ -95,6 +95,7 @@ impl Replicator<'_> {
         self.replication.has_strong.store(self.replication.kinds.iter().any(is_strong), Relaxed);
 
         let before = self.view();
+        self.replication.reclassification.follow(&before, view);
         self.replication.has_protected.store(view.namespaces().any(|(_, spec)| spec.protects_keys()), Relaxed);
         if before.metadata.namespaces != metadata.namespaces {
             self.replication.backpressure.reset();
@@ -257,14 +258,14 @@ impl Replicator<'_> {
         state.comparing = Comparing::default();
         state.reservations.release(None, &self.replication.reserved_bytes);
         self.replication.trim(partition, None);
-        self.replication.continue_stream_alone(&mut state.stream);
+        self.replication.continue_stream_alone(&state.stream);
 
         partition.in_sync.store(1, Relaxed);
         partition.addressee.store(0, Release);
         partition.is_unsettled.store(false, Release);
         partition.serving.store(config.term, Release);
-        for (_, wake) in std::mem::take(&mut state.waiters) {
-            wake();
+        for (seq, wake) in std::mem::take(&mut state.waiters) {
+            self.replication.wake_when_logged(&state.stream, seq, wake);
         }
     }
 
@@ -509,8 +510,7 @@ impl Replicator<'_> {
             self.lost_keys.add(LossCause::NoMemory, partition.refused_keys.swap(0, Relaxed));
         }
 
-        // A save may have started since the flush entry arrived.
-        self.replication.discard(Some(partition.slots), &flushes);
+        self.replication.note_applied_flushes(partition.slots, &flushes);
         stored
     }
 

@@ -3,7 +3,7 @@
 //! ```text
 //!  worker:  change ─► record ─► buffer ─► hold the reply ·········► send it
 //!  log:                         take ─► write ─► eventual replies ─┘  │
-//!  log-sync:                             fdatasync ─► strong replies ─┘
+//!  log-sync:            take ─► write ─► fdatasync ─► strong replies ─┘
 //! ```
 //!
 //! The log is one stream of records (`write_log/record.rs`), and a *log offset* is a byte position in that stream. It
@@ -32,6 +32,7 @@ pub use waits::Durability;
 pub(super) use waits::LOG;
 
 use super::effect::Effect;
+use super::prefetch::prefetch_bytes;
 use super::{LOGGED, NOTHING, Partition, Replication, Replicator, SAVED_WHILE_RUNNING, SYNCED};
 use crate::clients::Wake;
 use crate::view::View;
@@ -52,8 +53,14 @@ const BUFFER_BYTES_MAX: usize = 256 << 20;
 /// Capacity up to which a buffer is reused.
 const SPARE_BYTES_MAX: usize = 4 << 20;
 
+/// Distance and size of the part of the buffer that is prefetched after each record.
+const PREFETCH_BYTES: usize = 192;
+
 /// The records that are not on disk yet, and the replies that wait for them.
+///
+/// The flags that every request reads do not share a cache line with the fields that every write changes.
 #[derive(Default)]
+#[repr(C)]
 pub struct WriteLog {
     /// The flags of the namespaces whose changes are recorded, or 0 if none are.
     recorded: AtomicU16,
@@ -61,16 +68,23 @@ pub struct WriteLog {
     is_on: AtomicBool,
     /// Whether any logged namespace is strong.
     has_strong: AtomicBool,
+    wake_writer: OnceLock<Wake>,
+    streams: Streams,
+    _appended: NextCacheLine,
     /// LOCK: a leaf lock, which is taken under the stripe locks.
     buffer: Mutex<Buffer>,
     /// The offset of the end of the last record.
     end: AtomicU64,
     /// The offset of the end of the last record on which a strong read can depend.
     strong_end: AtomicU64,
+    _written: NextCacheLine,
     progress: Progress,
-    streams: Streams,
-    wake_writer: OnceLock<Wake>,
 }
+
+/// A marker that makes the following field start a cache line.
+#[derive(Default)]
+#[repr(align(64))]
+struct NextCacheLine;
 
 #[derive(Debug, Default)]
 struct Buffer {
@@ -191,6 +205,9 @@ impl WriteLog {
 
         let before = buffer.bytes.len();
         encode(&mut buffer);
+
+        // The writer's core has read this memory last, and the next unlock would wait for it.
+        prefetch_bytes(buffer.bytes.as_ptr_range().end.addr() + PREFETCH_BYTES, PREFETCH_BYTES);
 
         let end = buffer.end();
         self.end.store(end, Release);
@@ -315,6 +332,8 @@ impl Replicator<'_> {
             return self.switch_write_log(is_on, is_serving);
         }
 
+        // A member's chain must get no record of a standalone node.
+        log.mark_gap();
         log.streams.is_on.store(is_on, SeqCst);
         let holds_partitions = self.replication.reset_streams();
         self.switch_write_log(is_on, holds_partitions);

@@ -262,6 +262,9 @@ impl Batch {
         let wanted = self.parse(node, database, input);
 
         if self.requests.len() > 1 && !self.is_wide {
+            if node.replication().write_log.is_on() {
+                node.replication().prefetch_slots(self.keys.iter().map(|(slot, _)| *slot), false);
+            }
             node.engine().prefetch(&self.keys);
         }
 

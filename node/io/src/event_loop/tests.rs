@@ -83,3 +83,26 @@ fn timers_survive_busy_and_panicking_tasks() {
         Ok(())
     });
 }
+
+#[test]
+fn postponed_unpark_arrives_from_idle_and_busy_loops() {
+    for is_busy in [false, true] {
+        run(async move {
+            let (sender, mut unparked) = oneshot::channel();
+            let parked = std::thread::spawn(|| {
+                std::thread::park();
+                sender.send(())
+            });
+            unpark_later(parked.thread());
+
+            let (mut socket, mut other) = connected()?;
+            while is_busy && unparked.is_empty() {
+                other.write_all(b"x")?;
+                poll_fn(|context| socket.poll_read_ready(context)).await;
+                while socket.try_read(&mut [0; 4]).is_ok() {}
+            }
+
+            (&mut unparked).await.map_err(io::Error::other)
+        });
+    }
+}

@@ -16,11 +16,11 @@ mod flushes;
 pub(super) use flushes::UnsavedFlushes;
 
 use super::Store;
-use super::dir::checkpoint::Publication;
-use super::disk::FileWriter;
-use super::file::{FileHead, FileSummary, PartitionWriter};
+use super::dir::checkpoint::{FinishedFile, NewFile, Publication, sync_together};
+use super::file::{FileHead, FileSummary};
 use super::rules::DiskRules;
 use super::write_log::manifest::Manifest;
+use super::write_log::pacing::Pacer;
 use super::write_log::segment::SegmentId;
 use super::writing::{SMALL_RESERVE, WrittenFiles};
 use dcache_cluster::metadata::Metadata;
@@ -80,6 +80,11 @@ impl Store {
         self.dir.manifest().map_or(0, |manifest| end(&manifest).saturating_sub(manifest.start))
     }
 
+    /// Returns the size that the log may reach before a checkpoint.
+    pub(super) fn log_bytes_max(&self) -> u64 {
+        self.dir.bytes().max(LOG_BYTES_MIN)
+    }
+
     /// Updates the sizes that `INFO` shows.
     pub(super) fn publish_sizes(&self) {
         let log_start = self.dir.manifest().map_or(0, |manifest| manifest.start);
@@ -93,7 +98,7 @@ impl Store {
         }
 
         let log_bytes = self.log_bytes();
-        let is_too_long = log_bytes > LOG_BYTES_MIN && log_bytes > self.dir.bytes();
+        let is_too_long = log_bytes > LOG_BYTES_MIN && log_bytes > self.log_bytes_max();
         !self.is_log_live() || is_too_long || self.core.saves().is_rewrite_requested()
     }
 
@@ -234,7 +239,10 @@ impl Store {
         if publication == Publication::Single && is_broken(Rule::SegmentsAwaitTheFiles) {
             checkpoint.commit(is_window, BTreeSet::new())?;
         }
-        let result = checkpoint.write_files(written).and_then(|files| checkpoint.commit(is_window, files));
+
+        let pacer = (publication == Publication::Single).then(|| self.pace_log(first.start));
+        let result =
+            checkpoint.write_files(written, pacer.as_ref()).and_then(|files| checkpoint.commit(is_window, files));
 
         if publication == Publication::Staged && (is_window || result.is_err()) {
             self.abandon_chain();
@@ -275,7 +283,7 @@ impl Store {
 
 impl Checkpoint<'_> {
     /// Writes the partitions that need it. Returns all partitions that have a file afterwards.
-    fn write_files(&self, written: &mut WrittenFiles) -> io::Result<BTreeSet<PartitionId>> {
+    fn write_files(&self, written: &mut WrittenFiles, pacer: Option<&Pacer<'_>>) -> io::Result<BTreeSet<PartitionId>> {
         let store = self.store;
         let files = store.dir.files();
 
@@ -287,15 +295,20 @@ impl Checkpoint<'_> {
         });
 
         let mut with_files: BTreeSet<PartitionId> = files.keys().copied().collect();
+        let mut done = 0;
         for batch in due.chunks(FILES_PER_SYNC) {
             let mut unsynced = Vec::new();
             for held in batch {
-                let file = self.write_partition(held, files.contains_key(&held.partition))?;
-                unsynced.extend(file.map(|file| (held.partition, file)));
+                unsynced.extend(self.write_partition(held, files.contains_key(&held.partition))?);
+
+                done += 1;
+                if let Some(pacer) = pacer {
+                    pacer.advance(done, due.len());
+                }
             }
 
             self.publish(&unsynced)?;
-            with_files.extend(unsynced.iter().map(|(partition, _)| partition));
+            with_files.extend(unsynced.iter().map(FinishedFile::partition));
         }
         Ok(with_files)
     }
@@ -311,7 +324,7 @@ impl Checkpoint<'_> {
     }
 
     /// Writes a partition's file, and returns it unsynced. Returns `None` if it needs none.
-    fn write_partition(&self, held: &Savable, has_file: bool) -> io::Result<Option<FileWriter>> {
+    fn write_partition(&self, held: &Savable, has_file: bool) -> io::Result<Option<FinishedFile>> {
         let Checkpoint { store, occasion, .. } = *self;
         store.dir.require_free_space(held.bytes, SMALL_RESERVE)?;
 
@@ -335,7 +348,7 @@ impl Checkpoint<'_> {
     }
 
     /// Like [`Checkpoint::write_partition`], but returns `None` if the attempt was abandoned.
-    fn try_partition(&self, held: &Savable, has_file: bool) -> io::Result<Option<Option<FileWriter>>> {
+    fn try_partition(&self, held: &Savable, has_file: bool) -> io::Result<Option<Option<FinishedFile>>> {
         let Checkpoint { store, metadata, occasion, .. } = *self;
         let head = store.head_of(metadata, held.partition, self.rules.sum, occasion.is_final);
         let head = FileHead { keys: held.items, chain: Some(self.first.chain), ..head };
@@ -345,7 +358,7 @@ impl Checkpoint<'_> {
         let Some(mut saving) = replicator.begin_saving(held.partition, occasion.is_final) else { return Ok(None) };
 
         // An empty partition is saved too, because an open request may have emptied it.
-        let mut writer: Option<PartitionWriter> = None;
+        let mut writer: Option<NewFile> = None;
         let mut add = |frame: &[u8]| match &mut writer {
             Some(writer) => writer.add(frame),
             None if frame.is_empty() => Ok(()),
@@ -362,11 +375,11 @@ impl Checkpoint<'_> {
             None if has_file => create()?,
             None => return Ok(Some(None)),
         };
-        Ok(Some(Some(writer.finish_unsynced(Position { term, seq })?.0)))
+        Ok(Some(Some(writer.finish(Position { term, seq })?)))
     }
 
     /// Syncs a batch of files, and puts them into use unless they are staged.
-    fn publish(&self, files: &[(PartitionId, FileWriter)]) -> io::Result<()> {
+    fn publish(&self, files: &[FinishedFile]) -> io::Result<()> {
         sync_together(files)?;
 
         if files.is_empty() || (self.publication == Publication::Staged && !is_broken(Rule::SavesAreAtomic)) {
@@ -377,7 +390,7 @@ impl Checkpoint<'_> {
         if !is_broken(Rule::FilesAwaitTheLog) {
             self.store.flush_chain(self.first.chain, false)?;
         }
-        files.iter().try_for_each(|(partition, _)| self.store.dir.publish(self.publication, *partition))
+        files.iter().try_for_each(|file| self.store.dir.publish(file))
     }
 
     fn commit(&self, is_window: bool, mut files: BTreeSet<PartitionId>) -> io::Result<()> {
@@ -410,12 +423,4 @@ impl Checkpoint<'_> {
             Publication::Staged => store.commit_staged(self.epoch, manifest, saved_flushes),
         }
     }
-}
-
-/// Syncs several files, with far fewer commits of the disk than one after the other.
-pub(super) fn sync_together(files: &[(PartitionId, FileWriter)]) -> io::Result<()> {
-    for (_, file) in files {
-        file.0.start_writeback();
-    }
-    files.iter().try_for_each(|(_, file)| file.sync_and_release())
 }

@@ -78,7 +78,7 @@ pub struct LogLink {
     pub save: Option<u64>,
     /// The processes for which the file has every committed entry of the logged namespaces.
     pub complete_for: Vec<Incarnation>,
-    /// The namespaces that were not logged when the file was started.
+    /// The namespaces that were saved but not logged when the file was started.
     pub unlogged: Vec<String>,
 }
 

@@ -110,6 +110,13 @@ impl PersistenceHook for StoreHook {
         }
     }
 
+    fn flush_applied(&self) {
+        // The checkpoint for this node's own flush may have saved the replica before.
+        if let Some(store) = self.0.upgrade().filter(|store| store.write_log().is_of_member()) {
+            store.core.saves().request_rewrite();
+        }
+    }
+
     fn record_invalidation(&self, record: &[u8]) {
         match self.0.upgrade() {
             // A locked store cannot append to the log.

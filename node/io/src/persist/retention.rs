@@ -37,6 +37,7 @@ impl Store {
     /// Deletes all partition files and stops writing. Called when the node has been removed from its cluster.
     pub fn drop_all(&self) {
         self.is_ending.store(true, Relaxed);
+        self.abandon_chain();
         self.dir.forget(None);
         self.sweep();
     }
@@ -97,7 +98,8 @@ impl Store {
                     && config.is_some_and(|config| {
                         config.is_in_file_of(head.generation) && config.replicas.contains(&me.node)
                     });
-                if !is_needed {
+                // The node may already hold a partition that `metadata` does not give it.
+                if !is_needed && !self.core.replicator().is_based(head.partition) {
                     self.dir.forget(Some(head.partition));
                 }
             }

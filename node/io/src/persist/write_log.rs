@@ -17,11 +17,13 @@
 mod bases;
 mod fold;
 pub(super) mod manifest;
+pub(super) mod pacing;
 mod recovery;
 pub(super) mod segment;
 
 use super::Store;
 use super::disk::FileWriter;
+use crate::event_loop::unpark_later;
 use dcache_core::replication::write_log::{Batch, Durability, WriteLog};
 use manifest::Manifest;
 use parking_lot::Mutex;
@@ -57,6 +59,7 @@ pub(super) struct LogWriter {
     is_rest_discarded: AtomicBool,
     /// Whether the log on disk is that of a cluster member's previous process.
     awaits_fold: AtomicBool,
+    limit: pacing::LogLimit,
 }
 
 impl LogWriter {
@@ -128,6 +131,14 @@ impl Store {
     /// Returns whether the node has a write log that is neither in effect yet nor failing.
     pub fn is_log_starting(&self) -> bool {
         self.write_log().is_on() && !self.is_log_live() && !self.write_log().is_failing() && self.unreadable().is_none()
+    }
+
+    /// Refuses logged writes if the log has been turned on although no file can be written.
+    pub(super) fn fail_starting_log(&self, why: &str) {
+        let log = self.write_log();
+        if log.is_on() && !log.is_failing() {
+            log.set_failing(why.into());
+        }
     }
 
     /// Returns the time since the last sync of a live log.
@@ -336,9 +347,11 @@ impl Store {
 pub fn run_log(store: &Store, wake_syncer: impl Fn()) {
     let log = store.write_log();
     let thread = std::thread::current();
-    log.on_records(Arc::new(move || thread.unpark()));
+    log.on_records(Arc::new(move || unpark_later(&thread)));
 
     loop {
+        store.await_checkpoint();
+
         let written = log.reached(Durability::Written);
         store.append_to_log();
 
@@ -358,10 +371,16 @@ pub fn run_log(store: &Store, wake_syncer: impl Fn()) {
 pub fn run_log_sync(store: &Store) {
     let log = store.write_log();
     let thread = std::thread::current();
-    log.on_sync_needed(Arc::new(move || thread.unpark()));
+    log.on_sync_needed(Arc::new(move || unpark_later(&thread)));
 
     let mut due = Instant::now();
     loop {
+        // Writing here saves the wake-up of the `log` thread.
+        if log.is_sync_awaited() {
+            store.await_checkpoint();
+            store.append_to_log();
+        }
+
         let has_unsynced = log.reached(Durability::Synced) < log.reached(Durability::Written) && store.is_log_live();
         let now = Instant::now();
 

@@ -21,7 +21,9 @@ use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, In
 use dcache_protocol::namespace::{ClusterShape, REPLICAS_MAX, is_name};
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::sort::ColdCollect;
-use dcache_protocol::{Addresses, FailureTimeout, LEVEL, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
+use dcache_protocol::{
+    Addresses, FailureTimeout, LEVEL, NodeId, NodeRecord, NodeState, Persist, SLOTS, Share, VERSION,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -78,10 +80,15 @@ impl Cluster {
         let users = mine.as_ref().map(|metadata| metadata.users.clone()).or(first).unwrap_or_default();
         let inherited = mine.as_ref().map(|metadata| metadata.pin_rules.clone());
         let pin_rules = initial_pin_rules(&records, inherited.unwrap_or_default());
-        for namespace in mine.into_iter().flat_map(|metadata| metadata.namespaces.into_values()) {
-            if !namespaces.iter().any(|n| n.name == namespace.name) {
-                namespaces.push(namespace);
+        for mut namespace in mine.into_iter().flat_map(|metadata| metadata.namespaces.into_values()) {
+            if namespaces.iter().any(|n| n.name == namespace.name) {
+                continue;
             }
+
+            if namespace.persist == Some(Persist::Log) && namespace.replicas.take_if(|count| *count == 0).is_some() {
+                tracing::warn!("namespace {} is replicated from now on, because it has a write log", namespace.name);
+            }
+            namespaces.push(namespace);
         }
 
         let form = Command::Form {

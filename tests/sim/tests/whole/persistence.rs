@@ -75,6 +75,12 @@ pub async fn run_log_sync(process: Rc<Process>, world: Rc<World>) {
     loop {
         let _ = timeout(Duration::from_secs(1), process.sync_due.wait()).await;
 
+        if process.core.replication().write_log.is_sync_awaited() {
+            world.net.awake(process.index).await;
+            process.with(|_| store.append_to_log());
+            process.flush();
+        }
+
         sleep(disk_delay(&world)).await;
         world.net.awake(process.index).await;
         process.with(|_| store.sync_log());

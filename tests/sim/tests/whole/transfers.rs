@@ -14,6 +14,7 @@ use crate::client::Connection;
 use crate::net::{MS, now};
 use crate::operator;
 use crate::world::{self, World};
+use dcache_cluster::disk_recovery::RECOVERY_DELAY;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::resp::value::Value;
 use dcache_protocol::{Consistency, NodeState};
@@ -204,7 +205,8 @@ impl Scenario {
     /// Sends a pipeline. Returns `None` if the gateway has crashed or is stuck.
     async fn send(&self, connection: &mut Connection, requests: &[Vec<&str>]) -> Option<Vec<Value>> {
         let (world, began, node) = (&self.world, now(), connection.process.index);
-        let replies = connection.pipeline(world, requests, STUCK_TIMEOUT).await;
+        let outage = if world.setting.has_write_log { RECOVERY_DELAY } else { Duration::ZERO };
+        let replies = connection.pipeline(world, requests, STUCK_TIMEOUT + outage).await;
         if replies.is_none() && connection.process.is_alive.get() {
             world.violate(format!("node {node} has not replied to {requests:?} since {began:?}"));
         }

@@ -30,12 +30,14 @@ struct History {
     cuts: Vec<(u64, Position)>,
     /// The offset of the last entry.
     last_entry: u64,
+    /// The total size of the entries.
+    entry_bytes: u64,
 }
 
 /// The relation of a partition's file to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FileOrigin {
-    /// There is no file.
+    /// The partition has no file.
     Missing,
     /// The log's writer created the file in the save with this ID.
     Saved(u64),
@@ -49,6 +51,10 @@ pub struct Tail {
     start: Start,
     /// Whether the base is the partition's file. Otherwise it is empty.
     pub has_file: bool,
+    /// Whether the stream was stopped, so that a later base may have replaced this one.
+    pub is_stopped: bool,
+    /// An upper bound for the total size of the entries.
+    pub bytes_max: u64,
     slots: RangeInclusive<u16>,
     offsets: Range<u64>,
     cuts: Vec<(u64, Position)>,
@@ -81,6 +87,8 @@ impl StreamSurvey {
         Some(Tail {
             start,
             has_file: !history.empty.contains(&start.save),
+            is_stopped: stop.is_some(),
+            bytes_max: history.entry_bytes,
             slots: first.number()..=last.number(),
             offsets,
             cuts: cuts.copied().collect(),
@@ -123,7 +131,10 @@ impl StreamSurvey {
         let numbers = self.partitions_in(slots);
         for history in &mut self.histories[numbers.start().index()..=numbers.end().index()] {
             match record {
-                StreamRecord::Entry { .. } => history.last_entry = offset,
+                StreamRecord::Entry { bytes, .. } => {
+                    history.last_entry = offset;
+                    history.entry_bytes += (size_of::<u32>() + bytes.len()) as u64;
+                }
                 StreamRecord::Cut { after } => history.cuts.push((offset, after)),
                 StreamRecord::Start(start) => history.starts.push((offset, start)),
                 StreamRecord::Empty { save } => _ = history.empty.insert(save),

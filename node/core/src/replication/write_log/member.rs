@@ -268,11 +268,24 @@ impl Replication {
         partition.lacks_base.store(log.is_of_member(), Release);
     }
 
-    /// Forgets the waits of a partition that no longer has replicas, and asks for a base if it needs one.
-    pub(in crate::replication) fn continue_stream_alone(&self, stream: &mut Stream) {
-        stream.pending.clear();
+    /// Asks for a base if a partition without replicas needs one.
+    pub(in crate::replication) fn continue_stream_alone(&self, stream: &Stream) {
         if self.write_log.is_of_member() && !stream.is_based() {
             self.write_log.request_base();
+        }
+    }
+
+    /// Returns the wait that replaces the commit of the entry `seq`, if the partition has lost its replicas meanwhile.
+    pub(in crate::replication) fn wait_for_pending(&self, stream: &Stream, seq: u64) -> Option<CommitWait> {
+        let (_, end) = stream.pending.iter().rfind(|(first, _)| *first <= seq)?;
+        Some(CommitWait { seq: *end, ..self.write_log.wait_for_end() })
+    }
+
+    /// Calls `wake` once the entry `seq` of a partition that has lost its replicas is on disk.
+    pub(in crate::replication) fn wake_when_logged(&self, stream: &Stream, seq: u64, wake: Wake) {
+        match self.wait_for_pending(stream, seq) {
+            Some(wait) => self.write_log.wait_for(&wait, wake),
+            None => wake(),
         }
     }
 

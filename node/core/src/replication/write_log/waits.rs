@@ -193,7 +193,8 @@ impl WriteLog {
         self.progress.change(|state| state.has_failed_save = has_failed);
     }
 
-    /// Registers `wake` to be called when a reply waits for a sync. Only the first call takes effect.
+    /// Registers `wake` to be called when a reply waits for a sync, of records that may not be written yet. Only the first
+    /// call takes effect.
     pub fn on_sync_needed(&self, wake: Wake) {
         self.progress.wake_syncer.get_or_init(|| wake);
     }
@@ -207,9 +208,7 @@ impl WriteLog {
     pub(crate) fn request_sync(&self, offset: u64) {
         self.progress.awaited_sync.fetch_max(offset, Release);
 
-        // The writer wakes the syncer after each batch that is awaited.
-        self.wake_writer();
-        if let Some(wake) = self.progress.wake_syncer.get().filter(|_| self.reached(Durability::Written) >= offset) {
+        if let Some(wake) = self.progress.wake_syncer.get() {
             wake();
         }
     }

@@ -4,12 +4,13 @@
 //! the commit, or at the next start, so a crash leaves either all old files or all new ones.
 
 use super::{KEPT_DIR, StoreDir};
-use crate::persist::disk::unless_missing;
+use crate::persist::disk::{FileWriter, unless_missing};
 use crate::persist::file::{FileHead, FileSummary, PartitionWriter, inspect, is_corrupt};
 use crate::persist::flushed::FlushedDatabases;
 use crate::persist::seal::SecretKey;
 use crate::persist::write_log::manifest::{MANIFEST_FILE, Manifest};
 use crate::persist::write_log::segment::{SegmentId, SegmentReader, SegmentWriter};
+use dcache_cluster::replication::Position;
 use dcache_protocol::PartitionId;
 use std::collections::BTreeSet;
 use std::io;
@@ -31,6 +32,49 @@ impl Publication {
             Publication::Single => "tmp",
         }
     }
+}
+
+/// A partition file that is being written under the name for its [`Publication`].
+pub struct NewFile {
+    writer: PartitionWriter,
+    head: FileHead,
+    publication: Publication,
+}
+
+/// A [`NewFile`] that is complete, but neither synced nor in use.
+pub struct FinishedFile {
+    file: FileWriter,
+    summary: FileSummary,
+    publication: Publication,
+}
+
+impl NewFile {
+    /// Appends a frame.
+    pub fn add(&mut self, frame: &[u8]) -> io::Result<()> {
+        self.writer.add(frame)
+    }
+
+    /// Writes the footer.
+    pub fn finish(self, position: Position) -> io::Result<FinishedFile> {
+        let NewFile { writer, head, publication } = self;
+        let summary = FileSummary { head, position, bytes: writer.bytes() };
+
+        Ok(FinishedFile { file: writer.finish_unsynced(position)?.0, summary, publication })
+    }
+}
+
+impl FinishedFile {
+    pub fn partition(&self) -> PartitionId {
+        self.summary.head.partition
+    }
+}
+
+/// Syncs several files, with far fewer commits of the disk than one after the other.
+pub fn sync_together(files: &[FinishedFile]) -> io::Result<()> {
+    for finished in files {
+        finished.file.0.start_writeback();
+    }
+    files.iter().try_for_each(|finished| finished.file.sync_and_release())
 }
 
 fn flushed_meanwhile() -> io::Error {
@@ -131,19 +175,24 @@ impl StoreDir {
     }
 
     /// Starts a new file for the partition in `head`.
-    pub fn create_for(&self, publication: Publication, head: &FileHead) -> io::Result<PartitionWriter> {
+    pub fn create_for(&self, publication: Publication, head: &FileHead) -> io::Result<NewFile> {
         let head = FileHead { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head.clone() };
 
-        self.disk.create_dir_all(&self.files_dir())?;
-        let file = self.disk.create(&self.path_with(head.partition, publication.extension()))?;
-        PartitionWriter::new(file, &head, self.key.as_ref())
+        let path = self.path_with(head.partition, publication.extension());
+        let file = match unless_missing(self.disk.create(&path))? {
+            Some(file) => file,
+            None => self.disk.create_dir_all(&self.files_dir()).and_then(|()| self.disk.create(&path))?,
+        };
+
+        let writer = PartitionWriter::new(file, &head, self.key.as_ref())?;
+        Ok(NewFile { writer, head, publication })
     }
 
-    /// Replaces the partition's file with its new one, which must be complete and synced.
-    pub fn publish(&self, publication: Publication, partition: PartitionId) -> io::Result<()> {
+    /// Replaces the partition's file with its new one, which must be synced.
+    pub fn publish(&self, file: &FinishedFile) -> io::Result<()> {
         let _names = self.names.lock();
-        let path = self.path_with(partition, publication.extension());
-        self.install(&path, inspect(&*self.disk, &path)?)
+        let path = self.path_with(file.partition(), file.publication.extension());
+        self.install(&path, file.summary.clone())
     }
 
     fn install(&self, path: &Path, file: FileSummary) -> io::Result<()> {

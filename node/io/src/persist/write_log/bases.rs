@@ -14,19 +14,19 @@
 //! A partition without saved keys gets no file, because a record can say so.
 
 use super::manifest::Manifest;
+use super::pacing::Pacer;
 use super::segment::SegmentId;
 use crate::persist::Store;
-use crate::persist::checkpoint::{FILES_PER_SYNC, sync_together};
-use crate::persist::dir::checkpoint::Publication;
-use crate::persist::disk::FileWriter;
-use crate::persist::file::{FileHead, LogLink, PartitionWriter};
+use crate::persist::checkpoint::FILES_PER_SYNC;
+use crate::persist::dir::checkpoint::{FinishedFile, NewFile, Publication, sync_together};
+use crate::persist::file::{FileHead, LogLink};
 use crate::persist::rules::DiskRules;
 use crate::persist::writing::WrittenFiles;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_core::replication::saving::Savable;
 use dcache_core::replication::write_log::PendingBase;
-use dcache_protocol::PartitionId;
+use dcache_protocol::{PartitionId, Persist};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -50,6 +50,8 @@ struct Bases<'a> {
     logical_time: u64,
     /// The bases that are not durable yet.
     pending: Vec<PendingBase>,
+    /// Set during a checkpoint of a live log.
+    pacer: Option<Pacer<'a>>,
 }
 
 impl Store {
@@ -71,14 +73,13 @@ impl Store {
         let age = self.monotonic().saturating_sub(written.checkpoint_at);
         let is_interval_over = rules.every_ms.is_some_and(|every_ms| age.as_millis() >= u128::from(every_ms));
 
-        let mut bases = Bases::new(self, metadata, rules, written, Publication::Single, manifest.chain);
-        bases.write_missing()?;
+        Bases::new(self, metadata, rules, written, Publication::Single, manifest.chain).write_missing()?;
 
         let is_expiring = self.core.replicator().is_file_expiring(PartitionId(0), manifest.logical_time);
         if self.is_checkpoint_urgent() || manifest.rules != rules.sum || is_expiring {
             self.checkpoint_member(metadata, rules, written, Publication::Single)?;
         } else if is_interval_over {
-            bases.write_changed()?;
+            Bases::new(self, metadata, rules, written, Publication::Single, manifest.chain).write_changed()?;
         }
 
         match self.write_log().failure() {
@@ -141,6 +142,7 @@ impl Store {
         };
 
         let mut bases = Bases::new(self, metadata, rules, written, publication, first.chain);
+        bases.pacer = (publication == Publication::Single).then(|| self.pace_log(first.start));
         if publication == Publication::Single && is_broken(Rule::SegmentsAwaitTheFiles) {
             bases.commit(first, epoch)?;
         }
@@ -175,7 +177,9 @@ impl Store {
 
     /// Returns the link from a new file to the write log.
     pub(in crate::persist) fn new_link(&self, metadata: &Metadata) -> LogLink {
-        let unlogged = metadata.namespaces.values().filter(|spec| !metadata.is_logged(spec));
+        let saved = metadata.namespaces.values().filter(|spec| metadata.persist_of(spec) != Persist::Off);
+        let unlogged = saved.filter(|spec| !metadata.is_logged(spec));
+
         LogLink { unlogged: unlogged.map(|spec| spec.name.clone()).collect(), ..LogLink::default() }
     }
 
@@ -206,8 +210,9 @@ impl<'a> Bases<'a> {
     ) -> Bases<'a> {
         let logical_time = store.core.engine().invalidations().settled_clock();
         let saved = BTreeSet::new();
+        let pending = Vec::new();
 
-        Bases { store, metadata, rules, written, publication, chain, saved, logical_time, pending: Vec::new() }
+        Bases { store, metadata, rules, written, publication, chain, saved, logical_time, pending, pacer: None }
     }
 
     fn held(&self) -> Vec<Savable> {
@@ -233,13 +238,15 @@ impl<'a> Bases<'a> {
 
     /// Saves the partitions that have changed, for the namespaces that are not logged.
     fn write_changed(&mut self) -> io::Result<()> {
-        self.written.checkpoint_at = self.store.monotonic();
+        let begun = self.store.monotonic();
 
         let mut due = self.held();
         self.store.collect_changes(self.written, &due);
         due.retain(|held| self.written.changed.contains(&held.partition));
 
-        self.write_in_batches(&due)
+        self.write_in_batches(&due)?;
+        self.written.checkpoint_at = begun;
+        Ok(())
     }
 
     /// Saves every partition that needs the older segments.
@@ -273,7 +280,11 @@ impl<'a> Bases<'a> {
     fn write_in_batches(&mut self, due: &[Savable]) -> io::Result<()> {
         let log = self.store.write_log();
 
-        for batch in due.chunks(FILES_PER_SYNC) {
+        for (index, batch) in due.chunks(FILES_PER_SYNC).enumerate() {
+            if let Some(pacer) = &self.pacer {
+                pacer.advance(index * FILES_PER_SYNC + batch.len(), due.len());
+            }
+
             if self.publication == Publication::Single && log.is_base_wanted() {
                 log.clear_base_request();
                 self.write_missing()?;
@@ -292,8 +303,7 @@ impl<'a> Bases<'a> {
         let with_files = store.dir.files();
         let mut files = Vec::new();
         for held in batch {
-            let file = self.write_partition(held, with_files.contains_key(&held.partition))?;
-            files.extend(file.map(|file| (held.partition, file)));
+            files.extend(self.write_partition(held, with_files.contains_key(&held.partition))?);
         }
 
         sync_together(&files)?;
@@ -305,8 +315,8 @@ impl<'a> Bases<'a> {
         if !is_broken(Rule::FilesAwaitTheLog) {
             store.flush_chain(self.chain, false)?;
         }
-        for (partition, _) in &files {
-            store.dir.publish(self.publication, *partition)?;
+        for file in &files {
+            store.dir.publish(file)?;
         }
         if !files.is_empty() {
             store.dir.sync()?;
@@ -317,7 +327,7 @@ impl<'a> Bases<'a> {
     }
 
     /// Saves one partition, and returns its file unsynced. Returns `None` if it needs none, or the save was abandoned.
-    fn write_partition(&mut self, held: &Savable, has_file: bool) -> io::Result<Option<FileWriter>> {
+    fn write_partition(&mut self, held: &Savable, has_file: bool) -> io::Result<Option<FinishedFile>> {
         let Bases { store, metadata, publication, .. } = *self;
         let replicator = store.core.replicator();
         let partition = held.partition;
@@ -336,7 +346,7 @@ impl<'a> Bases<'a> {
             store.dir.create_for(publication, &head)
         };
 
-        let mut writer: Option<PartitionWriter> = None;
+        let mut writer: Option<NewFile> = None;
         let mut add = |frame: &[u8]| match &mut writer {
             Some(writer) => writer.add(frame),
             None if frame.is_empty() => Ok(()),
@@ -351,8 +361,8 @@ impl<'a> Bases<'a> {
         let Some((position, base)) = saved?.zip(base) else { return Ok(None) };
 
         let file = match writer {
-            Some(writer) => Some(writer.finish_unsynced(position)?.0),
-            None if has_file => Some(create()?.finish_unsynced(position)?.0),
+            Some(writer) => Some(writer.finish(position)?),
+            None if has_file => Some(create()?.finish(position)?),
             None => {
                 replicator.record_empty_base(base);
                 None

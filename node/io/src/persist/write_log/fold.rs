@@ -6,15 +6,14 @@
 //!
 //! A folded file has every committed write of the logged namespaces, much like one that was written at shutdown. The
 //! partitions are then recovered separately, as without a log. Until then they count as unreadable, so that the leader
-//! waits for them. A fold that is interrupted resumes with the files that it has not replaced.
+//! waits for them, without a time limit unless the fold fails. A fold that is interrupted resumes with the files that it has not replaced.
 
 use super::bases::METADATA_RESERVE;
 use super::manifest::Manifest;
 use crate::persist::Store;
-use crate::persist::checkpoint::sync_together;
 use crate::persist::dir::KEPT_DIR;
-use crate::persist::dir::checkpoint::Publication;
-use crate::persist::file::{FileHead, FileSummary, LogLink, PartitionWriter};
+use crate::persist::dir::checkpoint::{NewFile, Publication, sync_together};
+use crate::persist::file::{FileHead, FileSummary, LogLink};
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -26,7 +25,7 @@ use std::io;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
-/// Number of files that are written in one pass over the log.
+/// Maximum number of files that are written in one pass over the log.
 const FILES_PER_PASS: usize = 256;
 
 /// Size from which a partition's collected records are written.
@@ -81,9 +80,12 @@ impl Store {
         if let Err(error) = result.and_then(|()| self.drop_log()) {
             if !has_failed && !self.is_ending.load(Relaxed) {
                 self.counts.errors.fetch_add(1, Relaxed);
+                let hint = match error.kind() {
+                    io::ErrorKind::StorageFull => "free some disk space",
+                    _ => "to continue with the intact part: dcache node discard-files",
+                };
                 tracing::error!(
-                    "cannot recover the write log: {error}; retrying, unless other nodes have its partitions; to \
-                     continue with the intact part: dcache node discard-files"
+                    "cannot recover the write log: {error}; retrying, unless other nodes have its partitions; {hint}"
                 );
             }
             *self.log.unreadable.lock() = Some(error.to_string());
@@ -137,7 +139,7 @@ impl Store {
         let fold = Fold { store: self, metadata, manifest, writer, survey, end, is_whole };
         let mut tails = fold.tails();
 
-        // The records of a damaged or missing file would be lost for good.
+        // The records of a damaged or missing file would be lost permanently.
         if (!is_whole || !self.dir.damaged().is_empty())
             && let Err(error) = self.dir.keep_all()
         {
@@ -145,8 +147,14 @@ impl Store {
         }
 
         while !tails.is_empty() {
-            let rest = tails.keys().nth(FILES_PER_PASS).copied().map(|first| tails.split_off(&first));
-            fold.write_files(std::mem::replace(&mut tails, rest.unwrap_or_default()))?;
+            let count = fold.files_that_fit(&tails)?;
+            let rest = tails.keys().nth(count).copied().map(|first| tails.split_off(&first));
+
+            if let Err(error) = fold.write_files(std::mem::replace(&mut tails, rest.unwrap_or_default())) {
+                // The unfinished files may have filled the disk. The next attempt reports a failure to remove them.
+                let _ = self.dir.settle();
+                return Err(error);
+            }
         }
 
         let size = format_size(end - manifest.start);
@@ -159,17 +167,39 @@ impl Fold<'_> {
     /// Returns the streams that continue the files of this node's partitions.
     fn tails(&self) -> BTreeMap<PartitionId, Tail> {
         let files = self.store.dir.files();
+        let damaged = self.store.dir.damaged();
         let mut tails = BTreeMap::new();
 
         for (partition, config) in (0..).map(PartitionId).zip(self.metadata.table.iter()) {
             let origin = self.origin_of(files.get(&partition));
             let Some(tail) = origin.and_then(|origin| self.survey.tail(partition, origin)) else { continue };
 
+            // The damaged file may be the base of a later stream.
+            if tail.is_stopped && damaged.contains(&partition) {
+                continue;
+            }
+
             if config.replicas.contains(&self.store.core.config().id) && config.is_in_file_of(tail.generation()) {
                 tails.insert(partition, tail);
             }
         }
         tails
+    }
+
+    /// Returns how many of the first `tails` the next pass has room for. The old files stay until it ends.
+    fn files_that_fit(&self, tails: &BTreeMap<PartitionId, Tail>) -> io::Result<usize> {
+        let dir = &self.store.dir;
+        let files = dir.files();
+        let mut bytes = 0;
+
+        for (count, (partition, tail)) in tails.iter().take(FILES_PER_PASS).enumerate() {
+            bytes += files.get(partition).map_or(0, |file| file.bytes) + tail.bytes_max;
+
+            if let Err(error) = dir.require_free_space(bytes, METADATA_RESERVE) {
+                return if count == 0 { Err(error) } else { Ok(count) };
+            }
+        }
+        Ok(tails.len().min(FILES_PER_PASS))
     }
 
     /// Returns the relation of a file to the log, or `None` if the file is newer than all of the log.
@@ -199,15 +229,15 @@ impl Fold<'_> {
         }
 
         let mut files = Vec::new();
-        for ((partition, mut writer), tail) in writers.into_iter().zip(tails.values_mut()) {
+        for (mut writer, tail) in writers.into_values().zip(tails.values_mut()) {
             writer.add(&tail.take_chunk())?;
-            files.push((partition, writer.finish_unsynced(tail.position())?.0));
+            files.push(writer.finish(tail.position())?);
         }
 
         if !is_broken(Rule::ReplayedSegmentsAreSynced) {
             sync_together(&files)?;
         }
-        files.iter().try_for_each(|(partition, _)| store.dir.publish(Publication::Single, *partition))
+        files.iter().try_for_each(|file| store.dir.publish(file))
     }
 
     /// Starts a partition's new file with the contents of its old one. Returns `None` if that turns out to be damaged.
@@ -216,13 +246,12 @@ impl Fold<'_> {
         partition: PartitionId,
         tail: &Tail,
         file: Option<&FileSummary>,
-    ) -> io::Result<Option<PartitionWriter>> {
+    ) -> io::Result<Option<NewFile>> {
         let dir = &self.store.dir;
         if self.store.is_ending.load(Relaxed) {
             return Err(io::Error::new(io::ErrorKind::Interrupted, "the node is stopping"));
         }
 
-        dir.require_free_space(file.map_or(0, |file| file.bytes), METADATA_RESERVE)?;
         let mut writer = dir.create_for(Publication::Single, &self.head_of(partition, tail, file))?;
         if file.is_none() {
             return Ok(Some(writer));
@@ -265,7 +294,7 @@ impl Fold<'_> {
     fn append_entries(
         &self,
         tails: &mut BTreeMap<PartitionId, Tail>,
-        writers: &mut BTreeMap<PartitionId, PartitionWriter>,
+        writers: &mut BTreeMap<PartitionId, NewFile>,
     ) -> io::Result<()> {
         let mut unchecked_bytes = 0;
 

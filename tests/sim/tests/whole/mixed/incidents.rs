@@ -184,10 +184,13 @@ pub async fn until_mid_split(world: Rc<World>, fault: Incident) {
     }
 }
 
-fn crash(world: &World, node: usize) {
-    let has_power_failures = world.setting.mixed.is_some_and(|features| features.has(Feature::PowerFailures));
+/// Returns whether a node that crashes also loses what its disk has not synced.
+pub fn has_power_failures(world: &World) -> bool {
+    world.layout.has_write_log() && world.setting.mixed.is_some_and(|features| features.has(Feature::PowerFailures))
+}
 
-    match has_power_failures && world.layout.has_write_log() {
+fn crash(world: &World, node: usize) {
+    match has_power_failures(world) {
         true => world.lose_power(node),
         false => world.crash(node),
     }

@@ -29,6 +29,8 @@ pub struct Causes {
     pub has_just_evicted: bool,
     /// Whether any node has reported a failed save, after which it saves nothing for a while.
     has_failed_save: bool,
+    /// Whether each crash is a power failure.
+    has_power_failures: bool,
 }
 
 impl Causes {
@@ -50,6 +52,7 @@ impl Causes {
             evictions: 0,
             has_just_evicted: false,
             has_failed_save: false,
+            has_power_failures: super::incidents::has_power_failures(world),
         }
     }
 
@@ -151,9 +154,13 @@ impl Causes {
     pub fn is_unpredictable(&self, key: usize) -> bool {
         let slot = self.slots[key];
         let is_reloaded = self.newest.of_slot(slot).generation > self.audited.of_slot(slot).generation;
-        let may_be_old = self.has_failed_save || self.newest.persist_of(&self.specs[key]) == Persist::Stop;
+        let spec = &self.specs[key];
+        let may_be_old = match self.newest.is_logged(spec) {
+            true => self.has_power_failures && spec.consistency == Consistency::Eventual,
+            false => self.has_failed_save || self.newest.persist_of(spec) == Persist::Stop,
+        };
 
-        is_reloaded && self.has_fault() && may_be_old && !self.newest.is_logged(&self.specs[key])
+        is_reloaded && self.has_fault() && may_be_old
     }
 
     fn permit(&self, key: usize) -> Permit {

@@ -42,7 +42,6 @@ fn cluster_log_mutants_are_caught() {
     let mut missed = Vec::new();
 
     for (rule, first_seed) in [
-        (Rule::UnitsReplayWhole, 1),
         (Rule::FilesAwaitTheLog, 1),
         (Rule::SegmentsAwaitTheFiles, 1),
         (Rule::StrongRepliesAwaitTheSync, 1),

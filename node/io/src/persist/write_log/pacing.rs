@@ -1,0 +1,85 @@
+//! Slows the write log down if it would outgrow a checkpoint.
+//!
+//! The old segments stay until a checkpoint ends. The new ones may grow to the same size meanwhile, in step with the
+//! files that have been written, so the disk holds about three times the data. Replies wait for the log, and clients
+//! therefore slow down with it.
+
+use crate::persist::Store;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+/// Maximum delay of one batch, so that a checkpoint that is stuck stops no writes.
+const DELAY_MAX: Duration = Duration::from_millis(100);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The part of its allowance that the log may use before the first file is written.
+const HEAD_START_PERCENT: u64 = 25;
+
+/// The offset beyond which batches are delayed, or 0 outside a checkpoint.
+#[derive(Debug, Default)]
+pub(super) struct LogLimit(AtomicU64);
+
+/// The limit of the log during one checkpoint. Dropping it lifts the limit.
+pub(in crate::persist) struct Pacer<'a> {
+    limit: &'a LogLimit,
+    /// The offset at which the checkpoint began.
+    start: u64,
+    allowance_bytes: u64,
+}
+
+impl Pacer<'_> {
+    /// Reports that `done` of `all` partitions have been written.
+    pub fn advance(&self, done: usize, all: usize) {
+        let percent = HEAD_START_PERCENT + (100 - HEAD_START_PERCENT) * done as u64 / all.max(1) as u64;
+        self.limit.0.fetch_max(self.start + self.allowance_bytes / 100 * percent, Relaxed);
+    }
+}
+
+impl Drop for Pacer<'_> {
+    fn drop(&mut self) {
+        self.limit.0.store(0, Relaxed);
+    }
+}
+
+impl Store {
+    /// Limits the log for a checkpoint that began at the offset `start`.
+    pub(in crate::persist) fn pace_log(&self, start: u64) -> Pacer<'_> {
+        let pacer = Pacer { limit: &self.log.limit, start, allowance_bytes: self.log_bytes_max() };
+        pacer.advance(0, 1);
+        pacer
+    }
+
+    /// Sleeps while the log is ahead of a checkpoint.
+    pub(super) fn await_checkpoint(&self) {
+        let is_ahead = || (1..self.write_log().end()).contains(&self.log.limit.0.load(Relaxed));
+        if !is_ahead() {
+            return;
+        }
+
+        let deadline = Instant::now() + DELAY_MAX;
+        while is_ahead() && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_follows_the_checkpoint_and_ends_with_it() {
+        let limit = LogLimit::default();
+        let pacer = Pacer { limit: &limit, start: 1000, allowance_bytes: 400 };
+        let after = |done| {
+            pacer.advance(done, 3);
+            limit.0.load(Relaxed)
+        };
+        assert_eq!([0, 1, 0, 3].map(after), [1100, 1200, 1200, 1400]);
+
+        drop(pacer);
+        assert_eq!(limit.0.load(Relaxed), 0);
+    }
+}
