@@ -2,7 +2,6 @@
 
 A failover may lose the latest requests whole, so the test checks totals, not acknowledgements."""
 
-import json
 import os
 import random
 import signal
@@ -13,9 +12,9 @@ import time
 from collections import Counter
 from pathlib import Path
 
+from cluster import gateway_addresses, start_cluster, wait_until
 from wire import Error, Wire
 
-NAME = "crashes"
 BALANCE = 1000
 ELEMENTS = 20
 SCRIPT = "redis.call('DECRBY', KEYS[1], 2) redis.call('INCR', KEYS[2]) redis.call('INCR', KEYS[3])"
@@ -27,37 +26,6 @@ LISTS = {prefix: [f"{prefix}list:{number}" for number in range(10)] for prefix i
 
 # A default pin rule keeps the first BullMQ queue in one partition. The keys of the second are spread over the cluster.
 QUEUE_PREFIXES = ["bull", "spread"]
-
-
-def cli(*words):
-    result = subprocess.run([sys.argv[1], *words, "-o", "json"], capture_output=True, text=True, check=False)
-    if result.returncode != 0:
-        raise ConnectionError(result.stderr)
-    return json.loads(result.stdout)
-
-
-def wait_until(what, check):
-    deadline = time.monotonic() + 120
-    while time.monotonic() < deadline:
-        try:
-            if result := check():
-                return result
-        except (OSError, EOFError):
-            pass
-        time.sleep(0.1)
-    sys.exit(f"timed out until {what}")
-
-
-def start_cluster():
-    """Starts the nodes that are not running. Returns the process ID of each node."""
-    nodes = cli("cluster", "init", "--local", "3", "--name", NAME, "--detach")["nodes"]
-
-    def is_healthy():
-        statuses = [cli("cluster", "status", "--endpoint", f"127.0.0.1:{node['ports']['control']}") for node in nodes]
-        return not any(status["findings"] for status in statuses) and len({status["epoch"] for status in statuses}) == 1
-
-    wait_until("all replicas are in sync", is_healthy)
-    return [node["pid"] for node in nodes]
 
 
 def transfer(wire, dice):
@@ -141,7 +109,7 @@ def fill(gateway):
 
 def main():
     pids = start_cluster()
-    gateways = [node["addresses"]["gateway"] for node in cli("-c", NAME, "cluster", "status")["nodes"]]
+    gateways = gateway_addresses()
     fill(gateways[0])
 
     counts = Counter()

@@ -1,0 +1,37 @@
+"""Adds or runs Celery jobs for outages.py. The arguments are a gateway, and `produce` or `work`."""
+
+import contextlib
+import itertools
+import os
+import sys
+import time
+
+from celery import Celery
+from kombu.exceptions import OperationalError
+from redis import RedisError
+
+app = Celery("tasks", broker=f"redis://{sys.argv[1]}")
+
+
+def report(event, number):
+    # Celery redirects sys.stdout to its logger.
+    os.write(1, f"{event} {number}\n".encode())
+
+
+@app.task(name="send")
+def send(number):
+    report("done", number)
+
+
+def produce():
+    for number in itertools.count():
+        with contextlib.suppress(OperationalError, RedisError):
+            send.delay(number)
+            report("added", number)
+        time.sleep(0.01)
+
+
+if sys.argv[2] == "produce":
+    produce()
+else:
+    app.worker_main(["--quiet", "worker", "--pool=solo"])
