@@ -160,6 +160,9 @@ impl Walk<'_> {
             wait_until("every node knows the namespace", || {
                 (node.run(self.home, &["namespace", "show", &name, "-q"]).code == 0).then_some(())
             });
+            let logged = node.run(self.home, &["namespace", "set", &name, "--persist", "log"]);
+            assert_ne!(logged.code, 0, "{} accepts a write log at stage {}", node.name, self.stages);
+
             let status = status(self.home, node);
             assert_eq!(status["level"], PREVIOUS.level, "{} at stage {}: {status}", node.name, self.stages);
             let by_old_cli =

@@ -43,6 +43,9 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// A cluster member checks its free space whenever the log has grown by this many bytes.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
+/// Size up to which the synced log stays in the page cache. After a release, the next write must read its page back.
+const CACHED_BYTES_MAX: u64 = 4 << 20;
+
 /// The state of the log's threads.
 #[derive(Debug, Default)]
 pub(super) struct LogWriter {
@@ -244,13 +247,15 @@ impl Store {
         let Some(chain) = tail.chain.as_mut().filter(|chain| chain.synced < chain.written) else { return Ok(()) };
         let id = chain.id;
         let written = chain.written;
+        let is_release_due = chain.synced / CACHED_BYTES_MAX != written / CACHED_BYTES_MAX;
         let files = std::mem::take(&mut chain.unsynced);
         let has_new_segment = std::mem::take(&mut chain.has_new_segment);
         drop(tail);
 
         // A key that was invalidated before these writes must not come back with them.
         self.invalidations.sync();
-        let mut result = files.iter().try_for_each(FileWriter::sync_and_release);
+        let sync = if is_release_due { FileWriter::sync_and_release } else { FileWriter::sync };
+        let mut result = files.iter().try_for_each(sync);
         if has_new_segment {
             result = result.and_then(|()| self.dir.sync());
         }
