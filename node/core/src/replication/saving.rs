@@ -390,12 +390,15 @@ impl Replicator<'_> {
 
         // The claim is held until the last changes have been taken.
         let mut claim = None;
-        if saving.cursor.is_none() && !saving.is_final {
+        let mut is_last = saving.cursor.is_none();
+        if is_last && !saving.is_final {
             match saving.barrier.poll(&self.replication.intents, partition.slots(), self.now()) {
                 BarrierState::Reached(granted) => claim = Some(granted),
+                // A round may keep its keys until this save has repaired the log. Its records keep it whole.
+                _ if saving.as_base.is_some() && self.replication.write_log.is_halted() => {}
                 BarrierState::Queued => return SavingStep::Waiting,
                 // Keep emitting the changes, so that the tap does not overflow.
-                BarrierState::Paused => {}
+                BarrierState::Paused => is_last = false,
                 BarrierState::TimedOut => return SavingStep::Discarded,
             }
         }
@@ -404,7 +407,6 @@ impl Replicator<'_> {
         saving.log_offset = self.replication.write_log.end();
 
         let view = self.view();
-        let is_last = saving.cursor.is_none() && (saving.is_final || claim.is_some());
         let Some(pending) = self.take_pending(&view.metadata, partition, saving, is_last) else {
             return SavingStep::Discarded;
         };

@@ -41,7 +41,7 @@ use member::Streams;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32, AtomicU64};
 use waits::Progress;
 
 /// Size of the buffer at which the writer is woken although no reply waits for it.
@@ -77,6 +77,8 @@ pub struct WriteLog {
     end: AtomicU64,
     /// The offset of the end of the last record on which a strong read can depend.
     strong_end: AtomicU64,
+    /// Number of units that have records but no end record.
+    open_units: AtomicU32,
     _written: NextCacheLine,
     progress: Progress,
 }
@@ -240,7 +242,7 @@ impl WriteLog {
     #[inline]
     fn append_effect(&self, effect: (Tags<'_>, Effect<'_>), logical_time: u64, is_requested: bool, is_strong: bool) {
         self.append_at(logical_time, is_strong, |buffer| {
-            let unit = if is_requested { unit::join(buffer.end()) } else { None };
+            let unit = if is_requested { self.join_unit(buffer.end()) } else { None };
             record::put_effect(unit, effect, &mut buffer.bytes);
         });
     }

@@ -15,7 +15,7 @@
 
 use super::record::{self, Base, Start};
 use super::waits::LOG;
-use super::{Durability, WriteLog, unit};
+use super::{Durability, WriteLog};
 use crate::clients::Wake;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::effect::{self, Effect};
@@ -195,7 +195,7 @@ impl Replication {
         is_strong: bool,
     ) {
         self.write_log.append_at(self.invalidations.clock(), is_strong, |buffer| {
-            let unit = if is_requested { unit::join(buffer.end()) } else { None };
+            let unit = if is_requested { self.write_log.join_unit(buffer.end()) } else { None };
 
             record::put_entry_head(partition.slots, unit, Position::default(), &mut buffer.bytes);
             effect::push_to_chunk(effect, &mut buffer.bytes);
@@ -225,7 +225,7 @@ impl Replication {
         }
 
         let end = log.append_at(self.invalidations.clock(), has_strong, |buffer| {
-            let unit = if logging == Logging::Requested { unit::join(buffer.end()) } else { None };
+            let unit = if logging == Logging::Requested { log.join_unit(buffer.end()) } else { None };
             record::put_entry(partition.slots, unit, position, bytes, &mut buffer.bytes);
         });
 

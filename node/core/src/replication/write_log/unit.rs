@@ -45,16 +45,6 @@ pub(super) fn is_entered() -> bool {
     CURRENT.get().is_some()
 }
 
-/// Returns the ID of the current unit, if any, for an effect that is about to be appended at `offset`.
-#[inline]
-pub(super) fn join(offset: u64) -> Option<u64> {
-    let mut unit = CURRENT.get().filter(|unit| !unit.is_dissolved && !is_broken(Rule::UnitsReplayWhole))?;
-    let id = *unit.id.get_or_insert(offset);
-
-    CURRENT.set(Some(unit));
-    Some(id)
-}
-
 /// Returns whether a write may run. The first result of `decide` applies to the whole unit.
 pub(super) fn admit(decide: impl FnOnce() -> bool) -> bool {
     let Some(mut unit) = CURRENT.get() else { return decide() };
@@ -65,6 +55,24 @@ pub(super) fn admit(decide: impl FnOnce() -> bool) -> bool {
 }
 
 impl WriteLog {
+    /// Returns the ID of the current unit, if any, for an effect that is about to be appended at `offset`.
+    #[inline]
+    pub(super) fn join_unit(&self, offset: u64) -> Option<u64> {
+        let unit = CURRENT.get().filter(|unit| !unit.is_dissolved && !is_broken(Rule::UnitsReplayWhole))?;
+        if unit.id.is_some() {
+            return unit.id;
+        }
+
+        self.open_units.fetch_add(1, Relaxed);
+        CURRENT.set(Some(Unit { id: Some(offset), ..unit }));
+        Some(offset)
+    }
+
+    /// Returns whether no logged request is half done, except for anchored rounds, and none can begin.
+    pub(in crate::replication) fn is_halted(&self) -> bool {
+        self.is_unavailable() && self.open_units.load(Relaxed) == 0
+    }
+
     /// Runs a request that completes on this thread as a unit, unless it is part of another.
     #[inline]
     pub(crate) fn as_unit<T>(&self, run: impl FnOnce() -> T) -> T {
@@ -101,6 +109,7 @@ impl WriteLog {
     pub(crate) fn end_unit(&self, unit: &mut Unit) {
         if let Some(id) = std::mem::take(unit).id {
             self.append(self.has_strong.load(Relaxed), |buffer| record::put_end(id, &mut buffer.bytes));
+            self.open_units.fetch_sub(1, Relaxed);
         }
     }
 }

@@ -58,13 +58,13 @@ impl Scenario {
             return Ok(());
         }
 
-        self.stop_all().await;
+        let mut ahead = self.stop_all().await;
         while world.random(0..3) == 0 {
             self.start_all_but(None).await;
             self.await_recovery().await;
-            self.stop_all().await;
+            ahead = self.stop_all().await;
         }
-        self.restart().await
+        self.restart(ahead).await
     }
 
     /// Makes one node's disk fail, and sometimes repairs it.
@@ -83,8 +83,8 @@ impl Scenario {
         sleep(MS * world.random(0..300) as u32).await;
     }
 
-    /// Ends all processes, often in the middle of a commit.
-    async fn stop_all(&self) {
+    /// Ends all processes, often in the middle of a commit. Returns the node whose last messages were lost, if any.
+    async fn stop_all(&self) -> Option<usize> {
         let world = &self.world;
         if self.pick(&[false, true]) {
             let (observer, coordinator) = oneshot::channel();
@@ -94,8 +94,8 @@ impl Scenario {
         }
 
         // The disks then differ more than they would by chance.
-        if self.pick(&[false, false, true]) {
-            let slow = world.random(0..world.nodes().len() as u64) as usize;
+        let slow = self.pick(&[false, false, true]).then(|| world.random(0..world.nodes().len() as u64) as usize);
+        if let Some(slow) = slow {
             let lasts = MS * world.random(1..40) as u32;
             world::cut(world, |from, _| from == slow, lasts);
             sleep(lasts).await;
@@ -109,6 +109,7 @@ impl Scenario {
         world.count_success(OUTAGES.into());
         self.is_quiet.set(true);
         sleep(MS * world.random(1..300) as u32).await;
+        slow
     }
 
     async fn start_all_but(&self, absent: Option<usize>) {
@@ -143,16 +144,18 @@ impl Scenario {
         metadata.is_formed() && metadata.table.iter().all(|it| it.primary.is_some_and(|it| running.contains(&it)))
     }
 
-    /// Starts the nodes. One of them may return only after the others have recovered without its disk.
-    async fn restart(&self) -> Result<(), String> {
+    /// Starts the nodes. One of them may return only after the others have recovered without its disk. The
+    /// node whose log may be `ahead` returns last.
+    async fn restart(&self, ahead: Option<usize>) -> Result<(), String> {
         let world = &self.world;
-        let late = world.random(0..world.nodes().len() as u64) as usize;
-        let is_late = self.is_strong && world.layout.replicas > 0 && world.random(0..12) == 0;
+        let late = ahead.unwrap_or_else(|| world.random(0..world.nodes().len() as u64) as usize);
+        let is_lost = self.is_strong && world.layout.replicas > 0 && world.random(0..6) == 0;
+        let is_late = is_lost || ahead.is_some();
 
         self.start_all_but(is_late.then_some(late)).await;
         if is_late {
             sleep(Duration::from_secs(5)).await;
-            if self.has_others_in_sync(late) {
+            if is_lost && self.has_others_in_sync(late) {
                 wait_until(RECOVERY_DELAY + STUCK_TIMEOUT, || self.is_served()).await;
             }
             world.start(late).await;

@@ -56,6 +56,10 @@ fn cluster_log_mutants_are_caught() {
         let mut seeds = first_seed..first_seed + number("DCACHE_SIM_SEEDS", 300);
         let seen = seeds.find_map(|seed| Some((seed, run(seed, Some(rule))?)));
 
+        if let Some((seed, _)) = seen {
+            assert_eq!(run(seed, None), None, "seed {seed} fails without the mutant too");
+        }
+
         eprintln!("{rule:?}: {:?}", seen.as_ref().map(|(seed, violation)| (seed, violation.split(" in ").next())));
         missed.extend(seen.is_none().then_some(rule));
     }
