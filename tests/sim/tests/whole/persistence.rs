@@ -56,8 +56,7 @@ pub async fn run_log(process: Rc<Process>, world: Rc<World>) {
             false => has_records.wait().await,
         }
 
-        sleep(disk_delay(&world)).await;
-        world.net.awake(process.index).await;
+        await_disk(&process, &world).await;
         process.with(|_| store.append_to_log());
         process.flush();
 
@@ -81,17 +80,21 @@ pub async fn run_log_sync(process: Rc<Process>, world: Rc<World>) {
             process.flush();
         }
 
-        sleep(disk_delay(&world)).await;
-        world.net.awake(process.index).await;
+        await_disk(&process, &world).await;
         process.with(|_| store.sync_log());
         process.flush();
     }
 }
 
-/// Returns the duration of a write or sync of the log. Some take longer than a request across nodes.
-fn disk_delay(world: &World) -> Duration {
+/// Waits for as long as a write or sync of the log takes. Some take longer than a request across nodes.
+async fn await_disk(process: &Process, world: &World) {
     let longest_ms = if world.random(0..20) == 0 { 40 } else { 3 };
-    MS * world.random(0..longest_ms) as u32
+    sleep(MS * world.random(0..longest_ms) as u32).await;
+
+    while world.only_disk.get().is_some_and(|node| node != process.index) {
+        sleep(MS).await;
+    }
+    world.net.awake(process.index).await;
 }
 
 /// Has some of the nodes take a checkpoint, if they have a write log.

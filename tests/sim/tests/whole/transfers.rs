@@ -381,6 +381,7 @@ impl Scenario {
             metadata.is_formed()
                 && metadata.operation().is_none()
                 && metadata.table.iter().all(|partition| partition.in_sync.len() == self.copies())
+                && metadata.table.iter().all(|partition| partition.primary.is_some())
                 && self.is_redundant(metadata)
         })
     }

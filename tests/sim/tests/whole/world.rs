@@ -218,6 +218,8 @@ pub struct World {
     pub invalidated: RefCell<Invalidated>,
     /// Receives the index of the next node that asks another to commit a round.
     pub on_commit: Cell<Option<oneshot::Sender<usize>>>,
+    /// The only node whose write log makes progress, if the other disks hang.
+    pub only_disk: Cell<Option<usize>>,
     pub was_calm: Cell<bool>,
     pub probes: RefCell<Probes>,
     hasher: RefCell<DefaultHasher>,
@@ -279,6 +281,7 @@ impl World {
             staleness: RefCell::default(),
             invalidated: RefCell::default(),
             on_commit: Cell::default(),
+            only_disk: Cell::default(),
             was_calm: Cell::new(false),
             probes: RefCell::default(),
             hasher: RefCell::default(),

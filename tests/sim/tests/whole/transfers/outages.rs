@@ -83,7 +83,7 @@ impl Scenario {
         sleep(MS * world.random(0..300) as u32).await;
     }
 
-    /// Ends all processes, often in the middle of a commit. Returns the node whose last messages were lost, if any.
+    /// Ends all processes, often in the middle of a commit. Returns the node whose log may be ahead of the others, if any.
     async fn stop_all(&self) -> Option<usize> {
         let world = &self.world;
         if self.pick(&[false, true]) {
@@ -94,10 +94,13 @@ impl Scenario {
         }
 
         // The disks then differ more than they would by chance.
-        let slow = self.pick(&[false, false, true]).then(|| world.random(0..world.nodes().len() as u64) as usize);
-        if let Some(slow) = slow {
+        let ahead = self.pick(&[false, false, true]).then(|| world.random(0..world.nodes().len() as u64) as usize);
+        if let Some(ahead) = ahead {
             let lasts = MS * world.random(1..40) as u32;
-            world::cut(world, |from, _| from == slow, lasts);
+            match self.is_strong && self.pick(&[false, true]) {
+                true => world.only_disk.set(Some(ahead)),
+                false => world::cut(world, |from, _| from == ahead, lasts),
+            }
             sleep(lasts).await;
         }
 
@@ -106,10 +109,11 @@ impl Scenario {
             if loses_power { world.lose_power(node) } else { world.crash(node) }
         }
 
+        world.only_disk.set(None);
         world.count_success(OUTAGES.into());
         self.is_quiet.set(true);
         sleep(MS * world.random(1..300) as u32).await;
-        slow
+        ahead
     }
 
     async fn start_all_but(&self, absent: Option<usize>) {
@@ -149,7 +153,8 @@ impl Scenario {
     async fn restart(&self, ahead: Option<usize>) -> Result<(), String> {
         let world = &self.world;
         let late = ahead.unwrap_or_else(|| world.random(0..world.nodes().len() as u64) as usize);
-        let is_lost = self.is_strong && world.layout.replicas > 0 && world.random(0..6) == 0;
+        let odds = if ahead.is_some() { 2 } else { 12 };
+        let is_lost = self.is_strong && world.layout.replicas > 0 && world.random(0..odds) == 0;
         let is_late = is_lost || ahead.is_some();
 
         self.start_all_but(is_late.then_some(late)).await;

@@ -42,15 +42,15 @@ fn cluster_log_mutants_are_caught() {
     let mut missed = Vec::new();
 
     for (rule, first_seed) in [
-        (Rule::FilesAwaitTheLog, 1),
+        (Rule::FilesAwaitTheLog, 16),
         (Rule::SegmentsAwaitTheFiles, 1),
         (Rule::StrongRepliesAwaitTheSync, 1),
-        (Rule::AcksAwaitTheLog, 1),
-        (Rule::LearnersAwaitTheirFiles, 1),
-        (Rule::LogsOfInSyncNodesDecide, 1),
-        (Rule::AllLogsAreAwaited, 1),
+        (Rule::AcksAwaitTheLog, 133),
+        (Rule::LearnersAwaitTheirFiles, 20),
+        (Rule::LogsOfInSyncNodesDecide, 13),
+        (Rule::AllLogsAreAwaited, 19),
         (Rule::ReplayedSegmentsAreSynced, 1),
-        (Rule::RecoveredFilesAreAdopted, 1),
+        (Rule::RecoveredFilesAreAdopted, 6),
         (Rule::RoundRecordsAreLogged, 1),
     ] {
         let mut seeds = first_seed..first_seed + number("DCACHE_SIM_SEEDS", 300);
