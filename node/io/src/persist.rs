@@ -361,6 +361,7 @@ impl Store {
             locked: self.unreadable(),
             log_bytes: self.write_log().is_on().then(|| self.log_bytes()),
             log_synced_ms: self.since_log_sync().map(|age| age.as_millis() as u64),
+            log_failure: self.write_log().failure(),
         }
     }
 

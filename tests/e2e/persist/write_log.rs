@@ -50,6 +50,20 @@ fn crash_keeps_only_the_logged_namespace() {
 }
 
 #[test]
+fn stop_saves_keys_that_have_just_become_logged() {
+    let home = Home::new();
+    let (mut node, mut client) = with_log(&home, &[]);
+    client.request(&["SET", "page:1", "cached"]);
+
+    node.ok(&home, &["namespace", "set", "default", "--persist", "log"]);
+    dcache_harness::send("TERM", node.process.id());
+    assert_eq!(node.process.wait(), 0);
+
+    let node = start(&home, &[]);
+    assert_eq!(connect(&node).request(&["GET", "page:1"]), "$6\r\ncached\r\n");
+}
+
+#[test]
 fn torn_tail_is_cut_off() {
     let home = Home::new();
     let (node, mut client) = with_log(&home, &[]);

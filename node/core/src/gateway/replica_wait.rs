@@ -306,7 +306,8 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
 
 /// Handles [`PeerCommand::SyncLog`].
 pub(super) fn respond_when_synced(node: &Node, version: Version, out: &mut ReplyBuffer) -> Result<(), WireError> {
-    let wait = node.replication().write_log.wait_for_sync().ok_or(WireError::NotServing)?;
+    let log = &node.replication().write_log;
+    let wait = log.wait_for_sync().filter(|_| !log.has_uncovered_keys()).ok_or(WireError::NotServing)?;
 
     let start = out.len();
     Reply::new(out, version).ok();

@@ -36,7 +36,10 @@ use super::prefetch::prefetch_bytes;
 use super::{LOGGED, NOTHING, Partition, Replication, Replicator, SAVED_WHILE_RUNNING, SYNCED};
 use crate::clients::Wake;
 use crate::view::View;
+use dcache_cluster::metadata::Metadata;
 use dcache_engine::{Cause, NamespaceId, Tags};
+use dcache_protocol::Epoch;
+use dcache_protocol::namespace::Match;
 use member::Streams;
 use parking_lot::Mutex;
 use std::sync::OnceLock;
@@ -68,6 +71,10 @@ pub struct WriteLog {
     is_on: AtomicBool,
     /// Whether any logged namespace is strong.
     has_strong: AtomicBool,
+    /// The epoch at which the logged keys last changed while the log was on.
+    changed_epoch: AtomicU64,
+    /// The epoch at which the last complete checkpoint began.
+    covered_epoch: AtomicU64,
     wake_writer: OnceLock<Wake>,
     streams: Streams,
     _appended: NextCacheLine,
@@ -151,6 +158,16 @@ impl WriteLog {
     /// Returns the offset of the end of the last record.
     pub fn end(&self) -> u64 {
         self.end.load(Acquire)
+    }
+
+    /// Returns whether the log covers keys whose earlier changes it lacks. All partitions then need a new file.
+    pub fn has_uncovered_keys(&self) -> bool {
+        self.changed_epoch.load(Acquire) > self.covered_epoch.load(Acquire)
+    }
+
+    /// Reports that a checkpoint is complete, which began when the node's view had this `epoch`.
+    pub fn note_checkpoint(&self, epoch: Epoch) {
+        self.covered_epoch.store(epoch.0, Release);
     }
 
     /// Returns the size of the records that the writer has not taken yet.
@@ -327,6 +344,10 @@ impl Replicator<'_> {
 
         let is_on = logged().next().is_some();
         if is_on == log.is_on() {
+            // The files cannot show this, because the next change may restore the settings that they were written with.
+            if is_on && logged_keys(&self.view().metadata).ne(logged_keys(metadata)) {
+                log.changed_epoch.store(view.epoch().0, Release);
+            }
             return;
         }
 
@@ -358,6 +379,7 @@ impl Replicator<'_> {
         self.set_recorded(LOGGED, is_on);
         log.mark_gap();
 
+        log.changed_epoch.store(0, Release);
         log.progress.restart((is_on && is_serving).then(|| self.now()));
         log.is_on.store(is_on, Relaxed);
         log.release_waiters();
@@ -389,4 +411,9 @@ impl Replicator<'_> {
             }
         }
     }
+}
+
+/// Iterates over the keys of each namespace, and whether they are logged.
+fn logged_keys(metadata: &Metadata) -> impl Iterator<Item = (&Option<Match>, bool)> {
+    metadata.namespaces.values().map(|spec| (&spec.matches, metadata.is_logged(spec)))
 }

@@ -28,7 +28,7 @@ use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Position;
 use dcache_core::replication::saving::Savable;
 use dcache_core::replication::write_log::Durability;
-use dcache_protocol::PartitionId;
+use dcache_protocol::{Epoch, PartitionId};
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -99,7 +99,7 @@ impl Store {
 
         let log_bytes = self.log_bytes();
         let is_too_long = log_bytes > LOG_BYTES_MIN && log_bytes > self.log_bytes_max();
-        !self.is_log_live() || is_too_long || self.core.saves().is_rewrite_requested()
+        !self.is_log_complete() || is_too_long || self.core.saves().is_rewrite_requested()
     }
 
     /// Takes a checkpoint if one is due.
@@ -182,6 +182,7 @@ impl Store {
             self.core.saves().begin_rewrite(self.monotonic());
         }
 
+        let view_epoch = self.core.view().epoch();
         let result = loop {
             let epoch = self.dir.epoch();
             let result = self.attempt_checkpoint(metadata, rules, written, occasion, epoch);
@@ -197,13 +198,19 @@ impl Store {
             self.core.saves().end_rewrite(self.monotonic(), result.is_ok());
         }
         match &result {
-            Ok(()) => written.note_checkpoint(self.monotonic()),
+            Ok(()) => self.note_checkpoint(written, view_epoch),
             Err(error) if !self.is_log_live() && self.write_log().is_on() => {
                 self.write_log().set_failing(error.to_string());
             }
             Err(_) => {}
         }
         result
+    }
+
+    /// Records the end of a checkpoint that began when the node's view had `view_epoch`.
+    pub(super) fn note_checkpoint(&self, written: &mut WrittenFiles, view_epoch: Epoch) {
+        written.note_checkpoint(self.monotonic());
+        self.write_log().note_checkpoint(view_epoch);
     }
 
     fn attempt_checkpoint(
@@ -265,7 +272,7 @@ impl Store {
     ) -> io::Result<()> {
         self.append_to_log();
 
-        if let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_live() && rules.is_all_logged) {
+        if let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_complete() && rules.is_all_logged) {
             let synced = self.flush_chain(manifest.chain, false)?;
 
             // This only helps to detect later damage, so a full disk need not fail the shutdown.
@@ -319,6 +326,7 @@ impl Checkpoint<'_> {
         let Some(FileSummary { head, .. }) = file else { return held.items > 0 };
 
         needs_final
+            || self.store.write_log().has_uncovered_keys()
             || head.rules != self.rules.sum
             || self.store.core.replicator().is_file_expiring(held.partition, head.logical_time)
     }

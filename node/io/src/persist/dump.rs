@@ -95,7 +95,7 @@ impl Store {
         let metadata = &self.core.view().metadata;
         let Some(rules) = self.rules(metadata).filter(|rules| rules.survives_crash) else { return Ok(()) };
 
-        if let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_live() && rules.is_all_logged) {
+        if let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_complete() && rules.is_all_logged) {
             return self.flush_chain(manifest.chain, false).map(drop);
         }
 

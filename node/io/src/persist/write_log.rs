@@ -131,6 +131,11 @@ impl Store {
         self.log.is_live.load(Acquire)
     }
 
+    /// Returns whether a restart would recover all logged keys, including those that were not always logged.
+    pub(super) fn is_log_complete(&self) -> bool {
+        self.is_log_live() && !self.write_log().has_uncovered_keys()
+    }
+
     /// Returns whether the node has a write log that is neither in effect yet nor failing.
     pub fn is_log_starting(&self) -> bool {
         self.write_log().is_on() && !self.is_log_live() && !self.write_log().is_failing() && self.unreadable().is_none()

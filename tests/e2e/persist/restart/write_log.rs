@@ -88,6 +88,25 @@ fn log_protects_writes_right_after_it_is_set() {
 }
 
 #[test]
+fn namespace_that_leaves_the_log_briefly_is_saved_again() {
+    let home = Home::for_failover();
+    let mut nodes = cluster(&home, 2, LOGGED, &[]);
+    fill(&nodes[0].gateway, "s:old", VALUE);
+
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    let listing = client.request(&["KEYS", "s:*"]);
+    let delete: Vec<&str> = ["DEL"].into_iter().chain(listing.lines().filter(|line| line.starts_with("s:"))).collect();
+
+    nodes[0].ok(&home, &["namespace", "set", "strong", "--persist", "off"]);
+    client.request(&delete);
+    nodes[0].ok(&home, &["namespace", "set", "strong", "--persist", "log"]);
+    assert_eq!(client.request(&["WAITAOF", "1", "0", "0"]), "*2\r\n:1\r\n:1\r\n");
+
+    crash_all(&home, &mut nodes);
+    assert_eq!(served(&nodes[0].gateway, "s:old"), 0);
+}
+
+#[test]
 fn flush_survives_a_crash_and_leaves_the_disk() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home, 3, LOGGED, &[]);

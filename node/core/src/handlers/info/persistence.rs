@@ -30,7 +30,7 @@ pub(super) fn persistence_section(context: &CommandContext<'_>, lines: &mut Info
     lines.add("rdb_current_bgsave_time_sec", running(&state.saves));
     lines.add("rdb_saves", state.saves.count);
 
-    let is_log_due = log.is_on() && (state.is_rewrite_requested || log.is_starting());
+    let is_log_due = log.is_on() && (state.is_rewrite_requested || log.is_starting() || log.has_uncovered_keys());
     let is_requested = is_log_due || state.is_checkpoint_requested;
     lines.add("aof_enabled", u8::from(log.is_on()));
     lines.add("aof_rewrite_in_progress", u8::from(is_requested || state.rewrites.running_since.is_some()));

@@ -122,7 +122,8 @@ impl WriteLog {
 
     /// Returns whether the log is in effect, and synced up to `offset`.
     pub(crate) fn has_synced(&self, offset: u64) -> bool {
-        self.is_on() && !self.is_starting() && self.reached(Durability::Synced) >= offset
+        let is_in_effect = self.is_on() && !self.is_starting() && !self.has_uncovered_keys();
+        is_in_effect && self.reached(Durability::Synced) >= offset
     }
 
     /// Reports that a restart would recover every change up to `offset`, and releases the replies that wait for that.

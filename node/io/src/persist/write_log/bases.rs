@@ -96,6 +96,7 @@ impl Store {
         publication: Publication,
     ) -> io::Result<()> {
         self.core.saves().begin_rewrite(self.monotonic());
+        let view_epoch = self.core.view().epoch();
         let result = self.attempt_member_checkpoint(metadata, rules, written, publication);
 
         self.publish_sizes();
@@ -103,7 +104,7 @@ impl Store {
 
         match result {
             Ok(()) => {
-                written.note_checkpoint(self.monotonic());
+                self.note_checkpoint(written, view_epoch);
                 Ok(())
             }
             // A flush, a split or a change of replicas has got in the way.
@@ -189,7 +190,7 @@ impl Store {
 
         let Some(manifest) = self.dir.manifest().filter(|_| self.is_log_live()) else { return false };
         let Ok(synced) = self.flush_chain(manifest.chain, false) else { return false };
-        let is_current = manifest.rules == rules.sum;
+        let is_current = manifest.rules == rules.sum && self.is_log_complete();
 
         // This only helps to detect later damage, so a full disk need not fail the shutdown.
         let _ = self.dir.write_manifest(self.dir.epoch(), &Manifest { synced, ..manifest });

@@ -1,3 +1,5 @@
+//! Tests of the streams that a survey finds in a log.
+
 use super::*;
 use crate::replication::effect::Effect;
 use crate::tests::fixture::{metadata, node};
