@@ -218,3 +218,27 @@ fn full_disk_fails_the_stop_but_keeps_files() {
     disk.free();
     assert_eq!(swap(&disk.start(&lab, 0), "last"), "$3\r\nold\r\n");
 }
+
+#[test]
+fn full_disk_refuses_only_logged_writes() {
+    let lab = Lab::new(1);
+    let disk = Disk::of_size(&lab, "n1", "16m");
+    let node = disk.start(&lab, 0);
+    node.ok(&lab.home, &["namespace", "set", "jobs", "--prefix", "job:", "--persist", "log"]);
+
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["WAITAOF", "1", "0", "0"]), "*2\r\n:1\r\n:0\r\n");
+    let value = "v".repeat(8192);
+
+    disk.fill();
+    wait_until("writes are refused", || {
+        client.request(&["SET", "job:1", &value]).starts_with("-MISCONF").then_some(())
+    });
+    assert_eq!(client.request(&["SET", "page:1", &value]), "+OK\r\n");
+    wait_until("it is reported", || {
+        node.run(&lab.home, &["cluster", "status"]).text().contains("DISK-04").then_some(())
+    });
+
+    disk.free();
+    wait_until("writes resume", || (client.request(&["SET", "job:1", &value]) == "+OK\r\n").then_some(()));
+}

@@ -134,7 +134,7 @@ pub struct ClusterInit {
     #[arg(long, requires = "dry_run")]
     pub exit_code: bool,
 
-    /// Wait this long for the cluster to start and form [default: 20 times the failure timeout, 30s]
+    /// Wait this long for the cluster to start and form [default: 20 times the failure timeout, 30s; 60s more after a stop]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub wait_timeout: Option<Duration>,
     /// Whether this restarts single nodes for `cluster start`, which must not select their cluster's context.
@@ -362,7 +362,7 @@ pub struct ClusterStart {
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Wait this long for every partition to be served [default: 20 times the failure timeout, 30s]
+    /// Wait this long for every partition to be served [default: 20 times the failure timeout, 30s; 60s more after a stop]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub wait_timeout: Option<Duration>,
 }

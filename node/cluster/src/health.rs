@@ -125,6 +125,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
 
     // Unreadable files are a cause of unavailable partitions, so they come first.
     findings.extend(snapshot.nodes.iter().filter_map(unreadable_files));
+    findings.extend(snapshot.nodes.iter().filter_map(failing_log));
     if !snapshot.unowned.is_empty() {
         findings.push(finding("SLOT-01", None, format!("slots {} have no owner", list(snapshot.unowned)), None));
     }
@@ -190,6 +191,14 @@ fn unreadable_files(node: &NodeStatus) -> Option<Finding> {
         "fix the cause, and restart the node if it stays unready; to give the files up: dcache node discard-files {name}"
     );
     Some(finding("DISK-03", Some(name), format!("{name} cannot read its persisted files: {why}"), Some(hint)))
+}
+
+fn failing_log(node: &NodeStatus) -> Option<Finding> {
+    let name = &node.name;
+    let why = node.report.as_ref()?.disk.as_ref().filter(|disk| disk.locked.is_none())?.log_failure.as_ref()?;
+    let hint = format!("free space or repair the disk; in a cluster, meanwhile run: dcache cluster failover {name}");
+
+    Some(finding("DISK-04", Some(name), format!("{name} refuses logged writes: {why}"), Some(hint)))
 }
 
 fn lost(node: &NodeStatus) -> Finding {

@@ -306,6 +306,14 @@ pub const CHECKS: &[Check] = &[
                   they are permanently unreadable, give them up with `dcache node discard-files NODE`.",
     },
     Check {
+        id: "DISK-04",
+        level: Critical,
+        finds: "a node cannot write its write log",
+        why: "it refuses writes to logged namespaces",
+        runbook: "Free space or repair the disk; writes then resume. In a cluster, `dcache cluster failover NODE` \
+                  moves its primaries to their replicas meanwhile.",
+    },
+    Check {
         id: "LOAD-01",
         level: Info,
         finds: "a node is primary for less than half of its share",

@@ -23,6 +23,7 @@ mod startup;
 mod stopped;
 
 /// The command table, from which the CLI generates documentation.
+pub use dcache_cluster::disk_recovery::RECOVERY_DELAY;
 pub use dcache_core::command as commands;
 
 pub use config::yaml::{check_nothing_dropped, load_yaml, parse_yaml, read_config};

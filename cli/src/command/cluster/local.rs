@@ -26,7 +26,7 @@ use dcache_app::exit::Exit;
 use dcache_app::output::{Style, WorkProgress, paint};
 use dcache_app::signals::CliSignals;
 use dcache_client::{Control, Login};
-use dcache_node::{expand_dir, holder_of};
+use dcache_node::{RECOVERY_DELAY, expand_dir, holder_of};
 use dcache_protocol::control::{ClusterStatus, InitRequest, NodeStatus, default_replicas, partitions_for};
 use dcache_protocol::namespace::is_name;
 use dcache_protocol::text::counted;
@@ -362,6 +362,9 @@ async fn start(
         Some(_) => {}
     }
 
+    // Recovery may wait for a node whose files are unusable.
+    let until = if is_formed && args.wait_timeout.is_none() { until + RECOVERY_DELAY } else { until };
+
     // Wait for replicas only in a new cluster, where they are empty. A restarted cluster may have a lot of data to
     // sync.
     let status = await_ready(app, cluster, until, !is_formed).await?;
@@ -420,9 +423,9 @@ async fn await_ready(
             spinner.finish();
             return Err(CliError::new(
                 Exit::Timeout,
-                "the nodes are running, but some partitions were still not served at the timeout",
+                "the nodes started, but some partitions were still not served at the timeout",
             )
-            .hint("check dcache cluster status and the nodes' logs")
+            .hint("check the nodes' logs")
             .hint("increase the timeout: --wait-timeout 2m"));
         }
 

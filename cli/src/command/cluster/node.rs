@@ -293,6 +293,7 @@ fn on_disk(disk: &DiskStats) -> String {
         return format!("files cannot be read or written: {}", clean(why));
     }
     match disk.partitions {
+        0 if disk.log_bytes.is_some() => format!("no partition files yet{read}"),
         0 => format!("no keys yet{read}"),
         count => {
             let oldest = format_duration_ms(disk.oldest_ms);

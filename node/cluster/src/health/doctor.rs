@@ -202,7 +202,7 @@ fn unwritten(report: &NodeReport) -> Option<Finding> {
     Some(finding(
         "DISK-02",
         Some(&report.name),
-        format!("{}: {errors} partition files could not be written or read", report.name),
+        format!("{}: {errors} attempts to write or read its persisted files have failed", report.name),
         "see the node's log for each error, and dcache help persistence",
     ))
 }

@@ -156,6 +156,9 @@ pub struct DiskStats {
     /// The time since the write log was last synced, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_synced_ms: Option<u64>,
+    /// The reason why the node refuses logged writes, if it does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_failure: Option<String>,
 }
 
 /// Request and byte counters, as totals since the node started.

@@ -646,7 +646,10 @@ fn holds_keys(name: &str, items: u64) -> ApiError {
         code: ErrorCode::Conflict,
         message: format!("node {name} already holds {}", dcache_protocol::text::counted(items, "key")),
         why: Some("a node must be empty to join a cluster".into()),
-        hints: vec!["run FLUSHALL on the node first, or discard its keys: dcache cluster init --drop-keys".into()],
+        hints: vec![
+            "run FLUSHALL on the node first, or discard its keys: dcache cluster init --drop-keys".into(),
+            "to keep the keys, run dcache export before that, and dcache import afterwards".into(),
+        ],
     }
 }
 
