@@ -24,11 +24,16 @@ def send(number):
 
 
 def produce():
-    for number in itertools.count():
-        with contextlib.suppress(OperationalError, RedisError):
-            send.delay(number)
-            report("added", number)
-        time.sleep(0.01)
+    numbers = itertools.count()
+
+    # Each outage gets a new connection, because a pooled one can stay broken after its retries have failed.
+    while True:
+        with contextlib.suppress(OperationalError, RedisError), app.connection_for_write() as connection:
+            for number in numbers:
+                send.apply_async([number], connection=connection, retry=False)
+                report("added", number)
+                time.sleep(0.01)
+        time.sleep(0.1)
 
 
 if sys.argv[2] == "produce":
