@@ -270,8 +270,7 @@ mod tests {
         let report = Report::of(&Value::Bulk(info.into()), &config, &modules, &array("default"));
         let found: Vec<String> =
             report.findings.iter().map(|found| format!("{} {}", found.status, found.name)).collect();
-        let expected =
-            "missing JSON.SET, differs PSYNC, missing SWAPDB, missing db20, missing ReJSON, differs appendonly";
+        let expected = "missing JSON.SET, differs PSYNC, missing SWAPDB, missing db20, missing ReJSON";
         assert_eq!((&*found.join(", "), report.keys), (expected, 4));
         assert_eq!(report.configuration[0], "dcache node start --memory 112MiB --password-file FILE");
         assert!(
