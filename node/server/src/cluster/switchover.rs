@@ -61,7 +61,11 @@ impl Cluster {
     pub async fn hand_over(self: &Arc<Cluster>) -> FailoverResult {
         // Otherwise a recently started node would request failback of the same partitions.
         self.wants_failback.store(false, Ordering::Release);
-        self.hand_over_with_timeout(self.shared.failure_timeout().switchover()).await
+        let result = self.hand_over_with_timeout(self.shared.failure_timeout().switchover()).await;
+
+        // The operator's next request may go to any node. One that is slower than this is not worth an error.
+        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, self.until_others_apply(self.metadata().epoch)).await;
+        result
     }
 
     /// Moves active Sentinel clients to other gateways, once no Sentinel names this node any more as of `stopping`.
