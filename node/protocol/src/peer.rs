@@ -527,7 +527,7 @@ mod tests {
         assert_eq!(
             names.join(" "),
             "dcache.acts dcache.block dcache.copies dcache.exec dcache.mark dcache.marks dcache.markvia \
-             dcache.memcached dcache.script dcache.talk dcache.watch dcache.read"
+             dcache.memcached dcache.script dcache.talk dcache.watch dcache.read dcache.sync"
         );
 
         for command in PeerCommand::ALL {
