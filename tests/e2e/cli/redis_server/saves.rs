@@ -239,8 +239,9 @@ fn write_log_follows_the_append_only_name() {
 fn clients_get_loading_until_the_import_ends() {
     let home = Home::new();
     let mut keys = b"REDIS0009\xfe\x00".to_vec();
-    for number in 0..100_000 {
-        keys.extend(format!("\x00\x06{number:06}\x01v").bytes());
+    let count = sized(100_000, 3_000_000);
+    for number in 0..count {
+        keys.extend(format!("\x00\x07{number:07}\x01v").bytes());
     }
     home.file("dump.rdb", [&keys[..], b"\xff", &[0; 8]].concat());
 
@@ -256,7 +257,7 @@ fn clients_get_loading_until_the_import_ends() {
         let reply = client.request(&["DBSIZE"]);
 
         was_loading |= is_loading;
-        assert!(reply == ":100000\r\n" || (is_loading && reply.starts_with("-LOADING")), "{reply}");
+        assert!(reply == format!(":{count}\r\n") || (is_loading && reply.starts_with("-LOADING")), "{reply}");
         reply.starts_with(':').then_some(())
     });
     assert!(was_loading);

@@ -103,7 +103,7 @@ fn start_with_too_little_memory_loses_nothing() {
 
     let mut small = Node::start(&home, "n1", &["--memory", "32MiB"]);
     faulty_disks::wait_until_blocked(&home, &small);
-    wait_until("loading has ended", || small.log().contains("restart the node with more memory").then_some(()));
+    wait_until("loading has ended", || small.log().contains("restart the node with a higher --memory").then_some(()));
     stop(&mut small);
 
     restart(&home, &mut node);
