@@ -288,7 +288,7 @@ struct Partition {
     role: AtomicU8,
     /// Set if the log has open rounds for which this node holds no intents.
     has_inherited: AtomicBool,
-    /// Set if the write log could not recover the partition yet, so that it must not be served.
+    /// Set if the write log could not recover the partition yet, so that its logged keys must not be served.
     lacks_base: AtomicBool,
     /// Number of in-sync nodes, including the primary.
     in_sync: AtomicU8,

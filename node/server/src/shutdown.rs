@@ -107,7 +107,8 @@ impl StopSignals {
 }
 
 /// Waits for a stop signal or a [`ShutdownReason`], then shuts the node down gracefully. A second signal exits the
-/// process immediately. Also returns the result of saving the persisted keys.
+/// process immediately, unless it is SIGTERM and the node has a Redis configuration. Also returns the result of saving
+/// the persisted keys.
 pub async fn wait_and_stop(
     mut signals: StopSignals,
     stop: watch::Sender<StopPhase>,

@@ -240,7 +240,7 @@ impl Replication {
         self.accepts_changes(number) && !self.is_blocked(number)
     }
 
-    /// Returns whether a partition serves no keys, because it has inherited rounds or is not on disk yet.
+    /// Returns whether a partition admits no rounds, because it has inherited rounds or is not on disk yet.
     #[inline]
     pub(super) fn is_blocked(&self, number: PartitionId) -> bool {
         let is_blocked = |it: &Partition| it.has_inherited.load(Acquire) || it.lacks_base.load(Acquire);

@@ -160,7 +160,7 @@ impl WriteLog {
         self.end.load(Acquire)
     }
 
-    /// Returns whether the log covers keys whose earlier changes it lacks. All partitions then need a new file.
+    /// Returns whether keys have become logged since the last checkpoint. All partitions then need a new file.
     pub fn has_uncovered_keys(&self) -> bool {
         self.changed_epoch.load(Acquire) > self.covered_epoch.load(Acquire)
     }

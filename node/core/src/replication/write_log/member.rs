@@ -8,7 +8,7 @@
 //!
 //! A stream continues one saved state, its *base*. A primary logs an entry when it makes the change, and a replica when
 //! it receives it. A node would therefore recover what it would have if it were promoted, including the records of open
-//! rounds. Without a base, a primary serves no keys and a learner is not admitted.
+//! rounds. Without a base, a primary serves no logged keys and a learner is not admitted.
 //!
 //! A replica acknowledges an entry once it is written, or synced if any logged namespace is strong. A primary's commit
 //! waits in the same way. Entries of other namespaces are not logged, and wait only for earlier ones that are.

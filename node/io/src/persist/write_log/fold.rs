@@ -6,7 +6,8 @@
 //!
 //! A folded file has every committed write of the logged namespaces, much like one that was written at shutdown. The
 //! partitions are then recovered separately, as without a log. Until then they count as unreadable, so that the leader
-//! waits for them, without a time limit unless the fold fails. A fold that is interrupted resumes with the files that it has not replaced.
+//! waits for them, without a time limit unless the fold fails. A fold that is interrupted resumes with the files that
+//! it has not replaced.
 
 use super::bases::METADATA_RESERVE;
 use super::manifest::Manifest;
