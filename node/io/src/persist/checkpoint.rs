@@ -34,8 +34,11 @@ use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-/// Size that the log may reach before a checkpoint, if the files are smaller.
-const LOG_BYTES_MIN: u64 = 64 << 20;
+/// Combined size of the log and the files below which the log gets no checkpoint. Even small files are costly to replace.
+const STORE_BYTES_MIN: u64 = 128 << 20;
+
+/// The lowest possible result of [`Store::log_bytes_max`].
+const LOG_BYTES_MIN: u64 = STORE_BYTES_MIN / 2;
 
 /// Number of files that are written before they are synced together, which takes the disk far fewer commits.
 pub(super) const FILES_PER_SYNC: usize = 64;
@@ -82,7 +85,8 @@ impl Store {
 
     /// Returns the size that the log may reach before a checkpoint.
     pub(super) fn log_bytes_max(&self) -> u64 {
-        self.dir.bytes().max(LOG_BYTES_MIN)
+        let file_bytes = self.dir.bytes();
+        file_bytes.max(STORE_BYTES_MIN.saturating_sub(file_bytes))
     }
 
     /// Updates the sizes that `INFO` shows.
@@ -141,6 +145,10 @@ impl Store {
     }
 
     fn is_checkpoint_due(&self, rules: &DiskRules, written: &mut WrittenFiles) -> bool {
+        if rules.survives_crash && self.unsaved_flushes.is_checkpoint_overdue() {
+            return true;
+        }
+
         let replicator = self.core.replicator();
         let is_outdated = |rules_sum: u32, logical_time: u64| {
             rules_sum != rules.sum || replicator.is_file_expiring(PartitionId(0), logical_time)

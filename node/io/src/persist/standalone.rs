@@ -125,6 +125,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::sys::process;
+    use dcache_core::saves::SaveSettings;
     use dcache_core::{Clock, Config, ListenerKind, Node, Session};
     use dcache_protocol::{Consistency, NodeId, NodeRecord, Persist};
     use std::path::Path;
@@ -135,10 +136,15 @@ mod tests {
 
     /// Starts process number `count` of a node with a strong, persisted namespace.
     fn start(dir: &Path, count: u64) -> (Arc<Store>, Metadata) {
+        start_with(dir, count, Persist::Stop, Consistency::Strong)
+    }
+
+    /// Like [`start`], with other settings. An interval stands for Redis's save points.
+    fn start_with(dir: &Path, count: u64, persist: Persist, consistency: Consistency) -> (Arc<Store>, Metadata) {
         let (id, incarnation) = (NodeId(1), Incarnation(count));
         let mut metadata = Metadata::standalone(NodeRecord::new(id, incarnation, "n1"));
         for spec in metadata.namespaces.values_mut() {
-            (spec.persist, spec.consistency) = (Some(Persist::Stop), Consistency::Strong);
+            (spec.persist, spec.consistency) = (Some(persist), consistency);
         }
         let config = Config {
             id,
@@ -155,8 +161,12 @@ mod tests {
             memory_ceiling_bytes: None,
             renames: Default::default(),
         };
-        let store = Store::open(Arc::new(Node::new(config, Arc::new(metadata.clone()))), dir, id, &[])
-            .expect("the store opens");
+        let core = Arc::new(Node::new(config, Arc::new(metadata.clone())));
+        if let Persist::Every(interval_ms) = persist {
+            core.saves().stand_in_for_redis(Some(SaveSettings { interval_ms, ..SaveSettings::default() }));
+        }
+
+        let store = Store::open(core, dir, id, &[]).expect("the store opens");
         recover_standalone(&store, &mut metadata, (count > 1).then(|| Incarnation(count - 1)));
         store.core.publish(Arc::new(metadata.clone()), None);
         store.core.maintain(0, 1);
@@ -203,6 +213,33 @@ mod tests {
             store.step(metadata);
         });
         assert_eq!(value, "$3\r\nold\r\n");
+    }
+
+    #[test]
+    fn slow_flush_restores_a_state_that_existed() {
+        for (has_time_to_save, expected) in
+            [(false, ":1\r\n+OK\r\n$3\r\nold\r\n"), (true, ":0\r\n+OK\r\n$3\r\nnew\r\n")]
+        {
+            let dir = tempfile::tempdir().expect("a temporary directory");
+            let start = |count| start_with(dir.path(), count, Persist::Every(3_600_000), Consistency::Eventual);
+
+            let (store, metadata) = start(1);
+            serve(&store, &metadata, "SET flushed 1\r\nSELECT 1\r\nSET k old\r\n");
+            store.save_now().expect("the keys are saved");
+            serve(&store, &metadata, "SELECT 1\r\nSET k new\r\nSELECT 0\r\nFLUSHDB\r\n");
+
+            let long_save = store.writing.lock();
+            store.write_journal();
+            drop(long_save);
+
+            if has_time_to_save {
+                store.writing.lock().retry_soon();
+                store.write_due(&store.core.view().metadata);
+            }
+
+            let (store, metadata) = start(2);
+            assert_eq!(serve(&store, &metadata, "DBSIZE\r\nSELECT 1\r\nGET k\r\n"), expected);
+        }
     }
 
     #[test]
