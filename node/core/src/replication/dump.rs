@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Each key is copied once, before its first change. The keys of the slots that the scan has not finished are remembered
-//! by their hashes. A value is copied whole, under its stripe lock. `FLUSHDB` copies its keys first too. After `FLUSHALL`,
-//! which ends Redis's save, the dump starts again.
+//! by their hashes. A value is copied whole, under its stripe lock. `FLUSHDB` copies its keys first too, at the disk's
+//! pace. After `FLUSHALL`, which ends Redis's save, the dump starts again.
 
 use super::barrier::{Barrier, BarrierState};
 use super::{Replication, Replicator};
@@ -17,9 +17,10 @@ use dcache_protocol::namespace::{DATABASES, DEFAULT, PINNED};
 use dcache_protocol::{Persist, REDIS_VERSION, SLOTS, VERSION};
 use dcache_rdb::RdbVersion;
 use dcache_rdb::write::FileWriter;
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// Number of keys that one step copies.
 const KEYS_PER_STEP: usize = 256;
@@ -30,9 +31,16 @@ const STEP_BYTES: usize = 1 << 20;
 /// Size of the output that may be waiting for the disk, unless a quarter of the node's memory is more.
 const PENDING_BYTES_MIN: u64 = 256 << 20;
 
+/// Time for which `FLUSHDB` waits for the disk to take any output. After that, the dump may overflow and fail.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The dump in progress, if any. LOCK: a leaf lock, which is taken under the stripe locks.
 #[derive(Debug, Default)]
-pub(super) struct FrozenKeys(Mutex<Option<Frozen>>);
+pub(super) struct FrozenKeys {
+    dump: Mutex<Option<Frozen>>,
+    /// Notified when the output has been taken, or the dump has ended.
+    drained: Condvar,
+}
 
 #[derive(Debug)]
 struct Frozen {
@@ -85,6 +93,17 @@ impl Dump {
     }
 }
 
+impl FrozenKeys {
+    /// Waits until the output has room. Returns `false` if the disk has taken none of it for [`DRAIN_TIMEOUT`].
+    fn await_room(&self) -> bool {
+        let is_crowded = |dump: &mut Option<Frozen>| {
+            dump.as_ref().is_some_and(|it| it.interruption.is_none() && it.file.out.len() > it.pending_bytes_max / 2)
+        };
+
+        !self.drained.wait_while_for(&mut self.dump.lock(), is_crowded, DRAIN_TIMEOUT).timed_out()
+    }
+}
+
 impl Frozen {
     /// Returns whether a key belongs in the file. A namespace with `--persist off` of its own never reaches the disk.
     fn includes(&self, entry: &Visit<'_>) -> bool {
@@ -98,7 +117,7 @@ impl Frozen {
 impl Replication {
     /// Returns whether the key with `hash` must be copied now. Later calls for the same key return `false`.
     pub(super) fn claim_for_dump(&self, slot: u16, hash: u64) -> bool {
-        let mut frozen = self.frozen_keys.0.lock();
+        let mut frozen = self.frozen_keys.dump.lock();
         let frozen = frozen.as_mut().filter(|frozen| slot >= frozen.next_slot && frozen.interruption.is_none());
 
         frozen.is_some_and(|frozen| frozen.copied.entry(slot).or_default().insert(hash))
@@ -106,14 +125,14 @@ impl Replication {
 
     /// Appends an entry to the dump.
     pub(super) fn add_to_dump(&self, entry: Visit<'_>) {
-        let wanted = self.frozen_keys.0.lock().as_ref().filter(|it| it.includes(&entry)).map(|it| it.ahead_ms);
+        let wanted = self.frozen_keys.dump.lock().as_ref().filter(|it| it.includes(&entry)).map(|it| it.ahead_ms);
         let Some(ahead_ms) = wanted else { return };
 
         // A large value must not hold up the other stripes.
         let (_, value) = dcache_keyspace::dump::encode(entry.value, ahead_ms);
         let expires_at_ms = entry.expires_at_ms.map(|at| at.saturating_add_signed(ahead_ms));
 
-        let mut frozen = self.frozen_keys.0.lock();
+        let mut frozen = self.frozen_keys.dump.lock();
         let Some(frozen) = frozen.as_mut() else { return };
         if frozen.file.out.len() > frozen.pending_bytes_max {
             frozen.interruption = Some(DumpStep::Overflowed);
@@ -126,7 +145,7 @@ impl Replication {
 
     /// Abandons the dump in progress, because keys are being flushed. Call this before the flush.
     pub(crate) fn interrupt_dump(&self) {
-        if let Some(frozen) = self.frozen_keys.0.lock().as_mut() {
+        if let Some(frozen) = self.frozen_keys.dump.lock().as_mut() {
             frozen.interruption = Some(DumpStep::Flushed);
         }
     }
@@ -135,9 +154,11 @@ impl Replication {
 impl Replicator<'_> {
     /// Copies the keys of `database` to the dump in progress, if any. Call this before they are flushed.
     pub(crate) fn dump_database(&self, database: u16) {
-        let frozen_keys = &self.replication.frozen_keys.0;
-        let next_slot = || frozen_keys.lock().as_ref().filter(|it| it.interruption.is_none()).map(|it| it.next_slot);
+        let frozen_keys = &self.replication.frozen_keys;
+        let next_slot =
+            || frozen_keys.dump.lock().as_ref().filter(|it| it.interruption.is_none()).map(|it| it.next_slot);
         let mut cursor = 0;
+        let mut is_disk_responding = true;
 
         while let Some(next_slot) = next_slot() {
             let mut keys: Vec<(u16, Box<[u8]>)> = Vec::new();
@@ -145,16 +166,12 @@ impl Replicator<'_> {
             cursor = self.engine.scan_slots(&|slot| slot >= next_slot, Some(database), cursor, KEYS_PER_STEP, 0, list);
 
             for (slot, key) in keys {
+                is_disk_responding = is_disk_responding && frozen_keys.await_room();
                 self.engine.lock(slot).preserve(database, &key);
             }
             if cursor == 0 {
                 break;
             }
-        }
-
-        // A new dump is better than a failed save, which may stop writes.
-        if frozen_keys.lock().as_ref().is_some_and(|frozen| frozen.interruption.is_some()) {
-            self.replication.interrupt_dump();
         }
     }
 
@@ -178,7 +195,9 @@ impl Replicator<'_> {
             bytes += self.engine.lock(slot).preserve(database, &key);
         }
 
-        self.take_output(dump, out)
+        let step = self.take_output(dump, out);
+        self.replication.frozen_keys.drained.notify_all();
+        step
     }
 
     fn freeze(&self, dump: &mut Dump) -> DumpStep {
@@ -208,7 +227,7 @@ impl Replicator<'_> {
         let frozen =
             Frozen { view, now_ms, ahead_ms, next_slot: 0, copied, file, pending_bytes_max, interruption: None };
 
-        *self.replication.frozen_keys.0.lock() = Some(frozen);
+        *self.replication.frozen_keys.dump.lock() = Some(frozen);
         self.engine.preserve_entries(true);
         dump.changes = Some(self.engine.changes());
 
@@ -217,7 +236,7 @@ impl Replicator<'_> {
     }
 
     fn take_output(&self, dump: &Dump, out: &mut Vec<u8>) -> DumpStep {
-        let mut guard = self.replication.frozen_keys.0.lock();
+        let mut guard = self.replication.frozen_keys.dump.lock();
         let Some(frozen) = guard.as_mut() else { return DumpStep::Flushed };
         if let Some(interruption) = frozen.interruption.clone() {
             return interruption;
@@ -244,7 +263,8 @@ impl Replicator<'_> {
     /// Ends a dump, whether or not it is complete.
     pub fn end_dump(&self, dump: Dump) {
         self.engine.preserve_entries(false);
-        *self.replication.frozen_keys.0.lock() = None;
+        *self.replication.frozen_keys.dump.lock() = None;
+        self.replication.frozen_keys.drained.notify_all();
         drop(dump);
     }
 }
@@ -340,6 +360,59 @@ mod tests {
         let keys = keys_in(&file);
         assert_eq!(client.run("DBSIZE"), ":1\r\n");
         assert!(keys.len() == 1000 && keys.iter().all(|(_, value)| value == "old"), "{keys:?}");
+    }
+
+    /// Starts a dump of 1,000 keys whose output has room for about 100.
+    fn start_cramped_dump(cluster: &Cluster) -> Dump {
+        let mut client = cluster.client(0, Gateway);
+        for number in 0..1000 {
+            client.run(&format!("SET key{number} old"));
+        }
+
+        let replicator = cluster.nodes[0].replicator();
+        let mut dump = Dump::default();
+        assert_eq!(replicator.dump_on(&mut dump, &mut Vec::new()), DumpStep::More);
+
+        replicator.replication.frozen_keys.dump.lock().as_mut().expect("the keys are frozen").pending_bytes_max = 1200;
+        dump
+    }
+
+    #[test]
+    fn flush_waits_for_the_dump_to_take_its_keys() {
+        let cluster = Cluster::new(1);
+        let dump = start_cramped_dump(&cluster);
+        let node = &cluster.nodes[0];
+        let mut file = Vec::new();
+
+        std::thread::scope(|scope| {
+            let flush = scope.spawn(|| node.replicator().dump_database(0));
+            let mut out = Vec::new();
+
+            while !flush.is_finished() {
+                assert_eq!(node.replicator().take_output(&dump, &mut out), DumpStep::More);
+                node.replication().frozen_keys.drained.notify_all();
+                file.append(&mut out);
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        });
+        cluster.client(0, Gateway).run("FLUSHDB");
+
+        let (mut dump, mut out) = (dump, Vec::new());
+        while node.replicator().dump_on(&mut dump, &mut out) == DumpStep::More {
+            file.append(&mut out);
+        }
+        file.append(&mut out);
+
+        assert_eq!(keys_in(&file).len(), 1000);
+    }
+
+    #[test]
+    fn dump_fails_if_it_cannot_keep_flushed_keys() {
+        let cluster = Cluster::new(1);
+        let mut dump = start_cramped_dump(&cluster);
+
+        assert_eq!(cluster.client(0, Gateway).run("FLUSHDB"), "+OK\r\n");
+        assert_eq!(cluster.nodes[0].replicator().dump_on(&mut dump, &mut Vec::new()), DumpStep::Overflowed);
     }
 
     #[test]
