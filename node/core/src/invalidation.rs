@@ -62,10 +62,30 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-/// The argument of a [`PeerCommand::Invalidate`] request that makes the primaries of its keys wait for their replicas.
+/// The event for which the primaries of the keys in a [`PeerCommand::Invalidate`] request wait before they confirm it.
 ///
 /// [`PeerCommand::Invalidate`]: dcache_protocol::peer::PeerCommand::Invalidate
-pub(crate) const AWAIT_REPLICAS: &[u8] = b"w";
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeletionWait {
+    /// Their replicas have the deletions.
+    Replicated,
+    /// Their write log is synced too. Only sent for logged keys, which older releases cannot have.
+    Synced,
+}
+
+impl DeletionWait {
+    /// Returns the argument that stands for this wait.
+    pub fn word(self) -> &'static [u8] {
+        match self {
+            DeletionWait::Replicated => b"w",
+            DeletionWait::Synced => b"W",
+        }
+    }
+
+    fn from_word(word: &[u8]) -> Option<DeletionWait> {
+        [DeletionWait::Replicated, DeletionWait::Synced].into_iter().find(|wait| wait.word() == word)
+    }
+}
 
 /// The last word of a node's confirmation if it has the records only in memory, because its disk is failing.
 pub(crate) const UNSAVED: &str = " unsaved";
@@ -180,10 +200,13 @@ impl Invalidator<'_> {
             Reply::new(out, version).ok();
             return Ok(());
         }
-        let awaits_replicas = args.get(3) == Some(AWAIT_REPLICAS);
-        let targets = args.iter().skip(3 + usize::from(awaits_replicas)).map(wire::targets_of);
+        let wait = args.get(3).and_then(DeletionWait::from_word);
+        let targets = args.iter().skip(3 + usize::from(wait.is_some())).map(wire::targets_of);
         let targets = targets.collect::<Option<Vec<_>>>().ok_or(WireError::Syntax)?.concat();
-        let waits = if awaits_replicas { self.replication.await_deletions(view, &targets)? } else { Vec::new() };
+        let waits = match wait {
+            Some(wait) => self.replication.await_deletions(view, &targets, wait)?,
+            None => Vec::new(),
+        };
         let own = self.record_invalidations(view, &targets, logical_time, is_last)?;
 
         let start = out.len();

@@ -13,7 +13,7 @@ mod keys;
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::invalidate::Invalidates;
-use crate::invalidation::{AWAIT_REPLICAS, UNSAVED, members_of, to_args};
+use crate::invalidation::{DeletionWait, UNSAVED, members_of, to_args};
 use crate::node::Node;
 use crate::replication::commit_wait::{CommitState, CommitWait};
 use crate::replication::disk_writes::{NOT_ON_DISK, Until};
@@ -236,8 +236,8 @@ impl InvalidationRounds {
             return Ok(false);
         }
         self.own_waits.clear();
-        if self.awaits_replicas() {
-            let Ok(waits) = node.replication().await_deletions(view, &self.targets) else { return Ok(false) };
+        if let Some(wait) = self.deletion_wait() {
+            let Ok(waits) = node.replication().await_deletions(view, &self.targets, wait) else { return Ok(false) };
             self.own_waits = waits;
         }
         self.logical_time = match is_last {
@@ -255,8 +255,8 @@ impl InvalidationRounds {
         Ok(true)
     }
 
-    fn awaits_replicas(&self) -> bool {
-        self.keys.as_ref().is_some_and(|keys| !keys.are_replicated)
+    fn deletion_wait(&self) -> Option<DeletionWait> {
+        self.keys.as_ref().filter(|keys| !keys.are_replicated).map(|keys| keys.wait)
     }
 
     /// Returns the requests for the live nodes that have not confirmed the current round.
@@ -269,7 +269,7 @@ impl InvalidationRounds {
         };
         let args: Vec<&[u8]> = std::iter::once(PeerCommand::Invalidate.word())
             .chain(numbers.iter().map(String::as_bytes))
-            .chain(self.awaits_replicas().then_some(AWAIT_REPLICAS))
+            .chain(self.deletion_wait().map(DeletionWait::word))
             .chain(targets.iter().map(Vec::as_slice))
             .collect();
         let is_requested = |id: NodeId| id != view.me && !self.confirmed.contains(&id);

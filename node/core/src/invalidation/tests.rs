@@ -236,3 +236,27 @@ fn invalidation_completes_if_last_peer_fails_between_rounds() {
     cluster.finish(&client.node, *fanout, &mut out);
     assert_eq!(out, b"+OK\r\n");
 }
+
+#[test]
+fn failing_log_holds_only_logged_deletions() {
+    use super::DeletionWait;
+    use crate::replication::commit_wait::CommitState;
+    use dcache_engine::{InvalidationTarget, KeyHash};
+
+    let mut metadata = fixture::metadata(1);
+    metadata.namespaces.get_mut("default").expect("it always exists").persist = Some(dcache_protocol::Persist::Log);
+    let node = fixture::node(0, &metadata);
+    let replication = node.replication();
+
+    replication.write_log.set_healthy();
+    replication.record_flush(None);
+    replication.write_log.set_failing("the disk is full".into());
+
+    let targets = [InvalidationTarget::Key(KeyHash::of(0, 0, b"key"))];
+    let states = |wanted| -> Vec<CommitState> {
+        let waits = replication.await_deletions(&node.view(), &targets, wanted).expect("the node is serving");
+        waits.iter().map(|wait| replication.commit_state(wait)).collect()
+    };
+    assert_eq!(states(DeletionWait::Synced), [CommitState::Lost]);
+    assert_eq!(states(DeletionWait::Replicated), []);
+}

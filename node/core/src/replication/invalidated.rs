@@ -12,6 +12,7 @@ use super::apply::Applier;
 use super::commit_wait::CommitWait;
 use super::effect::Effect;
 use super::{BACKUP, PRIMARY, PartitionState, Replication, Replicator};
+use crate::invalidation::DeletionWait;
 use crate::view::View;
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -81,11 +82,12 @@ impl Replicator<'_> {
 
 impl Replication {
     /// Returns the log entries whose commit proves that the replicas have this node's deletions of the keys in
-    /// `targets`, and a wait for the sync of the write log. Key records do not apply to a log.
+    /// `targets`, and a wait for the sync of the write log if `wanted`. Key records do not apply to a log.
     pub(crate) fn await_deletions(
         &self,
         view: &View,
         targets: &[InvalidationTarget],
+        wanted: DeletionWait,
     ) -> Result<Vec<CommitWait>, WireError> {
         let numbers: BTreeSet<PartitionId> =
             targets.iter().filter_map(slot_of).map(|slot| view.partition_of(slot)).collect();
@@ -103,9 +105,8 @@ impl Replication {
         let waits: Option<Vec<CommitWait>> = numbers.into_iter().filter(is_primary).map(wait).collect();
         let mut waits = waits.filter(|_| self.is_numbered_as(view)).ok_or(WireError::NotServing)?;
 
-        // A failing log must not stop the invalidations in other namespaces.
         let has_own_key = targets.iter().filter_map(slot_of).any(|slot| view.is_mine(slot));
-        if has_own_key && !self.write_log.is_unavailable() {
+        if has_own_key && wanted == DeletionWait::Synced {
             waits.extend(self.write_log.wait_for_sync());
         }
         Ok(waits)

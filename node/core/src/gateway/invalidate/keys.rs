@@ -5,6 +5,7 @@
 
 use crate::command::{self, Merge};
 use crate::gateway::{Fanout, FanoutPlan, Fragment, FragmentReply, Origin, own_request};
+use crate::invalidation::DeletionWait;
 use crate::node::Node;
 use crate::view::View;
 use dcache_engine::{InvalidationTarget, KeyHash};
@@ -19,6 +20,8 @@ pub(super) struct NamedKeys {
     command: Vec<u8>,
     /// Each key in an eventual namespace, with its slot and the term in which it was last deleted.
     eventual: Vec<(Vec<u8>, Slot, u64)>,
+    /// The wait that makes the deletions permanent.
+    pub wait: DeletionWait,
     /// Whether all in-sync replicas have the deletions.
     pub are_replicated: bool,
 }
@@ -31,15 +34,22 @@ impl NamedKeys {
 
         let mut eventual = Vec::new();
         let mut targets = Vec::new();
+        let mut wait = DeletionWait::Replicated;
         for key in args.iter().skip(1) {
             let slot = view.slot_in(database, key);
             targets.push(InvalidationTarget::Key(KeyHash::of(slot.number(), database, key)));
-            if !node.replication().is_strong(view.namespace_of(database, key)) {
+
+            let namespace = view.namespace_of(database, key);
+            if !node.replication().is_strong(namespace) {
                 eventual.push((key.to_vec(), slot, view.metadata.of_slot(slot).term));
             }
+            if view.metadata.is_logged(view.namespace(namespace)) {
+                wait = DeletionWait::Synced;
+            }
         }
+
         let command = args.get(0).unwrap_or_default().to_vec();
-        (NamedKeys { command, eventual, are_replicated: false }, targets)
+        (NamedKeys { command, eventual, wait, are_replicated: false }, targets)
     }
 
     /// Returns a fan-out that deletes the keys whose primary has changed, or `None` if there are none.

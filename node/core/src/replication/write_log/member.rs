@@ -155,10 +155,15 @@ impl WriteLog {
         CommitWait { partition: LOG, term, seq: self.end(), start: 0, end: 0, is_read: false, hangs_up: false }
     }
 
-    /// Returns a wait for a sync of all records so far, or `None` if the log is not in effect.
+    /// Requests a sync of all records so far, and returns a wait for it. Returns `None` if the log is not in effect.
     pub(crate) fn wait_for_sync(&self) -> Option<CommitWait> {
-        let is_in_effect = self.is_on() && !self.is_starting();
-        is_in_effect.then(|| CommitWait { term: Durability::Synced as u64, ..self.wait_for_end() })
+        if !self.is_on() || self.is_starting() {
+            return None;
+        }
+
+        let wait = CommitWait { term: Durability::Synced as u64, ..self.wait_for_end() };
+        self.request_sync(wait.seq);
+        Some(wait)
     }
 
     pub(super) fn request_base(&self) {
