@@ -94,7 +94,7 @@ const RULES: &[(&str, Rule, &str)] = &[
     ("maxmemory", Applied(Syntax::Memory), "as --memory-max of the default namespace"),
     ("maxmemory-policy", Applied(Syntax::Policy), "as --eviction and --evict of the default namespace"),
     ("save", Applied(Syntax::SavePoints), "as in Redis"),
-    ("shutdown-on-sigterm shutdown-on-sigint", Applied(Syntax::ShutdownOptions), "as in Redis"),
+    ("shutdown-on-sigterm shutdown-on-sigint", Applied(Syntax::ShutdownOptions), "as in Redis; safe and failover do nothing, as in Valkey without cluster-enabled"),
     ("stop-writes-on-bgsave-error", SWITCH, "as in Redis"),
     ("appendonly", SWITCH, "as --persist log of the default namespace; the log is not in Redis's format"),
     ("appendfsync", Applied(Syntax::OneOf(&["always", "everysec", "no"])), "always makes the default namespace strong; otherwise the log is synced every second"),
