@@ -80,10 +80,18 @@ pub enum Reader {
 
 /// Runs the scenario in a namespace with the given consistency.
 pub async fn run(world: &Rc<World>, consistency: Consistency) {
-    let (audit, is_quiet, is_healed, is_void) = Default::default();
+    let (audit, is_quiet, is_healed, is_void, absent_until) = Default::default();
     let (is_strong, generations) = (consistency == Consistency::Strong, generations(&world.metadata()));
-    let scenario =
-        Rc::new(Scenario { world: world.clone(), is_strong, generations, audit, is_quiet, is_healed, is_void });
+    let scenario = Rc::new(Scenario {
+        world: world.clone(),
+        is_strong,
+        generations,
+        audit,
+        is_quiet,
+        is_healed,
+        is_void,
+        absent_until,
+    });
     // The scenario task is woken in order with the nodes' tasks, which the aimed faults rely on.
     let ran = tokio::task::spawn_local(scenario.clone().run()).await.expect("no task panics");
     match scenario.audit.take().check().and(ran) {
@@ -103,6 +111,8 @@ struct Scenario {
     is_healed: Cell<bool>,
     /// Whether an event has voided the guarantees.
     is_void: Cell<bool>,
+    /// The time at which the last node returned that was kept out of a recovery, or `Duration::MAX` while it is absent.
+    absent_until: Cell<Duration>,
 }
 
 impl Scenario {
@@ -205,11 +215,15 @@ impl Scenario {
     /// Sends a pipeline. Returns `None` if the gateway has crashed or is stuck.
     async fn send(&self, connection: &mut Connection, requests: &[Vec<&str>]) -> Option<Vec<Value>> {
         let (world, began, node) = (&self.world, now(), connection.process.index);
-        let outage = if world.setting.has_write_log { RECOVERY_DELAY } else { Duration::ZERO };
-        let replies = connection.pipeline(world, requests, STUCK_TIMEOUT + outage).await;
-        if replies.is_none() && connection.process.is_alive.get() {
-            world.violate(format!("node {node} has not replied to {requests:?} since {began:?}"));
+        let grace = if world.setting.has_write_log { RECOVERY_DELAY } else { Duration::ZERO };
+        let replies = connection.pipeline(world, requests, STUCK_TIMEOUT + grace).await;
+
+        // Only a recovery that waits for an absent disk may hold a request for longer.
+        let is_late = now() - began.max(self.absent_until.get().min(now())) > STUCK_TIMEOUT;
+        if (replies.is_none() || is_late) && connection.process.is_alive.get() {
+            world.violate(format!("node {node} has not replied in time to {requests:?}, sent at {began:?}"));
         }
+
         replies.iter().flatten().filter_map(error_in).for_each(|error| world.count_error(error));
         replies
     }

@@ -231,8 +231,9 @@ impl Driver {
 
     /// Sends requests during the incidents, and audits the keys afterwards.
     async fn endure(&mut self, incidents: &[Incident]) -> Checked {
-        // The oracle remembers only recent changes, so the files must not lag behind an earlier incident.
-        if matches!(self.world.layout.namespaces[0].persist, Some(Persist::Every(_))) {
+        // The oracle remembers only recent changes, so the disks must not lag behind an earlier incident.
+        let has_files = matches!(self.world.layout.namespaces[0].persist, Some(Persist::Every(_)));
+        if has_files || super::incidents::has_power_failures(&self.world) {
             sleep(Duration::from_secs(2)).await;
         }
 

@@ -41,6 +41,8 @@ pub struct Permit {
     pub may_lose_latest: bool,
     /// This partition, which holds the key, has returned to its last file ("stopping all nodes").
     pub reloaded: Option<PartitionId>,
+    /// A power failure may return the key to any recent state, so it matters whether it expired before it was overwritten.
+    pub may_rewind: bool,
     /// A replica or an isolated primary may serve the key ("eventual reads").
     pub may_be_stale: bool,
 }
@@ -110,8 +112,8 @@ impl State {
         for state in rolled_back {
             let expiry = state.entries[key].as_ref().and_then(|entry| entry.expiry);
             let may_expire = expiry.is_some_and(|expiry| expiry.may_be_due(span.end));
-            let vanished =
-                (state.entries[key].is_some() && (may_expire || permit.may_vanish)).then(|| state.without(key, span));
+            let may_vanish = state.entries[key].is_some() && (may_expire || permit.may_vanish);
+            let vanished = may_vanish.then(|| state.without(key, span, permit.may_rewind));
 
             if expiry.is_none_or(|expiry| expiry.latest >= span.start) {
                 variants.push(state);
@@ -144,14 +146,17 @@ impl State {
     pub fn concurrent_order(&self) -> Vec<(KeyId, u64, Option<u64>)> {
         let mut order = Vec::new();
         for change in self.changes.iter().filter(|change| change.is_concurrent) {
-            order.extend(change.before.iter().map(|(key, _)| (*key, change.unit, change.connection)));
+            // An expiry has no number, so its time stands in.
+            let number = if change.unit == 0 { change.at.as_micros() as u64 } else { change.unit };
+            order.extend(change.before.iter().map(|(key, _)| (*key, number, change.connection)));
         }
 
         order.sort_by_key(|(key, _, _)| *key);
         order
     }
 
-    fn without(&self, key: KeyId, span: Span) -> State {
+    /// Returns the state after `key` has vanished. If `stays_distinct` is set, it is not merged with one in which it has not.
+    fn without(&self, key: KeyId, span: Span, stays_distinct: bool) -> State {
         let mut state = self.clone();
         let before = vec![(key, state.entries[key].take())];
 
@@ -160,7 +165,7 @@ impl State {
             at: span.end,
             connection: None,
             is_replicated: false,
-            is_concurrent: false,
+            is_concurrent: stays_distinct,
             before,
         });
         state

@@ -155,12 +155,9 @@ impl Causes {
         let slot = self.slots[key];
         let is_reloaded = self.newest.of_slot(slot).generation > self.audited.of_slot(slot).generation;
         let spec = &self.specs[key];
-        let may_be_old = match self.newest.is_logged(spec) {
-            true => self.has_power_failures && spec.consistency == Consistency::Eventual,
-            false => self.has_failed_save || self.newest.persist_of(spec) == Persist::Stop,
-        };
+        let may_be_old = self.has_failed_save || self.newest.persist_of(spec) == Persist::Stop;
 
-        is_reloaded && self.has_fault() && may_be_old
+        is_reloaded && self.has_fault() && may_be_old && !self.newest.is_logged(spec)
     }
 
     fn permit(&self, key: usize) -> Permit {
@@ -173,8 +170,8 @@ impl Causes {
         let is_eventual = spec.consistency == Consistency::Eventual;
         let is_persisted = self.newest.persists();
         let has_new_primary = self.has_new_primary(key);
-        let is_logged = self.newest.is_logged(spec);
-        let is_lost = after.generation > before.generation && (self.has_fault() || !is_persisted) && !is_logged;
+        let is_durable = self.newest.is_logged(spec) && !(is_eventual && self.has_power_failures);
+        let is_lost = after.generation > before.generation && (self.has_fault() || !is_persisted) && !is_durable;
         let is_reloaded = is_lost && is_persisted && is_eventual;
 
         // Only a move transfers unreplicated keys ("planned changes" in `guarantees.md`).
@@ -185,6 +182,7 @@ impl Causes {
             may_vanish: (is_evictable(spec) && self.has_evicted) || lacks_replica || (is_lost && !is_reloaded),
             may_lose_latest: is_eventual && has_new_primary && self.has_fault(),
             reloaded: is_reloaded.then_some(partition),
+            may_rewind: is_eventual && self.has_power_failures && self.has_fault(),
             may_be_stale: is_eventual && (spec.reads != Reads::Primary || self.has_fault()),
         }
     }

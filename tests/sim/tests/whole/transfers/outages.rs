@@ -9,7 +9,7 @@
 
 use super::{STUCK_TIMEOUT, Scenario, wait_until};
 use crate::audit::Group;
-use crate::net::MS;
+use crate::net::{MS, now};
 use crate::persistence::request_checkpoints;
 use crate::world::{self, Layout, Setting};
 use dcache_cluster::disk_recovery::RECOVERY_DELAY;
@@ -157,6 +157,9 @@ impl Scenario {
         let is_lost = self.is_strong && world.layout.replicas > 0 && world.random(0..odds) == 0;
         let is_late = is_lost || ahead.is_some();
 
+        if is_lost {
+            self.absent_until.set(Duration::MAX);
+        }
         self.start_all_but(is_late.then_some(late)).await;
         if is_late {
             sleep(Duration::from_secs(5)).await;
@@ -164,6 +167,7 @@ impl Scenario {
                 wait_until(RECOVERY_DELAY + STUCK_TIMEOUT, || self.is_served()).await;
             }
             world.start(late).await;
+            self.absent_until.set(self.absent_until.get().min(now()));
         }
 
         if !wait_until(STUCK_TIMEOUT, || self.is_served()).await {

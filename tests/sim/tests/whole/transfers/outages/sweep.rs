@@ -41,6 +41,7 @@ fn cluster_log_survives_outages() {
 fn cluster_log_mutants_are_caught() {
     let mut missed = Vec::new();
 
+    // `UnitsReplayWhole` needs the log's thread to run inside a request, which only `single_server` simulates.
     for (rule, first_seed) in [
         (Rule::FilesAwaitTheLog, 16),
         (Rule::SegmentsAwaitTheFiles, 1),
