@@ -40,6 +40,7 @@ use crate::lease::Lease;
 use crate::monitoring::lost_keys::LostKeyCounters;
 use crate::replication::Replication;
 use crate::replication::disk_writes::Until;
+use crate::replication::invalidated::DeletionWait;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::ForwardError;
 use crate::time::Time;
@@ -61,31 +62,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
-
-/// The event for which the primaries of the keys in a [`PeerCommand::Invalidate`] request wait before they confirm it.
-///
-/// [`PeerCommand::Invalidate`]: dcache_protocol::peer::PeerCommand::Invalidate
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DeletionWait {
-    /// Their replicas have the deletions.
-    Replicated,
-    /// Their write log is synced too. Only sent for logged keys, which older releases cannot have.
-    Synced,
-}
-
-impl DeletionWait {
-    /// Returns the argument that stands for this wait.
-    pub fn word(self) -> &'static [u8] {
-        match self {
-            DeletionWait::Replicated => b"w",
-            DeletionWait::Synced => b"W",
-        }
-    }
-
-    fn from_word(word: &[u8]) -> Option<DeletionWait> {
-        [DeletionWait::Replicated, DeletionWait::Synced].into_iter().find(|wait| wait.word() == word)
-    }
-}
 
 /// The last word of a node's confirmation if it has the records only in memory, because its disk is failing.
 pub(crate) const UNSAVED: &str = " unsaved";

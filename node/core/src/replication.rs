@@ -37,7 +37,7 @@ pub mod effect;
 mod freshness;
 pub(crate) mod groups;
 pub(crate) mod guard;
-mod invalidated;
+pub(crate) mod invalidated;
 mod journal;
 mod loading;
 mod pacing;

@@ -13,10 +13,11 @@ mod keys;
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::invalidate::Invalidates;
-use crate::invalidation::{DeletionWait, UNSAVED, members_of, to_args};
+use crate::invalidation::{UNSAVED, members_of, to_args};
 use crate::node::Node;
 use crate::replication::commit_wait::{CommitState, CommitWait};
 use crate::replication::disk_writes::{NOT_ON_DISK, Until};
+use crate::replication::invalidated::DeletionWait;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::sub_request::SubRequest;
 use crate::view::View;

@@ -239,8 +239,8 @@ fn invalidation_completes_if_last_peer_fails_between_rounds() {
 
 #[test]
 fn failing_log_holds_only_logged_deletions() {
-    use super::DeletionWait;
     use crate::replication::commit_wait::CommitState;
+    use crate::replication::invalidated::DeletionWait;
     use dcache_engine::{InvalidationTarget, KeyHash};
 
     let mut metadata = fixture::metadata(1);

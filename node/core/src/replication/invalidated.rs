@@ -12,7 +12,6 @@ use super::apply::Applier;
 use super::commit_wait::CommitWait;
 use super::effect::Effect;
 use super::{BACKUP, PRIMARY, PartitionState, Replication, Replicator};
-use crate::invalidation::DeletionWait;
 use crate::view::View;
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -24,6 +23,32 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed};
 
 /// The sequence number of a deletion that a replica may not have received, because it is not in sync.
 const UNKNOWN_SEQ: u64 = u64::MAX;
+
+/// The event for which the primaries of the keys in a [`PeerCommand::Invalidate`] request wait before they confirm it.
+///
+/// [`PeerCommand::Invalidate`]: dcache_protocol::peer::PeerCommand::Invalidate
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DeletionWait {
+    /// Their replicas have the deletions.
+    Replicated,
+    /// Their write log is synced too. Only sent for logged keys, which older releases cannot have.
+    Synced,
+}
+
+impl DeletionWait {
+    /// Returns the argument that stands for this wait.
+    pub fn word(self) -> &'static [u8] {
+        match self {
+            DeletionWait::Replicated => b"w",
+            DeletionWait::Synced => b"W",
+        }
+    }
+
+    /// Parses the result of [`DeletionWait::word`].
+    pub fn from_word(word: &[u8]) -> Option<DeletionWait> {
+        [DeletionWait::Replicated, DeletionWait::Synced].into_iter().find(|wait| wait.word() == word)
+    }
+}
 
 /// A key record whose deletion a replica may not have applied yet.
 #[derive(Clone, Copy, Debug)]

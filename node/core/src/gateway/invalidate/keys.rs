@@ -5,8 +5,8 @@
 
 use crate::command::{self, Merge};
 use crate::gateway::{Fanout, FanoutPlan, Fragment, FragmentReply, Origin, own_request};
-use crate::invalidation::DeletionWait;
 use crate::node::Node;
+use crate::replication::invalidated::DeletionWait;
 use crate::view::View;
 use dcache_engine::{InvalidationTarget, KeyHash};
 use dcache_protocol::Slot;
