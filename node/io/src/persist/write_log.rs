@@ -40,6 +40,13 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between syncs if no reply waits for one.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Number of clients that a sync must release for the next one to be delayed. See [`commit_delay`].
+const COMMIT_DELAY_CLIENTS_MIN: u64 = 8;
+
+/// The delay for each of those clients, and its upper bound.
+const COMMIT_DELAY_PER_CLIENT: Duration = Duration::from_micros(25);
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(1);
+
 /// A cluster member checks its free space whenever the log has grown by this many bytes.
 const SPACE_CHECK_BYTES: u64 = 4 << 20;
 
@@ -398,9 +405,24 @@ pub fn run_log_sync(store: &Store) {
             std::thread::park_timeout(if log.is_on() { SYNC_INTERVAL } else { 10 * SYNC_INTERVAL });
         } else if now >= due || log.is_sync_awaited() {
             due = now + SYNC_INTERVAL;
+            let released = log.released_waits();
             store.sync_log();
+            std::thread::sleep(commit_delay(log.released_waits() - released, now.elapsed()));
         } else {
             std::thread::park_timeout(due - now);
         }
     }
+}
+
+/// Returns the pause after a sync that has taken `sync_time` and released some `clients`.
+///
+/// Without it, the next sync would start before their next requests arrive, and the clients would form two groups that
+/// take turns. The pause is never longer than the sync that it saves.
+fn commit_delay(clients: u64, sync_time: Duration) -> Duration {
+    if clients < COMMIT_DELAY_CLIENTS_MIN {
+        return Duration::ZERO;
+    }
+
+    let wanted = COMMIT_DELAY_PER_CLIENT.saturating_mul(u32::try_from(clients).unwrap_or(u32::MAX));
+    wanted.min(sync_time).min(COMMIT_DELAY_MAX)
 }

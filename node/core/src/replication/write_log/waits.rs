@@ -60,6 +60,8 @@ pub(super) struct Progress {
     synced: AtomicU64,
     /// The highest offset for whose sync a reply has waited.
     awaited_sync: AtomicU64,
+    /// Number of waits that have been resolved.
+    released: AtomicU64,
     is_lagging: AtomicBool,
     /// Set while replies do not wait for the log. See [`FIRST_CHECKPOINT_WAIT`].
     is_waived: AtomicBool,
@@ -200,6 +202,11 @@ impl WriteLog {
         self.progress.wake_syncer.get_or_init(|| wake);
     }
 
+    /// Returns how many clients the log has released so far.
+    pub fn released_waits(&self) -> u64 {
+        self.progress.released.load(Relaxed)
+    }
+
     /// Returns whether a reply is waiting for a sync.
     pub fn is_sync_awaited(&self) -> bool {
         self.progress.awaited_sync.load(Acquire) > self.reached(Durability::Synced)
@@ -312,6 +319,7 @@ impl WriteLog {
         let resolved: Vec<_> = state.waiters.extract_if(.., is_resolved).collect();
         drop(state);
 
+        self.progress.released.fetch_add(resolved.len() as u64, Relaxed);
         for (_, wake) in resolved {
             wake();
         }
