@@ -392,7 +392,7 @@ mod tests {
                 assert_eq!(node.replicator().take_output(&dump, &mut out), DumpStep::More);
                 node.replication().frozen_keys.drained.notify_all();
                 file.append(&mut out);
-                std::thread::sleep(Duration::from_millis(1));
+                std::thread::yield_now();
             }
         });
         cluster.client(0, Gateway).run("FLUSHDB");
