@@ -245,11 +245,18 @@ fn failing_log_holds_only_logged_deletions() {
 
     let mut metadata = fixture::metadata(1);
     metadata.namespaces.get_mut("default").expect("it always exists").persist = Some(dcache_protocol::Persist::Log);
-    let node = fixture::node(0, &metadata);
-    let replication = node.replication();
+    let cluster = Cluster::new(1);
+    cluster.publish(&metadata);
 
-    replication.write_log.set_healthy();
-    replication.record_flush(None);
+    let node = &cluster.nodes[0];
+    let replication = node.replication();
+    replication.write_log.waive();
+    for held in node.replicator().savable() {
+        let base = node.replicator().adopt_file(held.partition, 0, Default::default()).expect("the node holds it");
+        node.replicator().confirm_base(base);
+    }
+
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).run("SET key 1"), "+OK\r\n");
     replication.write_log.set_failing("the disk is full".into());
 
     let targets = [InvalidationTarget::Key(KeyHash::of(0, 0, b"key"))];
