@@ -188,6 +188,8 @@ pub struct Saves {
     is_loading: AtomicBool,
     is_stopping: AtomicBool,
     wake: OnceLock<Wake>,
+    /// The start time in Unix milliseconds. It is computed once, because scripts take any change of `LASTSAVE` for a save.
+    pub(crate) started_unix_ms: OnceLock<u64>,
 }
 
 impl std::fmt::Debug for Saves {

@@ -143,8 +143,11 @@ pub fn bgrewriteaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 /// Returns the Unix time of the last successful save in seconds, or that of the start, as Redis does.
 pub(super) fn last_save_time(node: &Node) -> u64 {
-    let started_ms = || node.wall_ms().saturating_sub(crate::clients::millis(node.uptime()));
-    node.saves().state().saved_unix_ms.unwrap_or_else(started_ms) / 1000
+    let saves = node.saves();
+    let from_uptime = || node.wall_ms().saturating_sub(crate::clients::millis(node.uptime()));
+    let started_ms = *saves.started_unix_ms.get_or_init(from_uptime);
+
+    saves.state().saved_unix_ms.unwrap_or(started_ms) / 1000
 }
 
 pub fn lastsave(context: &mut CommandContext<'_>) -> Result<(), WireError> {

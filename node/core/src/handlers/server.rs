@@ -253,6 +253,11 @@ mod tests {
         assert_eq!(client.run("ROLE"), "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
         fixture::pass(Duration::from_secs(90));
         assert_eq!(client.run("LASTSAVE"), format!(":{seconds}\r\n"), "LASTSAVE returns the start time");
+
+        fixture::set_clock_ahead(5000);
+        fixture::pass(Duration::from_secs(2));
+        cluster.nodes[0].maintain(0, 1);
+        assert_eq!(client.run("LASTSAVE"), format!(":{seconds}\r\n"), "only a save changes it");
         assert!(client.run("BGSAVE").starts_with("-ERR BGSAVE is not available to clients"));
         assert!(client.run("LOLWUT 5 6 7").contains("Redis ver. 7."));
         assert_eq!(client.run("MODULE LIST"), "*0\r\n");
