@@ -80,6 +80,12 @@ def configuration_and_keys():
     call("put", "/v1/pins/{pattern}", pattern="jobs:*:")
     call("get", "/v1/pins")
     call("delete", "/v1/pins/{pattern}", pattern="jobs:*:")
+    source = call("put", "/v1/sources/{name}", {"identity": {"slot": "s"}, "reason": "the source is new"}, name="shop")
+    call("post", "/v1/sources/{name}/heartbeat", {"follower": "a:1", "state": "streaming", "lagMs": 1}, name="shop")
+    call("post", "/v1/sources/{name}/resets", {"revision": source["revision"], "standbys": ""}, name="shop")
+    call("get", "/v1/sources")
+    call("get", "/v1/sources/{name}", name="shop")
+    call("delete", "/v1/sources/{name}", name="shop")
     call("get", "/v1/trace", query={"id": 1})
     with socket.create_connection(("127.0.0.1", 6379)) as client:
         client.sendall(b"".join(b"SET s:%d x\r\nGET s:1\r\nGET m\r\nINCR s:1\r\n" % n for n in range(1000)))

@@ -7,6 +7,7 @@ mod configuration;
 pub mod doctor;
 mod layout;
 pub mod namespaces;
+pub mod sources;
 
 use crate::metadata::Metadata;
 use dcache_protocol::checks::finding;
@@ -108,11 +109,12 @@ impl ReplicaHealth {
     }
 }
 
-/// Runs the checks that need the metadata: zones, namespace settings and scheduled snapshots.
+/// Runs the checks that need the metadata: zones, namespace settings, scheduled snapshots and sources.
 pub fn check_metadata(metadata: &Metadata, nodes: &[NodeStatus], unix_ms: u64) -> Vec<Finding> {
     let mut findings = layout::findings(metadata, nodes);
     findings.extend(namespaces::findings(metadata));
     findings.extend(crate::snapshot::schedule::check(metadata, nodes, unix_ms));
+    findings.extend(sources::statuses(metadata, nodes).iter().filter_map(sources::check));
     findings
 }
 

@@ -24,6 +24,7 @@ mod partitions;
 mod pin_rules;
 mod placement_inputs;
 pub mod settings;
+mod sources;
 mod split;
 mod table;
 pub mod users;
@@ -35,6 +36,7 @@ pub use invalidation_clock::InvalidationClock;
 pub use lost_partitions::LostPartitions;
 pub use operations::{OPERATIONS_MAX, OperationStep, Start};
 pub use pin_rules::{PinRuleChange, PinRules, initial_pin_rules};
+pub use sources::{SourceChange, Sources};
 pub use split::{PendingSplit, SplitHistory};
 pub use table::Configurations;
 
@@ -132,6 +134,9 @@ pub struct Metadata {
     /// The completed splits.
     #[serde(default, skip_serializing_if = "SplitHistory::is_empty")]
     pub splits: SplitHistory,
+    /// The databases that the cache follows.
+    #[serde(default, skip_serializing_if = "Sources::is_empty")]
+    pub sources: Sources,
 }
 
 impl Metadata {
@@ -168,6 +173,7 @@ impl Metadata {
             owners: Owners::new(),
             pending_split: None,
             splits: SplitHistory::default(),
+            sources: Sources::new(),
         }
     }
 
@@ -200,6 +206,7 @@ impl Metadata {
             owners: Owners::new(),
             pending_split: None,
             splits: SplitHistory::default(),
+            sources: Sources::new(),
         }
     }
 

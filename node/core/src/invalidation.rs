@@ -47,8 +47,8 @@ use crate::time::Time;
 use crate::view::{Published, View};
 use catch_up::CatchUp;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_engine::{Engine, InvalidationTarget, InvalidationsFull};
-use dcache_protocol::control::LossCause;
+use dcache_engine::{Engine, InvalidationTarget, InvalidationsFull, TagHash};
+use dcache_protocol::control::{InvalidateRequest, LossCause};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -125,6 +125,14 @@ impl Invalidator<'_> {
         if !self.lease.has_begun() && view.metadata.table.iter().any(|config| config.primary == me) {
             self.lease.begin();
         }
+    }
+
+    /// Returns whether `request` would leave room for the invalidations of other clients.
+    pub fn has_spare_room(&self, request: &InvalidateRequest) -> bool {
+        let tags = request.tags.iter().map(|tag| TagHash::of(tag.as_bytes()));
+        let prefixes = request.prefixes.iter().map(|prefix| (request.database, prefix.as_bytes()));
+
+        self.engine.invalidations().has_spare_room(tags, prefixes, request.soft, self.unix_ms())
     }
 
     /// Sets the voters of the metadata log.

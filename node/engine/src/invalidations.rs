@@ -284,6 +284,31 @@ impl Invalidations {
         Ok(before + 1)
     }
 
+    /// Returns whether records for `tags` and `prefixes` would leave a quarter of the room for each free.
+    pub fn has_spare_room<'a>(
+        &self,
+        tags: impl Iterator<Item = TagHash>,
+        prefixes: impl Iterator<Item = (u16, &'a [u8])>,
+        is_soft: bool,
+        now_ms: u64,
+    ) -> bool {
+        let fits = |used: usize, added: usize, room: usize| added == 0 || used + added <= room / 4 * 3;
+
+        // A caller that is refused adds no record, so nothing else may start the rotation.
+        let mut forgetting = self.forgetting.lock();
+        self.rotate_when_due(&mut forgetting, now_ms);
+
+        let table = &(if is_soft { &self.soft } else { &self.tables })[forgetting.present];
+        let new_tags = tags.filter(|hash| table.logical_time_of(*hash) == 0).count();
+
+        let records = self.prefixes.read();
+        let active = records.records().filter(|record| record.is_direct).count();
+        let is_new = |(database, bytes): &(u16, &[u8])| records.get(*database, bytes).is_none_or(|it| !it.is_direct);
+
+        fits(table.count() as usize, new_tags, table.max_entries() as usize)
+            && fits(active, prefixes.filter(is_new).count(), PREFIXES_MAX)
+    }
+
     fn put_all(
         &self,
         forgetting: &mut Forgetting,

@@ -180,6 +180,30 @@ pub const CHECKS: &[Check] = &[
                   time.",
     },
     Check {
+        id: "SRC-01",
+        level: Warning,
+        finds: "a source receives no changes from its database",
+        why: "stale values are served until their TTL, and the slot retains WAL",
+        runbook: "Start `dcache source run`, or read its log. `dcache source check` names what is missing. If the source \
+                  is no longer needed, `dcache source delete -f FILE` also drops its slot.",
+    },
+    Check {
+        id: "SRC-02",
+        level: Warning,
+        finds: "a source is more than 10 s behind its database",
+        why: "values stay stale for that long",
+        runbook: "A backlog or a large transaction clears by itself; watch `dcache source list`. Otherwise check the CPU \
+                  of the follower and of PostgreSQL's WAL sender.",
+    },
+    Check {
+        id: "SRC-03",
+        level: Warning,
+        finds: "a source waits for a standby or the cache, or its set-up has become incomplete",
+        why: "some values can be stale",
+        runbook: "Fix the problem that the finding names; `dcache source check` prints the commands. If changes may have \
+                  been missed, the source then invalidates all its values.",
+    },
+    Check {
         id: "DATA-01",
         level: Warning,
         finds: "a node lost keys in the last 24 hours",

@@ -19,6 +19,7 @@ pub use users::*;
 use crate::failure_timeout::FailureTimeout;
 use crate::level::level_first;
 use crate::operation::{MoveProgress, OperationId, OperationKind, OperationState, UpgradeStatus};
+use crate::source::SourceStatus;
 use crate::tls::{LinkStats, LinkStatus, ListenerModes};
 use crate::{Addresses, Epoch, Eviction, Incarnation, NamespaceSpec, NodeId, NodeState, Share, SlotRange};
 use serde::{Deserialize, Serialize};
@@ -156,6 +157,9 @@ pub struct ClusterStatus {
     pub slots_unserved: Vec<SlotRange>,
     /// The status of each node.
     pub nodes: Vec<NodeStatus>,
+    /// The databases that the cache follows.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<SourceStatus>,
     /// Name of the node that produced this response.
     #[serde(rename = "answeredBy")]
     pub reported_by: String,
@@ -463,7 +467,7 @@ pub enum EventKind {
     SettingsChanged,
     /// An operation started.
     OperationStarted,
-    /// An operation changed state.
+    /// An operation or a source changed state.
     OperationChanged,
     /// A node was marked as drained.
     NodeDrained,
@@ -671,6 +675,10 @@ pub struct InvalidateRequest {
     pub soft: bool,
     /// An idempotency key. The request is ignored if one with the same ID was applied in the last ten minutes.
     pub id: Option<String>,
+    /// Whether to fail with `LIMIT` instead of using the last quarter of the room for tags and prefixes. Bulk senders set
+    /// this, so that other clients can still invalidate.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub leave_room: bool,
 }
 
 /// The result of an [`InvalidateRequest`].

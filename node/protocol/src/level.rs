@@ -139,6 +139,9 @@ pub const YIELDED_ELEMENTS: u16 = 10;
 /// The first level at which a namespace can have a write log.
 pub const WRITE_LOG: u16 = 10;
 
+/// The first level at which the metadata records sources.
+pub const SOURCES: u16 = 10;
+
 /// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {
     1

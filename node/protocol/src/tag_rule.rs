@@ -102,35 +102,59 @@ impl TagRule {
     /// Returns the tag for `key`, or `None` if the key does not match the pattern.
     pub fn tag_of(&self, key: &[u8]) -> Option<Vec<u8>> {
         let mut fields: Vec<&[u8]> = Vec::new();
-        let mut rest = key;
-        for (place, piece) in self.pattern.iter().enumerate() {
-            match piece {
-                TemplatePart::Text(text) => rest = rest.strip_prefix(&text[..])?,
-                TemplatePart::Rest => rest = &[],
-                TemplatePart::Field(_) => {
-                    let next = match self.pattern.get(place + 1) {
-                        Some(TemplatePart::Text(text)) => rest.iter().position(|byte| *byte == text[0])?,
-                        _ => rest.len(),
-                    };
-                    if next == 0 {
-                        return None;
-                    }
-                    fields.push(&rest[..next]);
-                    rest = &rest[next..];
+        capture(&self.pattern, key, |_, value| fields.push(value))?;
+
+        Some(substitute(&self.tag, |place| fields[place], b""))
+    }
+
+    /// Returns an example of a key that gets `tag` from this rule. A rule without literal text in its tag has none,
+    /// because it would fit every tag.
+    pub fn example_key(&self, tag: &[u8]) -> Option<Vec<u8>> {
+        self.tag.iter().find(|piece| matches!(piece, TemplatePart::Text(_)))?;
+
+        let mut fields: Vec<(usize, &[u8])> = Vec::new();
+        capture(&self.tag, tag, |place, value| fields.push((place, value)))?;
+
+        let value_of = |place| fields.iter().find(|(known, _)| *known == place).map_or(&b"1"[..], |(_, value)| value);
+        Some(substitute(&self.pattern, value_of, b"1"))
+    }
+}
+
+/// Matches `text` against `pieces`, and calls `found` with the index and the value of each placeholder.
+fn capture<'a>(pieces: &[TemplatePart], text: &'a [u8], mut found: impl FnMut(usize, &'a [u8])) -> Option<()> {
+    let mut rest = text;
+
+    for (at, piece) in pieces.iter().enumerate() {
+        match piece {
+            TemplatePart::Text(text) => rest = rest.strip_prefix(&text[..])?,
+            TemplatePart::Rest => rest = &[],
+            TemplatePart::Field(place) => {
+                let next = match pieces.get(at + 1) {
+                    Some(TemplatePart::Text(text)) => rest.iter().position(|byte| *byte == text[0])?,
+                    _ => rest.len(),
+                };
+                if next == 0 {
+                    return None;
                 }
+                found(*place, &rest[..next]);
+                rest = &rest[next..];
             }
         }
-        if !rest.is_empty() {
-            return None;
-        }
-
-        let bytes = |piece: &TemplatePart| match piece {
-            TemplatePart::Text(text) => text.to_vec(),
-            TemplatePart::Field(place) => fields[*place].to_vec(),
-            TemplatePart::Rest => Vec::new(),
-        };
-        Some(self.tag.iter().flat_map(bytes).collect())
     }
+    rest.is_empty().then_some(())
+}
+
+fn substitute<'a>(pieces: &'a [TemplatePart], value_of: impl Fn(usize) -> &'a [u8], rest: &'a [u8]) -> Vec<u8> {
+    let mut text = Vec::new();
+
+    for piece in pieces {
+        text.extend_from_slice(match piece {
+            TemplatePart::Text(literal) => literal,
+            TemplatePart::Field(place) => value_of(*place),
+            TemplatePart::Rest => rest,
+        });
+    }
+    text
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ pub mod readiness;
 pub mod recover;
 pub mod rpc;
 pub mod self_report;
+mod source_heartbeats;
 pub mod switchover;
 pub mod systemd;
 pub mod warnings;
@@ -107,6 +108,7 @@ pub struct Cluster {
     /// Set once the metadata has listed this process, as opposed to an earlier process of the same node.
     pub(crate) was_registered: AtomicBool,
     pub(crate) warnings: Mutex<warnings::ConfigWarnings>,
+    pub(crate) source_heartbeats: source_heartbeats::SourceHeartbeats,
 }
 
 /// A reason, other than a signal, for the process to exit.
@@ -172,6 +174,7 @@ impl Cluster {
             following_links: Mutex::default(),
             was_registered: AtomicBool::new(false),
             warnings: Mutex::default(),
+            source_heartbeats: Default::default(),
         })
     }
 

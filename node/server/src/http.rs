@@ -22,6 +22,7 @@ mod pins;
 mod routes;
 mod serve;
 mod settings;
+mod sources;
 mod tokens;
 mod usage;
 mod users;
@@ -100,6 +101,7 @@ fn routes() -> Routes {
         .merge(tokens::routes())
         .merge(links::routes())
         .merge(invalidate::routes())
+        .merge(sources::routes())
         .merge(usage::routes())
         .merge(logs::routes())
         .merge(settings::routes())

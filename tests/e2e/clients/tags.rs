@@ -19,14 +19,21 @@ fn there(clients: &mut [RespClient], keys: &[String]) -> Vec<String> {
     clients.iter_mut().map(|client| client.request(&args).trim().to_owned()).collect()
 }
 
-fn post(node: &Node, path: &str, body: &str) -> serde_json::Value {
+/// Sends a request with a JSON body to the control API, and returns the whole response.
+fn http(node: &Node, method: &str, path: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(&node.control).unwrap();
     let length = body.len();
-    let head =
-        format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\n");
+    let head = format!(
+        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\n"
+    );
     write!(stream, "{head}Content-Length: {length}\r\n\r\n{body}").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();
+    response
+}
+
+fn post(node: &Node, path: &str, body: &str) -> serde_json::Value {
+    let response = http(node, "POST", path, body);
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     serde_json::from_str(response.split_once("\r\n\r\n").unwrap().1).unwrap()
 }
@@ -114,6 +121,46 @@ fn http_events_invalidate_exactly_once() {
     let keys = ["a", "page1", "page2", "page3"].map(String::from);
     let left = keys.each_ref().map(|key| there(&mut clients, std::slice::from_ref(key))[0].clone());
     assert_eq!(left, [":1", ":0", ":0", ":1"]);
+}
+
+#[test]
+fn change_events_leave_room_for_other_clients() {
+    let home = Home::busy();
+    let node = Node::start(&home, "n1", &[]);
+    let mut client = RespClient::connect(&node.gateway);
+
+    for (kind, rows) in [("tag", 70_000), ("prefix", 40)] {
+        let send = |ids: std::ops::Range<usize>| {
+            let events: Vec<String> = ids.map(|id| format!(r#"{{"id":{id}}}"#)).collect();
+            let path = format!("/v1/invalidate/change?{kind}=product:%7Bid%7D:");
+            http(&node, "POST", &path, &format!("[{}]", events.join(",")))
+        };
+
+        send(0..rows);
+        assert!(send(rows..2 * rows).starts_with("HTTP/1.1 507"), "{kind}");
+        assert!(send(0..1).starts_with("HTTP/1.1 200"), "a repeated {kind} takes no room");
+        assert_eq!(client.request(&["INVALIDATE", kind, "user:7"]), OK);
+    }
+}
+
+#[test]
+fn heartbeat_to_one_node_shows_on_all() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let source = || nodes[2].ok(&home, &["source", "list", "-o", "json"]).json()["items"][0].clone();
+
+    let reset = http(&nodes[0], "PUT", "/v1/sources/shop", r#"{"identity":{"slot":"s"},"reason":"the source is new"}"#);
+    assert!(reset.starts_with("HTTP/1.1 200"), "{reset}");
+    wait_until("the source has no follower", || (source()["state"] == "stopped").then_some(()));
+
+    wait_until("its lag is reported", || {
+        post(&nodes[0], "/v1/sources/shop/heartbeat", r#"{"follower":"a:1","state":"streaming","lagMs":45000}"#);
+        nodes[2].run(&home, &["doctor"]).text().contains("source shop is streaming and is 45s behind").then_some(())
+    });
+
+    post(&nodes[0], "/v1/sources/shop/heartbeat", r#"{"follower":"a:1","state":"stopped"}"#);
+    assert!(nodes[2].ok(&home, &["source", "delete", "shop"]).stderr.contains("pg_drop_replication_slot('s')"));
+    assert!(source().is_null());
 }
 
 /// An invalidation waits for a dead node only until its lease expires, and still applies after the node restarts.

@@ -13,7 +13,7 @@ pub const TAGS: [(&str, &str); 7] = [
     ("Nodes", "node nodes reload"),
     ("Operations", "plan operations snapshots"),
     ("Configuration", "namespaces pins settings apply"),
-    ("Keys", "locate keys invalidate"),
+    ("Keys", "locate keys invalidate sources"),
     ("Access", "whoami users user-log user-export tokens join-tokens certificates"),
     (
         "Monitoring",

@@ -106,6 +106,7 @@ fn node(number: u64, second: u64) -> NodeStatus {
 
 fn status(second: u64) -> ClusterStatus {
     ClusterStatus {
+        sources: Vec::new(),
         name: "prod".into(),
         id: "00c0ffee".into(),
         formed: true,
@@ -266,6 +267,25 @@ fn screens_match_golden_frames() {
     press(&mut app, "?3?");
     golden("help-80x24", &frame(&app, 80, 24));
     golden("health-10x3", &frame(&app, 10, 3));
+}
+
+#[test]
+fn overview_shows_the_worst_sources_first() {
+    use dcache_protocol::source::{SourceState, SourceStatus};
+
+    let source = |number: u64| SourceStatus {
+        name: format!("db{number}"),
+        state: if number == 5 { SourceState::Stopped } else { SourceState::Streaming },
+        lag_ms: Some(number * 2000),
+        ..SourceStatus::default()
+    };
+    let mut app = app();
+    app.update(fetched(30, Ok(ClusterStatus { sources: (0..6).map(source).collect(), ..status(30) }), None));
+
+    let seen = frame(&app, 80, 24);
+    for line in ["source db5  stopped  lag 10s", "source db4  streaming  lag 8s", "and 3 more"] {
+        assert!(seen.contains(line), "{seen}");
+    }
 }
 
 #[test]

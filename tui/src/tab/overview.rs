@@ -1,4 +1,4 @@
-//! The Overview screen: charts of the cluster, the node table, findings and recent events.
+//! The Overview screen: charts of the cluster, the node table, sources, findings and recent events.
 //!
 //! On a small terminal, the charts shrink to lines of text before the node table loses any space.
 
@@ -12,20 +12,28 @@ use crate::widget::bars::sparkline;
 use crate::widget::chart::{self, Metric, Series};
 use crate::widget::wrap::wrap;
 use dcache_protocol::control::{ClusterStatus, Latency, Severity};
-use dcache_protocol::size::{format_count, format_size};
+use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::sort::ColdSort;
+use dcache_protocol::source::{SourceState, SourceStatus};
 use dcache_protocol::text::counted;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::Paragraph;
 
+/// Maximum number of lines for sources.
+const SOURCE_ROWS_MAX: usize = 4;
+
 pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
     let notes = if area.height < 14 { 0 } else { (area.height / 4).max(6) };
     let table = u16::try_from(status.nodes.len()).unwrap_or(u16::MAX).saturating_add(3);
-    let tiles = area.height.saturating_sub(notes).saturating_sub(table);
-    let [top, middle, bottom] = Layout::vertical([
+    let sources = source_lines(app, status);
+    let source_rows = sources.len() as u16;
+    let tiles = area.height.saturating_sub(notes).saturating_sub(table).saturating_sub(source_rows);
+    let [top, middle, below_nodes, bottom] = Layout::vertical([
         Constraint::Length(if tiles < 7 { 2 } else { tiles }),
         Constraint::Min(3),
+        Constraint::Length(source_rows),
         Constraint::Length(notes),
     ])
     .areas(area);
@@ -38,6 +46,8 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
     }
 
     table::draw(app, Pane::Nodes, frame, middle);
+    frame.render_widget(Paragraph::new(sources), below_nodes);
+
     let findings = findings(app, status);
     let shares = if findings.is_empty() {
         [0, 100]
@@ -49,6 +59,29 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
     let [left, right] = Layout::horizontal(shares.map(Constraint::Percentage)).areas(bottom);
     draw_findings(app, findings, frame, left);
     draw_events(app, frame, right);
+}
+
+/// Returns a line with the state and lag of each source, worst first, and at most [`SOURCE_ROWS_MAX`] lines.
+fn source_lines(app: &App, status: &ClusterStatus) -> Vec<Line<'static>> {
+    let mut sources: Vec<&SourceStatus> = status.sources.iter().filter(|_| app.is_current()).collect();
+    sources.cold_sort_by_key(|source| std::cmp::Reverse((source.state, source.lag_ms.unwrap_or(0) / 1000)));
+
+    let line = |source: &&SourceStatus| {
+        let meaning = if source.state == SourceState::Streaming { Meaning::Good } else { Meaning::Warning };
+        let lag = source.lag_ms.map_or("-".into(), format_duration_ms);
+        let changes = counted(format_count(source.changes as f64), "change");
+        let text =
+            format!(" {} source {}  {}  lag {lag}  {changes}", app.theme.mark(meaning), source.name, source.state);
+
+        Line::styled(text, app.theme.style(meaning))
+    };
+    let mut lines: Vec<Line<'static>> = sources.iter().map(line).collect();
+
+    if lines.len() > SOURCE_ROWS_MAX {
+        let hidden = lines.split_off(SOURCE_ROWS_MAX - 1).len();
+        lines.push(Line::from(format!("   and {hidden} more: dcache source list")));
+    }
+    lines
 }
 
 /// A cluster-wide metric with its current values.

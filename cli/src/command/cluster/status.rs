@@ -321,6 +321,7 @@ mod tests {
             let finding = Finding { level, check: check.into(), message: "x".into(), hint: None, node: None };
             let status = ClusterStatus {
                 name: "c".into(),
+                sources: Vec::new(),
                 id: String::new(),
                 formed: true,
                 epoch: Epoch(1),

@@ -9,9 +9,9 @@ use dcache_protocol::apply::{ApplyRequest, ApplyResult};
 use dcache_protocol::checks::Checkup;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{
-    ApiError, CallerStatus, ClusterEvent, ClusterStatus, ErrorCode, FailoverResult, InitRequest, InitResult, List,
-    Location, MaintenanceRequest, NamespaceStatus, NodeIdentity, NodeName, NodeReport, PartitionTable, RecoverResult,
-    Reloads,
+    ApiError, CallerStatus, ClusterEvent, ClusterStatus, ErrorCode, FailoverResult, InitRequest, InitResult,
+    InvalidateRequest, Invalidation, List, Location, MaintenanceRequest, NamespaceStatus, NodeIdentity, NodeName,
+    NodeReport, PartitionTable, RecoverResult, Reloads,
 };
 use dcache_protocol::encoding::to_base64_url;
 use dcache_protocol::history::ClusterHistory;
@@ -21,6 +21,7 @@ use dcache_protocol::namespace::{PinRule, is_name};
 use dcache_protocol::operation::{OperationId, OperationStatus, Pace, Plan, PlanRequest, StartRequest};
 use dcache_protocol::settings::{Settings, SettingsRequest, SettingsRevision};
 use dcache_protocol::snapshot::SnapshotRequest;
+use dcache_protocol::source::{CompletedReset, Heartbeat, ResetRequest, SourceRecord};
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{KeySample, LargestKeys, SlowLogReason, SlowRequests, Usage};
 use reqwest::Method;
@@ -279,6 +280,36 @@ impl Control {
     /// Deletes a pin rule.
     pub async fn delete_pin_rule(&self, pattern: &str) -> Result<PinRule, Error> {
         self.change(Method::DELETE, &format!("/v1/pins/{}", escaped(pattern)), None::<&()>).await
+    }
+
+    /// Invalidates keys by tag, prefix or name.
+    pub async fn invalidate(&self, request: &InvalidateRequest) -> Result<Invalidation, Error> {
+        self.change(Method::POST, "/v1/invalidate", Some(request)).await
+    }
+
+    /// Returns the record of a source.
+    pub async fn source(&self, name: &str) -> Result<SourceRecord, Error> {
+        self.read(&format!("/v1/sources/{}", escaped(name))).await
+    }
+
+    /// Creates or replaces a source, with a pending reset.
+    pub async fn begin_source_reset(&self, name: &str, request: &ResetRequest) -> Result<SourceRecord, Error> {
+        self.change(Method::PUT, &format!("/v1/sources/{}", escaped(name)), Some(request)).await
+    }
+
+    /// Completes a reset of a source.
+    pub async fn end_source_reset(&self, name: &str, reset: &CompletedReset) -> Result<SourceRecord, Error> {
+        self.change(Method::POST, &format!("/v1/sources/{}/resets", escaped(name)), Some(reset)).await
+    }
+
+    /// Reports the state of a source's follower.
+    pub async fn send_source_heartbeat(&self, name: &str, heartbeat: &Heartbeat) -> Result<SourceRecord, Error> {
+        self.change(Method::POST, &format!("/v1/sources/{}/heartbeat", escaped(name)), Some(heartbeat)).await
+    }
+
+    /// Deletes a source.
+    pub async fn delete_source(&self, name: &str) -> Result<SourceRecord, Error> {
+        self.change(Method::DELETE, &format!("/v1/sources/{}", escaped(name)), None::<&()>).await
     }
 
     /// Reloads the certificate files of one node, or of all nodes.

@@ -70,6 +70,7 @@ impl Metadata {
             Command::ExtendInvalidationClock { end } => self.extend_invalidation_clock(*end)?,
             Command::ReleaseZone { node, zone } => self.release_zone(*node, zone)?,
             Command::Apply { set } => self.apply_set(set, at_unix_ms)?,
+            Command::ChangeSource { name, change } => self.change_source(name, change)?,
             Command::ReadyToSplit { from, attempt } => self.note_ready_to_split(*from, *attempt, at_unix_ms)?,
         }
 

@@ -4,7 +4,7 @@ use super::authority::AuthorityChange;
 use super::join_tokens::JoinTokenChange;
 use super::libraries::{Libraries, Library, Restore};
 use super::users::{UserRoles, UserRules, Users};
-use super::{ChangeSet, OperationStep, PinRuleChange, PinRules, Start};
+use super::{ChangeSet, OperationStep, PinRuleChange, PinRules, SourceChange, Start};
 use crate::disk_recovery::RecoveryDecision;
 use crate::events::Incident;
 use crate::failover::{Change, Member};
@@ -12,7 +12,7 @@ use crate::placement::{Assignment, runs};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::level::{
     APPLY, FAILURE_TIMEOUT, FUNCTIONS, INCIDENTS, INVALIDATION_CLOCK, LAYOUT_CHANGES, PARTITION_SPLITS, PERSIST,
-    PIN_RULES, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS, ZONE_CHANGES, level_first,
+    PIN_RULES, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, SOURCES, USERS, ZONE_CHANGES, level_first,
 };
 use dcache_protocol::operation::{OperationId, OperationKind};
 use dcache_protocol::settings::SettingValues;
@@ -249,6 +249,13 @@ pub enum Command {
         /// The attempt for which it has paused.
         attempt: Epoch,
     },
+    /// Changes the record of a source.
+    ChangeSource {
+        /// The source's name.
+        name: String,
+        /// The change.
+        change: SourceChange,
+    },
 }
 
 impl Command {
@@ -290,6 +297,7 @@ impl Command {
             Command::StartOperation { start } if start.split_target().is_some() => PARTITION_SPLITS,
             Command::StepOperation { step: OperationStep::PrepareSplit, .. } => PARTITION_SPLITS,
             Command::ReadyToSplit { .. } => PARTITION_SPLITS,
+            Command::ChangeSource { .. } => SOURCES,
             Command::ReleaseZone { .. } => LAYOUT_CHANGES,
             Command::Apply { set } if !set.pin_rules.is_empty() => PIN_RULES,
             Command::Apply { set } => set.namespaces.iter().map(NamespaceSpec::level).fold(APPLY, u16::max),

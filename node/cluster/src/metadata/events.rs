@@ -138,6 +138,7 @@ impl Before {
                 let settings = (!set.settings.is_empty()).then(|| settings_changed(metadata));
                 deleted.chain(changed).chain(pin_rules_changed(&set.pin_rules)).chain(settings).collect()
             }
+            Command::ChangeSource { name, change } => vec![change.event(name)],
             Command::ChangePinRules { change } => pin_rules_changed(change).into_iter().collect(),
             Command::SetLibrary { .. } | Command::DeleteLibrary { .. } | Command::RestoreLibraries { .. } => Vec::new(),
             // Users and tokens produce no events, because every user who can view the cluster can read events.

@@ -86,6 +86,7 @@ impl Node {
             lost_keys: self.lost_keys().totals(),
             last_loss_unix_ms: self.lost_keys().last_loss(),
             jobs: self.jobs().statuses(),
+            source_heartbeats: Vec::new(),
             remote_scripts: self.scripts.remote_calls.report(self.now()),
             // The caller fills in the fields that depend on I/O.
             connections_cut: 0,

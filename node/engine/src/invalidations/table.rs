@@ -52,6 +52,10 @@ impl InvalidationTable {
         self.count.load(Relaxed)
     }
 
+    pub fn max_entries(&self) -> u64 {
+        self.max_entries
+    }
+
     pub fn is_half_full(&self) -> bool {
         self.count() >= self.max_entries / 2
     }

@@ -82,6 +82,9 @@ pub struct NodeReport {
     pub last_loss_unix_ms: Option<u64>,
     /// The status of the node's background jobs.
     pub jobs: Vec<JobStatus>,
+    /// The latest heartbeats that the followers of sources have sent to this node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub source_heartbeats: Vec<crate::source::ReceivedHeartbeat>,
     /// The scripts that have recently used keys on other nodes, by key prefix.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub remote_scripts: Vec<RemoteScripts>,

@@ -5,7 +5,7 @@
 //! that have no effect are counted instead.
 //!
 //! Events are read in place and their names are invalidated in batches, so memory use stays close to the size of the
-//! body.
+//! body. The batches leave room in the tag table for other clients.
 
 mod fields;
 mod template;
@@ -17,24 +17,18 @@ use crate::cluster::Cluster;
 use axum::extract::{Query, Request, State};
 use axum::http::header;
 use dcache_protocol::control::{ChangeInvalidation, InvalidateRequest, Invalidation};
+use dcache_protocol::names::{Filled, NameBatch};
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
-use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
-use template::{Filled, NameKind, Templates};
+use template::Templates;
 
 /// The path of the route.
 pub const PATH: &str = "/v1/invalidate/change";
 
 /// The query parameter that holds an API token. Only this route accepts it, because URLs tend to be logged.
 pub const TOKEN_PARAMETER: &str = "token";
-
-/// Approximate memory of the collected names at which they are invalidated.
-const BATCH_BYTES_MAX: usize = 1 << 20;
-
-/// Approximate memory of a collected name beyond its text.
-const NAME_OVERHEAD_BYTES: usize = 64;
 
 /// Number of events after which other requests get a turn.
 const EVENTS_PER_TURN: u64 = 256;
@@ -65,71 +59,47 @@ pub async fn invalidate(
         .map_err(|error| Failure::invalid(format!("the request body is not valid JSON: {error}")))?;
 
     let mut result = ChangeInvalidation::default();
-    let mut batch = Batch::default();
+    let mut batch = NameBatch::default();
     for event in fields::events(body.get()) {
         let mut is_matched = false;
         for (kind, filled) in templates.fill(event) {
             is_matched = true;
             match filled {
                 Filled::Name(name) => batch.add(kind, name),
-                Filled::Unusable => result.skipped_names += 1,
+                Filled::Missing | Filled::Unusable => result.skipped_names += 1,
             }
         }
         result.events += 1;
         result.unmatched_events += u64::from(!is_matched);
 
-        if batch.bytes >= BATCH_BYTES_MAX {
-            std::mem::take(&mut batch).invalidate(&cluster, &templates, &mut result.invalidated).await?;
+        if batch.is_full() {
+            send(&mut batch, &cluster, &templates, &mut result.invalidated).await?;
         }
         if result.events.is_multiple_of(EVENTS_PER_TURN) {
             tokio::task::yield_now().await;
         }
     }
 
-    batch.invalidate(&cluster, &templates, &mut result.invalidated).await?;
+    send(&mut batch, &cluster, &templates, &mut result.invalidated).await?;
     record(&result);
     wrap("Invalidation", result)
 }
 
-/// Distinct names that have not been invalidated yet.
-#[derive(Default)]
-struct Batch {
-    names: BTreeSet<(NameKind, String)>,
-    bytes: usize,
-}
+/// Invalidates the names in `batch`, and adds their numbers to `total`.
+async fn send(
+    batch: &mut NameBatch,
+    cluster: &Cluster,
+    templates: &Templates,
+    total: &mut Invalidation,
+) -> Result<(), Failure> {
+    let Templates { database, soft, .. } = *templates;
+    let request = batch.take(&InvalidateRequest { database, soft, leave_room: true, ..InvalidateRequest::default() });
+    let done = carry_out(cluster, &request).await?;
 
-impl Batch {
-    fn add(&mut self, kind: NameKind, name: String) {
-        let bytes = name.len() + NAME_OVERHEAD_BYTES;
-        if self.names.insert((kind, name)) {
-            self.bytes += bytes;
-        }
-    }
-
-    /// Invalidates the names, and adds their numbers to `total`.
-    async fn invalidate(
-        self,
-        cluster: &Cluster,
-        templates: &Templates,
-        total: &mut Invalidation,
-    ) -> Result<(), Failure> {
-        let database = templates.database;
-        let soft = templates.soft;
-        let mut request = InvalidateRequest { database, soft, ..InvalidateRequest::default() };
-        for (kind, name) in self.names {
-            match kind {
-                NameKind::Tag => request.tags.push(name),
-                NameKind::Prefix => request.prefixes.push(name),
-                NameKind::Key => request.keys.push(name),
-            }
-        }
-
-        let done = carry_out(cluster, &request).await?;
-        total.tags += done.tags;
-        total.prefixes += done.prefixes;
-        total.keys += done.keys;
-        Ok(())
-    }
+    total.tags += done.tags;
+    total.prefixes += done.prefixes;
+    total.keys += done.keys;
+    Ok(())
 }
 
 /// Reports `result` in the metrics and the log, because senders usually discard the response.

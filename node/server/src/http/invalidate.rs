@@ -37,6 +37,11 @@ pub(super) async fn carry_out(cluster: &Cluster, request: &InvalidateRequest) ->
         return Ok(Invalidation { was_done: true, ..Invalidation::default() });
     }
 
+    if request.leave_room && !shared.core.invalidator().has_spare_room(request) {
+        let message = "too many tags or prefixes were invalidated in the last minute; try again in a minute";
+        return Err(Failure::new(ErrorCode::Limit, message.into()));
+    }
+
     let database = request.database.to_string();
     for (kind, names) in [("KEY", &request.keys), ("PREFIX", &request.prefixes), ("TAG", &request.tags)] {
         for names in names.chunks(NAMES_MAX) {

@@ -6,6 +6,7 @@
 
 mod compression;
 mod failures;
+mod sources;
 mod table;
 mod whole;
 mod zones;
@@ -67,7 +68,9 @@ pub async fn all(cluster: &Arc<Cluster>) -> Metrics {
     change_event_metrics(&mut metrics);
     process_metrics(&mut metrics);
     if cluster.lead().leader == Some(cluster.shared.id) {
-        whole::cluster_metrics(&mut metrics, &cluster.status().await);
+        let status = cluster.status().await;
+        whole::cluster_metrics(&mut metrics, &status);
+        sources::source_metrics(&mut metrics, &status.sources);
         failures::snapshot_metrics(&mut metrics, &cluster.metadata());
     }
     metrics

@@ -74,6 +74,14 @@ groups:
         annotations:
           summary: "dcache {{ $labels.cluster }}: no scheduled snapshot has completed for two intervals"
           description: "For the reason, run: dcache doctor SNAP"
+      - alert: DcacheSourceBehind
+        expr: max by (cluster, source) (dcache_source_lag_seconds > 30 or dcache_source_state{state!="streaming"} == 1)
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "dcache {{ $labels.cluster }}: source {{ $labels.source }} is not keeping up with its database, so values can be stale"
+          description: "For the reason, run: dcache doctor SRC"
       - alert: DcacheJobFailing
         expr: dcache_job_failing > 0
         for: 15m

@@ -38,6 +38,7 @@ impl Cluster {
         report.disk = self.shared.store.is_in_use(&self.metadata()).then(|| self.shared.store.stats());
         report.connections_cut = self.shared.cut.all();
         report.host = self.shared.host.stats();
+        report.source_heartbeats = self.source_heartbeats.report();
         report.insecure = self.shared.is_insecure;
         report.config_warnings = self.config_warnings(&self.metadata());
         report.log_stopped = self.log().and_then(|log| log.leadership().borrow().stopped.clone());
@@ -121,6 +122,7 @@ impl Cluster {
             operation,
             links: link_status(metadata.links(), &nodes),
             slots_unserved,
+            sources: health::sources::statuses(&metadata, &nodes),
             nodes,
             reported_by: self.me.read().name.clone(),
             at_unix_ms: process::unix_ms(),

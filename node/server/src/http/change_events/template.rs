@@ -3,6 +3,7 @@
 use super::TOKEN_PARAMETER;
 use super::fields::Fields;
 use crate::http::error::Failure;
+use dcache_protocol::names::{Filled, NameKind, NameTemplate};
 
 /// Maximum number of templates in a query string.
 const TEMPLATES_MAX: usize = 64;
@@ -10,42 +11,13 @@ const TEMPLATES_MAX: usize = 64;
 /// Maximum number of names in a dotted path.
 const PATH_DEPTH_MAX: usize = 16;
 
-/// The longest tag or prefix that `INVALIDATE` accepts.
-const TAG_BYTES_MAX: usize = 1024;
-
-/// Maximum length of a key. It bounds the names of one event, since a template can repeat a large column.
-const KEY_BYTES_MAX: usize = 64 << 10;
-
-/// The way in which a name selects keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum NameKind {
-    Tag,
-    Prefix,
-    Key,
-}
-
-/// A template with an event's values substituted.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Filled {
-    Name(String),
-    /// The name is empty or too long.
-    Unusable,
-}
-
 /// The parsed query string.
 #[derive(Debug, Default)]
 pub struct Templates {
     pub database: u16,
     pub soft: bool,
-    templates: Vec<(NameKind, Vec<Part>)>,
+    templates: Vec<NameTemplate>,
     fields: Fields,
-}
-
-#[derive(Debug)]
-enum Part {
-    Literal(String),
-    /// An index into the result of [`Fields::read`].
-    Field(usize),
 }
 
 impl Templates {
@@ -83,19 +55,9 @@ impl Templates {
     /// for an inserted row.
     pub fn fill(&self, event: &str) -> Vec<(NameKind, Filled)> {
         let values = self.fields.read(event);
-        let fill = |(kind, parts): &(NameKind, Vec<Part>)| {
-            let mut texts = Vec::with_capacity(parts.len());
-            for part in parts {
-                texts.push(match part {
-                    Part::Literal(text) => text.as_str(),
-                    Part::Field(index) => values[*index].as_deref()?,
-                });
-            }
-            let bytes_max = if *kind == NameKind::Key { KEY_BYTES_MAX } else { TAG_BYTES_MAX };
-            let is_usable = (1..=bytes_max).contains(&texts.iter().map(|text| text.len()).sum::<usize>());
-            Some((*kind, if is_usable { Filled::Name(texts.concat()) } else { Filled::Unusable }))
-        };
-        self.templates.iter().filter_map(fill).collect()
+        let fill = |template: &NameTemplate| (template.kind(), template.fill(|index| values[index].as_deref()));
+
+        self.templates.iter().map(fill).filter(|(_, filled)| *filled != Filled::Missing).collect()
     }
 
     fn add(&mut self, kind: NameKind, template: &str) -> Result<(), Failure> {
@@ -103,20 +65,14 @@ impl Templates {
             return Err(Failure::invalid(format!("at most {TEMPLATES_MAX} templates are allowed")));
         }
 
-        let invalid = |why: &str| Failure::invalid(format!("the template {template:?} can never match: {why}"));
-        let mut parts = Vec::new();
-        let mut rest = template;
-        while let Some((before, after)) = rest.split_once('{') {
-            let (path, after) = after.split_once('}').ok_or_else(|| invalid("a brace is not closed"))?;
-            if path.is_empty() || path.split('.').count() > PATH_DEPTH_MAX {
-                return Err(invalid(&format!("braces must contain a path of 1 to {PATH_DEPTH_MAX} field names")));
-            }
-            parts.extend([Part::Literal(before.into()), Part::Field(self.fields.add(path))]);
-            rest = after;
-        }
-        parts.push(Part::Literal(rest.into()));
+        let index_of = |path: &str| match path.is_empty() || path.split('.').count() > PATH_DEPTH_MAX {
+            true => Err(format!("braces must contain a path of 1 to {PATH_DEPTH_MAX} field names")),
+            false => Ok(self.fields.add(path)),
+        };
+        let invalid = |why| Failure::invalid(format!("the template {template:?} can never match: {why}"));
+        let parsed = NameTemplate::parse(kind, template, index_of).map_err(invalid)?;
 
-        self.templates.push((kind, parts));
+        self.templates.push(parsed);
         Ok(())
     }
 }
@@ -144,7 +100,7 @@ mod tests {
     #[test]
     fn empty_and_overlong_names_are_unusable() {
         let templates = parse("prefix={id}").expect("valid");
-        for id in [String::new(), "x".repeat(TAG_BYTES_MAX + 1)] {
+        for id in [String::new(), "x".repeat(NameKind::Prefix.bytes_max() + 1)] {
             assert_eq!(templates.fill(&format!(r#"{{"id":"{id}"}}"#)), [(NameKind::Prefix, Filled::Unusable)]);
         }
     }
