@@ -51,6 +51,7 @@ use clap::{Parser, Subcommand};
 use dcache_app::flags::Global;
 use dcache_bulk::args::{ExportArgs, Import};
 use dcache_bulk::bench::args::Bench;
+use dcache_bulk::source::args::SourceVerb;
 
 /// A distributed, Redis-compatible cache: run nodes, manage clusters and work with keys.
 #[derive(Debug, Parser)]
@@ -108,6 +109,9 @@ pub enum Verb {
     /// Manage the rules that keep each queue in one partition
     #[command(subcommand, disable_help_subcommand = true)]
     Pin(PinVerb),
+    /// Invalidate cached values when rows change in PostgreSQL
+    #[command(subcommand, disable_help_subcommand = true)]
+    Source(SourceVerb),
     /// Apply namespaces, pin rules, users and settings from files
     Apply(apply::Apply),
     /// Manage users and their permissions

@@ -61,6 +61,14 @@ pub fn pin_rules() -> Vec<CompletionCandidate> {
     fetched.unwrap_or_default().into_iter().map(|rule| CompletionCandidate::new(rule.pattern)).collect()
 }
 
+/// Returns the names of the cluster's sources.
+pub fn sources() -> Vec<CompletionCandidate> {
+    let fetched = target().and_then(|(target, _)| {
+        within_timeout(async move { target.control(&target.endpoints, *TIMEOUT).ok()?.cluster().await.ok() })
+    });
+    fetched.into_iter().flat_map(|status| status.sources).map(|source| CompletionCandidate::new(source.name)).collect()
+}
+
 /// Returns the names of the cluster's users.
 pub fn users() -> Vec<CompletionCandidate> {
     let fetched = target().and_then(|(target, _)| {

@@ -4,7 +4,7 @@
 pub const GROUPS: &[(&str, &[&str])] = &[
     ("Data", &["get", "mget", "set", "del", "invalidate", "exists", "ttl", "incr", "scan", "exec", "import", "export"]),
     ("Node (this machine)", &["node"]),
-    ("Cluster (all nodes)", &["cluster", "rebalance", "op", "snapshot", "namespace", "pin", "apply"]),
+    ("Cluster (all nodes)", &["cluster", "rebalance", "op", "snapshot", "namespace", "pin", "source", "apply"]),
     (
         "Observe",
         &["doctor", "advise", "keys", "stats", "slowlog", "trace", "events", "metrics", "bundle", "top", "bench"],

@@ -1,4 +1,4 @@
-//! The commands that do work for every key: `dcache bench`, `dcache import` and `dcache export`.
+//! The commands that do work for every key: `dcache bench`, `import`, `export` and `source`.
 //!
 //! They are a crate of their own so that release builds can optimise them and leave the rest of the CLI unoptimised.
 
@@ -10,6 +10,7 @@ pub mod encoding;
 pub mod export;
 pub mod import;
 mod rows;
+pub mod source;
 
 use dcache_app::error::Result;
 use dcache_app::exit::Exit;

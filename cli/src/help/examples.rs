@@ -597,6 +597,34 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "source check",
+        &[
+            ("dcache source check -f shop.yaml", "print the SQL and the dcache commands that are missing"),
+            ("dcache source check -f shop.yaml -o json", "list the problems for a script"),
+        ],
+    ),
+    (
+        "source run",
+        &[
+            ("dcache source run -f shop.yaml", "follow the database; for the file, see dcache help postgres"),
+            ("dcache source run -f shop.yaml -c eu", "follow it for the cluster of another region"),
+        ],
+    ),
+    (
+        "source list",
+        &[
+            ("dcache source list", "show the state and lag of each source"),
+            ("dcache source list -o wide", "also show the slots and the followers"),
+        ],
+    ),
+    (
+        "source delete",
+        &[
+            ("dcache source delete -f shop.yaml", "delete the source and drop its replication slot"),
+            ("dcache source delete shop", "delete only the source, and print the SQL for its slot"),
+        ],
+    ),
+    (
         "apply",
         &[
             ("dcache apply -f cache.yaml", "apply a file; for the format, see dcache help declarative"),

@@ -35,6 +35,7 @@ fn required_role(line: &CommandLine) -> Role {
         }
         ["cluster" | "rebalance" | "op" | "namespace" | "pin" | "cert" | "slowlog" | "trace", ..]
         | ["node", "logs" | "reload"]
+        | ["source", "run" | "delete"]
         | ["snapshot", "create"] => Role::Operate,
         _ => Role::View,
     }

@@ -27,6 +27,8 @@ const PAGES: &[(&str, &str)] = &pages![
     "import-export",
     "namespaces",
     "invalidation",
+    "postgres",
+    "pages",
     "frameworks",
     "stampede",
     "compression",
@@ -56,7 +58,8 @@ const TROUBLESHOOTING: &str = "troubleshooting";
 const REFERENCES: [&str; 7] = ["commands", "options", "exit-codes", "environment", "formats", "patterns", "glossary"];
 
 /// Other names for topics, each with the page that it refers to.
-pub const ALIASES: [(&str, &str); 8] = [
+pub const ALIASES: [(&str, &str); 9] = [
+    ("postgresql", "postgres"),
     ("acl", "users"),
     ("copies", "replication"),
     ("moving", "scaling"),

@@ -38,7 +38,11 @@ fn every_data_directory_format_opens_intact() {
         let node = Node::start(&home, "n1", &[&["--data-dir", &*dir], key].concat());
         let status = wait_until("the node is healthy", || {
             let status = node.run(&home, &["cluster", "status", "-o", "json"]);
-            (status.code == 0 && status.json()["health"] == "healthy").then(|| status.json())
+            // A source is reported until it has a follower.
+            let is_expected = |finding: &serde_json::Value| finding["level"] == "info" || finding["check"] == "SRC-01";
+            let is_healthy =
+                |status: &serde_json::Value| status["findings"].as_array().unwrap().iter().all(is_expected);
+            (status.code == 0).then(|| status.json()).filter(is_healthy)
         });
         let is_split = format.ends_with("format-1-split");
         let partitions = if is_split { 32 } else { 16 };
@@ -80,6 +84,10 @@ fn every_data_directory_format_opens_intact() {
         if has_rules {
             let keys = ["EXISTS", "bull:mail:1", "bull:{mail}:1", "bq:mail:1", "jobs/mail/1"];
             assert_eq!(RespClient::connect(&node.gateway).request(&keys), ":4\r\n");
+        }
+        if format.ends_with("format-1-sources") {
+            let source = &node.ok(&home, &["source", "list", "-o", "json"]).json()["items"][0];
+            assert_eq!([&source["identity"]["slot"], &source["pendingReset"]], ["dcache_shop_1", "the source is new"]);
         }
         if format.ends_with("format-1-level-8") {
             assert_eq!(status["nodes"][0]["zone"], "assigned");

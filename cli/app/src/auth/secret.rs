@@ -167,6 +167,12 @@ pub fn prompt_new_password(out: &Output, whose: &str, no_input: bool) -> Result<
 fn line_of(source: impl Read) -> std::result::Result<String, String> {
     let mut bytes = Vec::new();
     source.take(2 * PASSWORD_BYTES_MAX as u64).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
+
+    // Windows PowerShell writes UTF-16.
+    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
+        bytes = dcache_node::read_config(Ok(&bytes[..]), "").map_err(|_| "it is not valid UTF-16")?.into_bytes();
+    }
+
     String::from_utf8(password_in(&bytes)?.to_vec()).map_err(|_| "it is not valid UTF-8".into())
 }
 
