@@ -52,6 +52,7 @@ fi
 %config(noreplace) /etc/dcache/node.yaml
 %attr(755, root, root) /usr/bin/dcache
 /usr/lib/systemd/system/dcache.service
+/usr/lib/systemd/system/dcache-source@.service
 /usr/share/bash-completion/completions/dcache
 /usr/share/fish/vendor_completions.d/dcache.fish
 /usr/share/zsh/site-functions/_dcache

@@ -65,12 +65,18 @@ namespaces: {}             # such as {sessions: {match: {prefix: 'session:'}, de
 users: {}                  # such as {app: {rules: '~session:* +@read +@write', existingSecret: app, key: password}}
 settings: {}               # such as {timeout: 5m}
 
+# Databases to follow; see `dcache help postgres`. Each has the fields of a source's file, and these:
+#   existingSecret   holds the database's password, and is mounted at /etc/dcache/postgres
+#   key              the password's key in it; default: password
+#   followers        default: 2
+sources: {}
+
 jobs:
   timeoutSeconds: 1800     # limits each drain and rebalance; give Helm a --timeout to match
   resources:
     requests: {cpu: 50m, memory: 64Mi}
 
-# These two apply to the nodes and the Jobs.
+# These two apply to the nodes, the Jobs and the followers.
 nodeSelector: {}
 tolerations: []
 
