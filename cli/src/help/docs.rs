@@ -181,7 +181,9 @@ mod tests {
         for name in topics::pages() {
             let text = text(name).expect(name);
             assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
-            let marks = ["**", "](", "```", "|--", "<!--"];
+
+            // Without the space, it is a server-side include in an example.
+            let marks = ["**", "](", "```", "|--", "<!-- "];
             assert!(!marks.iter().any(|mark| text.contains(mark)), "{text}");
         }
     }
