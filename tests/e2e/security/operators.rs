@@ -348,6 +348,7 @@ fn audit_log_records_changes_and_denials() {
         let (name, prefix) = (format!("shop{number}"), format!("{number}:"));
         as_admin(&home, &node, &admin, &["namespace", "set", &name, "--prefix", &prefix], "");
     }
+    as_admin(&home, &node, &admin, &["config", "set", "timeout=5m", "--yes"], "");
     let mut client = RespClient::connect(&node.gateway);
     client.request(&["AUTH", "the password of default"]);
     assert_eq!(client.request(&["CONFIG", "SET", "requirepass", "the password of default"]), "+OK\r\n");
@@ -382,6 +383,8 @@ fn audit_log_records_changes_and_denials() {
         );
         assert!(change["via"] != "control" || change["role"] == "admin", "{change}");
     }
+    assert!(are("settings.set", "ok").iter().any(|change| change["target"] == "timeout"), "{text}");
+
     let refused = |event: &str, user: &str, target: &str| {
         let refused = are(event, "refused");
         let is_it = |line: &&serde_json::Value| {

@@ -24,6 +24,7 @@ use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::encoding::from_base64;
 use dcache_protocol::user::PASSWORD_BYTES_MAX;
 use parking_lot::Mutex;
+use percent_encoding::percent_decode_str;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -164,10 +165,13 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
     Failure::from(refusal).into_response()
 }
 
-/// Returns the values of `route`'s `{...}` parameters in `path`, separated by spaces.
+/// Returns the decoded values of `route`'s `{...}` parameters in `path`, separated by spaces.
 fn named_in(route: &str, path: &str) -> String {
     let parts = route.split('/').zip(path.split('/'));
-    parts.filter(|(part, _)| part.starts_with('{')).map(|(_, name)| name).collect::<Vec<_>>().join(" ")
+    let parameters = parts.filter(|(part, _)| part.starts_with('{'));
+    let values: Vec<_> = parameters.map(|(_, value)| percent_decode_str(value).decode_utf8_lossy()).collect();
+
+    values.join(" ")
 }
 
 impl Operator {
@@ -417,6 +421,7 @@ mod tests {
     fn path_parameters_become_the_audit_target() {
         assert_eq!(named_in("/v1/users/{name}", "/v1/users/ana"), "ana");
         assert_eq!(named_in("/v1/operations/{id}/{verb}", "/v1/operations/0b57/cancel"), "0b57 cancel");
+        assert_eq!(named_in("/v1/pins/{pattern}", "/v1/pins/q%3A%2A%3A"), "q:*:");
         assert_eq!(named_in("/v1/tokens", "/v1/tokens"), "");
     }
 

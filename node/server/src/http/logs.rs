@@ -2,10 +2,11 @@
 //!
 //! Log lines contain client addresses and user names, so reading them requires the `Operate` role.
 
+use super::access::AccessSubject;
 use super::error::{Failure, Json, Query};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, wrap};
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use dcache_node_io::telemetry::filter;
 use dcache_protocol::Role;
 use dcache_protocol::log::{FILTER_MS_MAX, LINES_MAX, LogFilterChange, LogFilters, LogLevel, LogLines, LogQuery};
@@ -55,13 +56,19 @@ async fn filters(State(cluster): ClusterState) -> ApiResult<LogFilters> {
 }
 
 /// Temporarily changes the log filter, or resets it.
-async fn change(State(cluster): ClusterState, Json(change): Json<LogFilterChange>) -> ApiResult<LogFilters> {
+async fn change(
+    State(cluster): ClusterState,
+    Extension(subject): Extension<AccessSubject>,
+    Json(change): Json<LogFilterChange>,
+) -> ApiResult<LogFilters> {
     if let Some(words) = &change.filter {
         filter::check(words).map_err(Failure::invalid)?;
         if !(1..=FILTER_MS_MAX).contains(&change.for_ms) {
             return Err(Failure::invalid("the duration of a log filter change must be from 1 ms to 24 hours".into()));
         }
+        subject.is(words);
     }
+
     let node = change.node.clone();
     wrap("LogFilterList", cluster.log_filters(node.as_deref(), Some(change)).await?)
 }

@@ -1,6 +1,6 @@
 //! `/v1/settings`: cluster-wide settings that can be changed at runtime.
 
-use super::access::Operator;
+use super::access::{AccessSubject, Operator};
 use super::error::{Failure, Json};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, commit, wrap};
@@ -33,6 +33,7 @@ async fn revisions(State(cluster): ClusterState) -> ApiResult<List<SettingsRevis
 async fn set(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
+    Extension(subject): Extension<AccessSubject>,
     Json(request): Json<SettingsRequest>,
 ) -> ApiResult<Settings> {
     let core = &cluster.shared.core;
@@ -40,6 +41,10 @@ async fn set(
     if request.dry_run {
         return wrap("Settings", core.settings_with(&values));
     }
+
+    let names: Vec<_> = values.keys().map(String::as_str).collect();
+    subject.is(names.join(" "));
+
     let by = operator.user.as_deref().unwrap_or_default().to_owned();
     commit(&cluster, Command::ChangeSettings { values, by, revision: request.revision }).await?;
     wrap("Settings", core.settings())
