@@ -36,9 +36,9 @@ tls:
 
 # Every node has a volume for its identity and the cluster metadata.
 persistence:
-  size: 4Gi                # allow twice the size of the persisted keys
+  size: 4Gi                # allow twice the size of the persisted keys, or three times with the log
   storageClass: ''
-  keys: ''                 # 'off', stop, or an interval such as 5m: `persist` for `default` and the namespaces below
+  keys: ''                 # 'off', stop, log, or an interval such as 5m: `persist` for `default` and the namespaces below
 
 zones:
   enabled: true            # spreads pods by zone, and takes each node's zone from its pod's label
