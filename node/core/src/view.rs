@@ -76,6 +76,7 @@ pub struct View {
     held: Box<[bool]>,
     has_replicas: bool,
     is_guarded: bool,
+    is_partly_logged: bool,
     may_refuse_writes: bool,
     /// Partitions that this node recently switched over to another node, with the time of each switchover.
     handed_over: BTreeMap<PartitionId, Duration>,
@@ -193,6 +194,8 @@ impl View {
             held: by_partition(&metadata, before, |view| &view.held, is_held),
             has_replicas: replicated.contains(&true),
             is_guarded: replicated.contains(&true) || (metadata.is_formed() && metadata.has_write_log()),
+            is_partly_logged: metadata.has_write_log()
+                && !metadata.namespaces.values().all(|spec| metadata.is_logged(spec)),
             may_refuse_writes: metadata
                 .namespaces
                 .values()
@@ -278,6 +281,12 @@ impl View {
     #[inline]
     pub fn is_guarded(&self) -> bool {
         self.is_guarded
+    }
+
+    /// Returns whether some namespaces use the write log and others do not.
+    #[inline]
+    pub(crate) fn is_partly_logged(&self) -> bool {
+        self.is_partly_logged
     }
 
     /// Returns whether some namespace can run out of memory or of replicas. A request with several writes then needs

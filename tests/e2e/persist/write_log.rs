@@ -1,6 +1,7 @@
 //! `--persist log` on a standalone node, across crashes and with damaged files.
 
 use super::old_formats::{KEY, copy};
+use dcache_harness::history::formed;
 use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, wait_until};
 use std::path::{Path, PathBuf};
@@ -23,6 +24,35 @@ fn with_log(home: &Home, args: &[&str]) -> (Node, RespClient) {
     node.ok(home, &["namespace", "set", "jobs", "--prefix", "job:", "--consistency", "strong", "--persist", "log"]);
     assert_eq!(client.request(&["WAITAOF", "1", "0", "0"]), "*2\r\n:1\r\n:0\r\n");
     (node, client)
+}
+
+#[test]
+fn waitaof_never_confirms_an_unlogged_write() {
+    let home = Home::new();
+    let standalone = Node::start(&home, "alone", &[]);
+    let members = formed(&home, ["n1", "n2"].map(|name| Node::start(&home, name, &[])).into(), 1);
+    let writes: [&[&str]; 4] = [
+        &["SET plain 1"],
+        &["MSET job:1 1 plain 1"],
+        &["MULTI", "SET job:1 1", "SET plain 1", "EXEC"],
+        &["EVAL return(redis.call('INCR',KEYS[1])) 1 plain"],
+    ];
+
+    for node in [&standalone, &members[0]] {
+        node.ok(&home, &["namespace", "set", "jobs", "--prefix", "job:", "--persist", "log"]);
+        let waitaof_after = |lines: &[&str]| {
+            let mut client = RespClient::connect(&node.gateway);
+            for line in lines {
+                client.request(&line.split(' ').collect::<Vec<_>>());
+            }
+            client.request(&["WAITAOF", "1", "0", "0"])
+        };
+
+        assert!(waitaof_after(&["GET plain", "SET job:1 1"]).starts_with("*2\r\n:1\r\n"));
+        for lines in writes {
+            assert!(waitaof_after(lines).contains("namespace default, which has no write log"), "{lines:?}");
+        }
+    }
 }
 
 fn segments(home: &Home) -> Vec<PathBuf> {

@@ -101,6 +101,8 @@ pub(crate) fn wait_for_logs(
     args: Args<'_>,
 ) -> Result<Fanout, WireError> {
     let AofWait { is_local, replicas, timeout } = parse_waitaof(args)?;
+    written.require_logged(view)?;
+
     let timeout = if is_local || replicas > 0 { timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX) } else { Duration::ZERO };
     let until = node.now() + timeout;
 

@@ -202,6 +202,9 @@ pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     if is_local && !log.is_on() {
         return Err(other("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
+    if log.is_on() {
+        context.client.written.require_logged(context.view)?;
+    }
 
     let offset = log.end();
     write_synced(node, offset, &mut context.reply);

@@ -283,14 +283,15 @@ impl Session {
                 let Some(place) = parsed.place else { continue };
                 let Some(command) = parsed.command else { continue };
 
+                let args = self.batch.args_of(parsed, request);
                 if unit.is_compound {
-                    let args = self.batch.args_of(parsed, request);
                     self.state.written.note(view, command, args, (database, Some(place.slot)));
                     plan.add(view, database, command, args, request)?;
                     continue;
                 }
 
                 self.state.written.note_single(view, command, place.slot);
+                self.state.written.note_unlogged(view, command, args, database);
                 if let Some(owner) = unit.owner.filter(|_| !sent.keeps(unit, view.me)) {
                     let part = Part::with_capacity(&mut plan.parts, owner, || part_bytes);
                     Call { index, database, request }.encode(&mut part.work.calls);

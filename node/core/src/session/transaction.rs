@@ -90,10 +90,10 @@ impl Request<'_> {
         Ok(Some(fanout.keeping(&kept)))
     }
 
-    /// Records the partitions that the transaction may write to, for `WAIT`.
+    /// Records the writes of the transaction, for `WAIT` and `WAITAOF`.
     fn note_queued_writes(&self, transaction: &Transaction, state: &mut ClientState) {
         let view = self.view;
-        if !view.has_replicas() {
+        if !view.is_guarded() && !view.is_partly_logged() {
             return;
         }
 
