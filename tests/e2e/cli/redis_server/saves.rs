@@ -130,6 +130,20 @@ fn shutdown_saves_as_its_options_say() {
 }
 
 #[test]
+fn removing_the_save_points_protects_the_last_save() {
+    let home = Home::new();
+    let (server, mut client) = start(&home, &[]);
+    client.request(&["SET", "key", "saved"]);
+    assert_eq!(client.request(&["SAVE"]), OK);
+
+    assert_eq!(client.request(&["CONFIG", "SET", "save", ""]), OK);
+    client.request(&["DEL", "key"]);
+    shut_down(server, client, &[]);
+
+    assert_eq!(value(&mut start(&home, &[]).1).as_deref(), Some("saved"));
+}
+
+#[test]
 fn failing_saves_stop_writes_and_shutdowns() {
     let home = Home::new();
     let (server, mut client) = start(&home, &[]);

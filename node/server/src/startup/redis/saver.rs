@@ -16,6 +16,7 @@ use dcache_core::saves::{SaveCause, SavePoint, SaveSettings, SaveTask, Shutdown}
 use dcache_core::saving::{end_save, pause_for_shutdown};
 use dcache_node_io::sys::paths::check_writable;
 use dcache_node_io::sys::{process, threads};
+use dcache_protocol::Persist;
 use dcache_protocol::namespace::DEFAULT;
 use parking_lot::Mutex;
 use std::fs::{self, File, Permissions};
@@ -111,6 +112,19 @@ impl Saver {
             && has_all_keys
     }
 
+    /// Returns whether the save points have been removed at run time, and nothing else asks for a save.
+    fn is_saving_turned_off(&self) -> bool {
+        let saves = self.core().saves();
+        let metadata = self.cluster.metadata();
+        let at_save_points = saves.interval_ms().map(Persist::Every);
+        let mut persisted = metadata.namespaces.values().filter(|spec| is_on(spec.persist));
+
+        !saves.has_points()
+            && !metadata.is_formed()
+            && is_default_saved(&metadata)
+            && persisted.all(|spec| spec.name == DEFAULT && spec.persist == at_save_points)
+    }
+
     /// Stops the node. As in Redis, it keeps running if its keys cannot be saved.
     fn shut_down(&self, shutdown: Shutdown) {
         let saves = self.core().saves();
@@ -125,7 +139,8 @@ impl Saver {
             return;
         }
         if (is_saved || shutdown.is_forced) && saves.accept_shutdown() {
-            let keeps_files = !is_saved || shutdown.saves == Some(false);
+            let skips_save = shutdown.saves.map_or_else(|| self.is_saving_turned_off(), |saves| !saves);
+            let keeps_files = !is_saved || skips_save;
             self.cluster.shutdown_reason.send_replace(Some(ShutdownReason::Requested { keeps_files }));
             return;
         }
