@@ -126,7 +126,7 @@ fn http_events_invalidate_exactly_once() {
 #[test]
 fn change_events_leave_room_for_other_clients() {
     let home = Home::busy();
-    let node = Node::start(&home, "n1", &[]);
+    let node = Node::start(&home, "n1", &["--memory", "64MiB"]);
     let mut client = RespClient::connect(&node.gateway);
 
     for (kind, rows) in [("tag", 70_000), ("prefix", 40)] {
@@ -136,9 +136,9 @@ fn change_events_leave_room_for_other_clients() {
             http(&node, "POST", &path, &format!("[{}]", events.join(",")))
         };
 
-        send(0..rows);
+        assert!(send(0..rows).starts_with("HTTP/1.1 200"), "{kind}");
         assert!(send(rows..2 * rows).starts_with("HTTP/1.1 507"), "{kind}");
-        assert!(send(0..1).starts_with("HTTP/1.1 200"), "a repeated {kind} takes no room");
+        assert!(send(rows - 1..rows).starts_with("HTTP/1.1 200"), "a repeated {kind} takes no room");
         assert_eq!(client.request(&["INVALIDATE", kind, "user:7"]), OK);
     }
 }

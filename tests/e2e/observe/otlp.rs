@@ -150,9 +150,11 @@ fn collector_receives_child_spans_and_all_metrics() {
     let metrics = &last.scope_metrics[0].metrics;
     metrics.iter().for_each(is_valid);
     // Every metric in `/metrics` is exported. Gauges are skipped, because some disappear once the node has switched its
-    // partitions over.
+    // partitions over. The metrics of sources have no series, because this cluster has no source.
     for metric in listed["items"].as_array().unwrap().iter().filter(|metric| metric["type"] != "gauge") {
-        assert!(metrics.iter().any(|sent| sent.name == metric["name"].as_str().unwrap()), "{metric}");
+        let name = metric["name"].as_str().unwrap();
+        let has_series = !name.starts_with("dcache_source_");
+        assert_eq!(metrics.iter().any(|sent| sent.name == name), has_series, "{metric}");
     }
     for gauge in ["dcache_memory_limit_bytes", "dcache_connections", "process_start_time_seconds"] {
         assert!(metrics.iter().any(|sent| sent.name == gauge), "{gauge}");
