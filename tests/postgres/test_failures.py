@@ -1,6 +1,7 @@
 """The rows of the failure table in `postgres.md`, and what operators see meanwhile."""
 
 import os
+import signal
 import urllib.request
 
 import pytest
@@ -44,6 +45,24 @@ def test_changes_wait_for_a_stopped_cache(cache, primary):
     cache.await_state("streaming")
     cache.await_gone("product:1")
     assert cache.redis.get("product:2") == "old"
+
+
+def test_stalled_stream_is_reported(cache, primary):
+    cache.follow()
+    cache.fill("product:1")
+    sender = primary.sql("SELECT active_pid FROM pg_replication_slots")
+
+    os.kill(sender, signal.SIGSTOP)
+    try:
+        primary.sql("UPDATE product SET price = 1 WHERE id = 1")
+        source = cache.await_state("degraded")
+        assert "stalled" in source["problem"] and source["lagMs"] >= 3000
+    finally:
+        os.kill(sender, signal.SIGCONT)
+
+    cache.await_gone("product:1")
+    cache.await_state("streaming")
+    wait_until("the lag is gone", lambda: cache.source()["lagMs"] == 0)
 
 
 def test_database_restart_needs_no_reset(cache, primary):
@@ -231,3 +250,10 @@ def test_delete_drops_the_slot_of_a_stopped_source(cache, primary):
     assert cache.json("source", "list")["items"] == []
     assert primary.sql("SELECT count(*) FROM pg_replication_slots") == 0
     assert cache.run("source", "delete", "shop").returncode == 3
+
+
+def test_delete_reports_a_slot_that_it_did_not_find(cache, primary, standby):
+    cache.follow().stop()
+    cache.describe(standby.url)
+
+    assert "its slot is not on that server" in cache.run("source", "delete", "-f", cache.file).stderr

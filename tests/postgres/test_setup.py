@@ -4,6 +4,7 @@ import json
 import subprocess
 from urllib.parse import quote
 
+import psycopg
 import pytest
 from servers import PASSWORD
 
@@ -113,6 +114,29 @@ def test_second_file_with_the_same_name_is_noticed(cache, primary):
 
     output = cache.check().stdout
     assert "a different file" in output and "has literal braces" in output
+
+
+def test_second_database_needs_another_name(cache, primary):
+    cache.follow()
+    primary.sql("CREATE DATABASE other")
+
+    url = primary.url.rpartition("/")[0] + "/other"
+    with psycopg.connect(primary.connect().info.dsn, dbname="other") as other:
+        other.execute("CREATE TABLE product (id int PRIMARY KEY); CREATE PUBLICATION dcache FOR TABLE product")
+    cache.describe(url)
+
+    refusal = cache.run("source", "run", "-f", cache.file)
+    assert refusal.returncode == 7 and "from another database" in refusal.stderr
+
+
+def test_suggested_namespaces_replace_no_other(bare_cache, primary):
+    bare_cache.json("namespace", "set", "orderitem", "--prefix", "session:")
+    names = {"keys": ["order:item:{id}", "orderitem:{id}"], "all": {"prefixes": ["order:item:", "orderitem:"]}}
+    bare_cache.describe(primary.url, {"product": names})
+
+    apply_fixes(bare_cache, primary)
+    assert problems_of(bare_cache) == []
+    assert "session:" in bare_cache.run("namespace", "list").stdout
 
 
 def test_wrong_password_names_its_file(cache):

@@ -21,6 +21,7 @@ use dcache_client::Control;
 use dcache_protocol::control::ClusterStatus;
 use dcache_protocol::encoding::to_hex;
 use dcache_protocol::level::SOURCES;
+use dcache_protocol::source::{SourceState, SourceStatus};
 use dcache_protocol::text::{counted, quoted};
 use dcache_protocol::{NamespaceSpec, Role};
 use problem::Level;
@@ -102,13 +103,10 @@ pub async fn find_problems(source: &Source, control: &Control) -> Result<Vec<Pro
         problems.extend(server::check_replica(replica, &server).await?);
     }
 
-    let known =
-        cluster.sources.iter().find(|known| known.name == source.name && known.identity.fingerprint != fingerprint);
-    if let Some(follower) = known.and_then(|known| known.followers.first()) {
-        problems.push(Problem::warning(format!(
-            "the follower {follower} runs this source with a different file or set-up, and only one of them can be \
-             active; if this file is for other tables, give it another name"
-        )));
+    if count_errors(&problems) == 0
+        && let Some(known) = cluster.sources.iter().find(|known| known.name == source.name)
+    {
+        problems.extend(check_namesake(source, &server, &fingerprint, known));
     }
 
     let caller = control.whoami().await?;
@@ -119,6 +117,27 @@ pub async fn find_problems(source: &Source, control: &Control) -> Result<Vec<Pro
         problems.push(problem.command(format!("dcache user set {user} --role operate")));
     }
     Ok(problems)
+}
+
+/// Checks that the followers that already run under the source's name follow the same tables.
+fn check_namesake(source: &Source, server: &Server, fingerprint: &str, known: &SourceStatus) -> Option<Problem> {
+    let SourceStatus { identity, followers, state, .. } = known;
+    let follower = followers.first()?;
+    let is_same_database = identity.system_id == server.system_id && identity.database == source.server.database;
+
+    if !is_same_database && *state <= SourceState::Degraded {
+        return Some(Problem::error(format!(
+            "the follower {follower} streams this source from another database; give this file another name, or stop \
+             that follower first"
+        )));
+    }
+
+    (identity.fingerprint != fingerprint).then(|| {
+        Problem::warning(format!(
+            "the follower {follower} runs this source with a different file or set-up, and only one of them can be \
+             active; if this file is for other tables, give it another name"
+        ))
+    })
 }
 
 /// Returns the cluster's status. Fails if the cluster does not support sources.

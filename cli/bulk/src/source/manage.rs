@@ -112,9 +112,10 @@ pub async fn delete(app: &App, args: &SourceDelete) -> Result<Exit> {
     let record = control.delete_source(name).await?;
     app.out.status(&format!("{} source {name} deleted", paint(Style::Green, "✔")));
 
-    if source.is_none() {
+    if !has_dropped_slot {
+        let slot = if source.is_some() { "its slot is not on that server; on another, it" } else { "its slot" };
         let fix = format!("SELECT pg_drop_replication_slot({});", escape_literal(&record.identity.slot));
-        app.out.status(&format!("its slot retains WAL until you drop it in PostgreSQL:\n    {}", clean(&fix)));
+        app.out.status(&format!("{slot} retains WAL until you drop it in PostgreSQL:\n    {}", clean(&fix)));
     }
     if app.out.is_machine() {
         app.out.object("Source", &record)?;

@@ -10,15 +10,21 @@ use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::tag_rule::TagRule;
 use dcache_protocol::text::quoted;
 use dcache_protocol::{Match, NamespaceSpec};
-use std::collections::BTreeSet;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The flag that the fixes suggest. Its value must exceed the time from a miss to its write.
 const FILL_GUARD: &str = "--fill-guard 30s";
+
+/// Maximum number of characters that a suggested namespace name takes from its prefix.
+const NAME_LETTERS_MAX: usize = 48;
 
 /// The namespaces of the cluster, and the database of the source's keys.
 struct Cache<'a> {
     namespaces: &'a [NamespaceSpec],
     database: u16,
+    /// The prefix of each new namespace that a fix suggests, by its name.
+    suggested: RefCell<BTreeMap<String, String>>,
 }
 
 /// An example of a key that a name invalidates.
@@ -29,7 +35,7 @@ struct Example<'a> {
 
 /// Returns the problems of the namespaces that hold values of `source`.
 pub fn problems(source: &Source, namespaces: &[NamespaceSpec]) -> Vec<Problem> {
-    let cache = Cache { namespaces, database: source.database };
+    let cache = Cache { namespaces, database: source.database, suggested: RefCell::default() };
     let mut problems: Vec<Problem> = Vec::new();
 
     for table in &source.tables {
@@ -54,7 +60,7 @@ impl<'a> Cache<'a> {
                 problems.push(self.underived_tag(table, text, template.literal_prefix()));
             }
             for example in &examples {
-                problems.extend(check_guard(example.namespace, template.kind(), template.literal_prefix()));
+                problems.extend(self.check_guard(example.namespace, template.kind(), template.literal_prefix()));
 
                 // The fix for a missing guard may move the keys to another namespace.
                 if example.namespace.fills_ms.is_some() {
@@ -65,7 +71,7 @@ impl<'a> Cache<'a> {
 
         for (kind, name) in &table.all {
             let examples = self.examples(*kind, name);
-            problems.extend(examples.iter().filter_map(|example| check_guard(example.namespace, *kind, name)));
+            problems.extend(examples.iter().filter_map(|example| self.check_guard(example.namespace, *kind, name)));
 
             if examples.is_empty() && table.templates.is_empty() {
                 problems.push(self.underived_tag(table, name, ""));
@@ -130,7 +136,7 @@ impl<'a> Cache<'a> {
         let mut seen = BTreeSet::new();
         rules.retain(|rule| seen.insert(rule.clone()));
 
-        let mut command = set_command(namespace, prefix);
+        let mut command = self.set_command(namespace, prefix);
         if namespace.is_none_or(|spec| spec.fills_ms.is_none()) {
             command = format!("{command} {FILL_GUARD}");
         }
@@ -149,41 +155,58 @@ impl<'a> Cache<'a> {
         };
         problem.command(command)
     }
+
+    /// Returns the start of a command that changes `namespace`, or creates one for `prefix`.
+    fn set_command(&self, namespace: Option<&NamespaceSpec>, prefix: &str) -> String {
+        match namespace {
+            Some(spec) => format!("dcache namespace set {}", spec.name),
+            None if prefix.is_empty() => format!("dcache namespace set {DEFAULT}"),
+            None => format!("dcache namespace set {} --prefix {}", self.new_name(prefix), quoted(prefix)),
+        }
+    }
+
+    /// Returns a name for a new namespace. Setting one that is in use would move its keys to the default namespace.
+    fn new_name(&self, prefix: &str) -> String {
+        let letters: String = prefix.chars().filter(char::is_ascii_alphanumeric).take(NAME_LETTERS_MAX).collect();
+        let stem = if letters.is_empty() { "cached".into() } else { letters };
+
+        let mut suggested = self.suggested.borrow_mut();
+        let is_free = |name: &String| {
+            self.namespaces.iter().all(|spec| spec.name != *name) && suggested.get(name).is_none_or(|it| it == prefix)
+        };
+
+        let numbered = (2..).map(|number: u32| format!("{stem}-{number}"));
+        let name = std::iter::once(stem.clone()).chain(numbered).find(is_free).expect("the numbers do not run out");
+
+        suggested.insert(name.clone(), prefix.into());
+        name
+    }
+
+    /// Checks a namespace that holds the keys of a name that starts with `prefix`.
+    fn check_guard(&self, namespace: &NamespaceSpec, kind: NameKind, prefix: &str) -> Option<Problem> {
+        let name = &namespace.name;
+
+        if namespace.fills_ms.is_none() {
+            // The guard must not apply to the sessions and locks in the default namespace.
+            let is_shared = name == DEFAULT && kind != NameKind::Tag;
+            let command = self.set_command(Some(namespace).filter(|_| !is_shared), prefix);
+
+            let keys = if is_shared { format!(", which holds {prefix}*,") } else { String::new() };
+            let message =
+                format!("namespace {name}{keys} has no fill guard, so a slow reader could store an old row again");
+            return Some(Problem::error(message).command(format!("{command} {FILL_GUARD}")));
+        }
+
+        (namespace.minority_writes && kind != NameKind::Tag).then(|| {
+            Problem::warning(format!(
+                "namespace {name} has --minority-writes, so an isolated node serves invalidated keys"
+            ))
+        })
+    }
 }
 
 fn rules_of(namespace: &NamespaceSpec) -> impl Iterator<Item = TagRule> {
     namespace.tags.iter().filter_map(|rule| rule.parse().ok())
-}
-
-/// Returns the start of a command that changes `namespace`, or creates one for `prefix`.
-fn set_command(namespace: Option<&NamespaceSpec>, prefix: &str) -> String {
-    let name: String = prefix.chars().filter(char::is_ascii_alphanumeric).take(64).collect();
-
-    match namespace {
-        Some(spec) => format!("dcache namespace set {}", spec.name),
-        None if name.is_empty() => format!("dcache namespace set {DEFAULT}"),
-        None => format!("dcache namespace set {name} --prefix {}", quoted(prefix)),
-    }
-}
-
-/// Checks a namespace that holds the keys of a name that starts with `prefix`.
-fn check_guard(namespace: &NamespaceSpec, kind: NameKind, prefix: &str) -> Option<Problem> {
-    let name = &namespace.name;
-
-    if namespace.fills_ms.is_none() {
-        // The guard must not apply to the sessions and locks in the default namespace.
-        let is_shared = name == DEFAULT && kind != NameKind::Tag;
-        let command = set_command(Some(namespace).filter(|_| !is_shared), prefix);
-
-        let keys = if is_shared { format!(", which holds {prefix}*,") } else { String::new() };
-        let message =
-            format!("namespace {name}{keys} has no fill guard, so a slow reader could store an old row again");
-        return Some(Problem::error(message).command(format!("{command} {FILL_GUARD}")));
-    }
-
-    (namespace.minority_writes && kind != NameKind::Tag).then(|| {
-        Problem::warning(format!("namespace {name} has --minority-writes, so an isolated node serves invalidated keys"))
-    })
 }
 
 /// Checks that the table's `all` invalidates a key that its template `text` invalidates.

@@ -21,6 +21,8 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 pub enum Concern {
     /// Changes wait for the cache or for a server.
     Waiting,
+    /// The server sends neither changes nor keepalives.
+    Silence,
     /// The set-up has a new problem.
     Setup,
     /// A reset cannot be completed yet.

@@ -26,6 +26,9 @@ const RESET_INTERVAL: Duration = Duration::from_millis(100);
 /// Time without a message after which the stream counts as lost. A server that skips a large transaction is silent.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
+/// Time without a message after which the source is degraded. Each feedback asks for a keepalive.
+const SILENCE_NOTICE_DELAY: Duration = Duration::from_secs(3);
+
 /// Delay before a failed invalidation is sent again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -47,6 +50,7 @@ pub struct Pump<'a> {
     complete_until: Option<Lsn>,
     is_in_transaction: bool,
     has_backlog: bool,
+    is_silent: bool,
     logged_at: BTreeMap<(usize, Cause), Instant>,
 }
 
@@ -70,6 +74,7 @@ impl<'a> Pump<'a> {
             complete_until: None,
             is_in_transaction: false,
             has_backlog: false,
+            is_silent: false,
             logged_at: BTreeMap::new(),
         }
     }
@@ -93,11 +98,13 @@ impl<'a> Pump<'a> {
             }
 
             let Ok(event) = tokio::time::timeout_at(upkeep_at.into(), receiver.next()).await else {
-                if received_at.elapsed() > SILENCE_TIMEOUT {
-                    return Err(PgError::Timeout(SILENCE_TIMEOUT).into());
-                }
+                self.check_silence(received_at.elapsed())?;
                 continue;
             };
+
+            if std::mem::take(&mut self.is_silent) {
+                self.follower.progress.set_concern(Concern::Silence, None);
+            }
 
             self.receive(event).await?;
             while receiver.has_event() {
@@ -109,6 +116,25 @@ impl<'a> Pump<'a> {
             }
             received_at = Instant::now();
         }
+    }
+
+    /// Reports a stream that has stalled, because commits may be waiting behind it.
+    fn check_silence(&mut self, silence: Duration) -> Result<()> {
+        if silence > SILENCE_TIMEOUT {
+            return Err(PgError::Timeout(SILENCE_TIMEOUT).into());
+        }
+        if silence < SILENCE_NOTICE_DELAY {
+            return Ok(());
+        }
+
+        let progress = &self.follower.progress;
+        if !self.has_backlog {
+            progress.note_backlog(silence);
+        }
+
+        self.is_silent = true;
+        progress.set_concern(Concern::Silence, Some("the replication stream has stalled".into()));
+        Ok(())
     }
 
     async fn upkeep(&mut self) -> Result<()> {

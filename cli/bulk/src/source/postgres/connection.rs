@@ -278,7 +278,7 @@ impl PgError {
         let mut error = CliError::new(exit, format!("cannot connect to PostgreSQL at {host}")).why(self).hint(hint);
 
         if may_lack_role {
-            error = error.hint(format!("if the role {user} does not exist yet, create it like this: {CREATE_ROLE}"));
+            error = error.hint(format!("if the role {user} does not exist yet, create it; for example: {CREATE_ROLE}"));
         }
         error
     }
