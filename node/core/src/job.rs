@@ -17,6 +17,7 @@ use crate::script::attempt::Attempt;
 use crate::script::cache::Script;
 use crate::transaction::{self, Footprint};
 use crate::view::View;
+use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{DataHeader, PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::Args;
@@ -114,6 +115,17 @@ pub struct Job {
     end: AtomicU8,
     /// The function's name, if the job is a function call.
     function: OnceLock<Box<str>>,
+    /// The waiter, if the job is a blocking move.
+    pub(crate) mover: OnceLock<Box<Mover>>,
+}
+
+/// A blocked client whose move runs as a round.
+#[derive(Debug)]
+pub(crate) struct Mover {
+    pub gateway: NodeId,
+    pub token: u64,
+    /// The database and the key that it waits for.
+    pub source: (u16, Box<[u8]>),
 }
 
 /// The reason for aborting a script early.
@@ -205,6 +217,7 @@ impl Job {
             is_abandoned: AtomicBool::new(false),
             end: AtomicU8::new(0),
             function: OnceLock::new(),
+            mover: OnceLock::new(),
         }
     }
 

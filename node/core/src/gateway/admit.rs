@@ -171,7 +171,11 @@ impl Node {
 
     /// Takes a job's result. A parked request runs now; if it must wait again, its next job is returned as the error.
     pub(super) fn result_of(&self, worker: usize, job: &Job) -> Result<JobState, Arc<Job>> {
-        let Kind::Parked(header) = job.kind else { return Ok(job.reply.take()) };
+        let Kind::Parked(header) = job.kind else {
+            let result = job.reply.take();
+            blocking::end_move(self, worker, job, &result);
+            return Ok(result);
+        };
 
         let view = self.view();
         let request = &job.request().bytes;

@@ -18,7 +18,7 @@ mod group_read;
 mod owner;
 
 pub(crate) use group_read::{is_probed, probe_of};
-pub(crate) use owner::{handle_block, move_job, moves_in_round, parts_of};
+pub(crate) use owner::{end_move, handle_block, move_job, moves_in_round, parts_of};
 
 use super::merge::{malformed, read_length};
 use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
@@ -523,7 +523,13 @@ impl BlockingAttempt {
     ) -> Result<NextAttempt, WireError> {
         let view = node.view_of_worker(origin.worker);
         let owner = self.fragments.front().and_then(|fragment| fragment.owner);
-        let reply = match self.job.take().map(|job| job.reply.take()) {
+        let take_result = |job: Arc<Job>| {
+            let result = job.reply.take();
+            end_move(node, origin.worker, &job, &result);
+            result
+        };
+
+        let reply = match self.job.take().map(take_result) {
             None => reply,
             Some(result) if self.mode == Mode::Round => return self.settle_round(node, &view, origin, result, out),
             Some(JobState::Finished(made)) => {

@@ -1,14 +1,15 @@
 //! The owner's side of a blocking command: runs it, or registers its client as a waiter.
 //!
 //! A `BLMOVE` whose destination is on another node waits on the owner of its source, holding nothing. When its turn
-//! comes, that node runs it as a round.
+//! comes, that node runs it as a round. It stays registered until the round ends, or a later waiter could take its element.
 
 use super::{NOTHING, YIELDED};
 use crate::blocking::Requester;
 use crate::command::{self, Command, Flags, Gateway};
+use crate::gateway::merge::is_null;
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, RunMode};
-use crate::job::{EncodedRequest, Job};
+use crate::job::{EncodedRequest, Job, JobState, Mover};
 use crate::node::Node;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
@@ -35,7 +36,7 @@ pub(crate) fn moves_in_round(
 }
 
 /// Returns the job for such a move, if its source has an element for this client. The job replies with a null if
-/// another client takes the element first.
+/// another client takes the element first. Pass its result to [`end_move`].
 pub(crate) fn move_job(
     node: &Node,
     view: &View,
@@ -49,8 +50,25 @@ pub(crate) fn move_job(
     if promised_before(node, requester, header.context.database, command, args).contains(&source.1) {
         return None;
     }
-    node.blocking.withdraw(requester.node, requester.token);
-    Some(Job::of(node, view, EncodedRequest::of_peer(header, &args.encoded()), command, args))
+
+    let job = Job::of(node, view, EncodedRequest::of_peer(header, &args.encoded()), command, args);
+    job.mover.get_or_init(|| Box::new(Mover { gateway: requester.node, token: requester.token, source }));
+    Some(job)
+}
+
+/// Passes the turn to the next waiter if `job` is a move that has ended. One that will be retried keeps its place.
+pub(crate) fn end_move(node: &Node, worker: usize, job: &Job, result: &JobState) {
+    let Some(Mover { gateway, token, source }) = job.mover.get().map(Box::as_ref) else { return };
+    let has_ended = match result {
+        JobState::Finished(reply) => !is_null(&reply.bytes),
+        JobState::Refused(error) => !matches!(error, WireError::NotServing | WireError::NoLease),
+        _ => false,
+    };
+
+    if has_ended && node.blocking.has_waiters() {
+        node.blocking.withdraw(*gateway, *token);
+        node.serve_waiters(&node.view(), worker, vec![source.clone()]);
+    }
 }
 
 /// Returns the keys whose elements the requester must leave to older waiters. One that cannot wait leaves none.

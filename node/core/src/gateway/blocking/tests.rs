@@ -190,6 +190,35 @@ fn later_clients_cannot_take_reserved_elements() {
 }
 
 #[test]
+fn move_across_nodes_keeps_its_turn_during_its_round() {
+    for gateway in [0, 1] {
+        let cluster = Cluster::new(3);
+        cluster.exchange_interests();
+        let key = key_of(1, 3, 0);
+        let mut pusher = cluster.client(1, ListenerKind::Gateway);
+        let mut mover = waiting(&cluster, gateway, &format!("BRPOPLPUSH {key} {} 0", key_of(2, 3, 0)));
+        pusher.run(&format!("RPUSH {key} a"));
+
+        // The owner accepts the mover's retry, but its round has not locked the source yet.
+        let owner = &cluster.nodes[1];
+        let (blocked, view) = (mover.blocked.as_ref().expect("a waiter"), owner.view());
+        let config = cluster.nodes[gateway].config();
+        let requester = Requester { node: config.id, incarnation: config.incarnation, token: blocked.token() };
+        let start = |command, args: Args<'_>| move_job(owner, &view, blocked.origin.header(), requester, command, args);
+        assert!(with_request(&blocked.request(), start).flatten().is_some());
+
+        let mut later = waiting(&cluster, 1, &format!("BRPOP {key} 0"));
+        pusher.run(&format!("LPUSH {key} b"));
+        cluster.exchange_interests();
+        assert_eq!(mover.received(), "$1|a|");
+
+        cluster.exchange_interests();
+        assert_eq!(later.received(), popped(&key, "b"));
+        assert!(has_no_waiters(&cluster));
+    }
+}
+
+#[test]
 fn element_goes_to_next_waiter_after_error() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
