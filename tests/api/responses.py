@@ -86,6 +86,8 @@ def configuration_and_keys():
     call("get", "/v1/sources")
     call("get", "/v1/sources/{name}", name="shop")
     call("delete", "/v1/sources/{name}", name="shop")
+    # `read_everything` asks for each object named "default".
+    call("put", "/v1/sources/{name}", {"identity": {"slot": "d"}, "reason": "the source is new"}, name="default")
     call("get", "/v1/trace", query={"id": 1})
     with socket.create_connection(("127.0.0.1", 6379)) as client:
         client.sendall(b"".join(b"SET s:%d x\r\nGET s:1\r\nGET m\r\nINCR s:1\r\n" % n for n in range(1000)))
