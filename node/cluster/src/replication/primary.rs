@@ -61,6 +61,13 @@ struct Sync {
     progress_at: Duration,
 }
 
+impl Sync {
+    /// Returns whether the learner has acknowledged the last chunk.
+    fn is_loaded(&self) -> bool {
+        self.next == NextChunk::Nothing && self.loaded == self.sent
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NextChunk {
     /// The caller has been asked to read the chunk.
@@ -77,6 +84,12 @@ impl ReplicaProgress {
         self.applied = 0;
         self.has_data = false;
         self.sync = None;
+    }
+
+    /// Returns whether the peer has no chunk left to load, but has not reported a complete store. It sends that report
+    /// once its data is on disk, and repeats it only in response to a probe.
+    fn is_completion_due(&self) -> bool {
+        !self.has_data && self.sync.as_ref().is_none_or(Sync::is_loaded)
     }
 
     /// Returns the sequence number after which entries must be kept for this peer, if any.
@@ -272,11 +285,11 @@ impl Replica {
         if peer.acked == Some(peer.sent) {
             peer.silent_since = now;
         }
+
+        let needs_probe = || peer.applied < commit || is_late || peer.rewound_at.is_some() || peer.is_completion_due();
         match peer.acked {
             Some(acked) if resends && acked < peer.sent => peer.sent = acked,
-            Some(_)
-                if peer.sent < sendable
-                    || (resends && (peer.applied < commit || is_late || peer.rewound_at.is_some())) => {}
+            Some(_) if peer.sent < sendable || (resends && needs_probe()) => {}
             // The peer has not responded yet, so probe whether it has the end of this log.
             None if resends => peer.sent = end,
             _ => return,
@@ -553,7 +566,7 @@ impl Replica {
                 sync.loaded = chunk + 1;
                 sync.progress_at = now;
                 peer.silent_since = now;
-                if sync.next == NextChunk::Nothing && sync.loaded == sync.sent {
+                if sync.is_loaded() {
                     peer.silent_syncs = 0;
                 }
                 if peer.acked.is_none() {

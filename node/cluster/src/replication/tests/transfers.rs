@@ -56,6 +56,31 @@ fn slow_learner_eventually_completes_its_sync() {
 }
 
 #[test]
+fn learner_is_probed_until_it_reports_complete_data() {
+    for writes in [0, 1] {
+        let mut primary = Primary::new(&[1], &[2]);
+        for _ in 0..writes {
+            primary.write(1);
+        }
+
+        primary.tick(0);
+        primary.receive(0, 2, behind(3));
+        primary.chunk(0, 2, 3, Some(10));
+        primary.receive(1, 2, Body::Loaded { attempt: 3, index: 0 });
+        primary.receive(2, 2, ack(writes, 3, false));
+
+        // The learner acknowledges its data once that is on disk, and this acknowledgement is lost.
+        primary.chunk(3, 2, 3, None);
+        primary.receive(4, 2, Body::Loaded { attempt: 3, index: 1 });
+        for now in [100, 200] {
+            assert_eq!(appended(&primary.tick(now)), [Vec::<u64>::new()], "{writes} writes");
+        }
+
+        assert_eq!(proposals(&primary.receive(201, 2, ack(writes, 4, true))), [Change::Expand(member(2))]);
+    }
+}
+
+#[test]
 fn writes_during_chunk_read_are_sent_after_it() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(1);

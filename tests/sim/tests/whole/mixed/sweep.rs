@@ -185,6 +185,7 @@ fn regression_seeds_pass() {
         (1212484, "recovery expires a key before it reads the change that removes its TTL"),
         (1214677, "the checker expects a graceful stop during the election that follows a pause"),
         (1216466, "the checker expects leases during the election that follows a pause"),
+        (1267986, "a move never ends if the learner's report of its logged data is lost"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
