@@ -16,5 +16,6 @@ mod restarts;
 mod routing;
 mod shutdown;
 mod systemd;
+#[cfg(feature = "slow")]
 mod zone_reads;
 mod zones;

@@ -44,6 +44,7 @@ fn old_cluster_opens_with_all_keys() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn old_cluster_serves_with_a_member_missing() {
     for fixture in &FIXTURES {
         let cluster = OldCluster::from_fixture(fixture);

@@ -306,6 +306,7 @@ fn strong_writes_need_no_election_after_leader_stops() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn restarted_node_resumes_from_its_own_files() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);

@@ -457,7 +457,7 @@ proptest! {
 #[test]
 fn listing_agrees_with_a_scan() {
     // The counts give slots that are listed together, scanned with a cursor, and split into several tables.
-    for count in [0u32, 1000, 3000, 30_000] {
+    for &count in sized::<&[u32]>(&[0, 1000, 3000], &[0, 1000, 3000, 30_000]) {
         let engine = engine(64 * MIB);
         for number in 0..count {
             let key = number.to_be_bytes();

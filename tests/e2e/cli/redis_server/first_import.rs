@@ -104,6 +104,7 @@ fn damage_before_the_end_stops_the_start() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn replay_does_not_take_the_memory_of_the_keys() {
     let log: Vec<u8> = (0..220).flat_map(|key| request(&["SETRANGE", &key.to_string(), "1000000", "x"])).collect();
     let args = ["--appendonly", "yes", "--maxmemory", "240mb"];

@@ -39,6 +39,7 @@ fn assert_loaded_and_full(client: &mut RespClient) {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn own_files_load_above_maxmemory() {
     for (appendonly, policy) in [("no", "noeviction"), ("yes", "volatile-lru")] {
         let home = Home::new();
@@ -70,6 +71,7 @@ fn append_only_file_loads_above_maxmemory() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
 fn evictable_keys_are_evicted_after_the_load() {
     let original = Home::new();
     let (server, mut client) = start(&original, &[]);

@@ -54,7 +54,9 @@ fn transfers_keep_their_total() {
 
 #[test]
 fn write_log_keeps_transfers_through_outages() {
-    for (seed, consistency) in [(1, Consistency::Strong), (3, Consistency::Eventual)] {
+    let cases = [(1, Consistency::Strong), (3, Consistency::Eventual)];
+
+    for (seed, consistency) in cases.into_iter().take(dcache_test_size::sized(1, 2)) {
         let setting = world::Setting { transfers: Some(consistency), has_write_log: true, ..world::Setting::default() };
         let outcome = world::run(seed, setting);
 

@@ -124,9 +124,10 @@ fn results_from_samples_match_one_node() {
 fn small_results_do_not_fetch_large_inputs() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, Gateway);
-    let member = |number: usize| format!("{number:04000}");
+    let [_, large, _] = keys();
+    let member = |number: usize| format!("{}{number:04}", "0".repeat(3996));
     for number in 0..5000 {
-        assert_eq!(client.request(&expanded(&format!("ZADD @b {number} {}", member(number)))), ":1|");
+        assert_eq!(client.call(&["ZADD", &large, &number.to_string(), &member(number)]), ":1\r\n");
     }
     client.request(&expanded(&format!("SADD @c x {}", member(4000))));
 
