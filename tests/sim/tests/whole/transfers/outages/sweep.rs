@@ -43,15 +43,15 @@ fn cluster_log_mutants_are_caught() {
 
     // `UnitsReplayWhole` needs the log's thread to run inside a request, which only `single_server` simulates.
     for (rule, first_seed) in [
-        (Rule::FilesAwaitTheLog, 16),
+        (Rule::FilesAwaitTheLog, 48),
         (Rule::SegmentsAwaitTheFiles, 1),
         (Rule::StrongRepliesAwaitTheSync, 1),
-        (Rule::AcksAwaitTheLog, 133),
+        (Rule::AcksAwaitTheLog, 440),
         (Rule::LearnersAwaitTheirFiles, 20),
-        (Rule::LogsOfInSyncNodesDecide, 13),
+        (Rule::LogsOfInSyncNodesDecide, 19),
         (Rule::AllLogsAreAwaited, 19),
         (Rule::ReplayedSegmentsAreSynced, 1),
-        (Rule::RecoveredFilesAreAdopted, 6),
+        (Rule::RecoveredFilesAreAdopted, 9),
         (Rule::RoundRecordsAreLogged, 1),
     ] {
         let mut seeds = first_seed..first_seed + number("DCACHE_SIM_SEEDS", 300);
