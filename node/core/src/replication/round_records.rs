@@ -254,10 +254,17 @@ impl Replication {
         self.of(number).is_some_and(|it| it.has_inherited.load(Acquire) || lacks_base(it))
     }
 
-    /// Fails if a flush would reach a partition that is blocked.
+    /// Fails if a flush would reach a partition that is parked or blocked. A flush that has cleared nothing is retried,
+    /// whereas one that stops halfway fails.
     pub(crate) fn check_flush(&self, view: &View) -> Result<(), WireError> {
-        let is_blocked = || view.metadata.partitions_of(view.me).any(|number| self.is_blocked(number));
-        if self.write_log.is_of_member() && is_blocked() { Err(WireError::NotServing) } else { Ok(()) }
+        if !view.is_guarded() {
+            return Ok(());
+        }
+
+        let is_ready =
+            |number| if view.is_replicated(number) { self.is_open(number) } else { !self.is_blocked(number) };
+        let is_ready = self.is_numbered_as(view) && view.metadata.partitions_of(view.me).all(is_ready);
+        if is_ready { Ok(()) } else { Err(WireError::NotServing) }
     }
 
     /// Returns the inherited rounds of the partitions that this node serves.

@@ -707,14 +707,9 @@ impl Replicator<'_> {
     /// Clears one database, or all of them, in the replicated partitions that this node serves and on their replicas. A
     /// partition accepts no other writes while it is being cleared.
     pub(crate) fn clear_replicated(&self, view: &View, database: Option<u16>) -> Result<(), WireError> {
-        let served = || view.metadata.partitions_of(self.config.id).filter(|number| view.is_replicated(*number));
+        let served = view.metadata.partitions_of(self.config.id).filter(|number| view.is_replicated(*number));
 
-        // A flush that has cleared nothing is retried, whereas one that stops halfway fails.
-        if !served().all(|number| self.replication.is_open(number)) || !self.replication.is_numbered_as(view) {
-            return Err(WireError::NotServing);
-        }
-
-        for number in served() {
+        for number in served {
             let Some(partition) = self.replication.of(number) else { continue };
             let _order = partition.order.lock();
             if self.replication.is_blocked(number) || !self.replication.is_numbered_as(view) {

@@ -222,13 +222,17 @@ impl LocalTransaction<'_> {
         }
     }
 
-    /// Returns whether this node serves all keys. It still owns a partition that it has parked for a switchover, but
-    /// cannot write to it, and its data there may be stale.
+    /// Returns whether this node serves all keys, and can run any flush. It still owns a partition that it has parked for
+    /// a switchover, but cannot write to it, and its data there may be stale.
     pub fn is_all_served(&self) -> bool {
         let view = self.view;
         let replication = self.node.replication();
         let serves = |slot| view.is_mine(slot) && replication.is_open(view.partition_of(slot));
         let is_served = |command: &'static Command, args: Args<'_>, database| {
+            if command.internal_flags.has(InternalFlags::FLUSHES) && replication.check_flush(view).is_err() {
+                return false;
+            }
+
             let slots = keys_of(command, args).map(|key| view.slot_in(database, key));
             command.gateway == Gateway::Broadcast || slots.chain(route::implied_slot(command, database)).all(serves)
         };

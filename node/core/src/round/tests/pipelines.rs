@@ -2,7 +2,7 @@
 
 use super::{await_release, keys, pipeline, round_trips};
 use crate::Step;
-use crate::clients::listener_kind::ListenerKind::Gateway;
+use crate::clients::listener_kind::ListenerKind::{self, Gateway};
 use crate::gateway::Fanout;
 use crate::node::Node;
 use crate::sub_request::ForwardError;
@@ -148,6 +148,23 @@ fn parked_partition_loses_no_earlier_reply() {
         let replies = Started::new(&cluster, &format!("{writes}|{last} {parked}")).finish();
         assert!(replies.starts_with(&on_one_node(&writes)), "{last}: {replies}");
     }
+}
+
+#[test]
+fn parked_partition_stops_a_transaction_before_its_flush() {
+    let cluster = replicated(Consistency::Eventual);
+    let view = cluster.nodes[0].view();
+    let key = key_of(0, 3, 0);
+    let written = view.partition_of(slot_of(key.as_bytes()));
+    let parked =
+        view.metadata.partitions_of(id(0)).find(|partition| *partition != written).expect("several partitions");
+    cluster.nodes[0].replicator().hand_over(parked);
+
+    let mut client = cluster.client(0, ListenerKind::Cluster);
+    let replies = pipeline(&mut client, &format!("MULTI|SET {key} 1|FLUSHDB|EXEC"));
+
+    assert!(replies.starts_with("+OK|+QUEUED|+QUEUED|-TRYAGAIN"), "{replies}");
+    assert_eq!(client.request(&format!("EXISTS {key}")), ":0|");
 }
 
 #[test]

@@ -186,6 +186,7 @@ fn regression_seeds_pass() {
         (1214677, "the checker expects a graceful stop during the election that follows a pause"),
         (1216466, "the checker expects leases during the election that follows a pause"),
         (1267986, "a move never ends if the learner's report of its logged data is lost"),
+        (1298345, "a transaction runs up to a flush that a parked partition refuses"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
