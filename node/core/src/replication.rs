@@ -59,6 +59,7 @@ mod tables;
 mod tests;
 mod throttle;
 pub(crate) mod undo;
+pub(crate) mod unlogged;
 mod walk;
 mod warm_restart;
 mod wire;

@@ -48,6 +48,7 @@ use crate::clients::Wake;
 use crate::clients::memory::ClientMemory;
 use crate::intent::{Denial, Holder};
 use crate::job::{AbortReason, Job};
+use crate::replication::unlogged::UndeclaredWrites;
 use cache::Cache;
 use dcache_protocol::error::WireError;
 use parking_lot::Mutex;
@@ -107,6 +108,7 @@ pub struct Scripts {
     proposals: change::PendingProposals,
     pub(crate) repeats: repeats::Repeats,
     pub(crate) remote_calls: remote::RemoteCalls,
+    pub(crate) undeclared_writes: UndeclaredWrites,
     busy_ms: AtomicU64,
     time_max_ms: AtomicU64,
 }
@@ -163,6 +165,7 @@ impl Scripts {
             proposals: change::PendingProposals::default(),
             repeats: repeats::Repeats::default(),
             remote_calls: remote::RemoteCalls::default(),
+            undeclared_writes: UndeclaredWrites::default(),
             busy_ms: AtomicU64::new(BUSY_MS),
             time_max_ms: AtomicU64::new(TIME_MAX_MS),
         }

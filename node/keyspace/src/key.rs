@@ -538,11 +538,16 @@ pub fn copy_options(
         }
 
         let number = args.next().filter(|_| arg.eq_ignore_ascii_case(b"db")).ok_or(WireError::Syntax)?;
-        let number = parse_integer(number).ok_or(WireError::NotInteger)?;
-        let number = u16::try_from(number).ok().filter(|n| *n < DATABASES).ok_or(WireError::InvalidDatabase)?;
-        database = namespaces.database(number);
+        database = parse_database(number, namespaces)?;
     }
     Ok((database, replaces))
+}
+
+/// Parses a database number, and returns the database's internal ID.
+pub fn parse_database(number: &[u8], namespaces: &crate::namespaces::Namespaces) -> Result<u16, WireError> {
+    let number = parse_integer(number).ok_or(WireError::NotInteger)?;
+    let number = u16::try_from(number).ok().filter(|n| *n < DATABASES).ok_or(WireError::InvalidDatabase)?;
+    Ok(namespaces.database(number))
 }
 
 fn put_copy(
@@ -589,9 +594,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(other("MOVE is not allowed in cluster mode"));
     }
 
-    let number = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
-    let number = u16::try_from(number).ok().filter(|n| *n < DATABASES).ok_or(WireError::InvalidDatabase)?;
-    let database = context.namespaces.database(number);
+    let database = parse_database(context.arg(2), context.namespaces)?;
     if database == context.database {
         return Err(other("source and destination objects are the same"));
     }

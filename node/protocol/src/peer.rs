@@ -182,8 +182,8 @@ pub struct RequestContext {
     pub user: u64,
     /// A hash of the client's address without the port, used to match its writes to its earlier misses. 0 if unknown.
     pub host: u64,
-    /// The cluster-wide ID by which a client that tracks keys with `NOLOOP` recognises its own writes. 0 for other
-    /// clients.
+    /// The cluster-wide ID by which a client recognises its own writes, for `CLIENT TRACKING NOLOOP` and for `WAITAOF`
+    /// after a script. 0 if the client has not needed one.
     pub writer: u64,
     /// Whether reads leave the eviction order unchanged (`CLIENT NO-TOUCH`). Sent from level
     /// [`crate::level::FORWARDED_NO_TOUCH`] on.

@@ -31,15 +31,24 @@ fn waitaof_never_confirms_an_unlogged_write() {
     let home = Home::new();
     let standalone = Node::start(&home, "alone", &[]);
     let members = formed(&home, ["n1", "n2"].map(|name| Node::start(&home, name, &[])).into(), 1);
-    let writes: [&[&str]; 4] = [
+    let script = "return(redis.call('INCR',ARGV[1]))";
+    let computed = format!("EVAL {script}");
+    let in_transaction = format!("{computed} 1 job:1 plain");
+    let writes: [&[&str]; 8] = [
         &["SET plain 1"],
         &["MSET job:1 1 plain 1"],
         &["MULTI", "SET job:1 1", "SET plain 1", "EXEC"],
         &["EVAL return(redis.call('INCR',KEYS[1])) 1 plain"],
+        &[&format!("{computed} 0 plain")],
+        &["MULTI", &in_transaction, "EXEC"],
+        &["SELECT 1", "SET a 1", "COPY a b DB 0"],
+        &["SELECT 1", "SET c 1", "MOVE c 0"],
     ];
 
-    for node in [&standalone, &members[0]] {
+    // With both members as gateways, every script runs once locally and once on another node.
+    for node in [&standalone, &members[0], &members[1]] {
         node.ok(&home, &["namespace", "set", "jobs", "--prefix", "job:", "--persist", "log"]);
+        node.ok(&home, &["namespace", "set", "one", "--database", "1", "--persist", "log"]);
         let waitaof_after = |lines: &[&str]| {
             let mut client = RespClient::connect(&node.gateway);
             for line in lines {
@@ -48,10 +57,21 @@ fn waitaof_never_confirms_an_unlogged_write() {
             client.request(&["WAITAOF", "1", "0", "0"])
         };
 
-        assert!(waitaof_after(&["GET plain", "SET job:1 1"]).starts_with("*2\r\n:1\r\n"));
         for lines in writes {
             assert!(waitaof_after(lines).contains("namespace default, which has no write log"), "{lines:?}");
         }
+
+        // A pipeline's scripts run in a round, and `WAITAOF` arrives before they have.
+        let mut client = RespClient::connect(&node.gateway);
+        let scripts: String =
+            (0..32).map(|tag| format!("EVAL \"{script}\" 1 job:{{{tag}}} plain{{{tag}}}\r\n")).collect();
+        client.send(format!("{scripts}WAITAOF 1 0 0\r\n").as_bytes());
+
+        let replies: Vec<String> = (0..=32).map(|_| String::from_utf8(client.reply()).unwrap()).collect();
+        assert!(replies[0].starts_with(':') && replies[32].contains("has no write log"), "{replies:?}");
+
+        let logged = ["GET plain", "SET job:1 1", "FLUSHALL", &format!("{computed} 1 job:1 job:2")];
+        assert!(waitaof_after(&logged).starts_with("*2\r\n:1\r\n"));
     }
 }
 

@@ -22,12 +22,13 @@ use crate::handlers::saves::{AofWait, parse_waitaof};
 use crate::node::Node;
 use crate::replication::Reached;
 use crate::replication::reply_buffer::ReplyBuffer;
+use crate::replication::unlogged;
 use crate::replication::written::{UnconfirmedWrites, WrittenPartitions};
 use crate::sub_request::SubRequest;
 use crate::view::{Owner, View};
 use dcache_keyspace::number;
 use dcache_protocol::error::WireError;
-use dcache_protocol::peer::PeerCommand;
+use dcache_protocol::peer::{PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::sort::ColdCollect;
@@ -101,7 +102,7 @@ pub(crate) fn wait_for_logs(
     args: Args<'_>,
 ) -> Result<Fanout, WireError> {
     let AofWait { is_local, replicas, timeout } = parse_waitaof(args)?;
-    written.require_logged(view)?;
+    written.unlogged.check(view)?;
 
     let timeout = if is_local || replicas > 0 { timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX) } else { Duration::ZERO };
     let until = node.now() + timeout;
@@ -176,6 +177,11 @@ impl AwaitedReplicas {
         }
 
         if let Some(syncing) = self.syncing.take() {
+            if let Err(error) = check_script_writes(node, view, origin.context.writer, &replies) {
+                Reply::new(out, origin.context.version).error(&error);
+                return None;
+            }
+
             let are_others_synced = replies.iter().all(|reply| reply.as_deref() == Ok(b"+OK\r\n"));
             let is_synced = are_others_synced && node.replication().write_log.has_synced(syncing.offset);
             if is_synced || node.now() >= self.until {
@@ -281,6 +287,22 @@ impl AwaitedReplicas {
     }
 }
 
+/// Fails if a script of the client has made an unlogged write on this node, or on one that has replied to a sync request.
+fn check_script_writes(
+    node: &Node,
+    view: &View,
+    writer: u64,
+    replies: &[Result<Vec<u8>, ForwardError>],
+) -> Result<(), WireError> {
+    node.scripts.undeclared_writes.check(view, writer)?;
+
+    let mut errors = replies.iter().flatten().filter_map(|reply| reply.strip_prefix(b"-"));
+    match errors.find(|text| text.starts_with(unlogged::REFUSAL.as_bytes())) {
+        Some(text) => Err(WireError::Other(String::from_utf8_lossy(text.trim_ascii_end()).into())),
+        None => Ok(()),
+    }
+}
+
 /// Counts the replicas that have reached a position in a local partition's log. Counts none without a lease, because
 /// the writes may then have run on a successor.
 fn reached_here(node: &Node, number: PartitionId, term: u64, seq: u64) -> Reached {
@@ -307,12 +329,19 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
 }
 
 /// Handles [`PeerCommand::SyncLog`].
-pub(super) fn respond_when_synced(node: &Node, version: Version, out: &mut ReplyBuffer) -> Result<(), WireError> {
+pub(super) fn respond_when_synced(
+    node: &Node,
+    view: &View,
+    context: RequestContext,
+    out: &mut ReplyBuffer,
+) -> Result<(), WireError> {
+    node.scripts.undeclared_writes.check(view, context.writer)?;
+
     let log = &node.replication().write_log;
     let wait = log.wait_for_sync().filter(|_| !log.has_uncovered_keys()).ok_or(WireError::NotServing)?;
 
     let start = out.len();
-    Reply::new(out, version).ok();
+    Reply::new(out, context.version).ok();
     out.hold_until(start, vec![wait]);
     Ok(())
 }

@@ -176,7 +176,7 @@ fn run_handler(
         Some(PeerCommand::ReplicaRead) => {
             zone::replica::respond(&RoundContext::new(node, view, worker), args, state, out)
         }
-        Some(PeerCommand::SyncLog) => replica_wait::respond_when_synced(node, version, out),
+        Some(PeerCommand::SyncLog) => replica_wait::respond_when_synced(node, view, header.context, out),
         Some(PeerCommand::Acts) => apply_barrier::respond(node, version, args, out),
         Some(PeerCommand::Script) => scripts::respond(node, version, args, out),
         Some(PeerCommand::Watch) => {

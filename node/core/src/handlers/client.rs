@@ -13,11 +13,11 @@ use crate::clients::{Client, ID_TAG_SHIFT};
 use crate::command::name_of;
 use crate::node::pause::Pause;
 use crate::notifications::receipt::Purpose;
-use crate::notifications::tracking::{Mode, NO_TARGET, PREFIXES_MAX, WRITER_MIN};
+use crate::notifications::tracking::{Mode, NO_TARGET, PREFIXES_MAX};
 use crate::sub_request::ReplyPolicy;
 use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
-use dcache_keyspace::{SplitMix, help, unknown_subcommand_or_arity};
+use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::FORWARDED_PAUSE;
 use dcache_protocol::sort::ColdSort;
@@ -330,8 +330,7 @@ pub fn client_tracking(context: &mut CommandContext<'_>) -> Result<(), WireError
     charge.try_grow(requested.prefixes.iter().map(|prefix| 2 * (prefix.len() + size_of_val(prefix))).sum())?;
 
     if requested.no_loop {
-        let seed = context.node.config().incarnation.0 ^ context.node.random();
-        requested.writer = SplitMix::new(seed).draw() | WRITER_MIN;
+        requested.writer = context.client.writer_id(context.node);
     }
     client.tracks.store(true, Relaxed);
     client.broadcasts.store(requested.broadcasts, Relaxed);

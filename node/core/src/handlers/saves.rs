@@ -203,7 +203,8 @@ pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         return Err(other("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
     if log.is_on() {
-        context.client.written.require_logged(context.view)?;
+        context.client.written.unlogged.check(context.view)?;
+        node.scripts.undeclared_writes.check(context.view, context.client.context.writer)?;
     }
 
     let offset = log.end();

@@ -10,22 +10,24 @@ use crate::access::{Access, LoginAttempt, LoginDelay};
 use crate::clients::Client;
 use crate::clients::order::RequestOrder;
 use crate::clients::traced::TraceParent;
-use crate::command::{Command, InternalFlags};
+use crate::command::{Command, Gateway, InternalFlags};
 use crate::handlers::invalidate::Invalidates;
 use crate::handlers::sync::FileRequest;
 use crate::intent::Claim;
 use crate::node::Node;
 use crate::notifications::receipt::Awaited;
-use crate::notifications::tracking::Mode;
+use crate::notifications::tracking::{Mode, WRITER_MIN};
 use crate::replication::written::WrittenPartitions;
 use crate::sub_request::Broadcast;
 use crate::transaction::Transaction;
 use crate::transaction::WatchedKeys;
 use crate::transaction::steps::UnfinishedExec;
 use crate::view::View;
-use dcache_keyspace::WaitsFor;
+use dcache_keyspace::{SplitMix, WaitsFor};
+use dcache_protocol::Slot;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::RequestContext;
+use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::token;
 use std::net::SocketAddr;
@@ -199,8 +201,33 @@ impl ClientState {
     }
 
     pub(crate) fn set_tracking(&mut self, mode: Option<Mode>) {
-        self.context.writer = mode.as_ref().map_or(0, |mode| mode.writer);
         self.tracking = mode.map(Box::new);
+    }
+
+    /// Returns the ID by which other nodes know the client's writes. Assigns it on first use, because it makes forwarded
+    /// requests longer and keeps them from sharing a round with those of other clients.
+    pub(crate) fn writer_id(&mut self, node: &Node) -> u64 {
+        if self.context.writer == 0 {
+            let seed = node.config().incarnation.0 ^ node.random();
+            self.context.writer = SplitMix::new(seed).draw() | WRITER_MIN;
+        }
+        self.context.writer
+    }
+
+    /// Records what a request may write, for `WAIT` and `WAITAOF`. Must be called before the request is sent or run.
+    #[inline]
+    pub(crate) fn note_writes(
+        &mut self,
+        node: &Node,
+        view: &View,
+        command: &'static Command,
+        args: Args<'_>,
+        target: (u16, Option<Slot>),
+    ) {
+        self.written.note(view, command, args, target);
+        if view.is_partly_logged() && command.gateway == Gateway::Script {
+            self.writer_id(node);
+        }
     }
 
     /// Discards the queued commands and the watched keys.

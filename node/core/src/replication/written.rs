@@ -4,13 +4,12 @@
 //! A write must be recorded before it is sent or run, so that any failover that could lose it comes later. It is
 //! forgotten once a `WAIT` has found it on all replicas.
 //!
-//! For `WAITAOF`, it also tracks writes to namespaces that the write log does not cover.
+//! For `WAITAOF`, it also holds the client's [`UnloggedWrites`].
 
-use crate::command::{Command, Gateway, InternalFlags, keys_of, written_keys};
+use super::unlogged::UnloggedWrites;
+use crate::command::{Command, Gateway, InternalFlags, keys_of};
 use crate::view::View;
-use dcache_engine::NamespaceId;
 use dcache_keyspace::key::copy_options;
-use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, Slot};
 use parking_lot::Mutex;
@@ -23,8 +22,7 @@ pub(crate) struct WrittenPartitions {
     recent: UnconfirmedWrites,
     /// The earlier writes. A `WAIT` in progress removes those that it confirms.
     awaited: Option<Arc<Mutex<UnconfirmedWrites>>>,
-    /// The namespaces that the client has written to while only others were logged.
-    unlogged: Vec<NamespaceId>,
+    pub unlogged: UnloggedWrites,
 }
 
 /// A set of partitions with writes that some replica may lack.
@@ -58,7 +56,7 @@ impl WrittenPartitions {
         args: Args<'_>,
         (database, first): (u16, Option<Slot>),
     ) {
-        self.note_unlogged(view, command, args, database);
+        self.unlogged.note(view, command, args, database);
         if !view.is_guarded() || !command.may_write() {
             return;
         }
@@ -71,38 +69,11 @@ impl WrittenPartitions {
         }
     }
 
-    /// Records the namespaces without a write log that a command may write to. [`Self::note`] includes this.
-    #[inline]
-    pub fn note_unlogged(&mut self, view: &View, command: &'static Command, args: Args<'_>, database: u16) {
-        if view.is_partly_logged() && command.may_write() {
-            self.note_namespaces(view, command, args, database);
-        }
-    }
-
-    /// Fails if the client has written keys that no sync of the write log can make durable.
-    pub fn require_logged(&self, view: &View) -> Result<(), WireError> {
-        let mut namespaces = self.unlogged.iter().map(|id| view.namespace(*id));
-        let Some(spec) = namespaces.find(|spec| !view.metadata.is_logged(spec)) else { return Ok(()) };
-
-        let why = format!("this connection has written to namespace {}, which has no write log", spec.name);
-        Err(WireError::Other(format!("ERR WAITAOF cannot be used because {why}")))
-    }
-
     /// Returns all unconfirmed writes, for a `WAIT`.
     pub fn for_wait(&mut self, view: &View) -> Arc<Mutex<UnconfirmedWrites>> {
         let awaited = self.awaited.get_or_insert_default();
         awaited.lock().merge(view, std::mem::take(&mut self.recent));
         Arc::clone(awaited)
-    }
-
-    #[inline(never)]
-    fn note_namespaces(&mut self, view: &View, command: &'static Command, args: Args<'_>, database: u16) {
-        for key in written_keys(command, args) {
-            let id = view.namespace_of(database, key);
-            if !self.unlogged.contains(&id) && !view.metadata.is_logged(view.namespace(id)) {
-                self.unlogged.push(id);
-            }
-        }
     }
 
     fn note_other_keys(&mut self, view: &View, command: &'static Command, args: Args<'_>, database: u16) {

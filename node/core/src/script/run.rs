@@ -407,6 +407,7 @@ impl LuaVm {
             return fails(text);
         }
 
+        let mut state = state_of(request, database);
         {
             let view = self.host.view();
             if is_misrouted(&view, job, database, command, args) {
@@ -417,6 +418,9 @@ impl LuaVm {
             if !rules.is_for_full_nodes && is_out_of_memory(node, &view, database, first_key) {
                 return fails(OUT_OF_MEMORY);
             }
+
+            // The client's session knows the declared keys, so the script's calls report only other namespaces.
+            state.written.unlogged.note(&view, command, args, database);
         }
 
         job.runs_lua.store(true, Relaxed);
@@ -424,7 +428,6 @@ impl LuaVm {
             job.set_function(name);
         }
 
-        let state = state_of(request, database);
         let is_one_slot = request.is_one_slot;
         let first_slot = job.slots.first().copied();
         let running = RunningScript { job: Arc::clone(job), state, rules, is_one_slot, first_slot };

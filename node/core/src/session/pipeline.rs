@@ -247,10 +247,13 @@ impl Session {
         let has_script = needs.is_some_and(|needs| needs.has_script);
         let user = if has_script { origin.context.user } else { 0 };
 
+        // Planning a script may have assigned the writer ID.
+        let writer = self.state.context.writer;
+
         let run = Run {
             job: Arc::clone(&job),
             // Each call names its database, and only a client that tracks keys needs its ID.
-            context: RequestContext { client: 0, database: 0, user, ..origin.context },
+            context: RequestContext { client: 0, database: 0, user, writer, ..origin.context },
             parts: std::mem::take(&mut sent.plan.parts),
             units: sent.units.len(),
             needs: Needs { has_compound: sent.has_compound, ..needs.unwrap_or_default() },
@@ -285,13 +288,13 @@ impl Session {
 
                 let args = self.batch.args_of(parsed, request);
                 if unit.is_compound {
-                    self.state.written.note(view, command, args, (database, Some(place.slot)));
+                    self.state.note_writes(common.node, view, command, args, (database, Some(place.slot)));
                     plan.add(view, database, command, args, request)?;
                     continue;
                 }
 
                 self.state.written.note_single(view, command, place.slot);
-                self.state.written.note_unlogged(view, command, args, database);
+                self.state.written.unlogged.note(view, command, args, database);
                 if let Some(owner) = unit.owner.filter(|_| !sent.keeps(unit, view.me)) {
                     let part = Part::with_capacity(&mut plan.parts, owner, || part_bytes);
                     Call { index, database, request }.encode(&mut part.work.calls);

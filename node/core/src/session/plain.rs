@@ -134,7 +134,7 @@ impl Session {
                 now_ms: span.now_ms(),
             };
 
-            state.written.note_unlogged(view, command, args, state.context.database);
+            state.written.unlogged.note(view, command, args, state.context.database);
             let result = if is_guarded {
                 state.written.note_single(view, command, place.slot);
                 request().invocation(command, state, RunMode::Standalone).run(state, out)

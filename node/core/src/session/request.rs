@@ -135,7 +135,7 @@ impl Request<'_> {
             ControlFlow::Break(executed) => return executed,
         };
 
-        state.written.note(self.view, command, self.args, target);
+        state.note_writes(self.node, self.view, command, self.args, target);
         if blocking::may_wait(command) {
             return self.run_or_wait(command, route, state, out);
         }

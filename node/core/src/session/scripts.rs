@@ -50,7 +50,7 @@ impl Session {
         }
 
         self.client.command.store(u32::from(command.id) + 1, Relaxed);
-        state.written.note(view, command, args, target);
+        state.note_writes(node, view, command, args, target);
         let job = Job::at(started, node, view, request.encoded_request(bytes.to_vec(), state), command, args);
         Some(LocalScript { command, job })
     }

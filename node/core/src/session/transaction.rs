@@ -101,7 +101,7 @@ impl Request<'_> {
         for queued in &transaction.requests {
             transaction::with_request(queued, |command, args| {
                 let first = command.first_key(args).map(|key| view.slot_in(database, key));
-                state.written.note(view, command, args, (database, first));
+                state.note_writes(self.node, view, command, args, (database, first));
                 database = transaction::selected_by(view, command, args).unwrap_or(database);
             });
         }

@@ -106,6 +106,9 @@ impl ScriptHost {
             return Ok(Some(WireError::OutOfMemory.to_string()));
         }
 
+        for namespace in execution.state.written.unlogged.note(execution.view, command, args, database) {
+            node.scripts.undeclared_writes.record(job.request().context.writer, *namespace);
+        }
         if command.is_read() && job.request().tracks {
             node.notifier().remember(job.request().context.client, command, args);
         }

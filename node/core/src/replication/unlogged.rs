@@ -1,0 +1,133 @@
+//! Tracks writes to namespaces without a write log while others have one, so that `WAITAOF` does not confirm them.
+//!
+//! A client's session records the keys that its requests name. A script can also compute keys, and may run on any node.
+//! That node records them under the client's writer ID, and checks them when `WAITAOF` asks it to sync.
+
+use crate::command::{Command, written_keys};
+use crate::view::View;
+use dcache_engine::NamespaceId;
+use dcache_keyspace::key::{copy_options, parse_database};
+use dcache_protocol::error::WireError;
+use dcache_protocol::resp::parse::Args;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+
+/// The start of every error that reports an unlogged write.
+pub(crate) const REFUSAL: &str = "ERR WAITAOF cannot be used because";
+
+/// Maximum number of records in [`UndeclaredWrites`].
+const RECORDS_MAX: usize = 1 << 16;
+
+/// The namespaces without a write log that one client or script may have written to.
+#[derive(Debug, Default)]
+pub(crate) struct UnloggedWrites(Vec<NamespaceId>);
+
+/// The namespaces without a write log that scripts on this node have written to without declaring a key there.
+///
+/// A node does not learn that a remote client has disconnected, so records are never removed.
+#[derive(Debug, Default)]
+pub(crate) struct UndeclaredWrites(Mutex<Records>);
+
+#[derive(Debug, Default)]
+struct Records {
+    by_writer: BTreeSet<(u64, u8)>,
+    /// The namespaces for which a record did not fit. Any client with a writer ID may have written to them.
+    overflowed: BTreeSet<u8>,
+}
+
+impl UnloggedWrites {
+    /// Records the namespaces that a command may write to. Returns those that are new.
+    #[inline]
+    pub fn note(&mut self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> &[NamespaceId] {
+        let known = self.0.len();
+        if view.is_partly_logged() && command.may_write() {
+            self.note_keys(view, command, args, database);
+        }
+        &self.0[known..]
+    }
+
+    /// Fails if one of the namespaces still has no write log.
+    pub fn check(&self, view: &View) -> Result<(), WireError> {
+        require_logged(view, self.0.iter().copied(), "has written")
+    }
+
+    #[inline(never)]
+    fn note_keys(&mut self, view: &View, command: &'static Command, args: Args<'_>, database: u16) {
+        let destination = match command.name {
+            "copy" => copy_options(args, view.by_key(), database).ok().map(|(destination, _)| destination),
+            "move" => args.get(2).and_then(|number| parse_database(number, view.by_key()).ok()),
+            _ => None,
+        };
+
+        for key in written_keys(command, args) {
+            self.insert(view, view.namespace_of(destination.unwrap_or(database), key));
+            if command.name == "move" {
+                self.insert(view, view.namespace_of(database, key));
+            }
+        }
+    }
+
+    fn insert(&mut self, view: &View, id: NamespaceId) {
+        if !self.0.contains(&id) && !view.metadata.is_logged(view.namespace(id)) {
+            self.0.push(id);
+        }
+    }
+}
+
+impl UndeclaredWrites {
+    /// Records that a script of the client with the ID `writer` has written to `namespace`.
+    pub fn record(&self, writer: u64, namespace: NamespaceId) {
+        let mut records = self.0.lock();
+        let record = (writer, namespace.0);
+
+        if records.by_writer.len() < RECORDS_MAX {
+            records.by_writer.insert(record);
+        } else if !records.by_writer.contains(&record) {
+            records.overflowed.insert(namespace.0);
+        }
+    }
+
+    /// Fails if a script of the client with the ID `writer` may have written to a namespace that still has no write log.
+    pub fn check(&self, view: &View, writer: u64) -> Result<(), WireError> {
+        if writer == 0 {
+            return Ok(());
+        }
+
+        let records = self.0.lock();
+        let own = records.by_writer.range((writer, 0)..=(writer, u8::MAX));
+        require_logged(view, own.map(|(_, id)| NamespaceId(*id)), "has written")?;
+        require_logged(view, records.overflowed.iter().map(|id| NamespaceId(*id)), "may have written")
+    }
+}
+
+fn require_logged(view: &View, ids: impl Iterator<Item = NamespaceId>, verb: &str) -> Result<(), WireError> {
+    let mut namespaces = ids.map(|id| view.namespace(id));
+    let Some(spec) = namespaces.find(|spec| !view.metadata.is_logged(spec)) else { return Ok(()) };
+
+    let name = &spec.name;
+    Err(WireError::Other(format!("{REFUSAL} this connection {verb} to namespace {name}, which has no write log")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::fixture::Cluster;
+
+    #[test]
+    fn write_that_does_not_fit_counts_against_all_writers() {
+        let view = Cluster::new(1).nodes[0].view();
+        let last = RECORDS_MAX as u64;
+        let writes = UndeclaredWrites::default();
+
+        for writer in (1..=last).chain([last]) {
+            writes.record(writer, NamespaceId(0));
+        }
+        assert!(writes.check(&view, last).is_err());
+        assert!(writes.check(&view, last + 2).is_ok());
+
+        writes.record(last + 1, NamespaceId(0));
+        assert!(writes.check(&view, last + 1).is_err());
+        assert!(writes.check(&view, last + 2).is_err());
+        assert!(writes.check(&view, 0).is_ok());
+    }
+}
