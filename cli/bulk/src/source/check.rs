@@ -124,8 +124,9 @@ fn check_namesake(source: &Source, server: &Server, fingerprint: &str, known: &S
     let SourceStatus { identity, followers, state, .. } = known;
     let follower = followers.first()?;
     let is_same_database = identity.system_id == server.system_id && identity.database == source.server.database;
+    let is_streaming = matches!(state, SourceState::Streaming | SourceState::Degraded);
 
-    if !is_same_database && *state <= SourceState::Degraded {
+    if is_streaming && !is_same_database {
         return Some(Problem::error(format!(
             "the follower {follower} streams this source from another database; give this file another name, or stop \
              that follower first"
