@@ -753,7 +753,10 @@ pub(crate) fn read_keys<'a>(command: &'static Command, args: Args<'a>) -> impl I
 
 /// Returns the keys that a request may write.
 pub fn written_keys<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
-    let specs = command.keys.iter().filter(|spec| !spec.flags.contains(&"RO"));
+    // Redis marks the keys of `XREADGROUP` as read-only, although it changes their consumer groups.
+    let writes_all = command.is_write() && command.keys.len() == 1;
+
+    let specs = command.keys.iter().filter(move |spec| writes_all || !spec.flags.contains(&"RO"));
     specs.flat_map(move |spec| spec.indexes(args)).filter_map(move |index| args.get(index))
 }
 
