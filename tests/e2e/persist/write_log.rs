@@ -34,13 +34,14 @@ fn waitaof_never_confirms_an_unlogged_write() {
     let script = "return(redis.call('INCR',ARGV[1]))";
     let computed = format!("EVAL {script}");
     let in_transaction = format!("{computed} 1 job:1 plain");
-    let writes: [&[&str]; 8] = [
+    let writes: [&[&str]; 9] = [
         &["SET plain 1"],
         &["MSET job:1 1 plain 1"],
         &["MULTI", "SET job:1 1", "SET plain 1", "EXEC"],
         &["EVAL return(redis.call('INCR',KEYS[1])) 1 plain"],
         &[&format!("{computed} 0 plain")],
         &["MULTI", &in_transaction, "EXEC"],
+        &["XREADGROUP GROUP workers me STREAMS stream >"],
         &["SELECT 1", "SET a 1", "COPY a b DB 0"],
         &["SELECT 1", "SET c 1", "MOVE c 0"],
     ];
@@ -49,6 +50,8 @@ fn waitaof_never_confirms_an_unlogged_write() {
     for node in [&standalone, &members[0], &members[1]] {
         node.ok(&home, &["namespace", "set", "jobs", "--prefix", "job:", "--persist", "log"]);
         node.ok(&home, &["namespace", "set", "one", "--database", "1", "--persist", "log"]);
+        RespClient::connect(&node.gateway).request(&["XGROUP", "CREATE", "stream", "workers", "0", "MKSTREAM"]);
+
         let waitaof_after = |lines: &[&str]| {
             let mut client = RespClient::connect(&node.gateway);
             for line in lines {

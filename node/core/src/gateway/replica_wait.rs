@@ -168,7 +168,7 @@ impl AwaitedReplicas {
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
     ) -> Option<Fanout> {
-        if self.writes.lock().may_be_lost(view) {
+        if self.can_never_confirm(view) {
             self.write_reply(&origin, None, out);
             if let Some(client) = origin.client(node) {
                 client.end();
@@ -184,6 +184,9 @@ impl AwaitedReplicas {
 
             let are_others_synced = replies.iter().all(|reply| reply.as_deref() == Ok(b"+OK\r\n"));
             let is_synced = are_others_synced && node.replication().write_log.has_synced(syncing.offset);
+            if is_synced {
+                self.writes.lock().confirm_scripts();
+            }
             if is_synced || node.now() >= self.until {
                 self.write_reply(&origin, is_synced.then_some(syncing.replicas), out);
                 return None;
@@ -224,6 +227,11 @@ impl AwaitedReplicas {
         let delay = self.again_after.min(self.until - now);
         self.again_after = (self.again_after * 2).min(AGAIN_AFTER_MAX);
         Some(self.into_fanout(view, origin, delay))
+    }
+
+    fn can_never_confirm(&self, view: &View) -> bool {
+        let mut writes = self.writes.lock();
+        writes.may_be_lost(view) || (self.needs_sync && writes.may_lack_script_records(view))
     }
 
     /// Builds a fan-out that has every node sync its write log.

@@ -1,7 +1,8 @@
 //! Tracks writes to namespaces without a write log while others have one, so that `WAITAOF` does not confirm them.
 //!
 //! A client's session records the keys that its requests name. A script can also compute keys, and may run on any node.
-//! That node records them under the client's writer ID, and checks them when `WAITAOF` asks it to sync.
+//! That node records them under the client's writer ID, and checks them when `WAITAOF` asks it to sync. If a node stops
+//! in between, `WAITAOF` fails as after a failover.
 
 use crate::command::{Command, written_keys};
 use crate::view::View;
@@ -48,7 +49,7 @@ impl UnloggedWrites {
 
     /// Fails if one of the namespaces still has no write log.
     pub fn check(&self, view: &View) -> Result<(), WireError> {
-        require_logged(view, self.0.iter().copied(), "has written")
+        require_logged(view, self.0.iter().copied())
     }
 
     #[inline(never)]
@@ -95,17 +96,20 @@ impl UndeclaredWrites {
 
         let records = self.0.lock();
         let own = records.by_writer.range((writer, 0)..=(writer, u8::MAX));
-        require_logged(view, own.map(|(_, id)| NamespaceId(*id)), "has written")?;
-        require_logged(view, records.overflowed.iter().map(|id| NamespaceId(*id)), "may have written")
+        let ids = own.map(|(_, id)| id).chain(&records.overflowed);
+        require_logged(view, ids.map(|id| NamespaceId(*id)))
     }
 }
 
-fn require_logged(view: &View, ids: impl Iterator<Item = NamespaceId>, verb: &str) -> Result<(), WireError> {
+fn require_logged(view: &View, ids: impl Iterator<Item = NamespaceId>) -> Result<(), WireError> {
     let mut namespaces = ids.map(|id| view.namespace(id));
     let Some(spec) = namespaces.find(|spec| !view.metadata.is_logged(spec)) else { return Ok(()) };
 
-    let name = &spec.name;
-    Err(WireError::Other(format!("{REFUSAL} this connection {verb} to namespace {name}, which has no write log")))
+    Err(WireError::Other(format!(
+        "{REFUSAL} this connection may have written to namespace {}, which has no write log. Use a separate connection \
+         for logged keys, or give that namespace --persist log",
+        spec.name
+    )))
 }
 
 #[cfg(test)]

@@ -36,6 +36,9 @@ pub(crate) struct UnconfirmedWrites {
     checked_until: u64,
     /// Whether a partition has failed over while it was in the set.
     is_lost: bool,
+    /// The view's count of stopped nodes at the first script that may have made an unlogged write, until `WAITAOF` has
+    /// checked that with every node.
+    stops_at_script: Option<u64>,
 }
 
 impl WrittenPartitions {
@@ -77,6 +80,10 @@ impl WrittenPartitions {
     }
 
     fn note_other_keys(&mut self, view: &View, command: &'static Command, args: Args<'_>, database: u16) {
+        if command.gateway == Gateway::Script && view.is_partly_logged() {
+            self.recent.stops_at_script.get_or_insert(view.failovers.stops);
+        }
+
         // A script can compute keys, and the node that runs it does not report them.
         if command.gateway == Gateway::Script || command.internal_flags.has(InternalFlags::FLUSHES) {
             return self.recent.insert_all(view);
@@ -98,6 +105,16 @@ impl UnconfirmedWrites {
     pub fn may_be_lost(&mut self, view: &View) -> bool {
         self.follow(view);
         self.is_lost
+    }
+
+    /// Returns whether a node may have stopped with the only record of a script's unlogged write.
+    pub fn may_lack_script_records(&self, view: &View) -> bool {
+        self.stops_at_script.is_some_and(|stops| stops != view.failovers.stops)
+    }
+
+    /// Records that no node knows of an unlogged write by one of the scripts.
+    pub fn confirm_scripts(&mut self) {
+        self.stops_at_script = None;
     }
 
     /// Removes a partition whose replicas all have the writes.
@@ -142,6 +159,7 @@ impl UnconfirmedWrites {
     fn merge(&mut self, view: &View, mut other: UnconfirmedWrites) {
         self.follow(view);
         self.is_lost |= other.may_be_lost(view);
+        self.stops_at_script = self.stops_at_script.or(other.stops_at_script);
 
         self.grow_to(other.words.len());
         for (word, more) in self.words.iter_mut().zip(other.words) {

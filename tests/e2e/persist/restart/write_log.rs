@@ -124,6 +124,33 @@ fn flush_survives_a_crash_and_leaves_the_disk() {
 }
 
 #[test]
+fn restart_does_not_hide_an_unlogged_script_write() {
+    let home = Home::for_failover();
+    let mut nodes = cluster(&home, 3, LOGGED, &[]);
+    let after_script = |tag: usize, prefix: &str| {
+        let mut client = RespClient::connect(&nodes[0].gateway);
+        let declared = format!("e:{{{tag}}}");
+        let computed = format!("{prefix}{{{tag}}}");
+        assert_eq!(
+            client.request(&["EVAL", "return redis.call('INCR', ARGV[1])", "1", &declared, &computed]),
+            ":1\r\n"
+        );
+        client
+    };
+    let is_confirmed = |client: &mut RespClient| client.request(&["WAITAOF", "1", "0", "0"]).starts_with("*2\r\n:1");
+
+    let mut unlogged: Vec<RespClient> = (0..16).map(|tag| after_script(tag, "p:")).collect();
+    let mut logged = after_script(0, "e:");
+    assert!(is_confirmed(&mut logged));
+
+    stop(&mut nodes[1]);
+    start_all(&home, &mut nodes[1..2]);
+
+    assert!(!unlogged.iter_mut().any(is_confirmed));
+    assert!(is_confirmed(&mut logged));
+}
+
+#[test]
 fn damaged_log_of_the_only_node_waits() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home, 1, &format!("copies: 0\n{LOGGED}"), &[]);
