@@ -11,9 +11,9 @@ mod local;
 
 use args::Cli;
 use args::line::CommandLine;
-use clap::FromArgMatches;
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
+use clap::{CommandFactory, FromArgMatches};
 use dcache_app::error::CliError;
 use dcache_app::exit::Exit;
 use dcache_app::flags::{Colour, Format};
@@ -46,7 +46,7 @@ fn run() -> Exit {
         true => ["dcache", "node", "start"].map(Into::into).into(),
         false => process_title::original_args().to_vec(),
     };
-    let tree = help::tree();
+    let tree = Cli::command();
     let line = CommandLine::new(&tree, args);
     let (cli, out) = match parse(tree, &line) {
         Ok(parsed) => parsed,
@@ -69,7 +69,9 @@ fn parse(tree: clap::Command, line: &CommandLine) -> Result<(Cli, Output), Exit>
     let (format, colour) = guess(args, std::env::var("DCACHE_OUTPUT").ok().as_deref());
     let early = Output::before_parsing(format, colour);
 
-    let parsed = tree.try_get_matches_from(args).and_then(|matches| {
+    // Laying out the examples takes longer than parsing, so only a command line that leads to a message pays for it.
+    let matches = tree.try_get_matches_from(args).or_else(|_| help::tree().try_get_matches_from(args));
+    let parsed = matches.and_then(|matches| {
         let mut cli = Cli::from_arg_matches(&matches)?;
         cli.global.scales_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
         Ok(cli)
