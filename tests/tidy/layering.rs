@@ -4,7 +4,7 @@ use crate::{root, rust_files};
 use std::collections::BTreeSet;
 
 /// The workspace crates that each crate may depend on, without the `dcache-` prefix.
-const CRATES: [(&str, &str); 16] = [
+const CRATES: [(&str, &str); 17] = [
     (".", "app bulk client node protocol tui"),
     ("cli/bulk", "app client node protocol rdb"),
     ("cli/app", "client node protocol"),
@@ -12,7 +12,8 @@ const CRATES: [(&str, &str); 16] = [
     ("node/client", "protocol"),
     ("node/server", "node-io node-raft core cluster protocol"),
     ("node/raft", "timers cluster protocol"),
-    ("node/io", "timers core cluster rdb protocol"),
+    ("node/io", "allocator timers core cluster rdb protocol"),
+    ("node/allocator", "engine"),
     ("node/timers", ""),
     ("node/core", "keyspace lua engine cluster rdb protocol"),
     ("node/lua", ""),

@@ -1,6 +1,5 @@
 //! Operating system interfaces: process information, clocks, threads, timers, sockets and paths.
 
-pub mod allocator;
 pub(crate) mod exemption;
 pub mod os;
 pub mod paths;
@@ -11,4 +10,5 @@ pub mod threads;
 pub mod waker;
 pub mod xdg;
 
+pub use dcache_allocator as allocator;
 pub use dcache_timers as timers;

@@ -2,8 +2,11 @@
 //!
 //! Lua's collector and a completed pipeline each free hundreds of blocks at once. glibc's thread cache holds seven per
 //! size, and takes a lock for the rest. Every block still comes from the system allocator, so any thread may free it.
+//!
+//! This is a separate crate so that dev builds can optimise it. Every allocation in every test goes through it.
 
 #![allow(unsafe_code)]
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -69,7 +72,7 @@ fn pop(class: usize) -> Option<*mut u8> {
         // SAFETY: `dealloc` has written the link.
         let next = unsafe { block.cast::<*mut u8>().read() };
         // Lua's garbage has often left the CPU's cache by the time that it is reused.
-        dcache_core::prefetch_address(next.addr());
+        dcache_engine::prefetch_address(next.addr());
         cache.lists[class].set(next);
         cache.spare_bytes.set(cache.spare_bytes.get() + class * STEP);
         Some(block)
