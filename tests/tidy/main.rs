@@ -143,6 +143,21 @@ fn no_placeholders_or_ignored_tests() {
     }
 }
 
+/// Looking for doctests costs time in every crate, so those that have none set `doctest = false`.
+#[test]
+fn no_doctest_is_skipped() {
+    for (path, text) in rust_files() {
+        let docs = text.lines().map(str::trim).filter_map(|line| line.strip_prefix("///").or(line.strip_prefix("//!")));
+        let mut languages = docs.filter_map(|line| line.trim().strip_prefix("```")).step_by(2);
+        if !languages.any(|language| ["", "rust", "no_run", "should_panic", "compile_fail"].contains(&language)) {
+            continue;
+        }
+
+        let manifest = path.ancestors().find_map(|dir| std::fs::read_to_string(dir.join("Cargo.toml")).ok()).unwrap();
+        assert!(!manifest.contains("doctest = false"), "{}: enable this crate's doctests", path.display());
+    }
+}
+
 #[test]
 fn no_machine_specific_paths() {
     let mut found = Vec::new();

@@ -732,7 +732,7 @@ async fn stalled_leader_is_replaced_in_one_election() {
 
 #[tokio::test(start_paused = true)]
 async fn voter_that_lost_elections_can_still_win() {
-    for seed in 0..40 {
+    for seed in 0..dcache_test_size::sized(4, 40) {
         runtime::seed(seed);
         let nodes = Nodes::voting(3).await;
         let mut leader = nodes.leader().await;

@@ -123,6 +123,7 @@ fn flush_survives_a_crash_and_leaves_the_disk() {
     assert_eq!(["s:old", "s:new"].map(|prefix| served(&nodes[0].gateway, prefix)), [0, key_count()]);
 }
 
+#[cfg(feature = "slow")]
 #[test]
 fn restart_does_not_hide_an_unlogged_script_write() {
     let home = Home::for_failover();

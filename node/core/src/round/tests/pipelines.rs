@@ -161,10 +161,13 @@ fn parked_partition_stops_a_transaction_before_its_flush() {
     cluster.nodes[0].replicator().hand_over(parked);
 
     let mut client = cluster.client(0, ListenerKind::Cluster);
-    let replies = pipeline(&mut client, &format!("MULTI|SET {key} 1|FLUSHDB|EXEC"));
+    assert_eq!(pipeline(&mut client, &format!("MULTI|SET {key} 1|FLUSHDB")), "+OK|+QUEUED|+QUEUED|");
 
-    assert!(replies.starts_with("+OK|+QUEUED|+QUEUED|-TRYAGAIN"), "{replies}");
-    assert_eq!(client.request(&format!("EXISTS {key}")), ":0|");
+    let mut out = Vec::new();
+    client.session.advance(&client.node, b"EXEC\r\n", &mut out);
+
+    assert_eq!(String::from_utf8_lossy(&out), "", "the transaction waits");
+    assert_eq!(cluster.client(0, Gateway).request(&format!("EXISTS {key}")), ":0|");
 }
 
 #[test]
