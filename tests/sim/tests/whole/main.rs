@@ -1,7 +1,7 @@
 //! The simulator of whole nodes: the real engine, sessions, replication, heartbeats, control machine, persistence and
 //! openraft under seeded faults. `../replication` explores the interleavings of a single partition more densely.
 //!
-//! `cargo test --workspace` runs a few seeds. The sweeps: `cargo sweeps`.
+//! `cargo test --workspace --test whole` runs a few seeds. The sweeps: `cargo sweeps`.
 
 #![allow(clippy::print_stderr)]
 #![cfg_attr(not(feature = "sweeps"), allow(dead_code, reason = "the sweeps use the other settings and counters"))]

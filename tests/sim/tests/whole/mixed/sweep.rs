@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-const DEFAULT_SEEDS: u64 = if cfg!(feature = "sweeps") { 200 } else { 2 };
+const DEFAULT_SEEDS: u64 = if cfg!(feature = "sweeps") { 200 } else { 4 };
 
 /// The number of seeds from which a sweep must reach every rare event and every pair of features.
 const COVERING_SEEDS: u64 = 2000;
