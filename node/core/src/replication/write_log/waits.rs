@@ -83,6 +83,9 @@ struct ProgressState {
     /// The reason why the log cannot be written.
     failure: Option<String>,
     is_stalled: bool,
+    /// The time of the last check, and of the last one that followed a pause of the process.
+    checked_at: Duration,
+    resumed_at: Duration,
     delayed_syncs: u64,
     /// Whether a failed save stops the writes to all saved namespaces.
     has_failed_save: bool,
@@ -248,7 +251,14 @@ impl WriteLog {
             let lag = state.unsynced.front().map_or(Duration::ZERO, |(_, since)| now.saturating_sub(*since));
             let was_lagging = progress.is_lagging.swap(lag >= LAG_MAX, Relaxed);
             state.delayed_syncs += u64::from(lag >= LAG_MAX && !was_lagging);
-            state.is_stalled = lag >= STALL_MAX;
+
+            // A pause of the whole process also stops the log's threads, which then need time to catch up.
+            let gap = now.saturating_sub(std::mem::replace(&mut state.checked_at, now));
+            if gap >= LAG_MAX {
+                state.resumed_at = now;
+            }
+            let is_catching_up = !state.is_stalled && now < state.resumed_at + LAG_MAX;
+            state.is_stalled = lag >= STALL_MAX && !is_catching_up;
         });
 
         if is_waived {
