@@ -68,8 +68,8 @@ impl<'a> Request<'a> {
         let database = state.context.database;
 
         if let Some(transaction) = state.transaction.as_ref().filter(|transaction| transaction.is_open) {
-            let footprint =
-                command.internal_flags.has(InternalFlags::EXEC).then(|| self.footprint(state, transaction))?;
+            let will_run = command.internal_flags.has(InternalFlags::EXEC) && !transaction.has_failed;
+            let footprint = will_run.then(|| self.footprint(state, transaction))?;
             return footprint.is_inline(view).then(|| node.admit_with(worker, &footprint.into_intents()));
         }
 
