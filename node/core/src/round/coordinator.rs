@@ -160,6 +160,8 @@ pub(crate) struct Round {
     remotes: Vec<Remote>,
     stage: Stage,
     probe_timeout: Duration,
+    /// Whether the round has a pipeline's scripts, which may list keys when they run on their own after an abort.
+    pub has_scripts: bool,
     /// Whether a step has run its calls with undo data.
     is_tentative: bool,
     /// Whether the anchor has no replica, so that the commit record can be lost before every participant has seen it.
@@ -190,6 +192,7 @@ impl Round {
             remotes: Vec::new(),
             stage: Stage::Open,
             probe_timeout,
+            has_scripts: false,
             is_tentative: false,
             is_anchor_alone: false,
             may_commit_early: true,
@@ -522,9 +525,13 @@ impl Round {
 
     /// Sends the outcome, once, to each remote participant that does not know it.
     fn announce_outcome(&mut self, cx: &RoundContext<'_>, cut: Cut) {
-        // `KEYS` and `SCAN` take no intents, so the changes must be undone before the client learns of a final abort.
-        let is_final = matches!(self.abort_cause, Some(AbortCause::Changed | AbortCause::Failed(_)));
-        let is_awaited = cut != Cut::ABORT || (is_final && self.is_tentative);
+        // `KEYS` and `SCAN` take no intents, so the changes must be undone before the client can run either.
+        let may_list_keys = match self.abort_cause {
+            Some(AbortCause::Changed | AbortCause::Failed(_)) => true,
+            Some(AbortCause::Conflict | AbortCause::CannotUndo) => self.has_scripts,
+            _ => false,
+        };
+        let is_awaited = cut != Cut::ABORT || (may_list_keys && self.is_tentative);
 
         for remote in self.remotes.iter_mut().filter(|remote| remote.call.is_none() && !remote.is_told) {
             remote.is_told = true;

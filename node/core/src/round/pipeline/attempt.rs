@@ -100,6 +100,8 @@ impl Attempt {
 
     /// Adds the calls of those `runs` that follow the known ones. No call may have been sent yet.
     pub fn extend(&mut self, runs: &[Run]) {
+        self.round.has_scripts |= runs.iter().any(|run| run.needs.has_script);
+
         let added = &runs[self.runs..];
         let bytes_for = |node| {
             let parts = added.iter().flat_map(|run| &run.parts);

@@ -187,6 +187,9 @@ fn regression_seeds_pass() {
         (1216466, "the checker expects leases during the election that follows a pause"),
         (1267986, "a move never ends if the learner's report of its logged data is lost"),
         (1298345, "a transaction runs up to a flush that a parked partition refuses"),
+        (1311955, "KEYS in a pipeline's script sees a later write of an aborted round"),
+        (1312590, "a transaction that has already failed waits for its keys"),
+        (1314504, "writes are refused after a pause, as if the disk had stalled"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
