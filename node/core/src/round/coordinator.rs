@@ -526,18 +526,19 @@ impl Round {
     /// Sends the outcome, once, to each remote participant that does not know it.
     fn announce_outcome(&mut self, cx: &RoundContext<'_>, cut: Cut) {
         // `KEYS` and `SCAN` take no intents, so the changes must be undone before the client can run either.
-        let may_list_keys = match self.abort_cause {
-            Some(AbortCause::Changed | AbortCause::Failed(_)) => true,
-            Some(AbortCause::Conflict | AbortCause::CannotUndo) => self.has_scripts,
-            _ => false,
+        let is_final = matches!(self.abort_cause, Some(AbortCause::Changed | AbortCause::Failed(_)));
+        let awaits_undo = self.is_tentative && (is_final || self.has_scripts);
+        let silent = match self.abort_cause {
+            Some(AbortCause::Unanswered(node, _)) => Some(node),
+            _ => None,
         };
-        let is_awaited = cut != Cut::ABORT || (may_list_keys && self.is_tentative);
 
         for remote in self.remotes.iter_mut().filter(|remote| remote.call.is_none() && !remote.is_told) {
             remote.is_told = true;
             if let Some(id) = self.id.filter(|_| !remote.knows_outcome()) {
                 // A node that misses this message asks for the outcome.
                 let call = cx.send_as(DataHeader::default(), remote.node, &Message::Finish(id, cut), self.allowance);
+                let is_awaited = cut != Cut::ABORT || (awaits_undo && Some(remote.node) != silent);
                 remote.call = is_awaited.then_some(call);
             }
         }

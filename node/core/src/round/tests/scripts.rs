@@ -174,3 +174,23 @@ fn repeated_read_sees_no_later_script() {
     let replies = started.finish();
     assert!(replies.starts_with('-') && replies.ends_with("(closed)"), "{replies}");
 }
+
+#[test]
+fn aborted_writes_are_undone_before_scripts_rerun() {
+    let [a, b, c] = keys();
+
+    for error in [ForwardError::NotOwner, ForwardError::LinkLost] {
+        let cluster = Cluster::new(3);
+        cluster.broken.borrow_mut().insert(id(2), error);
+        let started = Started::new(&cluster, &format!("{}|INCR {b}|INCR {c}", eval(INCREMENT, &a)));
+
+        cluster.hop();
+        cluster.set_stopped(1, true);
+        while cluster.hop() {}
+        cluster.poll_rounds();
+        assert!(!started.fanout.is_ready(), "{error:?}");
+
+        cluster.set_stopped(1, false);
+        cluster.run_until(|| started.fanout.is_ready());
+    }
+}
