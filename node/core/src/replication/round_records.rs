@@ -263,8 +263,9 @@ impl Replication {
 
         let is_ready =
             |number| if view.is_replicated(number) { self.is_open(number) } else { !self.is_blocked(number) };
-        let is_ready = self.is_numbered_as(view) && view.metadata.partitions_of(view.me).all(is_ready);
-        if is_ready { Ok(()) } else { Err(WireError::NotServing) }
+        let are_all_ready = self.is_numbered_as(view) && view.metadata.partitions_of(view.me).all(is_ready);
+
+        if are_all_ready { Ok(()) } else { Err(WireError::NotServing) }
     }
 
     /// Returns the inherited rounds of the partitions that this node serves.

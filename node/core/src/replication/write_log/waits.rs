@@ -83,8 +83,9 @@ struct ProgressState {
     /// The reason why the log cannot be written.
     failure: Option<String>,
     is_stalled: bool,
-    /// The time of the last check, and of the last one that followed a pause of the process.
+    /// The time of the last check for a stall.
     checked_at: Duration,
+    /// The time of the last check that followed a pause of the process.
     resumed_at: Duration,
     delayed_syncs: u64,
     /// Whether a failed save stops the writes to all saved namespaces.
