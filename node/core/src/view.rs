@@ -18,6 +18,7 @@ pub(crate) mod topology;
 mod zones;
 
 use crate::access::permissions::UserPermissions;
+use crate::replication::unlogged::invalidates_records;
 use crate::sub_request::{Broadcast, ReplyPolicy};
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
@@ -83,6 +84,8 @@ pub struct View {
     /// The latest epoch at which this node may have gained or lost a partition.
     last_change: Epoch,
     pub(crate) failovers: Failovers,
+    /// Number of views in which written keys may have left the write log, or in which a log has started.
+    pub(crate) log_changes: u64,
     slot_shift: u32,
     owns_everything: bool,
     namespaces: Namespaces,
@@ -148,6 +151,8 @@ impl View {
             Some(before) => before.failovers.follow(&before.metadata, &metadata),
             None => Failovers::new(&metadata),
         };
+        let log_changes =
+            before.map_or(0, |before| before.log_changes + u64::from(invalidates_records(&before.metadata, &metadata)));
 
         let users = match before.filter(|before| before.users.are_of(&metadata, &before.metadata)) {
             Some(before) => Arc::clone(&before.users),
@@ -203,6 +208,7 @@ impl View {
             handed_over: BTreeMap::new(),
             last_change,
             failovers,
+            log_changes,
             replicated,
             leader,
             me,

@@ -78,6 +78,45 @@ fn waitaof_never_confirms_an_unlogged_write() {
     }
 }
 
+#[test]
+fn waitaof_notices_namespace_changes_after_a_write() {
+    let home = Home::new();
+    let standalone = Node::start(&home, "alone", &[]);
+    let members = formed(&home, ["n1", "n2"].map(|name| Node::start(&home, name, &[])).into(), 1);
+    let changes = [
+        ("page:1", "set jobs --prefix job: --persist log", false),
+        ("job:1", "set mail --prefix mail: --persist log", true),
+        ("job:tmp:1", "set tmp --prefix job:tmp: --persist off", false),
+        ("job:tmp:1", "set tmp --persist log", true),
+        ("job:tmp:1", "set tmp --persist off", false),
+        ("job:1", "delete jobs --yes", false),
+    ];
+
+    for node in [&standalone, &members[0]] {
+        for (key, change, is_confirmed) in changes {
+            let mut plain = RespClient::connect(&node.gateway);
+            let mut queued = RespClient::connect(&node.gateway);
+            let mut reader = RespClient::connect(&node.gateway);
+
+            plain.request(&["SET", key, "1"]);
+            for request in [&["MULTI"][..], &["SET", key, "2"], &["EXEC"]] {
+                queued.request(request);
+            }
+            reader.request(&["GET", key]);
+
+            node.ok(&home, &["namespace"].into_iter().chain(change.split(' ')).collect::<Vec<_>>());
+
+            let expected = if is_confirmed { "*2\r\n:1\r\n" } else { "-ERR WAITAOF cannot be used" };
+            for writer in [&mut plain, &mut queued] {
+                let reply = writer.request(&["WAITAOF", "1", "0", "0"]);
+                assert!(reply.starts_with(expected), "{change}: {reply}");
+                assert!(is_confirmed || writer.rest().unwrap().is_empty(), "{change}");
+            }
+            assert!(reader.request(&["WAITAOF", "1", "0", "0"]).starts_with("*2\r\n:1\r\n"), "{change}");
+        }
+    }
+}
+
 fn segments(home: &Home) -> Vec<PathBuf> {
     let paths = std::fs::read_dir(home.path().join("data/store")).unwrap().map(|entry| entry.unwrap().path());
     paths.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect()

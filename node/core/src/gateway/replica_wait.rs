@@ -102,7 +102,7 @@ pub(crate) fn wait_for_logs(
     args: Args<'_>,
 ) -> Result<Fanout, WireError> {
     let AofWait { is_local, replicas, timeout } = parse_waitaof(args)?;
-    written.unlogged.check(view)?;
+    written.unlogged.check(view, origin.client(node).as_deref())?;
 
     let timeout = if is_local || replicas > 0 { timeout.unwrap_or(WAIT_MAX).min(WAIT_MAX) } else { Duration::ZERO };
     let until = node.now() + timeout;

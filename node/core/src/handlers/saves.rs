@@ -203,8 +203,9 @@ pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         return Err(other("WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
     if log.is_on() {
-        context.client.written.unlogged.check(context.view)?;
-        node.scripts.undeclared_writes.check(context.view, context.client.context.writer)?;
+        let state = &mut *context.client;
+        state.written.unlogged.check(context.view, state.client.as_deref())?;
+        node.scripts.undeclared_writes.check(context.view, state.context.writer)?;
     }
 
     let offset = log.end();

@@ -3,9 +3,14 @@
 //! A client's session records the keys that its requests name. A script can also compute keys, and may run on any node.
 //! That node records them under the client's writer ID, and checks them when `WAITAOF` asks it to sync. If a node stops
 //! in between, `WAITAOF` fails as after a failover.
+//!
+//! The records name namespaces, not keys. They prove nothing once an operator has moved keys out of the log, so the session
+//! also records how many such changes preceded its first write.
 
+use crate::clients::Client;
 use crate::command::{Command, written_keys};
 use crate::view::View;
+use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;
 use dcache_keyspace::key::{copy_options, parse_database};
 use dcache_protocol::error::WireError;
@@ -21,7 +26,11 @@ const RECORDS_MAX: usize = 1 << 16;
 
 /// The namespaces without a write log that one client or script may have written to.
 #[derive(Debug, Default)]
-pub(crate) struct UnloggedWrites(Vec<NamespaceId>);
+pub(crate) struct UnloggedWrites {
+    namespaces: Vec<NamespaceId>,
+    /// The view's count of log changes at the first write since the last `WAITAOF`.
+    changes_at_write: Option<u64>,
+}
 
 /// The namespaces without a write log that scripts on this node have written to without declaring a key there.
 ///
@@ -40,28 +49,50 @@ impl UnloggedWrites {
     /// Records the namespaces that a command may write to. Returns those that are new.
     #[inline]
     pub fn note(&mut self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> &[NamespaceId] {
-        let known = self.0.len();
-        if view.is_partly_logged() && command.may_write() {
+        if !command.may_write() {
+            return &[];
+        }
+        self.note_any(view);
+
+        let known = self.namespaces.len();
+        if view.is_partly_logged() {
             self.note_keys(view, command, args, database);
         }
-        &self.0[known..]
+        &self.namespaces[known..]
     }
 
-    /// Fails if one of the namespaces still has no write log.
-    pub fn check(&self, view: &View) -> Result<(), WireError> {
-        require_logged(view, self.0.iter().copied())
+    /// Records a write without its keys, which suffices unless the view is partly logged.
+    #[inline]
+    pub fn note_any(&mut self, view: &View) {
+        self.changes_at_write.get_or_insert(view.log_changes);
+    }
+
+    /// Fails if one of the namespaces still has no write log. Also fails if a written key may have left the log, and then
+    /// closes the connection, because a pool would otherwise keep one that can never be confirmed.
+    pub fn check(&mut self, view: &View, client: Option<&Client>) -> Result<(), WireError> {
+        require_logged(view, self.namespaces.iter().copied())?;
+
+        let has_changed = self.changes_at_write.is_some_and(|changes| changes != view.log_changes);
+        if !has_changed || !view.is_partly_logged() {
+            self.changes_at_write = None;
+            return Ok(());
+        }
+
+        if let Some(client) = client {
+            client.end();
+        }
+        Err(WireError::Other(format!(
+            "{REFUSAL} the namespaces have changed since this connection's writes, which may not be in the write log. \
+             Repeat the writes on a new connection"
+        )))
     }
 
     #[inline(never)]
     fn note_keys(&mut self, view: &View, command: &'static Command, args: Args<'_>, database: u16) {
-        let destination = match command.name {
-            "copy" => copy_options(args, view.by_key(), database).ok().map(|(destination, _)| destination),
-            "move" => args.get(2).and_then(|number| parse_database(number, view.by_key()).ok()),
-            _ => None,
-        };
+        let destination = destination_database(view, command, args, database);
 
         for key in written_keys(command, args) {
-            self.insert(view, view.namespace_of(destination.unwrap_or(database), key));
+            self.insert(view, view.namespace_of(destination, key));
             if command.name == "move" {
                 self.insert(view, view.namespace_of(database, key));
             }
@@ -69,8 +100,8 @@ impl UnloggedWrites {
     }
 
     fn insert(&mut self, view: &View, id: NamespaceId) {
-        if !self.0.contains(&id) && !view.metadata.is_logged(view.namespace(id)) {
-            self.0.push(id);
+        if !self.namespaces.contains(&id) && !view.metadata.is_logged(view.namespace(id)) {
+            self.namespaces.push(id);
         }
     }
 }
@@ -99,6 +130,33 @@ impl UndeclaredWrites {
         let ids = own.map(|(_, id)| id).chain(&records.overflowed);
         require_logged(view, ids.map(|id| NamespaceId(*id)))
     }
+}
+
+/// Returns whether a key that was written under `before` may be unlogged under `after` without a record of it.
+pub(crate) fn invalidates_records(before: &Metadata, after: &Metadata) -> bool {
+    // Without any log, nothing is recorded.
+    if !before.has_write_log() {
+        return after.has_write_log();
+    }
+
+    let has_lost_keys = before.namespaces.values().any(|old| match after.namespaces.get(&old.name) {
+        Some(new) => new.matches != old.matches || (before.is_logged(old) && !after.is_logged(new)),
+        None => true,
+    });
+    let mut added = after.namespaces.values().filter(|new| !before.namespaces.contains_key(&new.name));
+
+    has_lost_keys || added.any(|new| !after.is_logged(new))
+}
+
+/// Returns the database that receives the result of a command that runs in `database`.
+pub(super) fn destination_database(view: &View, command: &Command, args: Args<'_>, database: u16) -> u16 {
+    let destination = match command.name {
+        "copy" => copy_options(args, view.by_key(), database).ok().map(|(destination, _)| destination),
+        "move" => args.get(2).and_then(|number| parse_database(number, view.by_key()).ok()),
+        _ => None,
+    };
+
+    destination.unwrap_or(database)
 }
 
 fn require_logged(view: &View, ids: impl Iterator<Item = NamespaceId>) -> Result<(), WireError> {

@@ -6,10 +6,9 @@
 //!
 //! For `WAITAOF`, it also holds the client's [`UnloggedWrites`].
 
-use super::unlogged::UnloggedWrites;
+use super::unlogged::{UnloggedWrites, destination_database};
 use crate::command::{Command, Gateway, InternalFlags, keys_of};
 use crate::view::View;
-use dcache_keyspace::key::copy_options;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, Slot};
 use parking_lot::Mutex;
@@ -90,10 +89,7 @@ impl WrittenPartitions {
         }
 
         // The destination of a `COPY` has another slot if either database is pinned.
-        let database = match command.name {
-            "copy" => copy_options(args, view.by_key(), database).map_or(database, |(destination, _)| destination),
-            _ => database,
-        };
+        let database = destination_database(view, command, args, database);
         for key in keys_of(command, args).skip(1) {
             self.recent.insert(view, view.slot_in(database, key));
         }

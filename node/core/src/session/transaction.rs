@@ -94,7 +94,7 @@ impl Request<'_> {
     fn note_queued_writes(&self, transaction: &Transaction, state: &mut ClientState) {
         let view = self.view;
         if !view.is_guarded() && !view.is_partly_logged() {
-            return;
+            return state.written.unlogged.note_any(view);
         }
 
         let mut database = state.context.database;
