@@ -41,6 +41,7 @@ pub(crate) mod invalidated;
 mod journal;
 mod loading;
 mod pacing;
+mod partition;
 pub mod persistence_hook;
 mod prefetch;
 pub mod queue;
@@ -78,36 +79,29 @@ use crate::intent::Intents;
 use crate::time::Clock;
 use bytes::BytesMut;
 use commit_wait::{CommitState, CommitWait};
-use comparing::Comparing;
 use dcache_cluster::failover::Change as Proposal;
 use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Lag, Replica, ReplicaOutput, SyncState};
-use dcache_engine::{Engine, Invalidations, NamespaceId, SlotRole, Tags};
+use dcache_engine::{Invalidations, NamespaceId, Tags};
 use dcache_keyspace::events::Events;
-use dcache_protocol::{NodeId, PartitionId, SlotRange};
-use disk_recovery::RecoveryStage;
+use dcache_protocol::{NodeId, PartitionId};
 use disk_writes::{DISK, DiskWrites};
 use effect::Effect;
 use freshness::ReplicaFreshness;
-use invalidated::AwaitedDeletion;
 use parking_lot::Mutex;
+use partition::{Partition, PartitionState};
 use persistence_hook::PersistenceHookSlot;
 use queue::Queues;
-use saving::Tap;
-use staging::Stagings;
-use stale::StaleSweep;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tables::{Partitions, Tables};
 use throttle::Throttle;
-use warm_restart::AwaitedFromDisk;
 use write_log::{LOG, Logging, WriteLog};
 
 /// Memory limits for the partitions' logs.
@@ -266,122 +260,6 @@ struct UnreplicatedChunk {
     partition: PartitionId,
     to: Member,
     cursor: Option<u64>,
-}
-
-/// This node's replication state for one partition, whether or not it holds the partition.
-///
-/// The fields that every request reads come first, so that they share a cache line.
-#[derive(Debug)]
-#[repr(C, align(64))]
-struct Partition {
-    /// The term in which this node is serving the partition, or 0 if it is not serving it now.
-    serving: AtomicU64,
-    /// See [`Replication::tenure`].
-    tenure: AtomicU64,
-    /// The id of the move's destination node, for which changes in unreplicated namespaces are logged too. 0 if there
-    /// is none.
-    addressee: AtomicU64,
-    /// The last committed sequence number. Valid for the term in `serving`.
-    committed: AtomicU64,
-    /// Time before which the state machine needs no tick, in microseconds on the monotonic clock.
-    tick_after: AtomicU64,
-    slots: SlotRange,
-    role: AtomicU8,
-    /// Set if the log has open rounds for which this node holds no intents.
-    has_inherited: AtomicBool,
-    /// Set if the write log could not recover the partition yet, so that its logged keys must not be served.
-    lacks_base: AtomicBool,
-    /// Number of in-sync nodes, including the primary.
-    in_sync: AtomicU8,
-    /// Set if the log may contain uncommitted entries.
-    is_unsettled: AtomicBool,
-    /// Set while the partition is in [`Replication::changed`].
-    is_changed: AtomicBool,
-    /// Set if the state machine may have work to do on the next tick.
-    is_busy: AtomicBool,
-    /// Set while changes are being captured for a file that is being written.
-    is_tapped: AtomicBool,
-    /// Whether `disk_recovery` is [`RecoveryStage::Loading`]. Expiry reads this instead of taking the lock.
-    is_loading: AtomicBool,
-    /// The generation in which this node serves the partition without replicas, and therefore without a log. Otherwise
-    /// 0.
-    alone: AtomicU64,
-    /// The marks of all partitions, and the index of this one. See [`Partition::raise`].
-    due: Option<(due::Marks, usize)>,
-    /// Set while the write log is recording. LOCK: changed under `roles`.
-    is_recorded: AtomicBool,
-    /// Set while the partition is listed as waiting for the write log.
-    awaits_log: AtomicBool,
-    has_stale: AtomicBool,
-    /// Set while the partition is moving to other nodes. `progress` is the percentage of its data that has been read.
-    is_moving: AtomicBool,
-    /// A sequence lock: incremented before and after a step's changes are applied to the engine.
-    apply_sequence: AtomicU64,
-    /// Time at which this node last stopped serving the partition, such as for a switchover, in nanoseconds on the
-    /// monotonic clock.
-    ceased_at: AtomicU64,
-    progress: AtomicU8,
-    /// Set while this node is the destination of a move, and so also receives the partition's unreplicated keys.
-    is_goal: AtomicBool,
-    /// The id of the node whose acknowledgement last advanced the commit position, or 0 if there is none yet.
-    committed_by: AtomicU64,
-    /// On a replica, the time at which its data is known to have been current: it has applied everything that the
-    /// primary had when a [`freshness`] query was sent at that time. 0 if its staleness is unknown.
-    fresh_at: AtomicU64,
-    /// The time at which one of the partition's keys was last invalidated. `fresh_at` only counts if it is later.
-    stale_until: AtomicU64,
-    /// Number of unreplicated keys that arrived with a move and did not fit, and are not counted as lost yet.
-    refused_keys: AtomicU64,
-    /// Number of protected keys that this replica could not store. They are lost if it ever serves without them.
-    missing_keys: AtomicU64,
-    /// This partition's contribution to [`Replication::log_bytes`].
-    log_bytes: AtomicU64,
-    /// The sweep of stale entries in progress, if any. LOCK: taken before the stripe locks.
-    stale: Mutex<Option<StaleSweep>>,
-    /// The progress of a recovery from this node's disk. LOCK: changed under `order`, and taken last.
-    disk_recovery: Mutex<RecoveryStage>,
-    /// Set while the state machine's start is deferred until the partition's file is loaded. LOCK: taken last.
-    awaited: Mutex<Option<AwaitedFromDisk>>,
-    order: Mutex<()>,
-    /// Serializes changes to the engine's role for the partition's slots. LOCK: taken after `order`, and before the
-    /// stripe locks and `state`.
-    roles: Mutex<()>,
-    /// Large values of which only some parts have arrived. LOCK: taken under `order`, and before the stripe locks.
-    stagings: Mutex<Stagings>,
-    state: Mutex<PartitionState>,
-}
-
-#[derive(Default)]
-struct PartitionState {
-    replica: Option<Replica>,
-    /// Callbacks to run when the given sequence numbers are committed.
-    waiters: Vec<(u64, Wake)>,
-    /// The last finished term in which this node was primary, and its final commit position.
-    ended: (u64, u64),
-    /// Timestamps paired with the last sequence number recorded at about that time, oldest first. Kept while replicas
-    /// lag, to measure the lag.
-    checkpoints: VecDeque<(Duration, u64)>,
-    /// The time of a freshness query and the primary's last sequence number then. After applying that entry, the
-    /// replica is fresh as of that time.
-    awaited_level: Option<(u64, u64)>,
-    /// The buffer into which the next small effects are encoded.
-    buffer: BytesMut,
-    tap: Option<Tap>,
-    comparing: Comparing,
-    deletions: Vec<AwaitedDeletion>,
-    rounds: round_records::RoundRecords,
-    stream: write_log::Stream,
-    /// Number of requests that have a [`groups::Group`] open.
-    open_groups: u32,
-    reservations: capacity::Reservations,
-    /// Whether the partition has been replaced by its children.
-    is_split: bool,
-}
-
-impl std::fmt::Debug for PartitionState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PartitionState").field("replica", &self.replica).finish_non_exhaustive()
-    }
 }
 
 thread_local! {
@@ -842,76 +720,6 @@ impl Replication {
             }
         }
         wake();
-    }
-}
-
-impl Partition {
-    fn new(slots: SlotRange) -> Partition {
-        Partition {
-            slots,
-            serving: AtomicU64::new(0),
-            ceased_at: AtomicU64::new(0),
-            role: AtomicU8::new(NOTHING),
-            tenure: AtomicU64::new(0),
-            has_inherited: AtomicBool::new(false),
-            lacks_base: AtomicBool::new(false),
-            alone: AtomicU64::new(0),
-            is_moving: AtomicBool::new(false),
-            progress: AtomicU8::new(0),
-            is_goal: AtomicBool::new(false),
-            addressee: AtomicU64::new(0),
-            in_sync: AtomicU8::new(0),
-            committed: AtomicU64::new(0),
-            fresh_at: AtomicU64::new(0),
-            stale_until: AtomicU64::new(0),
-            apply_sequence: AtomicU64::new(0),
-            is_unsettled: AtomicBool::new(false),
-            is_changed: AtomicBool::new(false),
-            is_busy: AtomicBool::new(false),
-            due: None,
-            tick_after: AtomicU64::new(0),
-            committed_by: AtomicU64::new(0),
-            refused_keys: AtomicU64::new(0),
-            missing_keys: AtomicU64::new(0),
-            log_bytes: AtomicU64::new(0),
-            stale: Mutex::default(),
-            has_stale: AtomicBool::new(false),
-            is_tapped: AtomicBool::new(false),
-            is_recorded: AtomicBool::new(false),
-            awaits_log: AtomicBool::new(false),
-            disk_recovery: Mutex::default(),
-            is_loading: AtomicBool::new(false),
-            awaited: Mutex::default(),
-            order: Mutex::default(),
-            roles: Mutex::default(),
-            stagings: Mutex::default(),
-            state: Mutex::default(),
-        }
-    }
-
-    fn slots(&self) -> RangeInclusive<u16> {
-        self.slots.first.number()..=self.slots.last.number()
-    }
-
-    /// Sets whether the engine reports the changes of a partition without replicas. The caller holds the `roles` lock.
-    fn update_unreplicated_slots(&self, engine: &Engine) {
-        let is_recorded = self.is_recorded.load(Relaxed) && self.alone.load(Acquire) != 0;
-        let is_reported = self.is_tapped.load(Relaxed) || is_recorded;
-        let role = if is_reported { SlotRole::Journaled } else { SlotRole::Own };
-
-        for slot in self.slots() {
-            engine.set_role(slot, role);
-        }
-    }
-
-    /// Sets the generation in which this node serves the partition without replicas, or 0.
-    fn set_alone(&self, engine: &Engine, generation: u64) {
-        let _roles = self.roles.lock();
-        self.alone.store(generation, Release);
-
-        if self.is_recorded.load(Relaxed) && self.role.load(Relaxed) == NOTHING {
-            self.update_unreplicated_slots(engine);
-        }
     }
 }
 
