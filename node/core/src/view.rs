@@ -14,11 +14,11 @@
 //! id for as long as it exists.
 
 mod failovers;
+mod log_changes;
 pub(crate) mod topology;
 mod zones;
 
 use crate::access::permissions::UserPermissions;
-use crate::replication::unlogged::invalidates_records;
 use crate::sub_request::{Broadcast, ReplyPolicy};
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
@@ -33,6 +33,7 @@ use dcache_protocol::{
     Epoch, Incarnation, NamespaceSpec, NodeId, NodeState, PartitionId, SLOTS, Slot, SlotRange, slot_in,
 };
 use failovers::Failovers;
+use log_changes::may_hide_unlogged_keys;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -151,8 +152,8 @@ impl View {
             Some(before) => before.failovers.follow(&before.metadata, &metadata),
             None => Failovers::new(&metadata),
         };
-        let log_changes =
-            before.map_or(0, |before| before.log_changes + u64::from(invalidates_records(&before.metadata, &metadata)));
+        let log_changes = before
+            .map_or(0, |before| before.log_changes + u64::from(may_hide_unlogged_keys(&before.metadata, &metadata)));
 
         let users = match before.filter(|before| before.users.are_of(&metadata, &before.metadata)) {
             Some(before) => Arc::clone(&before.users),

@@ -485,6 +485,12 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
     }
 
     let lost = lost_keys(app, Some(&namespace.spec), None).await?;
+    if namespace.spec.replicas == Some(0) && keys > 0 && lost.is_none() {
+        let warning = "if its keys move to a logged, strong or protected namespace, all replicas are rebuilt; stop no \
+                       node until they are in sync";
+        app.out.status(&format!("{} {warning}", paint(Style::Yellow, "▲")));
+    }
+
     if is_dry_run {
         let keys = lost.unwrap_or_else(|| "its keys would move to the next matching namespace".into());
         app.out.status(&format!("would delete {what}; {keys}"));

@@ -183,7 +183,9 @@ impl AwaitedReplicas {
             }
 
             let are_others_synced = replies.iter().all(|reply| reply.as_deref() == Ok(b"+OK\r\n"));
-            let is_synced = are_others_synced && node.replication().write_log.has_synced(syncing.offset);
+            let is_synced = are_others_synced
+                && node.replication().write_log.has_synced(syncing.offset)
+                && !node.replicator().is_replacing_replicas();
             if is_synced {
                 self.writes.lock().confirm_scripts();
             }
@@ -241,7 +243,9 @@ impl AwaitedReplicas {
         log.request_sync(offset);
 
         let others = view.nodes().iter().filter(|other| other.id != view.me && (other.is_up || other.is_waited_for));
-        let sub_requests = others.map(|other| origin.sub_request(other.id, &[PeerCommand::SyncLog.word()])).collect();
+        // A node with an older view might not log the client's keys yet.
+        let request = [PeerCommand::SyncLog.word()];
+        let sub_requests = others.map(|other| origin.slot_sub_request(view, other.id, &request)).collect();
         self.into_sync(origin, Syncing { replicas, offset }, sub_requests, Duration::ZERO)
     }
 
@@ -346,7 +350,8 @@ pub(super) fn respond_when_synced(
     node.scripts.undeclared_writes.check(view, context.writer)?;
 
     let log = &node.replication().write_log;
-    let wait = log.wait_for_sync().filter(|_| !log.has_uncovered_keys()).ok_or(WireError::NotServing)?;
+    let has_all_keys = !log.has_uncovered_keys() && !node.replicator().is_replacing_replicas();
+    let wait = log.wait_for_sync().filter(|_| has_all_keys).ok_or(WireError::NotServing)?;
 
     let start = out.len();
     Reply::new(out, context.version).ok();

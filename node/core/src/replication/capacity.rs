@@ -14,14 +14,13 @@
 //! keeps the replicas that are being built from displacing those that are in sync.
 
 use super::effect::{self, Effect};
-use super::{Partition, Replicator, comparing, round_records};
+use super::{Replicator, comparing, round_records};
 use crate::view::View;
 use dcache_cluster::capacity::{log_limit, sync_limit};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Body, Entry, Replica};
 use dcache_engine::NamespaceId;
-use dcache_protocol::namespace::{DATABASES, Match};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -165,50 +164,4 @@ impl Replicator<'_> {
     pub(super) fn committed_and_dead_bytes(&self, namespace: NamespaceId) -> u64 {
         self.engine.unevictable_bytes(namespace) + self.replication.reserved_bytes.load(Relaxed)
     }
-
-    /// Rebuilds the replicas that may lack keys which become protected, or protected and replicated, with `next`.
-    pub(super) fn rebuild_for_new_protection(&self, before: &View, next: &View) {
-        let mut was_evictable = false;
-        let mut was_unreplicated = false;
-        for (old_id, new_id) in namespace_transitions(before, next) {
-            let old = before.namespace(old_id);
-            let new = next.namespace(new_id);
-            if new.protects_keys() && new.replicas != Some(0) {
-                let has_keys = || self.engine.stats().get(usize::from(old_id.0)).is_some_and(|stats| stats.items > 0);
-                was_evictable |= !old.protects_keys() || (new.protects(true) && !old.protects(true));
-                was_unreplicated |= old.replicas == Some(0) && has_keys();
-            }
-        }
-        if !was_evictable && !was_unreplicated {
-            return;
-        }
-
-        let partitions: &[Partition] = self.replication.partitions.get().map_or(&[], |all| &all.list);
-        for (number, partition) in (0..).map(dcache_protocol::PartitionId).zip(partitions) {
-            self.step(number, partition, |replica, _, _| match replica.is_primary() {
-                // A lossy primary replaces the other replicas with copies of itself.
-                true if was_unreplicated => replica.note_lossy(),
-                false if was_evictable && replica.is_lossy() => replica.note_incomplete(),
-                _ => {}
-            });
-        }
-    }
-}
-
-/// Returns each pair of namespaces to which some key belongs in `before` and in `next`.
-fn namespace_transitions(before: &View, next: &View) -> BTreeSet<(NamespaceId, NamespaceId)> {
-    let mut keys = vec![""];
-    for (_, spec) in before.namespaces().chain(next.namespaces()) {
-        if let Some(Match::Prefix(prefix)) = &spec.matches {
-            keys.push(prefix);
-        }
-    }
-
-    let mut pairs = BTreeSet::new();
-    for key in keys.into_iter().map(str::as_bytes) {
-        for database in 0..DATABASES {
-            pairs.insert((before.namespace_of(database, key), next.namespace_of(database, key)));
-        }
-    }
-    pairs
 }

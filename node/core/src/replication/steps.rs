@@ -99,7 +99,7 @@ impl Replicator<'_> {
         self.replication.has_protected.store(view.namespaces().any(|(_, spec)| spec.protects_keys()), Relaxed);
         if before.metadata.namespaces != metadata.namespaces {
             self.replication.backpressure.reset();
-            self.rebuild_for_new_protection(&before, view);
+            self.rebuild_for_new_namespaces(&before, view);
         }
 
         if !metadata.is_formed() {

@@ -10,7 +10,6 @@
 use crate::clients::Client;
 use crate::command::{Command, written_keys};
 use crate::view::View;
-use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;
 use dcache_keyspace::key::{copy_options, parse_database};
 use dcache_protocol::error::WireError;
@@ -83,7 +82,7 @@ impl UnloggedWrites {
         }
         Err(WireError::Other(format!(
             "{REFUSAL} the namespaces have changed since this connection's writes, which may not be in the write log. \
-             Repeat the writes on a new connection"
+             Check with dcache namespace list that their keys are logged, and use a new connection"
         )))
     }
 
@@ -132,22 +131,6 @@ impl UndeclaredWrites {
     }
 }
 
-/// Returns whether a key that was written under `before` may be unlogged under `after` without a record of it.
-pub(crate) fn invalidates_records(before: &Metadata, after: &Metadata) -> bool {
-    // Without any log, nothing is recorded.
-    if !before.has_write_log() {
-        return after.has_write_log();
-    }
-
-    let has_lost_keys = before.namespaces.values().any(|old| match after.namespaces.get(&old.name) {
-        Some(new) => new.matches != old.matches || (before.is_logged(old) && !after.is_logged(new)),
-        None => true,
-    });
-    let mut added = after.namespaces.values().filter(|new| !before.namespaces.contains_key(&new.name));
-
-    has_lost_keys || added.any(|new| !after.is_logged(new))
-}
-
 /// Returns the database that receives the result of a command that runs in `database`.
 pub(super) fn destination_database(view: &View, command: &Command, args: Args<'_>, database: u16) -> u16 {
     let destination = match command.name {
@@ -163,9 +146,12 @@ fn require_logged(view: &View, ids: impl Iterator<Item = NamespaceId>) -> Result
     let mut namespaces = ids.map(|id| view.namespace(id));
     let Some(spec) = namespaces.find(|spec| !view.metadata.is_logged(spec)) else { return Ok(()) };
 
+    let needs_replicas = spec.replicas == Some(0) && view.metadata.is_formed();
+    let flags = if needs_replicas { "--replicas none --persist log" } else { "--persist log" };
+
     Err(WireError::Other(format!(
         "{REFUSAL} this connection may have written to namespace {}, which has no write log. Use a separate connection \
-         for logged keys, or give that namespace --persist log",
+         for logged keys, or give that namespace {flags}",
         spec.name
     )))
 }

@@ -88,6 +88,28 @@ fn log_protects_writes_right_after_it_is_set() {
 }
 
 #[test]
+fn log_protects_keys_that_were_unreplicated() {
+    let in_one_step: &[&[&str]] = &[&["delete", "u", "--yes"]];
+    let in_two_steps: &[&[&str]] = &[&["set", "u", "--replicas", "none"], &["set", "u", "--persist", "log"]];
+
+    for changes in [in_one_step, in_two_steps] {
+        let home = Home::for_failover();
+        let spec = format!("{LOGGED}  - {{name: u, match: {{prefix: 'u:'}}, replicas: 0, persist: 'off'}}\n");
+        let mut nodes = cluster(&home, 2, &spec, &[]);
+        fill(&nodes[0].gateway, "u:", VALUE);
+
+        for change in changes {
+            nodes[0].ok(&home, &[&["namespace"], *change].concat());
+        }
+        let reply = RespClient::connect(&nodes[0].gateway).request(&["WAITAOF", "1", "0", "0"]);
+        assert!(reply.starts_with("*2\r\n:1\r\n"), "{reply}");
+
+        crash_all(&home, &mut nodes);
+        assert_eq!(served(&nodes[0].gateway, "u:"), key_count(), "{changes:?}");
+    }
+}
+
+#[test]
 fn namespace_that_leaves_the_log_briefly_is_saved_again() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home, 2, LOGGED, &[]);
