@@ -164,8 +164,9 @@ pub(crate) struct Round {
     pub has_scripts: bool,
     /// Whether a step has run its calls with undo data.
     is_tentative: bool,
-    /// Whether the anchor has no replica, so that the commit record can be lost before every participant has seen it.
-    is_anchor_alone: bool,
+    /// Whether the reply waits until every participant knows the outcome. Before that, an anchor without a replica can
+    /// lose the commit record. Without an anchor, a participant's write log would discard its changes after a crash.
+    awaits_all_participants: bool,
     /// Whether a step may carry the commit. The round then cannot be cut, or aborted if that step's node is silent.
     pub may_commit_early: bool,
     /// Whether the anchor may release its keys with the commit record. The round must have no messages to publish.
@@ -194,7 +195,7 @@ impl Round {
             probe_timeout,
             has_scripts: false,
             is_tentative: false,
-            is_anchor_alone: false,
+            awaits_all_participants: false,
             may_commit_early: true,
             may_release_anchor: false,
             has_ended_everywhere: false,
@@ -227,7 +228,7 @@ impl Round {
         let anchor = Anchor { partition, term: config.term };
 
         self.deciders = Some(Deciders::Anchor(anchor));
-        self.is_anchor_alone = config.in_sync.len() < 2;
+        self.awaits_all_participants = config.in_sync.len() < 2;
         self.log_undo(cx);
     }
 
@@ -280,6 +281,7 @@ impl Round {
         let commits = self.may_commit_early && mode == (Locking::Try, Timing::Deferred) && others().count() == 1;
         if self.deciders.is_none() && others().next().is_some() {
             self.deciders = Some(Deciders::Nodes(others().collect()));
+            self.awaits_all_participants = cx.view.metadata.has_write_log();
         }
 
         let mut is_done = true;
@@ -585,7 +587,7 @@ impl Round {
     /// Returns whether the replies of tentative calls are final, so that the client need not wait for other nodes.
     pub fn is_committed(&self) -> bool {
         let has_ended = matches!(self.stage, Stage::Ending(Cut::COMMIT, _) | Stage::Closed(Cut::COMMIT));
-        let is_durable = !self.is_anchor_alone || self.remotes.iter().all(Remote::knows_outcome);
+        let is_durable = !self.awaits_all_participants || self.remotes.iter().all(Remote::knows_outcome);
 
         // Without deciders, only the end record commits the round, and a former primary has not written it.
         has_ended && is_durable && (self.deciders.is_some() || self.local.has_ended_intact)

@@ -513,12 +513,13 @@ impl Participant {
         }
 
         self.close_group(node);
-        node.replication().write_log.end_unit(&mut self.unit);
+        let unit_end = node.replication().write_log.end_round_unit(&mut self.unit);
 
         if cut == Cut::ABORT {
             node.keyspace.changes.undo(self.counted.drain(..));
         } else {
             let mut waits = std::mem::take(&mut self.commit_waits);
+            waits.extend(unit_end);
             ReplyBuffer::with_parts(out, &mut waits, |out| self.run_deferred(cx, cut, out));
             self.commit_waits = waits;
 

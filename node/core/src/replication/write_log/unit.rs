@@ -7,6 +7,7 @@
 //! A round with an anchor is no unit. It may commit before it ends on this node, so its own records keep it whole.
 
 use super::{WriteLog, record};
+use crate::replication::commit_wait::CommitWait;
 use dcache_cluster::mutant::{Rule, is_broken};
 use std::cell::Cell;
 use std::sync::atomic::Ordering::Relaxed;
@@ -102,6 +103,15 @@ impl WriteLog {
 
         self.end_unit(unit);
         *unit = Unit { id: None, is_admitted, is_dissolved: true };
+    }
+
+    /// Ends the unit of a round's participant. In a cluster, returns a wait for its end record, because the waits for its
+    /// effects have left with the replies to earlier steps.
+    pub(crate) fn end_round_unit(&self, unit: &mut Unit) -> Option<CommitWait> {
+        let has_effects = unit.id.is_some();
+        self.end_unit(unit);
+
+        (has_effects && self.is_of_member()).then(|| self.wait_for_eventual_writes())
     }
 
     /// Makes the unit's effects count. The unit can then be used for another request.

@@ -283,6 +283,13 @@ impl WriteLog {
         }
     }
 
+    /// Returns a wait for all records so far, as a write to an eventual namespace needs it.
+    pub(super) fn wait_for_eventual_writes(&self) -> CommitWait {
+        let durability = if self.progress.is_lagging.load(Relaxed) { Durability::Synced } else { Durability::Written };
+
+        CommitWait { term: durability as u64, ..self.wait_for_end() }
+    }
+
     /// Makes the waits for the log cover the end records of their requests, which follow the effects.
     pub(in crate::replication) fn extend(&self, waits: &mut [CommitWait]) {
         if !self.is_on() {

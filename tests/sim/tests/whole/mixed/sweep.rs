@@ -190,6 +190,8 @@ fn regression_seeds_pass() {
         (1311955, "KEYS in a pipeline's script sees a later write of an aborted round"),
         (1312590, "a transaction that has already failed waits for its keys"),
         (1314504, "writes are refused after a pause, as if the disk had stalled"),
+        (1351894, "a transaction is confirmed before its end is in another node's write log"),
+        (1355146, "the checker expects a write that changes nothing to break a watch"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
