@@ -58,6 +58,8 @@ pub struct Change {
     pub is_replicated: bool,
     /// Whether the unit ran concurrently with others. They all have the same number.
     pub is_concurrent: bool,
+    /// Whether the unit changed nothing in another history that has led to the same entries.
+    pub may_be_void: bool,
     pub before: Vec<(KeyId, Option<Rc<Entry>>)>,
 }
 
@@ -155,6 +157,21 @@ impl State {
         order
     }
 
+    /// Marks the changes that `other`, which has the same entries, has done without. For example, a write that changes
+    /// nothing creates its key if that has been evicted.
+    pub fn note_void_changes(&mut self, other: &State) {
+        let mut certain = Vec::new();
+        for change in other.changes.iter().filter(|change| !change.may_be_void) {
+            certain.extend(change.before.iter().map(|(key, _)| (change.unit, *key)));
+        }
+        certain.sort_unstable();
+
+        for change in &mut self.changes {
+            let is_certain = change.before.iter().any(|(key, _)| certain.binary_search(&(change.unit, *key)).is_ok());
+            change.may_be_void |= !is_certain;
+        }
+    }
+
     /// Returns the state after `key` has vanished. If `stays_distinct` is set, it is not merged with one in which it has not.
     fn without(&self, key: KeyId, span: Span, stays_distinct: bool) -> State {
         let mut state = self.clone();
@@ -166,6 +183,7 @@ impl State {
             connection: None,
             is_replicated: false,
             is_concurrent: stays_distinct,
+            may_be_void: false,
             before,
         });
         state

@@ -470,6 +470,7 @@ impl Oracle {
                 connection,
                 is_replicated,
                 is_concurrent: false,
+                may_be_void: false,
                 before: part.to_vec(),
             });
         }
@@ -496,7 +497,7 @@ fn is_watch_broken(state: &State, unit: &Unit, permits: &[Permit]) -> bool {
         may_vanish && state.entries[key].is_none()
     };
 
-    let mut later = state.changes.iter().filter(|change| change.unit > watch.since);
+    let mut later = state.changes.iter().filter(|change| change.unit > watch.since && !change.may_be_void);
     later.any(|change| {
         change.before.iter().any(|(key, old)| watch.keys.contains(key) && !may_be_void(*key, old, change.at))
     })
@@ -512,18 +513,21 @@ fn is_same_reply(unit: &Unit, expected: &Value, actual: &Value) -> bool {
 /// the fewest connections have lost a write.
 fn dedup(states: &mut Vec<State>) {
     let mut orders = Vec::new();
-    for state in std::mem::take(states) {
+    for mut state in std::mem::take(states) {
         let order = state.concurrent_order();
         let mut known = states.iter_mut().zip(&orders);
 
-        match known.find(|(other, its_order)| **its_order == order && other.entries == state.entries) {
-            Some((other, _)) if state.bereft.len() < other.bereft.len() => *other = state,
-            Some(_) => {}
-            None => {
-                states.push(state);
-                orders.push(order);
-            }
+        let Some((kept, _)) = known.find(|(other, its_order)| **its_order == order && other.entries == state.entries)
+        else {
+            states.push(state);
+            orders.push(order);
+            continue;
+        };
+
+        if state.bereft.len() < kept.bereft.len() {
+            std::mem::swap(kept, &mut state);
         }
+        kept.note_void_changes(&state);
     }
 }
 
