@@ -324,7 +324,8 @@ impl Request<'_> {
         }
 
         if let Some(watch_request) = state.watch_request.take() {
-            out.truncate(start);
+            // The waits refer to the discarded reply. No value has been read, so the next one needs none.
+            out.rollback(checkpoint);
             return Fanout::watched(self.view, self.origin(command, state), *watch_request).map(Some);
         }
 

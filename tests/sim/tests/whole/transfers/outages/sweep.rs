@@ -38,6 +38,11 @@ fn cluster_log_survives_outages() {
 }
 
 #[test]
+fn failed_watch_leaves_the_replies_intact() {
+    assert_eq!(run(9049, None), None);
+}
+
+#[test]
 fn cluster_log_mutants_are_caught() {
     let mut missed = Vec::new();
 
