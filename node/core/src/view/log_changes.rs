@@ -1,4 +1,4 @@
-//! Detects the changes of namespaces after which `WAITAOF` cannot tell whether a client's earlier writes are logged.
+//! Detects the changes of namespaces after which `WAITAOF` cannot know whether a client's earlier writes are logged.
 
 use dcache_cluster::metadata::Metadata;
 
