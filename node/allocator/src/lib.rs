@@ -3,7 +3,7 @@
 //! Lua's collector and a completed pipeline each free hundreds of blocks at once. glibc's thread cache holds seven per
 //! size, and takes a lock for the rest. Every block still comes from the system allocator, so any thread may free it.
 //!
-//! This is a separate crate so that dev builds can optimise it. The nodes that the tests start spend much of their time in it.
+//! This is a separate crate so that dev builds can optimise it.
 
 #![allow(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
