@@ -96,7 +96,7 @@ use partition::{Partition, PartitionState};
 use persistence_hook::PersistenceHookSlot;
 use queue::Queues;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -183,8 +183,6 @@ pub struct Replication {
     is_leaving: AtomicBool,
     /// Whether any namespace has keys that must not be evicted.
     has_protected: AtomicBool,
-    /// The replicated namespaces that may have keys from a time without replication, which only their primary holds.
-    primary_only: Mutex<BTreeSet<NamespaceId>>,
     /// Total size of such keys in the entries that this node has acknowledged but not applied yet.
     reserved_bytes: AtomicU64,
     dead_space: dead_space::DeadSpace,
@@ -307,7 +305,6 @@ impl Replication {
             has_strong: AtomicBool::new(false),
             is_leaving: AtomicBool::new(false),
             has_protected: AtomicBool::new(false),
-            primary_only: Mutex::default(),
             reserved_bytes: AtomicU64::new(0),
             dead_space: dead_space::DeadSpace::new(),
             backpressure: Default::default(),

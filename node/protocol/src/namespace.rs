@@ -583,11 +583,6 @@ impl NamespaceSpec {
         self.protects(false)
     }
 
-    /// Returns whether a failover must keep keys that the namespace already has. An inherited write log does not count.
-    pub fn needs_complete_replicas(&self) -> bool {
-        self.protects_keys() || self.consistency == Consistency::Strong || self.persist == Some(Persist::Log)
-    }
-
     /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].
     pub fn level(&self) -> u16 {
         match self {

@@ -3,6 +3,7 @@
 use dcache_harness::admin::Admin;
 use dcache_harness::history::formed_of;
 use dcache_harness::load::{Load, NAMESPACES};
+use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 
 /// Enough partitions for a slow operation to be cancelled before it ends.
@@ -79,4 +80,31 @@ fn cancelled_reduction_rebuilds_the_dropped_replicas() {
     wait_until("a replica is dropped", || (admin.operation(id).moves_done > 0).then_some(()));
     assert!(nodes[0].ok(&home, &["op", "cancel"]).stderr.contains("replicas 0001 to 0 cancelled"));
     wait_for_count(&nodes[0], 1);
+}
+
+#[test]
+fn existing_keys_are_replicated_with_their_namespace() {
+    let home = Home::new();
+    let nodes = (1..=2).map(|n| Node::start(&home, &format!("n{n}"), &[])).collect();
+    let spec = "partitions: 16\nreplicas: 1\nnamespaces:\n  - {name: u, match: {prefix: 'u:'}, replicas: 0}\n";
+    let nodes = formed_of(&home, nodes, spec);
+    let admin = Admin::of(&nodes[..1]);
+
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    for key in ["u:a:1", "u:a:2", "u:b:1", "u:b:2"] {
+        assert_eq!(client.request(&["SET", key, "1"]), "+OK\r\n");
+    }
+
+    for change in [["a", "--prefix", "u:a:"], ["u", "--replicas", "none"]] {
+        let outcome = nodes[0].ok(&home, &[&["namespace", "set"][..], &change].concat());
+
+        wait_until("both nodes have the namespace's keys", || {
+            let status = admin.status();
+            let reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
+            let namespaces = reports.flat_map(|report| &report.namespaces);
+            let complete = namespaces.filter(|stats| stats.name == change[0] && stats.items == 2);
+            (complete.count() == 2).then_some(())
+        });
+        assert!(outcome.stderr.contains("all replicas are rebuilt"), "{outcome:?}");
+    }
 }

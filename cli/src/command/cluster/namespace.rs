@@ -286,7 +286,40 @@ async fn check(app: &App, control: &Control, before: Option<&NamespaceSpec>, spe
     for warning in spec.warnings(before, shape) {
         app.out.status(&format!("{} {}", paint(Style::Yellow, "▲"), clean(&warning)));
     }
+
+    let moves_keys = before.is_none_or(|before| before.matches != spec.matches);
+    if moves_keys && shape.replicas.is_some_and(|count| count > 0) {
+        for other in control.namespaces().await? {
+            if other.stats.items > 0 && may_gain_replicas(&other.spec, spec) {
+                warn_of_rebuild(app, &other.spec.name);
+            }
+        }
+    }
     Ok(())
+}
+
+/// Returns whether unreplicated keys of `source` may move to a replicated namespace when `changed` gets its new match.
+fn may_gain_replicas(source: &NamespaceSpec, changed: &NamespaceSpec) -> bool {
+    if source.replicas != Some(0) {
+        return false;
+    }
+    if source.name == changed.name {
+        return changed.replicas == Some(0);
+    }
+
+    let may_overlap = match (&source.matches, &changed.matches) {
+        (Some(Match::Prefix(source)), Some(Match::Prefix(changed))) => changed.starts_with(source),
+        _ => true,
+    };
+    may_overlap && changed.replicas != Some(0)
+}
+
+fn warn_of_rebuild(app: &App, unreplicated: &str) {
+    app.out.status(&format!(
+        "{} if keys of {} move to a replicated namespace, all replicas are rebuilt; stop no node until they are in sync",
+        paint(Style::Yellow, "▲"),
+        clean(unreplicated)
+    ));
 }
 
 /// Opens the namespace in the user's editor, in the format of `namespace set -f`, then applies the changes.
@@ -486,9 +519,7 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
 
     let lost = lost_keys(app, Some(&namespace.spec), None).await?;
     if namespace.spec.replicas == Some(0) && keys > 0 && lost.is_none() {
-        let warning = "if its keys move to a logged, strong or protected namespace, all replicas are rebuilt; stop no \
-                       node until they are in sync";
-        app.out.status(&format!("{} {warning}", paint(Style::Yellow, "▲")));
+        warn_of_rebuild(app, name);
     }
 
     if is_dry_run {

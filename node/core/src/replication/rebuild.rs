@@ -1,8 +1,9 @@
 //! Rebuilds the replicas that lack keys, once a change of the namespaces makes those keys matter.
 //!
-//! A replica may have evicted keys, and never received those that were written with `--replicas 0`. That is acceptable
-//! for a plain cache. It is not for keys that are protected, strong or logged, because a failover or a recovery from disk
-//! can continue from any in-sync replica.
+//! A failover or a recovery from disk can continue from any in-sync replica. A replica may have evicted keys, which is
+//! acceptable until they become protected. It has never received the keys that were written with `--replicas 0`. Once they
+//! are replicated, it needs them even in a plain cache: as a primary it would ignore their deletion, and a failback would
+//! restore them.
 
 use super::{PRIMARY, Partition, Replicator};
 use crate::view::View;
@@ -24,7 +25,11 @@ impl Replicator<'_> {
             let new = next.namespace(*new);
             new.protects_keys() && (!old.protects_keys() || (new.protects(true) && !old.protects(true)))
         });
-        let was_unreplicated = self.follow_primary_only_keys(before, next, &transitions);
+
+        let has_keys = |id: NamespaceId| self.engine.stats().get(usize::from(id.0)).is_some_and(|it| it.items > 0);
+        let has_unreplicated_keys = |id: NamespaceId| before.namespace(id).replicas == Some(0) && has_keys(id);
+        let was_unreplicated = transitions.iter().any(|(old, _)| has_unreplicated_keys(*old));
+
         if !was_evictable && !was_unreplicated {
             return;
         }
@@ -46,30 +51,6 @@ impl Replicator<'_> {
             let is_paused = partition.serving.load(Acquire) == 0 && partition.role.load(Acquire) == PRIMARY;
             is_paused && partition.state.lock().replica.as_ref().is_some_and(Replica::is_lossy)
         })
-    }
-
-    /// Updates the set of namespaces with keys that only this node has. Returns whether the replicas now need them.
-    fn follow_primary_only_keys(&self, before: &View, next: &View, transitions: &BTreeSet<Transition>) -> bool {
-        let mut known = self.replication.primary_only.lock();
-        let has_keys = |id: NamespaceId| self.engine.stats().get(usize::from(id.0)).is_some_and(|it| it.items > 0);
-
-        let mut namespaces = BTreeSet::new();
-        for (old, new) in transitions {
-            let is_primary_only = before.namespace(*old).replicas == Some(0) || known.contains(old);
-            if is_primary_only && has_keys(*old) {
-                namespaces.insert(*new);
-            }
-        }
-
-        let mut specs = namespaces.iter().map(|id| next.namespace(*id));
-        let are_needed = specs.any(|spec| spec.needs_complete_replicas() || next.metadata.is_logged(spec));
-
-        // Replicas that are rebuilt now, or first built later, receive every key.
-        if are_needed || !next.has_replicas() {
-            namespaces.clear();
-        }
-        *known = namespaces;
-        are_needed
     }
 
     fn all_partitions(&self) -> &[Partition] {

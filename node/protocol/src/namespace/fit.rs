@@ -163,14 +163,9 @@ impl NamespaceSpec {
                 .push("without compression, a node that restarts or joins loses the keys that no longer fit".into());
         }
         if before.replicas == Some(0) && self.replicas != Some(0) && shape.replicas.is_some_and(|count| count > 0) {
-            let rebuilt = "all replicas are rebuilt to include the existing keys; stop no node until they are in sync";
-            warnings.push(match self.needs_complete_replicas() {
-                true => rebuilt.into(),
-                false => format!(
-                    "existing keys are not copied to the replicas until they are set again. If the namespace inherits \
-                     the write log, or later becomes logged, strong or protected, {rebuilt}"
-                ),
-            });
+            warnings.push(
+                "all replicas are rebuilt to include the existing keys; stop no node until they are in sync".into(),
+            );
         }
 
         warnings
