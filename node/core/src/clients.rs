@@ -12,6 +12,7 @@ pub(crate) mod push;
 pub(crate) mod subscribed;
 pub(crate) mod tls;
 pub(crate) mod traced;
+mod unsynced;
 pub mod wire_format;
 
 use crate::access::permissions::Permissions;
@@ -29,6 +30,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tls::ByTls;
 use traced::TracedRequest;
+use unsynced::UnsyncedWrites;
 
 /// A callback that wakes a connection waiting for input, when its client is killed or has a push to deliver.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
@@ -127,6 +129,8 @@ pub struct Client {
     pub(crate) queued: AtomicU32,
     /// Number of watched keys.
     pub(crate) watched: AtomicU32,
+    /// The writes for which `WAITAOF` has been sent, until it has confirmed them.
+    pub(crate) unsynced: UnsyncedWrites,
     /// The client's blocked request, if that request has a trace parent.
     pub(crate) traced: Mutex<Option<Box<TracedRequest>>>,
     /// Set if the client connected over TLS.
@@ -372,6 +376,7 @@ impl Clients {
             is_blocked_with_timeout: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
             queued: AtomicU32::new(0),
+            unsynced: UnsyncedWrites::default(),
             watched: AtomicU32::new(0),
             traced: Mutex::default(),
             tls: OnceLock::new(),

@@ -96,6 +96,7 @@ fn waitaof_notices_namespace_changes_after_a_write() {
         for (key, change, is_confirmed) in changes {
             let mut plain = RespClient::connect(&node.gateway);
             let mut queued = RespClient::connect(&node.gateway);
+            let mut retrying = RespClient::connect(&node.gateway);
             let mut reader = RespClient::connect(&node.gateway);
 
             plain.request(&["SET", key, "1"]);
@@ -104,15 +105,30 @@ fn waitaof_notices_namespace_changes_after_a_write() {
             }
             reader.request(&["GET", key]);
 
+            // `WAITAOF` does not wait in a transaction. Only a standalone node may have synced by chance.
+            for request in [&["SET", key, "3"][..], &["MULTI"], &["WAITAOF", "1", "0", "0"]] {
+                retrying.request(request);
+            }
+            let must_retry = !retrying.request(&["EXEC"]).starts_with("*1\r\n*2\r\n:1");
+            assert!(must_retry || node.name == "alone", "{change}");
+
             node.ok(&home, &["namespace"].into_iter().chain(change.split(' ')).collect::<Vec<_>>());
 
             let expected = if is_confirmed { "*2\r\n:1\r\n" } else { "-ERR WAITAOF cannot be used" };
-            for writer in [&mut plain, &mut queued] {
+            for writer in [&mut plain, &mut queued].into_iter().chain(must_retry.then_some(&mut retrying)) {
                 let reply = writer.request(&["WAITAOF", "1", "0", "0"]);
                 assert!(reply.starts_with(expected), "{change}: {reply}");
                 assert!(is_confirmed || writer.rest().unwrap().is_empty(), "{change}");
             }
             assert!(reader.request(&["WAITAOF", "1", "0", "0"]).starts_with("*2\r\n:1\r\n"), "{change}");
+        }
+
+        // Writes that were confirmed before a change do not count against the connection.
+        let mut confirmed = RespClient::connect(&node.gateway);
+        for change in [&["set", "other", "--prefix", "other:"][..], &["delete", "other", "--yes"], &["list"]] {
+            confirmed.request(&["SET", "mail:1", "1"]);
+            assert!(confirmed.request(&["WAITAOF", "1", "0", "0"]).starts_with("*2\r\n:1\r\n"), "{change:?}");
+            node.ok(&home, &[&["namespace"], change].concat());
         }
     }
 }

@@ -406,7 +406,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     (
         "waitaof",
         "In a cluster, the first number is 1 once all primaries have synced the connection's writes, and the second counts \
-         replicas as WAIT does. In a transaction, both are 0 there. It fails if the connection has written to \
+         replicas as WAIT does. In a transaction, both may be 0 there. It fails if the connection has written to \
          a namespace that has no write log.",
     ),
     (

@@ -32,13 +32,14 @@ impl AwaitedDisk {
 
     /// Writes the reply, or returns the fan-out for the next poll.
     pub(super) fn settle(self, node: &Node, origin: Origin, out: &mut Vec<u8>) -> Result<Option<Fanout>, WireError> {
-        if !self.wait.poll(node, &mut Reply::new(out, origin.context.version))? {
+        let client = origin.client(node);
+        if !self.wait.poll(node, client.as_deref(), &mut Reply::new(out, origin.context.version))? {
             let delay = (self.delay * 2).min(POLL_INTERVAL_MAX);
             return Ok(Some(AwaitedDisk { delay, ..self }.into_fanout(origin)));
         }
 
         if let DiskWait::Stopping(_) = self.wait
-            && let Some(client) = origin.client(node)
+            && let Some(client) = client
         {
             client.end();
         }

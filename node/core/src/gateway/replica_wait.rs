@@ -188,6 +188,9 @@ impl AwaitedReplicas {
                 && !node.replicator().is_replacing_replicas();
             if is_synced {
                 self.writes.lock().confirm_scripts();
+                if let Some(client) = origin.client(node) {
+                    client.unsynced.confirm();
+                }
             }
             if is_synced || node.now() >= self.until {
                 self.write_reply(&origin, is_synced.then_some(syncing.replicas), out);

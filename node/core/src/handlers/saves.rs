@@ -4,6 +4,7 @@
 //! session polls.
 
 use super::{CommandContext, server};
+use crate::clients::Client;
 use crate::node::Node;
 use crate::saves::{SaveCause, Shutdown};
 use dcache_keyspace::number;
@@ -33,7 +34,7 @@ pub(crate) enum DiskWait {
 
 impl DiskWait {
     /// Writes the reply if the event has happened. Returns `false` if the client must keep waiting.
-    pub fn poll(self, node: &Node, reply: &mut Reply<'_>) -> Result<bool, WireError> {
+    pub fn poll(self, node: &Node, client: Option<&Client>, reply: &mut Reply<'_>) -> Result<bool, WireError> {
         let state = node.saves().state();
 
         match self {
@@ -47,7 +48,7 @@ impl DiskWait {
                 if !is_synced(node, offset) && !is_over {
                     return Ok(false);
                 }
-                write_synced(node, offset, reply);
+                write_synced(node, client, offset, reply);
             }
             // The connection closes without a reply, as in Redis.
             DiskWait::Stopping(_) if node.saves().is_stopping() => {}
@@ -162,10 +163,17 @@ fn is_synced(node: &Node, offset: u64) -> bool {
     !log.is_of_member() && log.has_synced(offset)
 }
 
-fn write_synced(node: &Node, offset: u64, reply: &mut Reply<'_>) {
+/// Writes the reply to `WAITAOF`, and returns whether it confirms the client's writes.
+fn write_synced(node: &Node, client: Option<&Client>, offset: u64, reply: &mut Reply<'_>) -> bool {
+    let is_synced = is_synced(node, offset);
+    if is_synced && let Some(client) = client {
+        client.unsynced.confirm();
+    }
+
     reply.array(2);
-    reply.integer(i64::from(is_synced(node, offset)));
+    reply.integer(i64::from(is_synced));
     reply.integer(0);
+    is_synced
 }
 
 /// The arguments of `WAITAOF`.
@@ -209,8 +217,8 @@ pub fn waitaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     }
 
     let offset = log.end();
-    write_synced(node, offset, &mut context.reply);
-    if is_local && !is_synced(node, offset) && !log.is_of_member() {
+    let is_synced = write_synced(node, context.client.client.as_deref(), offset, &mut context.reply);
+    if is_local && !is_synced && !log.is_of_member() {
         let until = timeout.map(|timeout| node.now().saturating_add(timeout));
         context.client.disk_wait = Some(Box::new(DiskWait::Synced { offset, until }));
         log.request_sync(offset);

@@ -5,7 +5,7 @@
 //! in between, `WAITAOF` fails as after a failover.
 //!
 //! The records name namespaces, not keys. They prove nothing once an operator has moved keys out of the log, so the session
-//! also records how many such changes preceded its first write.
+//! also records how many such changes preceded its first unconfirmed write.
 
 use crate::clients::Client;
 use crate::command::{Command, written_keys};
@@ -71,9 +71,11 @@ impl UnloggedWrites {
     pub fn check(&mut self, view: &View, client: Option<&Client>) -> Result<(), WireError> {
         require_logged(view, self.namespaces.iter().copied())?;
 
-        let has_changed = self.changes_at_write.is_some_and(|changes| changes != view.log_changes);
+        let recent = self.changes_at_write.take();
+        let oldest = client.map_or(recent, |client| client.unsynced.add(recent));
+
+        let has_changed = oldest.is_some_and(|changes| changes != view.log_changes);
         if !has_changed || !view.is_partly_logged() {
-            self.changes_at_write = None;
             return Ok(());
         }
 
