@@ -84,8 +84,11 @@ impl Replication {
 
         // A command that has passed the check may not have logged its changes yet, so the first call reports nothing.
         let had_stopped = self.is_leaving.swap(true, Relaxed);
+
+        // A primary that has paused for a switchover serves nothing, but its replicas may still lack writes.
         let is_replicated = |partition: &Partition| {
-            partition.serving.load(Relaxed) == 0 || partition.state.lock().replica.as_ref().is_none_or(is_settled)
+            let state = partition.state.lock();
+            state.replica.as_ref().is_none_or(|replica| !replica.is_primary() || is_settled(replica))
         };
         had_stopped && self.partitions.get().is_none_or(|all| all.list.iter().all(is_replicated))
     }

@@ -27,9 +27,6 @@ const MAX_CONCURRENT: usize = 64;
 /// Interval between progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Time for which a stopping primary waits until its replicas, which may be stopping too, have its last writes.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(200);
-
 /// Time in which clients can finish a last request on a stopping node.
 const SHEDDING_TIME: Duration = Duration::from_secs(1);
 
@@ -101,7 +98,7 @@ impl Cluster {
             self.shed_clients(stopping).await;
             self.until_voters_are_whole().await;
             self.end_rounds().await;
-            self.refuse_requests().await;
+            self.refuse_requests().await?;
 
             // Partitions that only this node holds would be dropped once it is marked down. Keep them so that they can
             // be saved to disk.
@@ -129,12 +126,20 @@ impl Cluster {
         }
     }
 
-    /// Stops serving the partitions that had no successor, and lets their replicas catch up.
-    async fn refuse_requests(&self) {
-        let until = Instant::now() + CATCH_UP_TIMEOUT;
-        while !self.shared.core.replication().refuse_requests() && Instant::now() < until {
+    /// Stops serving the partitions that had no successor, and waits until their in-sync replicas have every write.
+    ///
+    /// If that fails, the node must not mark itself down, because a replica that lacks writes would be promoted.
+    async fn refuse_requests(&self) -> Result<(), String> {
+        // A replica may be waiting for the metadata, or may have to leave the in-sync set. Either can take an election.
+        let until = Instant::now() + FailureTimeout::DEFAULT.proposal();
+
+        while !self.shared.core.replication().refuse_requests() {
+            if Instant::now() >= until {
+                return Err("the replicas have not confirmed the last writes".into());
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+        Ok(())
     }
 
     async fn has_quorum_within(&self, timeout: Duration) -> bool {

@@ -168,8 +168,9 @@ async fn leave(process: &Rc<Process>, world: &Rc<World>) {
         sleep(MS * 10).await;
     }
     end_rounds(process).await;
-    let until = now() + MS * 200;
-    while !process.with(|core| core.replication().refuse_requests()) && now() < until {
+
+    // If the caller's timeout ends this wait, the node stops without marking itself down.
+    while !process.with(|core| core.replication().refuse_requests()) {
         sleep(MS * 5).await;
     }
 
