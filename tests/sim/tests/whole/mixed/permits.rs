@@ -155,7 +155,10 @@ impl Causes {
         let slot = self.slots[key];
         let is_reloaded = self.newest.of_slot(slot).generation > self.audited.of_slot(slot).generation;
         let spec = &self.specs[key];
-        let may_be_old = self.has_failed_save || self.newest.persist_of(spec) == Persist::Stop;
+
+        // A namespace that inherits the log but cannot use it is saved only by checkpoints.
+        let has_no_interval = matches!(self.newest.persist_of(spec), Persist::Stop | Persist::Log);
+        let may_be_old = self.has_failed_save || has_no_interval;
 
         is_reloaded && self.has_fault() && may_be_old && !self.newest.is_logged(spec)
     }

@@ -192,6 +192,8 @@ fn regression_seeds_pass() {
         (1314504, "writes are refused after a pause, as if the disk had stalled"),
         (1351894, "a transaction is confirmed before its end is in another node's write log"),
         (1355146, "the checker expects a write that changes nothing to break a watch"),
+        (1363257, "a stopping primary yields to a replica that lacks its last write"),
+        (1364142, "the checker expects a recent file of a namespace that only checkpoints save"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
