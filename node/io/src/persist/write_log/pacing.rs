@@ -1,8 +1,8 @@
 //! Slows the write log down if it would outgrow a checkpoint.
 //!
-//! The old segments stay until a checkpoint ends. The new ones may grow to the same size meanwhile, in step with the
-//! files that have been written, so the disk holds about three times the data. Replies wait for the log, and clients
-//! therefore slow down with it.
+//! The old segments stay until a checkpoint ends. The new ones may grow meanwhile, in step with the files that have been
+//! written, until both are twice as large as the files. The disk thus holds about three times the data. Replies wait for
+//! the log, and clients therefore slow down with it.
 
 use crate::persist::Store;
 use std::sync::atomic::AtomicU64;
@@ -46,7 +46,9 @@ impl Drop for Pacer<'_> {
 impl Store {
     /// Limits the log for a checkpoint that began at the offset `start`.
     pub(in crate::persist) fn pace_log(&self, start: u64) -> Pacer<'_> {
-        let pacer = Pacer { limit: &self.log.limit, start, allowance_bytes: self.log_bytes_max() };
+        let allowance_bytes = allowance_bytes(self.log_bytes(), self.log_bytes_max());
+
+        let pacer = Pacer { limit: &self.log.limit, start, allowance_bytes };
         pacer.advance(0, 1);
         pacer
     }
@@ -65,6 +67,16 @@ impl Store {
     }
 }
 
+/// Returns how much the log may grow during a checkpoint that begins when it has `log_bytes`.
+///
+/// Nothing limits the log between checkpoints, so fast clients take it beyond `log_bytes_max`. That excess is deducted.
+fn allowance_bytes(log_bytes: u64, log_bytes_max: u64) -> u64 {
+    let excess = log_bytes.saturating_sub(log_bytes_max);
+
+    // The minimum lets clients make progress, however long the log is.
+    log_bytes_max.saturating_sub(excess).max(log_bytes_max / 4)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,5 +93,11 @@ mod tests {
 
         drop(pacer);
         assert_eq!(limit.0.load(Relaxed), 0);
+    }
+
+    #[test]
+    fn late_checkpoint_leaves_the_log_less_room() {
+        let allowances = [0, 400, 500, 700, 5000].map(|log_bytes| allowance_bytes(log_bytes, 400));
+        assert_eq!(allowances, [400, 400, 300, 100, 100]);
     }
 }
