@@ -10,7 +10,7 @@
 
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
-use crate::command::{Command, Gateway, InternalFlags, keys_of, written_keys};
+use crate::command::{Command, Gateway, Gather, InternalFlags, keys_of, written_keys};
 use crate::isolation::{LARGE_BYTES, is_refusal, is_undone};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
@@ -232,11 +232,27 @@ impl LocalTransaction<'_> {
             if command.internal_flags.has(InternalFlags::FLUSHES) && replication.check_flush(view).is_err() {
                 return false;
             }
+            if command.gateway == Gateway::Everywhere(Gather::Cursor) && !self.can_scan(command, database) {
+                return false;
+            }
 
             let slots = keys_of(command, args).map(|key| view.slot_in(database, key));
             command.gateway == Gateway::Broadcast || slots.chain(route::implied_slot(command, database)).all(serves)
         };
         self.watched.iter().all(|(database, key, _)| serves(view.slot_in(*database, key))) && self.all(is_served)
+    }
+
+    /// Returns whether this node serves every partition of its own that a `SCAN` may read.
+    #[cold]
+    fn can_scan(&self, command: &Command, database: u16) -> bool {
+        // A pinned database has one slot, which is checked like a key's.
+        if route::implied_slot(command, database).is_some() {
+            return true;
+        }
+
+        let count = self.view.metadata.partitions;
+        let mut own = (0..count).map(PartitionId).filter(|partition| self.view.is_mine(partition.slots(count).first));
+        own.all(|partition| self.node.replication().is_open(partition))
     }
 
     /// Returns `true` if any request would be rejected for lack of memory. As in Redis, this rejects the whole

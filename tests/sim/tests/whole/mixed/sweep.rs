@@ -194,6 +194,7 @@ fn regression_seeds_pass() {
         (1355146, "the checker expects a write that changes nothing to break a watch"),
         (1363257, "a stopping primary yields to a replica that lacks its last write"),
         (1364142, "the checker expects a recent file of a namespace that only checkpoints save"),
+        (1393435, "a transaction runs up to a SCAN that a switchover refuses"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
