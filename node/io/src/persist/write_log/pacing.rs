@@ -1,8 +1,8 @@
 //! Slows the write log down if it would outgrow a checkpoint.
 //!
 //! The old segments stay until a checkpoint ends. The new ones may grow meanwhile, in step with the files that have been
-//! written, until both are twice as large as the files. The disk thus holds about three times the data. Replies wait for
-//! the log, and clients therefore slow down with it.
+//! written, until the whole log is about twice as large as the files. The disk thus holds three to four times the data.
+//! Replies wait for the log, and clients therefore slow down with it.
 
 use crate::persist::Store;
 use std::sync::atomic::AtomicU64;
