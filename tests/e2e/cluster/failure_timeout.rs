@@ -11,7 +11,7 @@ const VARIABLE: &str = "DCACHE_FAILURE_TIMEOUT";
 /// Forms a cluster of three nodes with the maximum failure timeout.
 ///
 /// The maximum equals the harness's deadline, so a test fails if a healthy cluster ever waits out a lease.
-fn patient_cluster(home: &Home) -> Vec<Node> {
+pub fn patient_cluster(home: &Home) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
     let peers: Vec<&str> = nodes.iter().map(|node| node.peers.as_str()).collect();
     let spec = format!("name: trio\npartitions: 16\nfailure-timeout: 1m\nnodes: [{}]\n", peers.join(", "));
@@ -22,7 +22,7 @@ fn patient_cluster(home: &Home) -> Vec<Node> {
     nodes
 }
 
-fn leader(status: &Value, nodes: &[Node]) -> usize {
+pub fn leader(status: &Value, nodes: &[Node]) -> usize {
     nodes.iter().position(|node| status["leader"] == node.name.as_str()).unwrap()
 }
 

@@ -67,6 +67,40 @@ fn simultaneous_shutdowns_do_not_deadlock() {
 }
 
 #[test]
+#[cfg(feature = "slow")]
+fn primary_with_unconfirmed_writes_is_not_marked_down() {
+    use super::failure_timeout::{leader, patient_cluster};
+
+    let home = Home::new();
+    let mut nodes = patient_cluster(&home);
+    let before = status(&home, &nodes[0]);
+    let index = leader(&before, &nodes);
+    let mut primary = nodes.remove(index);
+    let (replica, third) = (&nodes[0], &nodes[1]);
+
+    // The replica starts to stop, and cannot finish because the third node is paused. It is then no successor.
+    send("STOP", third.process.id());
+    send("TERM", replica.process.id());
+
+    let mut client = resp::RespClient::connect(&primary.cluster);
+    let keys: Vec<String> = (0..100).map(|n| key_of(&before, &replica.name, &format!("k{n}:"))).collect();
+    let key = wait_until("a partition is switched over", || {
+        keys.iter().find(|key| client.request(&["SET", key, "old"]) == "+OK\r\n")
+    });
+
+    send("STOP", replica.process.id());
+    send("CONT", third.process.id());
+    assert_eq!(client.request(&["SET", key, "new"]), "+OK\r\n");
+
+    send("TERM", primary.process.id());
+    assert_eq!(primary.process.wait(), 0, "{}", primary.log());
+    assert!(primary.log().contains("the replicas have not confirmed the last writes"), "{}", primary.log());
+
+    let redirect = resp::RespClient::connect(&third.cluster).request(&["GET", key]);
+    assert!(redirect.starts_with("-MOVED") && redirect.contains(&primary.cluster), "{redirect}");
+}
+
+#[test]
 fn sighup_and_sigusr_do_not_stop_the_node() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
