@@ -135,6 +135,8 @@ pub struct Replica {
     is_lossy: bool,
     /// Whether the lost entries may include some that must not be evicted. Implies `is_lossy`.
     is_incomplete: bool,
+    /// Whether the store may have keys that were never sent to the other replicas. Implies `is_lossy`.
+    has_surplus: bool,
     /// Whether the store has writes that the new primary may lack, and is kept only because this member is listed as
     /// departed. The replica then ignores all messages, and is cleared once it is no longer listed.
     is_diverged: bool,
@@ -206,6 +208,7 @@ impl Replica {
             data: ReplicaData::None,
             is_lossy: false,
             is_incomplete: false,
+            has_surplus: false,
             is_diverged: false,
             log: Log::default(),
             applied: 0,
@@ -398,6 +401,15 @@ impl Replica {
         self.begin_alone();
     }
 
+    /// Records that the store may have keys that the other replicas need and never received.
+    ///
+    /// As the primary, this replica replaces the others with copies of itself. If another one is promoted first, this
+    /// one is rebuilt instead, because that primary would ignore the deletion of these keys.
+    pub fn note_surplus(&mut self) {
+        self.has_surplus = true;
+        self.note_lossy();
+    }
+
     /// Returns whether this replica has evicted keys on its own, and so must not serve while others are in sync.
     fn must_be_alone(&self) -> bool {
         self.is_lossy && !broken!(self, LossyServesImmediately)
@@ -410,6 +422,7 @@ impl Replica {
         self.applied = 0;
         self.is_lossy = false;
         self.is_incomplete = false;
+        self.has_surplus = false;
         self.is_diverged = false;
         self.clear_on_disk();
 

@@ -265,6 +265,9 @@ impl Deref for Locked {
     }
 }
 
+/// A predicate on an entry's database, key and namespace.
+pub type Selector<'a> = dyn Fn(u16, &[u8], NamespaceId) -> bool + 'a;
+
 /// Maximum number of entries cleared per lock acquisition.
 const CLEAR_STEP: usize = 256;
 
@@ -686,45 +689,39 @@ impl Engine {
     /// Takes time proportional to the slot's size, and releases the lock between steps. The removals are not journaled;
     /// the caller records the operation as a whole.
     pub fn clear_slot(&self, slot: u16) -> u64 {
-        self.clear_part(slot, &|_, _| true)
+        self.clear_part(slot, &|_, _, _| true)
     }
 
     /// Performs one step of [`Engine::clear_slot`] under a single lock acquisition. Start with `from` = 0. Returns the
     /// next cursor, or `None` when done.
     pub fn clear_slot_step(&self, slot: u16, from: u8) -> Option<u8> {
-        self.clear_slot_step_where(slot, from, &|_| true)
+        self.clear_slot_step_where(slot, from, &|_, _, _| true)
     }
 
     /// Like [`Engine::clear_slot_step`], but only for the entries of one database.
     pub fn clear_slot_step_of(&self, slot: u16, from: u8, database: u16) -> Option<u8> {
-        let goes = |of: u16, _: NamespaceId| of == database;
-        self.stripes[self.stripe_of(slot)].lock().clear_slot(slot, from, &goes, CLEAR_STEP).1
+        self.clear_slot_step_where(slot, from, &|of, _, _| of == database)
     }
 
-    /// Performs one step of [`Engine::clear_slot_where`].
-    pub fn clear_slot_step_where(&self, slot: u16, from: u8, goes: &dyn Fn(NamespaceId) -> bool) -> Option<u8> {
-        self.stripes[self.stripe_of(slot)].lock().clear_slot(slot, from, &|_, namespace| goes(namespace), CLEAR_STEP).1
-    }
-
-    /// Like [`Engine::clear_slot`], but only for the namespaces selected by `goes`.
-    pub fn clear_slot_where(&self, slot: u16, goes: &dyn Fn(NamespaceId) -> bool) -> u64 {
-        self.clear_part(slot, &|_, namespace| goes(namespace))
+    /// Like [`Engine::clear_slot_step`], but only for the entries selected by `goes`.
+    pub fn clear_slot_step_where(&self, slot: u16, from: u8, goes: &Selector<'_>) -> Option<u8> {
+        self.stripes[self.stripe_of(slot)].lock().clear_slot(slot, from, goes, CLEAR_STEP).1
     }
 
     /// Clears one database, or all if `None`, in the slots selected by `clears`. Returns the number of entries removed.
     pub fn clear_slots_where(&self, database: Option<u16>, clears: &dyn Fn(u16) -> bool) -> u64 {
-        let goes = |of: u16, _| database.is_none_or(|database| of == database);
+        let goes = |of: u16, _: &[u8], _| database.is_none_or(|database| of == database);
         (0..self.slots).filter(|slot| clears(*slot)).map(|slot| self.clear_part(slot, &goes)).sum()
     }
 
     /// Clears one database, or all if `None`, in a range of slots without visiting the others. Returns the number of
     /// entries removed.
     pub fn clear_slots_of(&self, database: Option<u16>, slots: RangeInclusive<u16>) -> u64 {
-        let goes = |of: u16, _| database.is_none_or(|database| of == database);
+        let goes = |of: u16, _: &[u8], _| database.is_none_or(|database| of == database);
         slots.filter(|slot| *slot < self.slots).map(|slot| self.clear_part(slot, &goes)).sum()
     }
 
-    fn clear_part(&self, slot: u16, goes: &dyn Fn(u16, NamespaceId) -> bool) -> u64 {
+    fn clear_part(&self, slot: u16, goes: &Selector<'_>) -> u64 {
         let mut dropped = 0;
         let mut next = Some(0);
 
@@ -759,7 +756,7 @@ impl Engine {
                 let filled = (number..usize::from(self.slots)).step_by(self.stripes.len()).map(|slot| slot as u16);
                 filled.filter(|slot| stripe.slot_items(*slot, database) > 0).collect()
             };
-            dropped += slots.into_iter().map(|slot| self.clear_part(slot, &|of, _| of == database)).sum::<u64>();
+            dropped += slots.into_iter().map(|slot| self.clear_part(slot, &|of, _, _| of == database)).sum::<u64>();
         }
 
         self.purge();

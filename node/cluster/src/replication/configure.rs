@@ -64,6 +64,10 @@ impl Replica {
             return;
         }
 
+        if self.has_surplus && new.primary.is_some_and(|primary| primary != self.me) {
+            self.note_incomplete();
+        }
+
         self.peers.clear();
         self.dirty.clear();
         self.withheld = None;
@@ -107,6 +111,7 @@ impl Replica {
         let restart = if self.is_incomplete { Restart::AfterLoss } else { Restart::AfterEvictions };
         self.restart = self.restart.max(Some(restart));
         self.is_incomplete = false;
+        self.has_surplus = false;
         if broken!(self, LossyResumesFromLog) {
             self.is_lossy = false;
             return;

@@ -40,6 +40,7 @@ impl Replica {
         child.data = self.data;
         child.is_lossy = self.is_lossy;
         child.is_incomplete = self.is_incomplete;
+        child.has_surplus = self.has_surplus;
         child.is_diverged = self.is_diverged;
         child.attempt = self.attempt;
         child.cut_term = self.cut_term;

@@ -295,7 +295,8 @@ impl Replicator<'_> {
             match change {
                 ReplicaOutput::Apply(effects) => {
                     let is_reported = || effects.iter().any(|effect| effect::addressed(effect).0 == Some(me));
-                    if partition.has_stale.load(Relaxed) && is_reported() {
+                    let needs_sweep = partition.has_stale.load(Relaxed) || partition.has_leftovers.load(Relaxed);
+                    if needs_sweep && is_reported() {
                         self.drop_all_stale(partition);
                     }
                     // The keys of the first group of effects were prefetched when the message arrived.

@@ -65,6 +65,8 @@ pub(super) struct Partition {
     /// Set while the partition is listed as waiting for the write log.
     pub awaits_log: AtomicBool,
     pub has_stale: AtomicBool,
+    /// Set while this replica may hold copies of keys that are no longer replicated.
+    pub has_leftovers: AtomicBool,
     /// Set while the partition is moving to other nodes. `progress` is the percentage of its data that has been read.
     pub is_moving: AtomicBool,
     /// A sequence lock: incremented before and after a step's changes are applied to the engine.
@@ -161,6 +163,7 @@ impl Partition {
             log_bytes: AtomicU64::new(0),
             stale: Mutex::default(),
             has_stale: AtomicBool::new(false),
+            has_leftovers: AtomicBool::new(false),
             is_tapped: AtomicBool::new(false),
             is_recorded: AtomicBool::new(false),
             awaits_log: AtomicBool::new(false),

@@ -3,7 +3,7 @@
 //! A failover or a recovery from disk can continue from any in-sync replica. A replica may have evicted keys, which is
 //! acceptable until they become protected. It has never received the keys that were written with `--replicas 0`. Once they
 //! are replicated, it needs them even in a plain cache: as a primary it would ignore their deletion, and a failback would
-//! restore them.
+//! restore them. In the other direction, replicas drop the keys that become unreplicated (`stale.rs`).
 
 use super::{PRIMARY, Partition, Replicator};
 use crate::view::View;
@@ -14,32 +14,80 @@ use dcache_protocol::namespace::{DATABASES, Match};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Acquire;
 
+/// The effect of a change of the namespaces on the keys that replicas must hold.
+#[derive(Default)]
+pub(super) struct NamespaceChange {
+    /// The former namespaces of the keys that become replicated.
+    replicated: Vec<NamespaceId>,
+    /// Whether an earlier change has yet to reach some entries, which are then counted in the wrong namespace.
+    has_outdated_counts: bool,
+    /// Whether any keys become unreplicated.
+    ends_replication: bool,
+    /// Whether any replicated keys become protected from eviction.
+    protects_keys: bool,
+}
+
 impl Replicator<'_> {
-    /// Rebuilds the replicas that may lack keys which they need with `next`.
-    pub(super) fn rebuild_for_new_namespaces(&self, before: &View, next: &View) {
-        let mut transitions = namespace_transitions(before, next);
-        transitions.retain(|(_, new)| next.namespace(*new).replicas != Some(0));
-
-        let was_evictable = transitions.iter().any(|(old, new)| {
-            let old = before.namespace(*old);
-            let new = next.namespace(*new);
-            new.protects_keys() && (!old.protects_keys() || (new.protects(true) && !old.protects(true)))
-        });
-
-        let has_keys = |id: NamespaceId| self.engine.stats().get(usize::from(id.0)).is_some_and(|it| it.items > 0);
-        let has_unreplicated_keys = |id: NamespaceId| before.namespace(id).replicas == Some(0) && has_keys(id);
-        let was_unreplicated = transitions.iter().any(|(old, _)| has_unreplicated_keys(*old));
-
-        if !was_evictable && !was_unreplicated {
-            return;
+    /// Returns the change from the current view to `next`, or `None` if their namespaces are the same.
+    pub(super) fn namespace_change(&self, next: &View) -> Option<NamespaceChange> {
+        let before = self.view();
+        if before.metadata.namespaces == next.metadata.namespaces {
+            return None;
         }
 
+        let has_outdated_counts = self.replication.reclassification.is_in_effect();
+        let mut change = NamespaceChange { has_outdated_counts, ..NamespaceChange::default() };
+
+        for (old_id, new_id) in namespace_transitions(&before, next) {
+            let old = before.namespace(old_id);
+            let new = next.namespace(new_id);
+
+            if new.replicas == Some(0) {
+                change.ends_replication |= old.replicas != Some(0);
+                continue;
+            }
+
+            if old.replicas == Some(0) {
+                change.replicated.push(old_id);
+            }
+
+            let was_evictable = !old.protects_keys() || (new.protects(true) && !old.protects(true));
+            change.protects_keys |= new.protects_keys() && was_evictable;
+        }
+        Some(change)
+    }
+
+    /// Drops the stale keys that `change` would preserve. Call it while the old namespaces are in effect.
+    pub(super) fn prepare_replicas_for(&self, change: &NamespaceChange) {
+        if !change.replicated.is_empty() {
+            self.finish_dropping_unreplicated(self.all_partitions());
+        }
+    }
+
+    /// Rebuilds the replicas that may lack keys after `change`, and drops the copies that it makes obsolete.
+    pub(super) fn adapt_replicas_to(&self, change: &NamespaceChange) {
+        if change.ends_replication {
+            self.drop_leftovers(self.all_partitions());
+        }
+
+        // Count only now, because until the new namespaces took effect, clients could write unreplicated keys.
+        let has_keys = |id: &NamespaceId| self.engine.stats().get(usize::from(id.0)).is_some_and(|it| it.items > 0);
+        let has_unreplicated_keys = change.replicated.iter().any(|id| change.has_outdated_counts || has_keys(id));
+
         for (number, partition) in (0..).map(PartitionId).zip(self.all_partitions()) {
-            self.step(number, partition, |replica, _, _| match replica.is_primary() {
-                // A lossy primary replaces the other replicas with copies of itself.
-                true if was_unreplicated => replica.note_lossy(),
-                false if was_evictable && replica.is_lossy() => replica.note_incomplete(),
-                _ => {}
+            // The destination of a move may have such keys in its log only, where they are not counted.
+            let is_receiving = partition.is_goal.load(Acquire) && !change.replicated.is_empty();
+            if !change.protects_keys && !has_unreplicated_keys && !is_receiving {
+                continue;
+            }
+
+            self.step(number, partition, |replica, _, _| {
+                if change.protects_keys && !replica.is_primary() && replica.is_lossy() {
+                    replica.note_incomplete();
+                }
+                if is_receiving || (has_unreplicated_keys && replica.is_primary()) {
+                    replica.note_surplus();
+                }
             });
         }
     }

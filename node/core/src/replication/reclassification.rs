@@ -1,7 +1,8 @@
-//! Gives the journal a key's new namespace before the entry itself has been reclassified (`node/upkeep.rs`).
+//! Gives the journal and the sweep of stale entries a key's new namespace before the entry itself has been reclassified
+//! (`node/upkeep.rs`).
 //!
-//! Saves select keys by their names. If the journal went by the entry's old namespace, a key could be in a file while
-//! its deletion is not in the write log.
+//! Saves and full syncs select keys by their names. If the journal went by the entry's old namespace, a file or a replica
+//! could get a key, but not its deletion.
 
 use super::effect::Effect;
 use crate::view::View;
@@ -16,7 +17,7 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 pub(crate) struct Reclassification {
     /// LOCK: a leaf lock, which is taken under the stripe locks.
     target: RwLock<Option<Namespaces>>,
-    /// Whether there is a target, and any namespace is persisted.
+    /// Whether there is a target.
     is_in_effect: AtomicBool,
 }
 
@@ -28,7 +29,13 @@ impl Reclassification {
             *target = Some(next.by_key().clone());
         }
 
-        self.is_in_effect.store(target.is_some() && next.metadata.persists(), Release);
+        self.is_in_effect.store(target.is_some(), Release);
+    }
+
+    /// Returns whether some entries may still have their previous namespace.
+    #[inline]
+    pub(super) fn is_in_effect(&self) -> bool {
+        self.is_in_effect.load(Acquire)
     }
 
     /// Reports that all entries have been reclassified.
@@ -42,7 +49,16 @@ impl Reclassification {
     /// Returns the namespace of the key that `effect` changes. `stored` is the namespace in its entry.
     #[inline]
     pub(super) fn namespace_of(&self, effect: &Effect<'_>, stored: NamespaceId) -> NamespaceId {
-        if self.is_in_effect.load(Acquire) { self.look_up(effect).unwrap_or(stored) } else { stored }
+        if self.is_in_effect() { self.look_up(effect).unwrap_or(stored) } else { stored }
+    }
+
+    /// Returns the namespace of `key`. `stored` is the namespace in its entry.
+    pub(super) fn namespace_of_key(&self, database: u16, key: &[u8], stored: NamespaceId) -> NamespaceId {
+        if !self.is_in_effect() {
+            return stored;
+        }
+
+        self.target.read().as_ref().map_or(stored, |target| target.of(database, key))
     }
 
     #[cold]

@@ -2,13 +2,14 @@
 //!
 //! ```text
 //! the node becomes a replica    ─► unreplicated keys are dropped, because they do not match the new primary's
+//! keys become unreplicated      ─► a replica drops its copies, which the primary no longer updates
 //! the state machine is cleared  ─► all keys are dropped; the full sync's first chunk is ignored until they are gone
 //! ```
 //!
 //! The state machine retransmits unacknowledged messages, so ignoring a chunk is equivalent to a network loss. Slots
 //! that this node no longer holds at all are dropped in `upkeep.rs`.
 
-use super::{Partition, Replicator, comparing};
+use super::{BACKUP, Partition, Replicator, comparing};
 use dcache_cluster::replication::{Body, Replica};
 use dcache_protocol::control::LossCause;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -39,6 +40,10 @@ impl Partition {
 
     /// Has the partition's `children` carry out its sweep. The caller must hold the `order` lock.
     pub(super) fn pass_on_sweep(&self, children: &[Partition]) {
+        for child in children {
+            child.has_leftovers.store(self.has_leftovers.load(Relaxed), Relaxed);
+        }
+
         let Some(sweep) = self.stale.lock().take() else { return };
         self.has_stale.store(false, Release);
 
@@ -66,9 +71,39 @@ impl Replicator<'_> {
         partition.begin_dropping(false, is_loss);
     }
 
+    /// Starts dropping the replicas' copies of keys that have just become unreplicated.
+    ///
+    /// More copies can follow, because entries are applied only once they are committed, and the primary may learn of
+    /// the change later. The sweep is therefore repeated in [`Self::drop_all_stale`].
+    pub(super) fn drop_leftovers(&self, partitions: &[Partition]) {
+        for partition in partitions {
+            let _order = partition.order.lock();
+
+            // The destination of a move keeps receiving the writes to unreplicated keys.
+            if partition.role.load(Relaxed) == BACKUP && !partition.is_goal.load(Relaxed) {
+                partition.has_leftovers.store(true, Relaxed);
+                self.drop_unreplicated(partition, false);
+            }
+        }
+    }
+
+    /// Completes the sweeps of unreplicated keys. Call it before any become replicated, or the sweeps would keep them.
+    pub(super) fn finish_dropping_unreplicated(&self, partitions: &[Partition]) {
+        for partition in partitions {
+            let _order = partition.order.lock();
+
+            if !partition.drops_all() {
+                self.drop_all_stale(partition);
+            }
+        }
+    }
+
     /// Drops all of the partition's entries. `is_awaited` means that a full sync is still pending, so a large partition
     /// can be cleared incrementally.
     pub(super) fn drop_everything(&self, partition: &Partition, is_awaited: bool) {
+        // The full sync may bring keys that are replicated again, before this node learns of that change.
+        partition.has_leftovers.store(false, Relaxed);
+
         if is_awaited && self.has_many(partition) {
             partition.begin_dropping(true, false);
             return;
@@ -136,8 +171,12 @@ impl Replicator<'_> {
         had_some
     }
 
-    /// Runs the partition's sweep to completion. The caller must hold the `order` lock.
+    /// Drops all of the partition's stale entries at once. The caller must hold the `order` lock.
     pub(super) fn drop_all_stale(&self, partition: &Partition) {
+        if partition.has_leftovers.swap(false, Relaxed) {
+            self.drop_unreplicated(partition, false);
+        }
+
         while partition.has_stale.load(Acquire) {
             self.drop_step(partition);
         }
@@ -146,7 +185,11 @@ impl Replicator<'_> {
     fn drop_step(&self, partition: &Partition) {
         let mut stale = partition.stale.lock();
         let Some(StaleSweep { slot, from, is_all, is_loss }) = *stale else { return };
-        let goes = |namespace| is_all || !self.replication.is_replicated(namespace);
+        let goes = |database, key: &[u8], stored| {
+            let namespace = || self.replication.reclassification.namespace_of_key(database, key, stored);
+            is_all || !self.replication.is_replicated(namespace())
+        };
+
         let before = if is_loss { self.engine.count_in_slot_of_all(slot) } else { 0 };
         let next = match self.engine.clear_slot_step_where(slot, from, &goes) {
             Some(next) => Some((slot, next)),

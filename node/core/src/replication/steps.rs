@@ -64,6 +64,11 @@ impl Replicator<'_> {
     /// Applies the replication configuration in `view`. Called before the view is published to the workers.
     pub(crate) fn configure_replication(&self, view: &View) {
         let metadata = &view.metadata;
+        let change = self.namespace_change(view);
+        if let Some(change) = &change {
+            self.prepare_replicas_for(change);
+        }
+
         for id in 0..=u8::MAX {
             let spec = view.namespace(NamespaceId(id));
             let persist = metadata.persist_of(spec);
@@ -94,12 +99,11 @@ impl Replicator<'_> {
         let is_strong = |kind: &AtomicU16| kind.load(Relaxed) & STRONG != 0;
         self.replication.has_strong.store(self.replication.kinds.iter().any(is_strong), Relaxed);
 
-        let before = self.view();
-        self.replication.reclassification.follow(&before, view);
+        self.replication.reclassification.follow(&self.view(), view);
         self.replication.has_protected.store(view.namespaces().any(|(_, spec)| spec.protects_keys()), Relaxed);
-        if before.metadata.namespaces != metadata.namespaces {
+        if let Some(change) = &change {
             self.replication.backpressure.reset();
-            self.rebuild_for_new_namespaces(&before, view);
+            self.adapt_replicas_to(change);
         }
 
         if !metadata.is_formed() {
@@ -272,6 +276,7 @@ impl Replicator<'_> {
     pub(super) fn drop_replica(&self, partition: &Partition) {
         let _order = partition.order.lock();
         partition.is_goal.store(false, Relaxed);
+        partition.has_leftovers.store(false, Relaxed);
         partition.set_alone(self.engine, 0);
         partition.addressee.store(0, Release);
         partition.serving.store(0, Release);

@@ -1,6 +1,7 @@
 //! Stripe operations on whole slots, or on all entries: clearing, reclassifying and counting.
 
 use super::*;
+use crate::Selector;
 
 impl Stripe {
     /// Removes all entries and returns their number.
@@ -57,13 +58,7 @@ impl Stripe {
     /// `None` when done. Start with `from` = 0.
     ///
     /// Visits about [`VISITS_PER_STEP`] entries at most, so that a step stays short even if few entries match.
-    pub fn clear_slot(
-        &mut self,
-        slot: u16,
-        from: u8,
-        goes: &dyn Fn(u16, NamespaceId) -> bool,
-        max: usize,
-    ) -> (usize, Option<u8>) {
+    pub fn clear_slot(&mut self, slot: u16, from: u8, goes: &Selector<'_>, max: usize) -> (usize, Option<u8>) {
         self.leases.end_all();
         self.fills.note_flush();
 
@@ -75,7 +70,7 @@ impl Stripe {
             let mut words = Vec::new();
             let orders = self.tables.each_of_order(local, order, |word| {
                 visited += 1;
-                if dropped + words.len() < max && goes(self.database_of(word), self.namespace_of(word)) {
+                if dropped + words.len() < max && self.is_selected(word, goes) {
                     words.push(word);
                 }
             });
@@ -98,9 +93,11 @@ impl Stripe {
         (dropped, next)
     }
 
-    fn database_of(&self, word: Word) -> u16 {
+    fn is_selected(&self, word: Word, selector: &Selector<'_>) -> bool {
         let bytes = self.bytes_at(word);
-        Layout::read(bytes).database(bytes)
+        let layout = Layout::read(bytes);
+
+        selector(layout.database(bytes), &bytes[layout.key()], self.namespace_of(word))
     }
 
     /// Recomputes the namespace of every entry in a slot, and moves the entries whose namespace changed. Returns the

@@ -501,7 +501,7 @@ fn slot_is_cleared_in_bounded_steps() {
         }
         let (mut next, mut steps, mut before) = (Some(0), 0, engine.count_in_slot(0, 0));
         while let Some(from) = next {
-            next = engine.clear_slot_step_where(0, from, &|namespace| namespace == NS1);
+            next = engine.clear_slot_step_where(0, from, &|_, _, namespace| namespace == NS1);
             let now = engine.count_in_slot(0, 0);
             assert!(before - now <= 256, "{} entries in one step", before - now);
             (before, steps) = (now, steps + 1);

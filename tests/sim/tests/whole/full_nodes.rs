@@ -4,8 +4,8 @@
 //! node goes down only if the metadata lists another in-sync node for all its partitions, so no acknowledged key may be
 //! lost. In the end the keys are deleted, and every replica must return to the in-sync set.
 
-use crate::client::Connection;
-use crate::net::{MS, now};
+use crate::net::MS;
+use crate::steps::{request, request_until_served, until_in_sync, until_no_operation};
 use crate::world::World;
 use crate::{operator, persistence};
 use dcache_protocol::{Eviction, EvictionScope, NamespaceSpec, NodeId};
@@ -18,9 +18,6 @@ use tokio::time::sleep;
 const EPISODES: usize = 6;
 const CLIENTS: usize = 8;
 const WRITES_PER_CLIENT: usize = 12;
-
-/// Time limit for a request, including its retries, and for the replicas to catch up.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A script that has written is not stopped by a full replica, so it can push that replica out of the in-sync set.
 const REPLACE: &str = "redis.call('DEL', KEYS[1]) return redis.call('SET', KEYS[1], ARGV[1])";
@@ -132,58 +129,4 @@ async fn inject_fault(world: &Rc<World>) {
         world.start(node).await;
     }
     sleep(Duration::from_secs(3)).await;
-}
-
-async fn request(world: &Rc<World>, args: &[&str]) -> String {
-    let node = world.random(0..world.nodes().len() as u64) as usize;
-    let process = world.process(node).expect("all nodes are running");
-
-    let reply = Connection::open(process).request(world, args, TIMEOUT).await.unwrap_or("-no reply".into());
-    world.note(&format!(
-        "{:?} at node {node} => {reply:?}",
-        args.iter().filter(|arg| arg.len() < 100).collect::<Vec<_>>()
-    ));
-
-    if reply.starts_with('-') {
-        world.count_error(&reply);
-    }
-    reply
-}
-
-async fn request_until_served(world: &Rc<World>, args: &[&str]) -> Result<String, String> {
-    let deadline = now() + TIMEOUT;
-    loop {
-        let reply = request(world, args).await;
-        if !reply.starts_with('-') {
-            return Ok(reply);
-        }
-        if now() > deadline {
-            return Err(format!("{args:?} keeps failing: {reply:?}"));
-        }
-        sleep(MS * 100).await;
-    }
-}
-
-async fn until_in_sync(world: &Rc<World>) -> Result<(), String> {
-    let deadline = now() + TIMEOUT;
-    loop {
-        let metadata = world.metadata();
-        match metadata.table.iter().find(|partition| partition.in_sync.len() < partition.replicas.len()) {
-            None => return Ok(()),
-            Some(partition) if now() > deadline => return Err(format!("a replica stays out of sync: {partition:?}")),
-            Some(_) => sleep(MS * 100).await,
-        }
-    }
-}
-
-/// Waits for the running operation, which must fail rather than hang if its moves do not fit.
-async fn until_no_operation(world: &Rc<World>) -> Result<(), String> {
-    let deadline = now() + TIMEOUT * 2;
-    while let Some(operation) = world.metadata().operation() {
-        if now() > deadline {
-            return Err(format!("an operation hangs: {operation:?}"));
-        }
-        sleep(MS * 100).await;
-    }
-    Ok(())
 }

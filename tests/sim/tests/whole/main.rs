@@ -17,12 +17,15 @@ mod net;
 mod operator;
 mod persistence;
 mod process;
+#[cfg(feature = "sweeps")]
+mod rebuilds;
 mod requests;
 mod restarts;
 mod runs;
 mod script_threads;
 mod single_server;
 mod staleness;
+mod steps;
 #[cfg(feature = "sweeps")]
 mod sweeps;
 mod tags;

@@ -152,6 +152,24 @@ fn protected_keys_survive_faults_on_full_nodes() {
 }
 
 #[test]
+fn replica_rebuilds_neither_lose_nor_revive_keys() {
+    let first = number("DCACHE_SIM_FIRST", 1);
+    let seeds = number("DCACHE_SIM_SEEDS", 40);
+    let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
+
+    // In these, the keys become replicated while the destination of a move has them in its log only.
+    let regression_seeds = [488, 633];
+
+    let mut violations = Vec::new();
+    for seed in (first..first + seeds).chain(regression_seeds) {
+        let setting = Setting { rebuilds: true, fills_nodes: seed.is_multiple_of(7), is_traced, ..Setting::default() };
+        let outcome = world::run(seed, setting);
+        violations.extend(outcome.violation.map(|what| format!("seed {seed}: {what}")));
+    }
+    assert!(violations.is_empty(), "{} of {seeds} seeds:\n{}", violations.len(), violations.join("\n"));
+}
+
+#[test]
 fn zone_reads_are_fresh_under_faults() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(4));
     (first..first + seeds).for_each(crate::zone_reads::check_seed);

@@ -82,6 +82,8 @@ pub struct Setting {
     pub has_write_log: bool,
     /// Whether to run only the scenario of `full_nodes.rs`.
     pub fills_nodes: bool,
+    /// Whether to run only the scenario of `rebuilds.rs`. `fills_nodes` then gives it small nodes.
+    pub rebuilds: bool,
     /// If set, runs only the scenario of `mixed.rs`, with these features.
     pub mixed: Option<Features>,
 }
@@ -160,7 +162,7 @@ impl Layout {
         let has_disks = setting.restarts.is_some();
         Layout {
             nodes: NODES,
-            founders: NODES,
+            founders: if setting.rebuilds { NODES - 1 } else { NODES },
             partitions: PARTITIONS,
             replicas: 1,
             rebuild_after_ms,
@@ -562,6 +564,10 @@ impl World {
         }
         if let Some(consistency) = self.setting.transfers {
             return transfers::run(self, consistency).await;
+        }
+        #[cfg(feature = "sweeps")]
+        if self.setting.rebuilds {
+            return crate::rebuilds::run(self).await;
         }
         if self.setting.fills_nodes {
             return crate::full_nodes::run(self).await;
