@@ -280,6 +280,20 @@ fn enabling_replication_copies_existing_keys() {
 }
 
 #[test]
+fn longer_prefix_warns_if_replicas_may_not_fit() {
+    let home = Home::new();
+    let mut cluster = FullCluster::start(&home, ["16MiB"; 3], "--eviction none --replicas 0");
+    let change = "namespace set some --prefix job:1 --eviction none --dry-run";
+
+    cluster.fill(&["SET"], 10);
+    assert!(!cluster.run(change).stderr.contains("may not fit"));
+
+    cluster.fill(&["SET"], usize::MAX);
+    let outcome = cluster.run(change);
+    assert!(outcome.code == 0 && outcome.stderr.contains("may not fit"), "{outcome:?}");
+}
+
+#[test]
 fn two_nodes_are_warned_about_the_quorum() {
     let home = Home::new();
     let nodes = formed_of(&home, vec![Node::start(&home, "n1", &[]), Node::start(&home, "n2", &[])], "replicas: 1\n");

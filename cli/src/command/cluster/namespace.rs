@@ -11,7 +11,7 @@ use dcache_app::flags::Format;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
-use dcache_protocol::control::{KeyCounts, NamespaceStatus, PolicyChoice};
+use dcache_protocol::control::{ClusterStatus, KeyCounts, NamespaceStatus, PolicyChoice};
 use dcache_protocol::namespace::{ClusterShape, DEFAULT, Match, Reads};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::text::{counted, counted_as};
@@ -292,6 +292,7 @@ async fn check(app: &App, control: &Control, before: Option<&NamespaceSpec>, spe
         for other in control.namespaces().await? {
             if other.stats.items > 0 && may_gain_replicas(&other.spec, spec) {
                 warn_of_rebuild(app, &other.spec.name);
+                warn_if_replicas_may_not_fit(app, &status, &other.spec, spec);
             }
         }
     }
@@ -319,6 +320,25 @@ fn warn_of_rebuild(app: &App, unreplicated: &str) {
         "{} if keys of {} move to a replicated namespace, all replicas are rebuilt; stop no node until they are in sync",
         paint(Style::Yellow, "▲"),
         clean(unreplicated)
+    ));
+}
+
+/// Warns if the nodes could not hold the replicas, should all keys of `source` move to `changed`.
+///
+/// This is not a refusal, because the nodes do not know how many keys will move.
+fn warn_if_replicas_may_not_fit(app: &App, status: &ClusterStatus, source: &NamespaceSpec, changed: &NamespaceSpec) {
+    let with_all_keys = NamespaceSpec { name: source.name.clone(), ..changed.clone() };
+    let mut reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
+    let fits = reports.all(|report| with_all_keys.check_memory(source, status.replicas, report).is_ok());
+    if fits {
+        return;
+    }
+
+    app.out.status(&format!(
+        "{} the replicas of these keys may not fit, which would leave other namespaces without replicas too; if \
+         dcache doctor then reports COPY-04, run: dcache namespace set {} --replicas 0",
+        paint(Style::Yellow, "▲"),
+        clean(&changed.name)
     ));
 }
 
