@@ -78,12 +78,17 @@ fn primary_with_unconfirmed_writes_is_not_marked_down() {
     let mut primary = nodes.remove(index);
     let (replica, third) = (&nodes[0], &nodes[1]);
 
-    // The replica starts to stop, and cannot finish because the third node is paused. It is then no successor.
+    // The replica starts to stop, and cannot finish because the third node lacks its writes. It is then no successor.
+    let keys: Vec<String> = (0..100).map(|n| key_of(&before, &replica.name, &format!("k{n}:"))).collect();
+    let mut client = resp::RespClient::connect(&replica.cluster);
+
     send("STOP", third.process.id());
+    for key in &keys {
+        assert_eq!(client.request(&["SET", key, "first"]), "+OK\r\n");
+    }
     send("TERM", replica.process.id());
 
     let mut client = resp::RespClient::connect(&primary.cluster);
-    let keys: Vec<String> = (0..100).map(|n| key_of(&before, &replica.name, &format!("k{n}:"))).collect();
     let key = wait_until("a partition is switched over", || {
         keys.iter().find(|key| client.request(&["SET", key, "old"]) == "+OK\r\n")
     });
