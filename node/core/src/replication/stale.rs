@@ -3,6 +3,7 @@
 //! ```text
 //! the node becomes a replica    ─► unreplicated keys are dropped, because they do not match the new primary's
 //! keys become unreplicated      ─► a replica drops its copies, which the primary no longer updates
+//! the replica has caught up     ─► the same, because the sync may have started before the primary knew of that change
 //! the state machine is cleared  ─► all keys are dropped; the full sync's first chunk is ignored until they are gone
 //! ```
 //!

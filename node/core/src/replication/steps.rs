@@ -220,8 +220,10 @@ impl Replicator<'_> {
             }
         }
         let was_kept = config.moving.is_none() && partition.is_goal.swap(false, Relaxed);
+        let mut has_caught_up = false;
         self.step_with_reservations(number, partition, |replica, reservations, now, out| {
-            if config.in_sync.contains(&me) && !replica.configuration().in_sync.contains(&me) {
+            has_caught_up = config.in_sync.contains(&me) && !replica.configuration().in_sync.contains(&me);
+            if has_caught_up {
                 reservations.on_caught_up();
             }
 
@@ -234,11 +236,15 @@ impl Replicator<'_> {
                 partition.committed_by.store(left.node.0, Relaxed);
             }
         });
+
         if config.moving.as_ref().is_some_and(|moving| moving.to.first() == Some(&me.node)) {
             partition.is_goal.store(true, Relaxed);
+            return;
         }
-        if was_kept && partition.role.load(Relaxed) == BACKUP {
-            // The partition is no longer moving to this node.
+
+        // Unreplicated keys remain from an abandoned move, or from a sync whose primary had yet to learn of their namespace.
+        let may_have_unreplicated = was_kept || (has_caught_up && self.replication.has_uncopied());
+        if may_have_unreplicated && partition.role.load(Relaxed) == BACKUP {
             self.drop_unreplicated(partition, false);
         }
     }

@@ -157,8 +157,8 @@ fn replica_rebuilds_neither_lose_nor_revive_keys() {
     let seeds = number("DCACHE_SIM_SEEDS", 40);
     let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
 
-    // In these, the keys become replicated while the destination of a move has them in its log only.
-    let regression_seeds = [488, 633];
+    // In these, the namespace changes while a move is sending its keys.
+    let regression_seeds = [488, 633, 1291];
 
     let mut violations = Vec::new();
     for seed in (first..first + seeds).chain(regression_seeds) {
