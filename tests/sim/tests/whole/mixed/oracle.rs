@@ -139,7 +139,11 @@ impl Oracle {
     pub fn check(&mut self, unit: &Unit, outcome: &Outcome, context: Context<'_>) -> Result<(), String> {
         self.units += 1;
         self.events = matches!(outcome, Outcome::Refused(_)).then(Vec::new);
-        if matches!(outcome, Outcome::Refused(_)) || self.states.is_empty() {
+        if self.states.is_empty() {
+            return Ok(());
+        }
+        if matches!(outcome, Outcome::Refused(_)) {
+            self.admit_blocked_attempt(unit, context);
             return Ok(());
         }
         if unit.writes() {
@@ -337,6 +341,23 @@ impl Oracle {
             return Err(format!("unserializable units {}: after {depth} of them, {violation}", units.join(" and ")));
         }
         Ok(states)
+    }
+
+    /// Adds the states in which a refused `XREADGROUP` had already blocked. As in Redis, that creates its consumer.
+    fn admit_blocked_attempt(&mut self, unit: &Unit, context: Context<'_>) {
+        if unit.form != Form::Blocking || unit.commands[0][0] != "XREADGROUP" {
+            return;
+        }
+        let Some(variants) = self.variants(unit, context) else { return self.give_up() };
+
+        for state in variants {
+            let evaluation = self.reference.run(&state.entries, unit, context.span);
+            if evaluation.reply == Value::Null {
+                let state = self.advance(state, unit, evaluation, context);
+                self.states.push(state);
+            }
+        }
+        dedup(&mut self.states);
     }
 
     /// Returns the states in which a unit may have started, or `None` if there are too many.

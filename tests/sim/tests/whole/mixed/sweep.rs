@@ -195,6 +195,7 @@ fn regression_seeds_pass() {
         (1363257, "a stopping primary yields to a replica that lacks its last write"),
         (1364142, "the checker expects a recent file of a namespace that only checkpoints save"),
         (1393435, "a transaction runs up to a SCAN that a switchover refuses"),
+        (1398324, "the checker expects no consumer from an XREADGROUP that is refused after it has blocked"),
     ] {
         // A feature that is newer than the seed would change its run.
         let first_seeds = [
