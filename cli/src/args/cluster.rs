@@ -294,7 +294,7 @@ pub enum ClusterUpgrade {
 
 #[derive(Debug, Args)]
 pub struct UpgradePlan {
-    /// Target version, such as 0.3.0
+    /// Target version, such as 0.4.0
     #[arg(long, value_name = "VERSION", value_parser = version)]
     pub to: String,
 
@@ -305,7 +305,7 @@ pub struct UpgradePlan {
 
 #[derive(Debug, Args)]
 pub struct UpgradeStart {
-    /// Target version, such as 0.3.0
+    /// Target version, such as 0.4.0
     #[arg(long, value_name = "VERSION", value_parser = version)]
     pub to: String,
 

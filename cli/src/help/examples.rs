@@ -265,9 +265,9 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "cluster upgrade plan",
         &[
-            ("dcache cluster upgrade plan --to 0.3.0", "show the upgrade order and any warnings"),
+            ("dcache cluster upgrade plan --to 0.4.0", "show the upgrade order and any warnings"),
             (
-                "dcache cluster upgrade plan --to 0.3.0 --exit-code -q",
+                "dcache cluster upgrade plan --to 0.4.0 --exit-code -q",
                 "exit with code 10 if a node runs a different version",
             ),
         ],
@@ -275,9 +275,9 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "cluster upgrade start",
         &[
-            ("dcache cluster upgrade start --to 0.3.0", "confirm the plan, then restart each node when prompted"),
-            ("dcache cluster upgrade start --to 0.3.0 --dry-run", "show only the plan"),
-            ("dcache cluster upgrade start --to 0.3.0 --yes --no-wait", "print the operation id without waiting"),
+            ("dcache cluster upgrade start --to 0.4.0", "confirm the plan, then restart each node when prompted"),
+            ("dcache cluster upgrade start --to 0.4.0 --dry-run", "show only the plan"),
+            ("dcache cluster upgrade start --to 0.4.0 --yes --no-wait", "print the operation id without waiting"),
         ],
     ),
     (

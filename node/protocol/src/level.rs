@@ -13,7 +13,7 @@
 //! Level numbers are stored on disk, and must never change.
 
 /// The highest protocol level that this build supports.
-pub const LEVEL: u16 = 10;
+pub const LEVEL: u16 = 11;
 
 /// The lowest protocol level of a node that may run beside this build: that of the previous release, 0.2.0.
 pub const LEVEL_OLDEST: u16 = 9;
@@ -141,6 +141,10 @@ pub const WRITE_LOG: u16 = 10;
 
 /// The first level at which the metadata records sources.
 pub const SOURCES: u16 = 10;
+
+/// The first level at which namespaces inherit settings, data is told apart from cached values, and clusters secure
+/// themselves.
+pub const SAFE_DEFAULTS: u16 = 11;
 
 /// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {

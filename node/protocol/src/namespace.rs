@@ -372,7 +372,12 @@ pub const NOTES_DATABASE: u16 = DATABASES;
 pub const PINNED: u16 = 0x100;
 
 impl NamespaceSpec {
-    /// Returns the initial configuration of the `default` namespace.
+    /// Returns the `default` namespace of a new node or cluster.
+    pub fn initial() -> NamespaceSpec {
+        NamespaceSpec { evict: EvictionScope::INITIAL, persist: Persist::INITIAL, ..NamespaceSpec::default_namespace() }
+    }
+
+    /// Returns the `default` namespace of an empty metadata log. Stored logs replay on top of it, so it never changes.
     pub fn default_namespace() -> NamespaceSpec {
         NamespaceSpec {
             name: DEFAULT.into(),

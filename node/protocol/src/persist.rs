@@ -24,6 +24,9 @@ pub enum Persist {
 const INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 24 * 60 * 60 * 1_000;
 
 impl Persist {
+    /// The mode of a new node or cluster.
+    pub const INITIAL: Option<Persist> = None;
+
     /// Returns the persistence interval in milliseconds, or `None` if keys are not written periodically.
     pub fn every_ms(self) -> Option<u64> {
         match self {

@@ -15,6 +15,9 @@ pub enum EvictionScope {
 }
 
 impl EvictionScope {
+    /// The scope of a new node or cluster.
+    pub const INITIAL: EvictionScope = EvictionScope::All;
+
     /// All scopes.
     pub const ALL: [EvictionScope; 2] = [EvictionScope::All, EvictionScope::Expiring];
 

@@ -22,7 +22,7 @@ use dcache_protocol::namespace::{ClusterShape, REPLICAS_MAX, is_name};
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{
-    Addresses, FailureTimeout, LEVEL, NodeId, NodeRecord, NodeState, Persist, SLOTS, Share, VERSION,
+    Addresses, FailureTimeout, LEVEL, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist, SLOTS, Share, VERSION,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -89,6 +89,10 @@ impl Cluster {
                 tracing::warn!("namespace {} is replicated from now on, because it has a write log", namespace.name);
             }
             namespaces.push(namespace);
+        }
+
+        if !namespaces.iter().any(|namespace| namespace.matches.is_none()) {
+            namespaces.push(NamespaceSpec::initial());
         }
 
         let form = Command::Form {

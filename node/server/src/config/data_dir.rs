@@ -15,7 +15,7 @@ use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::level::level_first;
 use dcache_protocol::user::DEFAULT_USER;
 use dcache_protocol::{
-    Addresses, Epoch, FailureTimeout, Incarnation, LEVEL, LEVEL_OLDEST, NodeId, NodeRecord, VERSION,
+    Addresses, Epoch, FailureTimeout, Incarnation, LEVEL, LEVEL_OLDEST, NamespaceSpec, NodeId, NodeRecord, VERSION,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -98,7 +98,11 @@ impl IdentityFile {
                 table: fresh.table,
                 ..before.clone()
             },
-            None => Metadata { users: self.users.clone().unwrap_or_default(), ..fresh },
+            None => {
+                let default = NamespaceSpec::initial();
+                let namespaces = BTreeMap::from([(default.name.clone(), default)]);
+                Metadata { users: self.users.clone().unwrap_or_default(), namespaces, ..fresh }
+            }
         }
     }
 
