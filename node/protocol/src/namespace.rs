@@ -10,14 +10,12 @@ mod pin_rules;
 mod pins;
 
 pub use fit::{ClusterShape, Misfit, MisfitKind};
-pub use maxmemory_policy::{EvictionScope, POLICIES as MAXMEMORY_POLICIES};
+pub use maxmemory_policy::{Evictable, EvictionScope, POLICIES as MAXMEMORY_POLICIES};
 pub use pin_rules::{DEFAULT_PIN_RULES, InvalidPinPattern, PIN_RULES_MAX, PinPattern, PinRule};
 pub use pins::Pins;
 
 use crate::compression::Compress;
-use crate::level::{
-    COMPRESSION, EVICTION_SCOPE, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, WRITE_LOG, ZONE_READS, level_first,
-};
+use crate::level::{COMPRESSION, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, WRITE_LOG, ZONE_READS, level_first};
 use crate::persist::Persist;
 use crate::tag_rule::{TAG_RULES_MAX, TagRule};
 use serde::{Deserialize, Serialize};
@@ -35,7 +33,8 @@ pub enum Eviction {
     Lru,
     /// Evicts the least frequently used entry, and the oldest one on a tie.
     Lfu,
-    /// Evicts the entry that was written first, regardless of reads.
+    /// Evicts the entry that was written first, regardless of reads. With the scope `expiring`, evicts the entry that
+    /// expires first.
     Fifo,
     /// S3-FIFO: new entries pass through a small probationary queue.
     S3Fifo,
@@ -578,30 +577,21 @@ impl NamespaceSpec {
         self.reads == Reads::Zone && self.grace_ms.is_none() && self.fills_ms.is_none()
     }
 
-    /// Returns whether a key with or without a TTL must never be evicted.
-    pub fn protects(&self, has_ttl: bool) -> bool {
-        self.eviction == Eviction::None || (self.evict == EvictionScope::Expiring && !has_ttl)
-    }
-
-    /// Returns whether at least some keys must never be evicted.
-    pub fn protects_keys(&self) -> bool {
-        self.protects(false)
-    }
-
     /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].
     pub fn level(&self) -> u16 {
-        match self {
+        let others = match self {
             _ if self.persist == Some(Persist::Log) => WRITE_LOG,
             _ if self.compress != Compress::default() => COMPRESSION,
             _ if self.reads == Reads::Zone => ZONE_READS,
-            _ if self.evict != EvictionScope::default() => EVICTION_SCOPE,
             _ if self.pinned_prefix().is_some() => PINNED_PREFIXES,
             _ if !self.tags.is_empty() || self.lookback_ms() > 0 => TAGS,
             _ if self.grace_ms.is_some() => GRACE,
             _ if self.persist.is_some() => PERSIST,
             _ if self.placement != Placement::default() => PLACEMENT,
             _ => level_first(),
-        }
+        };
+
+        others.max(self.evict.level())
     }
 }
 

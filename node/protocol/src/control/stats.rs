@@ -320,8 +320,10 @@ pub struct NamespaceStats {
     pub stored_bytes: u64,
     /// The total size of the memory pages that the entries occupy.
     pub memory_used_bytes: u64,
-    /// Estimate of the memory of keys that cannot be evicted because they have no TTL.
+    /// Estimate of the memory of keys that are outside the namespace's scope of eviction.
     pub protected_bytes: u64,
+    /// Estimate of the memory of keys that the scope `cached` keeps, whichever scope the namespace has.
+    pub data_bytes: u64,
     /// The part of `memory_used_bytes` that deleted entries still take. Measured only if the namespace has keys that
     /// must not be evicted.
     pub reclaimable_bytes: u64,
@@ -366,6 +368,7 @@ impl NamespaceStats {
         self.stored_bytes += other.stored_bytes;
         self.memory_used_bytes += other.memory_used_bytes;
         self.protected_bytes += other.protected_bytes;
+        self.data_bytes += other.data_bytes;
         self.reclaimable_bytes += other.reclaimable_bytes;
         self.hits += other.hits;
         self.misses += other.misses;

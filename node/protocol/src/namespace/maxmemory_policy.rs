@@ -1,6 +1,8 @@
 //! The scope of eviction, and the mapping between a namespace's settings and Redis's `maxmemory-policy`.
 
 use super::{Eviction, NamespaceSpec};
+use crate::level::{EVICTION_SCOPE, SAFE_DEFAULTS, level_first};
+use crate::persist::Persist;
 use serde::{Deserialize, Serialize};
 
 /// The keys that a namespace's policy may evict.
@@ -12,6 +14,24 @@ pub enum EvictionScope {
     All,
     /// Only keys with a TTL. If none is left, a write that does not fit fails with `-OOM`.
     Expiring,
+    /// Only cached values: keys with a TTL and, without the write log, tagged values, memcached items and strings that
+    /// were written whole. Other keys are data, as is every key under a pin rule.
+    Cached,
+}
+
+/// The keys of a namespace that may be evicted, given all of its settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evictable {
+    /// No key.
+    Nothing,
+    /// Keys with a TTL, unless they are under a pin rule.
+    UnpinnedExpiring,
+    /// Keys with a TTL.
+    Expiring,
+    /// Cached values, unless they are under a pin rule.
+    Cached,
+    /// Any key.
+    All,
 }
 
 impl EvictionScope {
@@ -19,14 +39,37 @@ impl EvictionScope {
     pub const INITIAL: EvictionScope = EvictionScope::All;
 
     /// All scopes.
-    pub const ALL: [EvictionScope; 2] = [EvictionScope::All, EvictionScope::Expiring];
+    pub const ALL: [EvictionScope; 3] = [EvictionScope::All, EvictionScope::Expiring, EvictionScope::Cached];
 
     /// Returns the scope's name as written in flags and JSON.
     pub fn name(self) -> &'static str {
         match self {
             EvictionScope::All => "all",
             EvictionScope::Expiring => "expiring",
+            EvictionScope::Cached => "cached",
         }
+    }
+
+    /// Returns the lowest protocol level that supports the scope.
+    pub fn level(self) -> u16 {
+        match self {
+            EvictionScope::All => level_first(),
+            EvictionScope::Expiring => EVICTION_SCOPE,
+            EvictionScope::Cached => SAFE_DEFAULTS,
+        }
+    }
+}
+
+impl Evictable {
+    /// Returns whether some key is evictable under `self`, but must be kept under `other`.
+    pub fn exceeds(self, other: Evictable) -> bool {
+        let is_within = match self {
+            Evictable::Nothing => true,
+            Evictable::UnpinnedExpiring => other != Evictable::Nothing,
+            Evictable::Expiring | Evictable::Cached | Evictable::All => other == self || other == Evictable::All,
+        };
+
+        !is_within
     }
 }
 
@@ -64,6 +107,27 @@ impl NamespaceSpec {
             self.eviction = *policy;
         }
         Ok(())
+    }
+
+    /// Returns the keys that may be evicted. `persist` must be the mode in effect, even if it is inherited.
+    pub fn evictable(&self, persist: Option<Persist>) -> Evictable {
+        match self.evict {
+            _ if self.eviction == Eviction::None => Evictable::Nothing,
+            EvictionScope::All => Evictable::All,
+            EvictionScope::Expiring => Evictable::Expiring,
+            EvictionScope::Cached if persist == Some(Persist::Log) => Evictable::UnpinnedExpiring,
+            EvictionScope::Cached => Evictable::Cached,
+        }
+    }
+
+    /// Returns whether a key with or without a TTL must never be evicted.
+    pub fn protects(&self, has_ttl: bool) -> bool {
+        self.eviction == Eviction::None || (self.evict == EvictionScope::Expiring && !has_ttl)
+    }
+
+    /// Returns whether at least some keys must never be evicted.
+    pub fn protects_keys(&self) -> bool {
+        self.protects(false)
     }
 
     /// Returns whether the namespace can be full of keys that it must not evict.
