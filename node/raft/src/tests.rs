@@ -606,6 +606,7 @@ fn large_form_command_replicates_to_all_nodes() {
             namespaces: Vec::new(),
             users: Default::default(),
             pin_rules: Default::default(),
+            authority: None,
         };
         // On a slow machine, the first attempt may time out and commit anyway.
         let result = nodes.propose(form).await;

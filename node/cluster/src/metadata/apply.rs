@@ -30,9 +30,10 @@ impl Metadata {
         let generations = self.generations_before(command);
 
         match command {
-            Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules } => {
+            Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules, authority } => {
                 self.form(*cluster_id, spec, nodes, table, namespaces, pin_rules)?;
                 self.users = users.clone();
+                self.authority = authority.as_deref().cloned();
             }
             Command::Register { node } => self.register(node)?,
             Command::Expire { node, incarnation } => {

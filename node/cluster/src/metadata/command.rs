@@ -1,6 +1,6 @@
 //! The commands of the metadata log, and the protocol level that each one requires.
 
-use super::authority::AuthorityChange;
+use super::authority::{Authority, AuthorityChange};
 use super::join_tokens::JoinTokenChange;
 use super::libraries::{Libraries, Library, Restore};
 use super::users::{UserRoles, UserRules, Users};
@@ -12,7 +12,7 @@ use crate::placement::{Assignment, runs};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::level::{
     APPLY, FAILURE_TIMEOUT, FUNCTIONS, INCIDENTS, INVALIDATION_CLOCK, LAYOUT_CHANGES, PARTITION_SPLITS, PERSIST,
-    PIN_RULES, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, SOURCES, USERS, ZONE_CHANGES, level_first,
+    PIN_RULES, RESTARTS, SAFE_DEFAULTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, SOURCES, USERS, ZONE_CHANGES, level_first,
 };
 use dcache_protocol::operation::{OperationId, OperationKind};
 use dcache_protocol::settings::SettingValues;
@@ -45,6 +45,9 @@ pub enum Command {
         /// The initial pin rules.
         #[serde(default, rename = "pinRules", skip_serializing_if = "PinRules::is_empty")]
         pin_rules: PinRules,
+        /// The cluster CA, or `None` if the cluster is formed with `--insecure`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        authority: Option<Box<Authority>>,
     },
     /// Adds or updates a node's record. Proposed when a node starts, changes its addresses, or returns after being
     /// marked down.
@@ -279,6 +282,7 @@ impl Command {
             Command::SetUsers { .. } | Command::DeleteUsers { .. } => USERS,
             Command::AddToken { .. } | Command::DeleteToken { .. } => USERS,
             Command::ChangePinRules { .. } => PIN_RULES,
+            Command::Form { authority: Some(_), .. } => SAFE_DEFAULTS,
             Command::Form { pin_rules, .. } if !pin_rules.is_empty() => PIN_RULES,
             Command::Form { spec, .. } if !spec.failure_timeout.is_default() => FAILURE_TIMEOUT,
             Command::Form { users, .. } if !users.is_empty() => USERS,

@@ -54,12 +54,14 @@ fn form(partitions: u16, nodes: u64, namespaces: Vec<NamespaceSpec>) -> Command 
         namespaces,
         users: Users::new(),
         pin_rules: PinRules::new(),
+        authority: None,
     }
 }
 
 /// Returns a formed cluster with 128 partitions, each with one replica.
 pub(crate) fn cluster(nodes: u64) -> Metadata {
-    let Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules } = form(128, nodes, Vec::new())
+    let Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules, authority } =
+        form(128, nodes, Vec::new())
     else {
         unreachable!()
     };
@@ -67,7 +69,9 @@ pub(crate) fn cluster(nodes: u64) -> Metadata {
         nodes.iter().map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
     let table = placement::place_replicas(&table, &candidates, 2, &[]);
     let mut metadata = Metadata::empty();
-    metadata.apply(&Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules }, 0).expect("forms");
+    metadata
+        .apply(&Command::Form { cluster_id, spec, nodes, table, namespaces, users, pin_rules, authority }, 0)
+        .expect("forms");
     metadata
 }
 
@@ -117,6 +121,7 @@ fn form_is_accepted_once_and_only_if_valid() {
                 namespaces,
                 users: Users::new(),
                 pin_rules: PinRules::new(),
+                authority: None,
             },
         )
     };
@@ -465,6 +470,7 @@ fn users_store_hashes_and_require_protocol_level() {
         namespaces: namespaces.clone(),
         users: metadata.users.clone(),
         pin_rules: PinRules::new(),
+        authority: None,
     };
     let mut other = Metadata::empty();
     other.apply(&form(nodes.clone()), 0).expect("forms");

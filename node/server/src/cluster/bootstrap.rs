@@ -103,6 +103,7 @@ impl Cluster {
             namespaces,
             users,
             pin_rules,
+            authority: None,
         };
         match self.propose(form).await? {
             Ok(_) | Err(ChangeRefused::AlreadyFormed) => {}

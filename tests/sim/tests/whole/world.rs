@@ -519,7 +519,8 @@ impl World {
         };
         let pin_rules = self.setting.mixed.map(mixed::pin_rules).unwrap_or_default();
         let users = Default::default();
-        let form = Command::Form { cluster_id: CLUSTER_ID, spec, nodes, table, namespaces, users, pin_rules };
+        let form =
+            Command::Form { cluster_id: CLUSTER_ID, spec, nodes, table, namespaces, users, pin_rules, authority: None };
         assert!(processes[0].propose(self, form).await, "a new log commits its first proposal");
         let is_formed = |process: &Rc<Process>| process.core.view().metadata.is_formed();
         // The other nodes receive the metadata only after they are added as learners.

@@ -38,6 +38,7 @@ pub fn form(nodes: usize, partitions: u16) -> Command {
         namespaces: Vec::new(),
         pin_rules: Default::default(),
         users: Default::default(),
+        authority: None,
     }
 }
 
