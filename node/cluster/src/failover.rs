@@ -119,6 +119,12 @@ pub struct Configuration {
     /// had already crashed, the list stays, and the files that these members wrote at shutdown count as complete.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub departed: Vec<Member>,
+    /// Set while the partition is *clean*: it was loaded from the file that this member wrote at shutdown, and has
+    /// accepted no write since. That file and its copies are then still complete.
+    ///
+    /// The primary accepts no write until a [`Change::MarkDirty`] is committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean: Option<Member>,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -160,6 +166,8 @@ pub enum Change {
     RecoverFromDisk,
     /// Empties [`Configuration::departed`], so that commits can resume.
     ClearDeparted,
+    /// Resets [`Configuration::clean`], so that writes can begin. It neither checks nor changes the version.
+    MarkDirty,
 }
 
 impl Change {
@@ -167,7 +175,7 @@ impl Change {
     pub(crate) fn replica(self) -> Option<Member> {
         match self {
             Change::Expand(member) | Change::Shrink(member) | Change::Transfer(member) => Some(member),
-            Change::Settle | Change::RecoverFromDisk | Change::ClearDeparted => None,
+            Change::Settle | Change::RecoverFromDisk | Change::ClearDeparted | Change::MarkDirty => None,
         }
     }
 }
@@ -192,6 +200,7 @@ impl Configuration {
             disk_recovery: None,
             files_from: None,
             departed: Vec::new(),
+            clean: None,
         }
     }
 
@@ -207,17 +216,22 @@ impl Configuration {
             Change::RecoverFromDisk => self.disk_recovery.map(|disk_recovery| disk_recovery.member),
             _ => self.primary,
         };
-        if version != self.version || proposer != Some(from) {
+        let is_current = version == self.version || change == Change::MarkDirty;
+        if !is_current || proposer != Some(from) {
             return Err(StaleProposal);
         }
 
         match change {
             Change::RecoverFromDisk => {
                 let files_from = self.files_from.unwrap_or(self.generation);
+                let clean = self.clean;
+
                 self.reset_to(from);
                 self.files_from = Some(files_from);
+                self.clean = clean;
                 return Ok(());
             }
+            Change::MarkDirty => return self.clean.take().map(drop).ok_or(StaleProposal),
             Change::Expand(member) => {
                 let is_wanted = self.replicas.contains(&member.node) && !self.in_sync.contains(&member);
                 if !is_wanted || !registry.is_alive(member) {
@@ -403,6 +417,14 @@ impl Configuration {
         self.in_sync.iter().chain(&self.departed)
     }
 
+    /// Returns whether `node` may have every acknowledged write, in memory or in a file.
+    pub fn may_be_complete_on(&self, node: NodeId) -> bool {
+        // The members that `await_files` lists stand for no process.
+        let is_process = |member: &Member| member.node == node && member.incarnation != Incarnation::default();
+
+        self.up_to_date().any(is_process) || (self.clean.is_some() && self.replicas.contains(&node))
+    }
+
     /// Returns whether there is no primary and every in-sync process is down or has been replaced, so that the data may
     /// exist only on disk.
     pub fn is_lost(&self, registry: &Registry) -> bool {
@@ -447,6 +469,7 @@ impl Configuration {
         self.in_sync = vec![member];
         self.disk_recovery = None;
         self.files_from = None;
+        self.clean = None;
     }
 
     /// Returns whether a file written in `generation` holds the current or an earlier state of this partition.
@@ -470,9 +493,12 @@ impl Configuration {
         }
 
         if let Some(member) = self.in_sync.iter().copied().find(|member| registry.is_alive(*member)) {
-            // This node has all the data, so disk recovery is unnecessary.
+            // This node has all the data, so disk recovery is unnecessary. The chosen file may lack its last writes.
             self.primary = Some(member);
-            self.disk_recovery = None;
+            if self.disk_recovery.take().is_some() {
+                self.clean = None;
+            }
+
             // Nodes that are still down will miss the writes acknowledged from now on.
             self.in_sync.retain(|member| registry.is_alive(*member));
         } else if self.in_sync.iter().all(|member| registry.is_gone(*member))

@@ -91,6 +91,10 @@ pub enum Rule {
     UnreadableFilesAreAwaited,
     /// A lost partition restarts empty only after all its nodes have reported their files.
     AllDisksAreAwaited,
+    /// A node that may have the only complete copy of a lost partition is awaited without a time limit.
+    CompleteCopiesAreAwaited,
+    /// A partition accepts its first write only after its files have stopped counting as complete.
+    WritesAwaitTheDirtyMark,
     /// A partition whose last in-sync node is replaced or removed is recovered from the other nodes' files.
     FilesOutliveInSyncNodes,
     /// A shutdown keeps the earlier shutdown records of partitions that the process did not hold.

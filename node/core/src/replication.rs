@@ -26,6 +26,7 @@ mod avoided;
 mod backpressure;
 mod barrier;
 mod capacity;
+mod clean;
 pub mod commit_wait;
 mod comparing;
 mod dead_space;
@@ -79,6 +80,7 @@ use crate::config::Config;
 use crate::intent::Intents;
 use crate::time::Clock;
 use bytes::BytesMut;
+use clean::CleanSlots;
 use commit_wait::{CommitState, CommitWait};
 use dcache_cluster::failover::Change as Proposal;
 use dcache_cluster::failover::Member;
@@ -96,7 +98,7 @@ use partition::{Partition, PartitionState};
 use persistence_hook::PersistenceHookSlot;
 use queue::Queues;
 use std::cell::RefCell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
 use std::sync::{Arc, OnceLock};
@@ -199,6 +201,8 @@ pub struct Replication {
     persistence_hook: PersistenceHookSlot,
     /// The writes that the persistence hook has queued.
     pub disk_writes: DiskWrites,
+    /// The partitions that have accepted no write since they were loaded from a complete file.
+    pub clean: CleanSlots,
     /// The changes that are on their way to the write log on disk.
     pub write_log: WriteLog,
     frozen_keys: dump::FrozenKeys,
@@ -228,6 +232,8 @@ pub struct Replication {
 struct Proposals {
     /// The latest proposal for each partition, with the configuration version that it is based on.
     newest: Mutex<BTreeMap<PartitionId, (u64, Proposal)>>,
+    /// The clean partitions for which a write is waiting.
+    dirty: Mutex<BTreeSet<PartitionId>>,
     /// Wakes the consumer when the first proposal is added.
     waker: OnceLock<Wake>,
 }
@@ -316,6 +322,7 @@ impl Replication {
             split: split::SplitPause::default(),
             persistence_hook: PersistenceHookSlot::default(),
             disk_writes: DiskWrites::default(),
+            clean: CleanSlots::default(),
             write_log: WriteLog::default(),
             frozen_keys: dump::FrozenKeys::default(),
             reclassification: reclassification::Reclassification::default(),
@@ -532,7 +539,10 @@ impl Replication {
     /// Takes the replica set changes that this node needs to propose to the metadata leader.
     pub fn take_proposals(&self) -> Vec<(PartitionId, u64, Proposal)> {
         let proposals = std::mem::take(&mut *self.proposals.newest.lock());
-        proposals.into_iter().map(|(number, (version, change))| (number, version, change)).collect()
+        let dirty = std::mem::take(&mut *self.proposals.dirty.lock());
+
+        let changes = proposals.into_iter().map(|(number, (version, change))| (number, version, change));
+        dirty.into_iter().map(|number| (number, 0, Proposal::MarkDirty)).chain(changes).collect()
     }
 
     /// Registers `wake` to be called when proposals become available. Only the first registration takes effect.
@@ -543,7 +553,7 @@ impl Replication {
 
     /// Returns `true` if there are proposals waiting to be taken.
     pub fn has_proposals(&self) -> bool {
-        !self.proposals.newest.lock().is_empty()
+        !self.proposals.newest.lock().is_empty() || !self.proposals.dirty.lock().is_empty()
     }
 
     pub(crate) fn is_replicated(&self, namespace: NamespaceId) -> bool {

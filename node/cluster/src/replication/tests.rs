@@ -32,6 +32,7 @@ fn configuration(generation: u64, term: u64, version: u64, primary: Option<u64>,
         disk_recovery: None,
         files_from: None,
         departed: Vec::new(),
+        clean: None,
     }
 }
 

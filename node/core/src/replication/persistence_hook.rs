@@ -7,7 +7,7 @@ use super::Replication;
 use super::effect::{self, Effect};
 use bytes::Bytes;
 use dcache_cluster::replication::Body;
-use dcache_protocol::SlotRange;
+use dcache_protocol::{PartitionId, SlotRange};
 use std::sync::OnceLock;
 
 /// Receives flushes and invalidations as they happen, so that the affected keys do not reappear from disk after a
@@ -22,6 +22,10 @@ pub trait PersistenceHook: Send + Sync {
 
     /// Reports that a replica has applied a flush, so that a new file would lack its keys.
     fn flush_applied(&self) {}
+
+    /// Records that the files of a standalone node's clean `partitions` are about to be outdated, and then removes
+    /// them from [`Replication::clean`].
+    fn mark_dirty(&self, _partitions: &[PartitionId]) {}
 
     /// Persists new invalidations. `record` is later passed to [`crate::Invalidator::load_persisted_invalidations`].
     fn record_invalidation(&self, record: &[u8]);
@@ -46,6 +50,12 @@ impl Replication {
     pub(crate) fn persist_invalidations(&self, record: &[u8]) {
         if let Some(persistence_hook) = self.persistence_hook.0.get() {
             persistence_hook.record_invalidation(record);
+        }
+    }
+
+    pub(super) fn persist_dirty(&self, partitions: &[PartitionId]) {
+        if let Some(persistence_hook) = self.persistence_hook.0.get() {
+            persistence_hook.mark_dirty(partitions);
         }
     }
 

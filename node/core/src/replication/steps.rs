@@ -133,6 +133,7 @@ impl Replicator<'_> {
         let before = configured.as_ref().filter(|before| before.registry() == registry);
         for (number, (partition, config)) in partitions.list.iter().zip(&metadata.table).enumerate() {
             if before.is_none_or(|before| !before.table.is_same(&metadata.table, number)) {
+                self.replication.clean.set(partition.slots, config.clean.is_some());
                 self.configure_replica(PartitionId(number as u16), partition, config, &registry);
             }
         }

@@ -258,6 +258,9 @@ impl Participant {
         if cx.view.has_changed_since(header.epoch) {
             return Err(WireError::NotServing);
         }
+        if !node.replication().clean.is_empty() {
+            require_dirty(cx, timing, work, &calls)?;
+        }
 
         let now_ms = node.time.entry_ms(cx.now);
         let on_conflict = match locking {
@@ -671,6 +674,21 @@ fn intents_for(cx: &RoundContext<'_>, work: Work<&[u8]>, calls: &Calls) -> Resul
         }
     }
     Ok(intents)
+}
+
+/// Fails if a step may write to a clean partition. All such partitions are then marked dirty together.
+#[cold]
+fn require_dirty(cx: &RoundContext<'_>, timing: Timing, work: Work<&[u8]>, calls: &Calls) -> Result<(), WireError> {
+    let replication = cx.node.replication();
+
+    // A later step of a round without undo data must not be refused.
+    let slots = work.slots().filter(|_| timing == Timing::Irreversible).filter_map(Slot::new);
+    let mut result = replication.require_dirty_slots(cx.view, slots);
+
+    for call in &calls.list {
+        result = result.and(replication.require_dirty(cx.view, call.command, calls.args(call), call.database));
+    }
+    result
 }
 
 /// Checks that the node would refuse none of a step's commands.

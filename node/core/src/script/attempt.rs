@@ -115,7 +115,10 @@ impl Attempt {
         let is_contained = job.script.as_ref().is_some_and(|script| (script.is_straight && is_analyzed) || is_pinned);
 
         let is_spread = held.len() < job.slots.len() || (cx.view.has_replicas() && spans_partitions(cx, &held));
-        let may_be_refused = cx.view.may_refuse_writes() || job.request().bytes.len() > LARGE_BYTES;
+        let clean = &cx.node.replication().clean;
+        let has_clean =
+            !clean.is_empty() && held.iter().filter_map(|slot| Slot::new(*slot)).any(|slot| clean.contains(slot));
+        let may_be_refused = cx.view.may_refuse_writes() || job.request().bytes.len() > LARGE_BYTES || has_clean;
         let needs_undo = !is_contained || is_spread || job.spread.strong.is_some() || may_be_refused;
 
         let history = History { anchor: job.spread.strong, ..History::default() };

@@ -32,6 +32,9 @@ use std::time::Duration;
 /// Interval at which a blocked thread checks its timeouts.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Number of undeclared slots beyond which a script has all clean partitions marked dirty, instead of waiting for each.
+const SLOTS_AWAITED_SINGLY_MAX: usize = 64;
+
 /// A job on its thread.
 pub(super) struct Execution<'a> {
     pub host: &'a ScriptHost,
@@ -91,6 +94,9 @@ impl<'a> Execution<'a> {
         if !matches!(target.route, Route::Local) {
             self.check_may_leave()?;
         }
+        if !node.replication().clean.is_empty() && command.is_write() {
+            self.await_dirty(command, args)?;
+        }
 
         match target.route {
             Route::Local => self.run_here(target.first_key, command, args, out),
@@ -109,6 +115,35 @@ impl<'a> Execution<'a> {
                 }
                 Ok(())
             }
+        }
+    }
+
+    /// Waits until a write's local partitions are marked dirty. A restart for each of them could take too long.
+    #[cold]
+    fn await_dirty(&mut self, command: &'static Command, args: Args<'_>) -> Result<(), WireError> {
+        let node = &*self.host.node;
+        let view = self.view;
+        let database = self.state.context.database;
+        let is_dirty = || node.replication().require_dirty(view, command, args, database).is_ok();
+        if is_dirty() {
+            return Ok(());
+        }
+
+        // The refusal is expected. It starts the marking of the partitions that the script is likely to need next.
+        let _ = match self.attempt.held.len() > SLOTS_AWAITED_SINGLY_MAX + self.job.slots.len() {
+            true => node.replication().require_all_dirty(view),
+            false => node.replication().require_dirty_slots(view, self.job.slots.iter().copied().filter_map(Slot::new)),
+        };
+
+        // A worker must not block.
+        if self.host.is_worker() {
+            return self.fail(AbortCause::Conflict);
+        }
+
+        let deadline = node.now() + node.failure_timeout().gateway_retry();
+        match self.block_on(|_, cx| is_dirty().then_some(true).or((cx.now >= deadline).then_some(false)))? {
+            true => Ok(()),
+            false => self.fail(AbortCause::NotServing(view.me)),
         }
     }
 
