@@ -14,7 +14,7 @@ x-image: &image
 x-node: &node
   <<: *image
   restart: unless-stopped
-  stop_grace_period: 60s
+  stop_grace_period: 15m
   tmpfs: [/tmp]
   environment:
     DCACHE_MEMORY: 256MiB

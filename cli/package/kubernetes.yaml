@@ -107,8 +107,8 @@ spec:
         # Preserves the restrictive permissions of a node's files.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
-      # 5 s for the preStop hook, 10 s for the switchover and 30 s to persist keys.
-      terminationGracePeriodSeconds: 60
+      # A node exits as soon as it has saved its keys. One that is killed before that loses those without a replica.
+      terminationGracePeriodSeconds: 900
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname

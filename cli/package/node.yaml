@@ -83,8 +83,8 @@ memory: 40%
 # systemctl edit dcache
 data-dir: /var/lib/dcache
 
-# Time limit for writing keys to disk at shutdown; 0 writes none. Applies to namespaces with --persist.
-#persist-timeout: 30s
+# Time limit for writing keys to disk at shutdown; 0 writes none. By default, there is no limit.
+#persist-timeout: 10m
 
 # Key for encryption at rest: file:PATH, env:NAME or command:LINE. To rotate it, list the new key first and the old key second.
 #persist-key: file:/etc/dcache/disk.key

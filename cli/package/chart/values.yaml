@@ -38,7 +38,7 @@ tls:
 persistence:
   size: 4Gi                # allow twice the size of the persisted keys, or three times with the log
   storageClass: ''
-  keys: ''                 # 'off', stop, log, or an interval such as 5m: `persist` for `default` and the namespaces below
+  keys: ''                 # 'off', stop (the default), log, or an interval such as 5m: `persist` of all namespaces
 
 zones:
   enabled: true            # spreads pods by zone, and takes each node's zone from its pod's label

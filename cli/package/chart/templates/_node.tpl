@@ -8,8 +8,8 @@ metadata:
   {{- end }}
 spec:
   {{- include "dcache.pod" . | nindent 2 }}
-  # 5 s for the preStop hook, 10 s for the switchover and 30 s to persist keys.
-  terminationGracePeriodSeconds: 60
+  # A node exits as soon as it has saved its keys. One that is killed before that loses those without a replica.
+  terminationGracePeriodSeconds: 900
   {{- with .Values.affinity }}
   affinity: {{ toJson . }}
   {{- end }}
