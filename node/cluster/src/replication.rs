@@ -99,6 +99,14 @@ const WINDOW: u64 = 4;
 /// Time after which unacknowledged entries are resent.
 const RESEND_AFTER: Duration = Duration::from_millis(60);
 
+/// The lowest rate at which a node is expected to copy and store the entries that it has been sent, in bytes per
+/// millisecond. Their time is added to the timeouts of an acknowledgement.
+const STORED_BYTES_PER_MS: u64 = 16 << 10;
+
+/// Maximum time for which a transfer in progress excuses a missing acknowledgement. The link may be busy with other
+/// partitions while the replica ignores this one.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// Initial timeout after which a full sync restarts if none of its chunks in flight is acknowledged.
 const SNAPSHOT_AGAIN_AFTER: Duration = Duration::from_millis(300);
 
@@ -494,6 +502,13 @@ impl Replica {
             Body::Loaded { attempt, index } if self.is_primary() => self.loaded(now, from, attempt, index, out),
             _ => {}
         }
+    }
+
+    /// Returns the sizes of the uncommitted writes that exceed the flow control window on their own. Such a write fills
+    /// the log at once, which is no sign of a slow replica.
+    #[inline]
+    pub fn large_writes(&self) -> impl Iterator<Item = u64> {
+        self.log.large_after(self.commit.min(self.applied))
     }
 
     /// Trims committed and applied entries until the log fits in `backlog_bytes`, but keeps those that a peer still

@@ -14,6 +14,7 @@ mod internal_flags;
 mod key_indexes;
 pub mod manual;
 mod renames;
+mod repeats;
 #[cfg(test)]
 mod replies;
 pub mod table;
@@ -477,6 +478,12 @@ impl Command {
             "set" => args.len() == 3 || (args.len() == 5 && args.get(3).is_some_and(is_unit)),
             _ => false,
         }
+    }
+
+    /// Returns `true` if the command reads the names or the number of a database's keys.
+    #[inline]
+    pub(crate) fn lists_keys(&self) -> bool {
+        self.internal_flags.has(InternalFlags::OF_DATABASE) && self.is_read()
     }
 
     /// Returns `true` if the request merely sets, expires or deletes whole values.

@@ -10,10 +10,9 @@
 //!
 //! A slot can move between planning and the arrival of a sub-request. The receiver then reports that it is not the
 //! owner and runs nothing. The sub-request is planned again until the retry window ends: immediately if this node has a
-//! newer view by then, and after a short delay otherwise. If the partition has replicas, three more cases are retried:
-//! a sub-request whose node was unreachable, a read whose outcome is unknown, and a plain `SET` in an eventual
-//! namespace whose outcome is unknown. Any other write with an unknown outcome is never resent, and the client gets an
-//! error saying that it is unconfirmed. It gets the same error if a resent write fails, because the first may have run.
+//! newer view by then, and after a short delay otherwise. If the partition has replicas, two more cases are retried:
+//! a sub-request whose node was unreachable, and an ordinary read whose outcome is unknown (`retry.rs`). A write with
+//! an unknown outcome is never resent, and the client gets an error saying that it is unconfirmed.
 //!
 //! `SCAN` visits the slots in order (`scan.rs`). A scan of a pinned database goes only to its owner.
 
@@ -108,6 +107,8 @@ pub struct Fanout {
     /// Whether this is a first attempt that was sent behind an unanswered request on the same channel. It may then be
     /// refused only to keep the order, so its retry is not delayed and does not depend on the retry window.
     is_follower: bool,
+    /// Whether this attempt has failed after the client sent a later write, which a repeated read could see.
+    is_overtaken: bool,
     /// The cell that receives the reply instead of the client, if the reply is part of a larger one.
     kept: Option<PartialReply>,
     /// Time spent on the remote node, if that node reported it.
@@ -152,7 +153,7 @@ pub(crate) struct Origin {
     pub epoch: Epoch,
     /// Whether some node may have run its part of this write, which is not atomic. See [`partial`].
     pub is_partial: bool,
-    /// Whether an attempt of this write got no reply, so that no later error may claim that it was not applied.
+    /// Whether an attempt got no reply, so that no later error may claim that the request did not run.
     pub may_have_run: bool,
     /// Whether the node itself made the request, for example for the control API. It then always gets a reply.
     pub is_own: bool,
@@ -252,6 +253,7 @@ impl Fanout {
             origin,
             underway: None,
             is_follower: false,
+            is_overtaken: false,
             kept: None,
             served: ServedTimes::default(),
             audited: None,
@@ -321,6 +323,10 @@ impl Fanout {
 
         let is_follower = self.is_follower;
         let underway = self.underway.take();
+        if replies.iter().any(Result::is_err) {
+            self.is_overtaken = underway.as_ref().is_some_and(InProgress::has_later_write);
+        }
+
         let kept = self.kept.take();
         let audited = self.audited.take();
         let mut traced = self.traced.take();
@@ -494,12 +500,22 @@ impl Fanout {
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut ReplyBuffer,
     ) -> Result<blocking::NextAttempt, WireError> {
-        let Fanout { sub_requests, plan: FanoutPlan::Blocking(trying), origin, commit_waits: held, .. } = self else {
+        let Fanout {
+            sub_requests, plan: FanoutPlan::Blocking(trying), origin, commit_waits: held, is_overtaken, ..
+        } = self
+        else {
             return Err(WireError::Syntax);
         };
         out.commit_waits = held;
         let view = node.view();
-        let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin, is_follower: false };
+        let completed = CompletedFanout {
+            node,
+            view: &view,
+            sub_requests: &sub_requests,
+            origin,
+            is_follower: false,
+            is_overtaken,
+        };
         let reply = replies.into_iter().next();
         trying.settle(node, origin, reply, |error| completed.explain(0, error), out)
     }
@@ -512,8 +528,9 @@ impl Fanout {
         out: &mut ReplyBuffer,
     ) -> Result<Option<Fanout>, WireError> {
         let view = node.view();
-        let Fanout { sub_requests, plan, origin, commit_waits: held, is_follower, .. } = self;
-        let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin, is_follower };
+        let Fanout { sub_requests, plan, origin, commit_waits: held, is_follower, is_overtaken, .. } = self;
+        let completed =
+            CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin, is_follower, is_overtaken };
         out.commit_waits = held;
 
         match plan {

@@ -1,7 +1,8 @@
 //! The node's lease, and what the node may serve without one.
 //!
 //! The metadata leader grants the lease, and promotes no replica in this node's place until it has ended. A node
-//! without a lease may also miss invalidations, so it hides its tagged entries, and stops serving once it is isolated.
+//! without a lease may also miss invalidations, so it hides its tagged entries: it refuses the requests that could
+//! meet them (`replication/guard.rs`). It stops serving once it is isolated.
 //! Catching up on the missed invalidations is the job of the `invalidation` module.
 
 use crate::time::{Clock, Time};
@@ -181,6 +182,18 @@ impl Lease {
         engine.invalidations().hide(self.may_lack_invalidations(self.now()));
     }
 
+    /// Returns `true` if this node must refuse the requests that could meet tagged entries.
+    #[inline]
+    pub fn hides_tagged(&self, engine: &Engine, views: &Published) -> bool {
+        engine.invalidations().hides() && !self.may_serve_before_first(views)
+    }
+
+    /// Returns `true` if this process has never had a lease, and its cluster is old enough to let it serve without one.
+    #[cold]
+    pub fn may_serve_before_first(&self, views: &Published) -> bool {
+        self.is_first() && !self.has_stopped_serving(views)
+    }
+
     /// Returns `true` if this node must refuse requests for keys, because it may have missed an invalidation.
     #[inline]
     pub fn is_isolated(&self, engine: &Engine, views: &Published) -> bool {
@@ -204,11 +217,6 @@ impl Lease {
         let until = Some(until + self.failure_timeout().isolated_reads());
         let mut serves_until = self.serves_until.lock();
         *serves_until = until.max(*serves_until);
-    }
-
-    /// Returns the time until which the node may serve without a lease, or `None` if it has not caught up yet.
-    pub fn serves_until(&self) -> Option<Duration> {
-        *self.serves_until.lock()
     }
 
     fn now(&self) -> Duration {

@@ -187,6 +187,7 @@ impl Node {
             unix: Arc::clone(&time.unix),
             monotonic: config.clock.monotonic,
             is_clock_frozen: false,
+            reply_bytes_max: dcache_keyspace::reply_budget::reply_bytes_max(config.memory_bytes),
         };
 
         let clients = Clients::new(config.clients_max, config.memory_bytes);
@@ -499,10 +500,16 @@ impl Node {
         self.lease.check(self.engine(), now);
     }
 
-    /// Returns `true` if the node has been without a lease for so long that it must not serve reads either.
+    /// Returns the size at which a reply stops growing, and its request fails.
     #[inline]
-    pub(crate) fn is_isolated(&self) -> bool {
-        self.lease.is_isolated(self.engine(), &self.view)
+    pub fn reply_bytes_max(&self) -> usize {
+        self.keyspace.reply_bytes_max
+    }
+
+    /// Returns `true` if this node may have missed invalidations, and so refuses requests that could meet tagged entries.
+    #[inline]
+    pub(crate) fn hides_tagged(&self) -> bool {
+        self.lease.hides_tagged(self.engine(), &self.view)
     }
 
     /// Returns `true` if this node is serving the replicated partition `number`, which guarantees that no other node

@@ -19,7 +19,6 @@
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Flags, Gateway, Gather, InternalFlags, Merge, keys_of, sort};
-use crate::replication::Replication;
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
@@ -278,32 +277,4 @@ pub fn down(view: &View, node: &ViewNode) -> WireError {
 /// Returns the error for a slot that is not assigned to any node.
 pub fn unassigned_slot() -> WireError {
     WireError::ClusterDown { reason: "Hash slot not served: it has no owner yet".into() }
-}
-
-/// Returns whether a request that may already have run can be run again.
-///
-/// A read always can. A write must have the same effect and reply each time, and all its keys must be in eventual
-/// namespaces, which already allow an older value to reappear briefly during a change of primary. Without a replica
-/// there is no such change, so the write is not repeated.
-pub(crate) fn may_repeat(
-    replication: &Replication,
-    view: &View,
-    command: &'static Command,
-    args: Args<'_>,
-    database: u16,
-) -> bool {
-    if !command.may_write() {
-        return true;
-    }
-    if !view.has_replicas() || !command.is_absolute(args) {
-        return false;
-    }
-
-    let keys = || crate::command::keys_of(command, args);
-    let is_strong = |key: &[u8]| replication.is_strong(view.namespace_of(database, key));
-    if replication.has_strong() && keys().any(is_strong) {
-        return false;
-    }
-
-    keys().any(|key| view.is_replicated_slot(view.slot_in(database, key)))
 }

@@ -45,6 +45,8 @@ pub enum ForwardError {
     TimedOut,
     /// Too many requests are already queued for the destination node. The request was never sent.
     Overloaded,
+    /// The replies to the other sub-requests have reached the limit of one reply. The request may or may not have run.
+    TooLarge,
 }
 
 /// Encoded requests, each paired with its destination node.

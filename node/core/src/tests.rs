@@ -1,5 +1,5 @@
-//! The crate's shared test fixture, and its tests of client memory, leases, open requests, request paths and
-//! stale-while-revalidate.
+//! The crate's shared test fixture, and its tests of client memory, leases, open requests, request paths, the reply limit
+//! and stale-while-revalidate.
 
 mod client_memory;
 pub(crate) mod fixture;
@@ -7,3 +7,4 @@ mod grace;
 mod lease;
 mod open_requests;
 mod paths;
+mod reply_limit;

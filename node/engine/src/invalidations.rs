@@ -100,9 +100,8 @@ pub struct Invalidations {
     distrusts_untimed: AtomicBool,
     /// The invalidation time that the sweeper last began to advance valid entries to.
     renewed_to: AtomicU64,
-    /// Number of switches between showing and hiding tagged entries. Odd while they are hidden, which is when this node
-    /// may be missing records that other nodes have.
-    switches: AtomicU64,
+    /// Set while this node may miss invalidations, so that its tagged entries must not be served.
+    hides: AtomicBool,
     /// The value of the clock when tagged entries were last hidden.
     hidden_at: AtomicU64,
     /// The current table and the one that is set aside, which swap roles on rotation. `soft` is the equivalent for soft
@@ -167,7 +166,7 @@ impl Invalidations {
             floor: AtomicU64::new(0),
             distrusts_untimed: AtomicBool::new(false),
             renewed_to: AtomicU64::new(0),
-            switches: AtomicU64::new(0),
+            hides: AtomicBool::new(false),
             hidden_at: AtomicU64::new(0),
             tables: [InvalidationTable::new(max_entries), InvalidationTable::new(max_entries)],
             soft: [InvalidationTable::new(max_entries), InvalidationTable::new(max_entries)],
@@ -460,13 +459,7 @@ impl Invalidations {
     /// Returns whether tagged entries are currently hidden from clients.
     #[inline]
     pub fn hides(&self) -> bool {
-        self.shown_since().is_none()
-    }
-
-    /// Returns a token that stays the same as long as tagged entries remain visible, or `None` while they are hidden.
-    #[inline]
-    pub fn shown_since(&self) -> Option<u64> {
-        Some(self.switches.load(Acquire)).filter(|switches| switches % 2 == 0)
+        self.hides.load(Acquire)
     }
 
     /// Hides or shows tagged entries. They must be hidden while other nodes do not wait for this one, because it may
@@ -474,7 +467,7 @@ impl Invalidations {
     pub fn hide(&self, hides: bool) {
         if hides != self.hides() {
             self.hidden_at.store(self.clock(), Release);
-            self.switches.fetch_add(1, Release);
+            self.hides.store(hides, Release);
         }
     }
 

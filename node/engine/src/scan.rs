@@ -71,7 +71,7 @@ pub struct Visit<'a> {
     pub expires_at_ms: Option<u64>,
     /// The entry's stored tags and invalidation time.
     pub tags: Tags<'a>,
-    /// Whether the entry is invalidated, soft-invalidated or hidden.
+    /// Whether the entry is invalidated or soft-invalidated.
     is_invalid: bool,
     /// Whether the entry is invalidated according to this node's records, but has not been removed yet.
     pub is_dead: bool,
@@ -111,7 +111,7 @@ impl<'a> Visit<'a> {
         (self.key.len() + value) as u64
     }
 
-    /// Returns whether the entry is expired, invalidated or hidden.
+    /// Returns whether the entry is expired or invalidated.
     pub(crate) fn is_over(&self, now_ms: u64) -> bool {
         self.is_invalid || self.expires_at_ms.is_some_and(|at| at <= now_ms)
     }

@@ -29,9 +29,6 @@ const BLOCK_HEADROOM: usize = 1024;
 /// Bytes reserved per element in addition to its contents.
 const ELEMENT_OVERHEAD: usize = 64;
 
-/// Maximum number of random elements drawn with repetition, which bounds the size of the reply.
-const DRAWN_MAX: i64 = 1 << 24;
-
 /// The keyspace events of an edit, in order. Empty if the edit changed nothing.
 pub(super) type EventNames = &'static [&'static str];
 
@@ -452,7 +449,7 @@ pub(super) fn parse_draws(text: &[u8], are_pairs: bool) -> Result<i64, WireError
         return Err(error("value is out of range"));
     }
 
-    Ok(count.max(-DRAWN_MAX))
+    Ok(count)
 }
 
 /// Returns whether drawing `count` of `length` elements one by one is cheaper than collecting all of them.

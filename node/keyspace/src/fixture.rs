@@ -50,6 +50,7 @@ impl Keys {
             unix: Default::default(),
             monotonic: || Duration::ZERO,
             is_clock_frozen: false,
+            reply_bytes_max: crate::reply_budget::reply_bytes_max(64 << 20),
         };
         Keys { keyspace, namespaces: Namespaces::new(&BTreeMap::new(), &BTreeMap::new()) }
     }

@@ -95,10 +95,14 @@ pub fn hmget(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut guard = context.lock(key);
     let hash = context.hash(&mut guard, key)?;
 
+    let mut budget = context.reply_budget();
     context.reply.array(context.args.len() - 2);
     for field in context.args.iter().skip(2) {
         match hash.and_then(|hash| hash.get(field)) {
-            Some(value) => context.reply.bulk(value),
+            Some(value) => {
+                budget.spend(value.len())?;
+                context.reply.bulk(value);
+            }
             None => context.reply.null(),
         }
     }
@@ -302,13 +306,31 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
         Err(_) => {
             // Collect the fields once, because each may be drawn many times.
             let all = all_of(hash);
-            (0..count.unsigned_abs()).map(|_| all[(rng() % all.len() as u64) as usize]).collect()
+            let draws = context.reply_budget().draws(count)?;
+            let drawn = (0..draws).map(|_| all[(rng() % all.len() as u64) as usize]);
+            return reply_drawn(context, drawn, has_values, true);
         }
     };
 
+    reply_drawn(context, drawn.into_iter(), has_values, count < 0)
+}
+
+/// Writes the reply to `HRANDFIELD` with a count. It is bounded if the fields `may_repeat`.
+fn reply_drawn<'a>(
+    context: &mut Context<'_>,
+    drawn: impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])>,
+    has_values: bool,
+    may_repeat: bool,
+) -> Result<(), WireError> {
+    let mut budget = context.reply_budget();
     let is_nested = has_values && context.reply.version() == Version::Resp3;
     context.reply.array(if has_values && !is_nested { drawn.len() * 2 } else { drawn.len() });
+
     for (field, value) in drawn {
+        if may_repeat {
+            budget.spend(field.len() + if has_values { value.len() } else { 0 })?;
+        }
+
         if is_nested {
             context.reply.array(2);
         }
@@ -557,9 +579,15 @@ pub fn hgetex(context: &mut Context<'_>) -> Result<(), WireError> {
     let fields = fields_at(context.args, lasting.fields_at, 1, NO_POSITIVE_COUNT)?;
 
     let now_ms = context.now_ms;
+    let mut budget = context.reply_budget();
     let events = |(_, names): &(Vec<Option<Vec<u8>>>, EventNames)| *names;
     let (values, _) =
         context.edit(context.arg(1), Kind::Hash, bytes_needed(fields.iter().copied()), events, |hash| {
+            // The request must fail before it changes a field.
+            for (value, _) in fields.iter().filter_map(|field| hash_of(hash).find(field)) {
+                budget.spend(value.len())?;
+            }
+
             let mut names: EventNames = &[];
             let get = |field: &&[u8]| {
                 let (value, present) = hash_of(hash).find(field)?;

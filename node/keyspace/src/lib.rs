@@ -41,6 +41,7 @@ pub mod lease;
 pub mod list;
 pub mod namespaces;
 pub mod number;
+pub mod reply_budget;
 pub mod scan;
 pub mod set;
 pub mod sort;
@@ -83,6 +84,8 @@ pub struct Keyspace {
     pub monotonic: fn() -> Duration,
     /// Whether the clock is fixed in the past while a file is replayed, so that any timestamp is plausible.
     pub is_clock_frozen: bool,
+    /// The size at which a reply stops growing, and its request fails. See [`reply_budget`].
+    pub reply_bytes_max: usize,
 }
 
 /// A deterministic, thread-safe pseudorandom number generator (splitmix64).

@@ -124,15 +124,27 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.array(0);
         return Ok(());
     };
-    let members: Vec<Vec<u8>> = match usize::try_from(count) {
-        Ok(count) if count >= set.len() => all_of(set),
-        Ok(count) if is_small_sample(count, set.len()) => draw_distinct(count, || set.draw(&mut rng)),
-        Ok(count) => {
-            let mut all = all_of(set);
-            let places = distinct(count, all.len(), &mut rng);
-            places.into_iter().map(|place| std::mem::take(&mut all[place])).collect()
+    let Ok(count) = usize::try_from(count) else {
+        let mut budget = context.reply_budget();
+        let draws = budget.draws(count)?;
+
+        context.reply.array(draws);
+        for _ in 0..draws {
+            let member = set.draw(&mut rng).expect("a stored set has a member");
+            budget.spend(member.len())?;
+            context.reply.bulk(member);
         }
-        Err(_) => (0..count.unsigned_abs()).filter_map(|_| set.draw(&mut rng)).collect(),
+        return Ok(());
+    };
+
+    let members: Vec<Vec<u8>> = if count >= set.len() {
+        all_of(set)
+    } else if is_small_sample(count, set.len()) {
+        draw_distinct(count, || set.draw(&mut rng))
+    } else {
+        let mut all = all_of(set);
+        let places = distinct(count, all.len(), &mut rng);
+        places.into_iter().map(|place| std::mem::take(&mut all[place])).collect()
     };
 
     context.reply.array(members.len());

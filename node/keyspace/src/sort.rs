@@ -8,6 +8,7 @@ use super::collection::{error, is, parse_bound};
 use crate::Context;
 use crate::intersection::Members;
 use crate::number::parse_integer;
+use crate::reply_budget::ReplyBudget;
 use dcache_engine::{Kind, ValueRef};
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
@@ -188,6 +189,18 @@ fn looked_up(context: &Context<'_>, pattern: &[u8], element: &[u8]) -> Option<Ve
     }
 }
 
+/// Like [`looked_up`], for a value that is kept. Many elements can refer to the same one.
+fn looked_up_within(
+    budget: &mut ReplyBudget,
+    context: &Context<'_>,
+    pattern: &[u8],
+    element: &[u8],
+) -> Result<Option<Vec<u8>>, WireError> {
+    let value = looked_up(context, pattern, element);
+    budget.spend(size_of_val(&value) + value.as_ref().map_or(0, Vec::len))?;
+    Ok(value)
+}
+
 fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> {
     let options = parse(context, may_store)?;
     let shown = page_of(context, &options)?;
@@ -195,10 +208,14 @@ fn sort_as(context: &mut Context<'_>, may_store: bool) -> Result<(), WireError> 
     let values: Vec<Option<Vec<u8>>> = match options.gets.is_empty() {
         true => shown.into_iter().map(Some).collect(),
         false => {
-            let of = |element: &Vec<u8>| {
-                options.gets.iter().map(|pattern| looked_up(context, pattern, element)).collect::<Vec<_>>()
-            };
-            shown.iter().flat_map(of).collect()
+            let mut budget = context.reply_budget();
+            let mut values = Vec::new();
+            for element in &shown {
+                for pattern in &options.gets {
+                    values.push(looked_up_within(&mut budget, context, pattern, element)?);
+                }
+            }
+            values
         }
     };
 
@@ -291,8 +308,16 @@ fn sorted(
     let direct = |ordering: Ordering| if is_descending { ordering.reverse() } else { ordering };
 
     if is_alphabetic {
-        let mut weighed: Vec<(Option<Vec<u8>>, Vec<u8>)> =
-            elements.into_iter().map(|element| (weight(&element), element)).collect();
+        let mut budget = context.reply_budget();
+        let mut weighed = Vec::with_capacity(elements.len());
+        for element in elements {
+            let weight = match by {
+                Some(pattern) => looked_up_within(&mut budget, context, pattern, &element)?,
+                None => Some(element.clone()),
+            };
+            weighed.push((weight, element));
+        }
+
         weighed.sort_by(|one, other| direct(one.0.cmp(&other.0)));
         return Ok(weighed.into_iter().map(|found| found.1).collect());
     }

@@ -739,7 +739,22 @@ pub fn zrandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     let places: Vec<usize> = match usize::try_from(count) {
         Ok(count) if count >= all => (0..all).collect(),
         Ok(count) => distinct(count, all, &mut rng),
-        Err(_) => (0..count.unsigned_abs()).map(|_| (rng() % all as u64) as usize).collect(),
+        Err(_) => {
+            let mut budget = context.reply_budget();
+            let draws = budget.draws(count)?;
+
+            elements_header(&mut context.reply, draws, has_scores);
+            for _ in 0..draws {
+                let place = (rng() % all as u64) as usize;
+                let start = context.reply.buffered();
+                set.each(place..place + 1, |member, score| {
+                    element(&mut context.reply, member, score, has_scores);
+                    true
+                });
+                budget.spend(context.reply.buffered() - start)?;
+            }
+            return Ok(());
+        }
     };
 
     if has_count {

@@ -98,13 +98,17 @@ fn part(value: &[u8], first: i64, last: i64) -> &[u8] {
 
 /// Implements `MGET key [key ...]`.
 pub fn mget(context: &mut Context<'_>) -> Result<(), WireError> {
+    let mut budget = context.reply_budget();
     context.reply.array(context.args.len() - 1);
     for key in context.args.iter().skip(1) {
         let namespace = context.namespace_of(key);
         let mut guard = context.lock(key);
         // `MGET` replies with null for a key of another type, instead of failing.
         match context.read(&mut guard, key, namespace).as_ref().map(|entry| string(entry.value())) {
-            Some(Ok(value)) => context.reply.bulk(value),
+            Some(Ok(value)) => {
+                budget.spend(value.len())?;
+                context.reply.bulk(value);
+            }
             Some(Err(_)) | None => context.reply.null(),
         }
     }

@@ -50,6 +50,8 @@ pub enum WireError {
     NoSuchKey,
     /// The write does not fit in memory.
     OutOfMemory,
+    /// The reply would take too much of the node's memory.
+    ReplyTooLarge,
     /// The client requested an unsupported RESP version.
     NoProto,
     /// The request's keys are in different slots.
@@ -128,6 +130,7 @@ impl fmt::Display for WireError {
             InvalidExpire { command } => write!(f, "ERR invalid expire time in '{command}' command"),
             NoSuchKey => f.write_str("ERR no such key"),
             OutOfMemory => f.write_str("OOM command not allowed when used memory > 'maxmemory'."),
+            ReplyTooLarge => f.write_str("ERR the reply is too large. Request less at once, or raise --memory"),
             NoProto => f.write_str("NOPROTO unsupported protocol version"),
             CrossSlot => f.write_str("CROSSSLOT Keys in request don't hash to the same slot"),
             Moved { slot, address } => write!(f, "MOVED {slot} {address}"),

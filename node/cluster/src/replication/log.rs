@@ -1,7 +1,7 @@
 //! The in-memory replication log and its size accounting. The caller decides when to trim it.
 
 use super::groups::Groups;
-use super::{EffectBytes, Entry, Position};
+use super::{EffectBytes, Entry, IN_FLIGHT_BYTES, Position};
 use std::collections::VecDeque;
 
 /// Memory overhead per entry: its slot in the log, plus its share of the effects' shared allocation.
@@ -25,6 +25,8 @@ pub struct Log {
     entries: VecDeque<Logged>,
     /// The largest size since the last compaction.
     peak_bytes: u64,
+    /// The sequence numbers of the entries that exceed [`IN_FLIGHT_BYTES`] on their own.
+    large: Vec<u64>,
     pub(super) groups: Groups,
 }
 
@@ -64,7 +66,16 @@ impl Log {
     #[inline]
     pub fn push(&mut self, entry: Entry) {
         let before = self.entries.back().map_or(self.base_through, |logged| logged.through);
+        if cost(&entry) > IN_FLIGHT_BYTES {
+            self.large.push(entry.position.seq);
+        }
         self.entries.push_back(Logged { through: before + cost(&entry), entry });
+    }
+
+    /// Returns the sizes of the entries after `seq` that exceed [`IN_FLIGHT_BYTES`] on their own.
+    #[inline]
+    pub fn large_after(&self, seq: u64) -> impl Iterator<Item = u64> {
+        self.large.iter().filter(move |large| **large > seq).filter_map(|large| self.get(*large)).map(cost)
     }
 
     #[inline]
@@ -111,6 +122,7 @@ impl Log {
     /// Removes the entries after `seq`.
     pub fn cut(&mut self, seq: u64) {
         self.entries.truncate(seq.saturating_sub(self.base.seq) as usize);
+        self.large.retain(|large| *large <= seq);
         self.groups.cut(self.last().seq);
     }
 
@@ -123,6 +135,7 @@ impl Log {
                 self.base_through = first.through;
             }
         }
+        self.large.retain(|large| *large > self.base.seq);
         self.groups.forget(self.base.seq);
 
         if self.peak_bytes > 2 * self.bytes() + SLACK_BYTES && self.bytes() <= bytes {

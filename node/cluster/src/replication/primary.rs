@@ -3,7 +3,7 @@
 
 use super::{
     BATCH, Body, DOUBLED_MAX, EffectBytes, GROUP_BYTES_MAX, Position, REPROPOSE_AFTER, RESEND_AFTER, Replica,
-    ReplicaOutput, SNAPSHOT_AGAIN_AFTER, WINDOW, broken, log,
+    ReplicaOutput, SNAPSHOT_AGAIN_AFTER, STORED_BYTES_PER_MS, TRANSFER_TIMEOUT, WINDOW, broken, log,
 };
 use crate::failover::{Change, Member};
 use std::time::Duration;
@@ -30,6 +30,8 @@ pub(super) struct ReplicaProgress {
     /// The time of the last message sent. `silent_since` is the time since which a response has been outstanding.
     sent_at: Duration,
     silent_since: Duration,
+    /// The last time at which a transfer to or from the peer's node made progress. Its response may be behind that.
+    transferred_at: Duration,
     /// The lowest attempt number for which a report of a complete store is trusted. A sync may have cleared the store
     /// since an earlier report.
     floor: u64,
@@ -90,6 +92,20 @@ impl ReplicaProgress {
     /// once its data is on disk, and repeats it only in response to a probe.
     fn is_completion_due(&self) -> bool {
         !self.has_data && self.sync.as_ref().is_none_or(Sync::is_loaded)
+    }
+
+    /// Returns the time that the peer needs to store the entries in flight, once they have arrived.
+    fn storing_time(&self, log: &log::Log) -> Duration {
+        let bytes = self.acked.map_or(0, |acked| log.bytes_between(acked, self.sent));
+        Duration::from_millis(bytes / STORED_BYTES_PER_MS)
+    }
+
+    /// Returns whether the entries in flight are probably still on their way, and too large to be sent twice.
+    fn is_receiving(&self, log: &log::Log, now: Duration) -> bool {
+        let storing_time = self.storing_time(log);
+        let is_large = storing_time >= RESEND_AFTER / 8;
+
+        is_large && now < self.sent_at.max(self.transferred_at) + 2 * RESEND_AFTER + storing_time
     }
 
     /// Returns the sequence number after which entries must be kept for this peer, if any.
@@ -160,6 +176,7 @@ impl Replica {
                 sent: end,
                 sent_at: now.saturating_sub(RESEND_AFTER),
                 silent_since: now,
+                transferred_at: Duration::ZERO,
                 floor,
                 begins: 0,
                 sync: None,
@@ -259,6 +276,15 @@ impl Replica {
         }
     }
 
+    /// Records the last time at which a transfer to or from each peer's node made progress. A peer is not silent while
+    /// its messages wait behind data that keeps arriving.
+    pub fn note_transfers(&mut self, transferred_at: impl Fn(Member) -> Duration) {
+        for peer in &mut self.peers {
+            let excused_until = peer.silent_since + TRANSFER_TIMEOUT;
+            peer.transferred_at = transferred_at(peer.member).min(excused_until).max(peer.transferred_at);
+        }
+    }
+
     /// Sends the commit position to `member` now if that is all it lacks, instead of with the next entry or resend.
     pub fn announce_commit(&mut self, member: Member, now: Duration, out: &mut Vec<ReplicaOutput>) {
         let Some(index) = self.peers.iter().position(|peer| peer.member == member) else { return };
@@ -281,7 +307,7 @@ impl Replica {
             return;
         }
 
-        let resends = now.saturating_sub(peer.sent_at) >= RESEND_AFTER;
+        let resends = now.saturating_sub(peer.sent_at) >= RESEND_AFTER && !peer.is_receiving(&self.log, now);
         if peer.acked == Some(peer.sent) {
             peer.silent_since = now;
         }
@@ -379,7 +405,10 @@ impl Replica {
             // A pending member that has gone away is no longer a peer, and counts as silent.
             self.peer(*member).is_none_or(|peer| {
                 let awaited = peer.rewound_at.is_some() || peer.acked.is_none_or(|acked| acked < end);
-                let since = peer.rewound_at.unwrap_or(peer.silent_since).min(peer.silent_since);
+                let since = match peer.rewound_at {
+                    Some(rewound_at) => rewound_at.min(peer.silent_since),
+                    None => peer.silent_since.max(peer.transferred_at) + peer.storing_time(&self.log),
+                };
                 // A silent member may hold the only complete copy. If it has failed, its lease expires.
                 let may_leave = peer.rewound_at.is_some() || !self.must_step_down();
                 may_leave && awaited && now.saturating_sub(since) > self.failure_timeout.silent_replica()
@@ -586,7 +615,8 @@ impl Replica {
         for index in 0..self.peers.len() {
             let peer = &mut self.peers[index];
             let timeout = SNAPSHOT_AGAIN_AFTER * (1 << peer.silent_syncs.min(DOUBLED_MAX));
-            let is_silent = |sync: &&Sync| sync.sent > sync.loaded && now.saturating_sub(sync.progress_at) >= timeout;
+            let silence = |sync: &Sync| now.saturating_sub(sync.progress_at.max(peer.transferred_at));
+            let is_silent = |sync: &&Sync| sync.sent > sync.loaded && silence(sync) >= timeout;
             if let Some(attempt) = peer.sync.as_ref().filter(is_silent).map(|sync| sync.attempt) {
                 peer.lose();
                 peer.silent_syncs += 1;

@@ -36,6 +36,8 @@ struct OpenRequests {
     open: usize,
     /// Number of outstanding requests that may write.
     writes: usize,
+    /// Number of such requests that have ever begun.
+    writes_begun: u64,
     /// The destination shared by all outstanding requests.
     place: Option<OrderedTarget>,
     /// Monotonic time at which the client's last script that could write completed.
@@ -47,6 +49,8 @@ struct OpenRequests {
 pub(crate) struct InProgress {
     order: Arc<RequestOrder>,
     is_read: bool,
+    /// The value of [`OpenRequests::writes_begun`] once this request had begun.
+    writes_begun: u64,
     /// The destination of the requests that were outstanding when this one began, if there were any.
     pub behind: Option<OrderedTarget>,
 }
@@ -56,6 +60,11 @@ impl InProgress {
     /// must wait for it to complete.
     pub fn leave_queue(&self) {
         self.order.leave_queue();
+    }
+
+    /// Returns whether the client has sent a request that may write since this one.
+    pub fn has_later_write(&self) -> bool {
+        self.order.requests.lock().writes_begun != self.writes_begun
     }
 
     /// See [`RequestOrder::note_script`].
@@ -104,10 +113,10 @@ impl RequestOrder {
         let behind = requests.place;
         requests.open += 1;
         requests.writes += usize::from(!is_read);
+        requests.writes_begun += u64::from(!is_read);
         requests.place = Some(requests.place.filter(|known| *known != place).map_or(place, |_| OrderedTarget::Several));
         self.open.store(requests.open, Relaxed);
-        drop(requests);
-        InProgress { order: Arc::clone(self), is_read, behind }
+        InProgress { order: Arc::clone(self), is_read, writes_begun: requests.writes_begun, behind }
     }
 
     /// Returns the time after which a replica must have caught up to have the writes of the client's scripts. Returns

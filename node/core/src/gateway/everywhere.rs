@@ -88,7 +88,9 @@ fn plan(
                 reason: format!("{}: its keys are unavailable", view.why_unavailable(owner)),
             });
         }
-        (Gather::Any, _) => None,
+        (Gather::Any, lacking) => lacking
+            .filter(|_| origin.command.lists_keys())
+            .map(|owner| format!("{}: its keys are unavailable", view.why_unavailable(owner))),
         (_, lacking) => lacking.map(|owner| {
             format!("{}: its keys were skipped, but the command ran on all other nodes", view.why_unavailable(owner))
         }),
@@ -142,11 +144,14 @@ impl CompletedFanout<'_> {
             None if is_old && !replies.is_empty() => return self.retry_all(all, out),
             None => {}
         }
-        if let Some(reason) = all.unreached {
+
+        let responses: Vec<Vec<u8>> = all.here.into_iter().chain(replies.into_iter().flatten()).collect();
+        // One random key is enough, but a null would claim that the missing node has none.
+        let has_sample = all.gather == Gather::Any && !responses.iter().all(|reply| merge::is_null(reply));
+        if let Some(reason) = all.unreached.filter(|_| !has_sample) {
             return Err(WireError::ClusterDown { reason });
         }
 
-        let responses: Vec<Vec<u8>> = all.here.into_iter().chain(replies.into_iter().flatten()).collect();
         if self.origin.is_memcached {
             if let Some(error) = responses.iter().find(|reply| reply.starts_with(b"-")) {
                 return Err(WireError::Other(String::from_utf8_lossy(&error[1..]).trim_end().into()));
@@ -158,11 +163,16 @@ impl CompletedFanout<'_> {
         Ok(None)
     }
 
-    /// Returns whether a retry could succeed, on the same node or on a promoted replica. Repeating a flush is harmless
-    /// as long as the client has not had its reply.
+    /// Returns whether a retry is safe and could succeed, on the same node or on a promoted replica.
     pub(super) fn may_retry_all(&self, error: ForwardError, is_of_slots: bool) -> bool {
+        // A flush that got no reply may still arrive, and delete keys that were written after its repetition.
+        if self.origin.may_have_run && self.origin.command.may_write() {
+            return false;
+        }
+
+        let is_lost = matches!(error, ForwardError::Unreachable | ForwardError::LinkLost | ForwardError::TimedOut);
         let may_fail_over = is_of_slots && self.view.has_replicas();
-        self.has_time() && (error == ForwardError::NotOwner || (error != ForwardError::Overloaded && may_fail_over))
+        self.has_time() && (error == ForwardError::NotOwner || (is_lost && may_fail_over))
     }
 
     fn retry_all(&self, all: Everywhere, out: &mut ReplyBuffer) -> Result<Option<Fanout>, WireError> {

@@ -67,14 +67,22 @@ impl Fanout {
 
         let mut fanout = Fanout { commit_waits, ..Fanout::new(origin, FanoutPlan::Whole) };
         let mut fragments = Vec::new();
+        let mut local_bytes = out.len();
         if served > 0 {
             fragments.push(OrderedReply::Have(out.split_off(start)));
         }
 
         for key in &keys[served..] {
+            if local_bytes > node.reply_bytes_max() {
+                return Err(WireError::ReplyTooLarge);
+            }
+
             frame[1] = key;
+            let fragment = fanout.place(node, view, &frame)?;
+            local_bytes += fragment.bytes().len();
+
             // Coalesce adjacent local replies, because a client may request a million keys.
-            match (fanout.place(node, view, &frame)?, fragments.last_mut()) {
+            match (fragment, fragments.last_mut()) {
                 (OrderedReply::Have(more), Some(OrderedReply::Have(bytes))) => bytes.extend_from_slice(&more),
                 (fragment, _) => fragments.push(fragment),
             }
@@ -115,7 +123,8 @@ impl Fanout {
     }
 }
 
-/// Runs the requests for local `keys` until one cannot be served, and appends their replies. Returns the number that ran.
+/// Runs the requests for local `keys` until one cannot be served or the response is too large, and appends their
+/// replies. Returns the number that ran.
 fn run_leading<'a>(
     node: &Node,
     view: &View,
@@ -128,6 +137,10 @@ fn run_leading<'a>(
     let mut ranges = Vec::new();
 
     for (index, key) in keys.iter().enumerate() {
+        if out.len() > node.reply_bytes_max() {
+            return index;
+        }
+
         frame[1] = key;
         bytes.clear();
         ranges.clear();

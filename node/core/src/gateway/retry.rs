@@ -1,9 +1,10 @@
 //! Retry policy for sub-requests.
 //!
-//! A sub-request that did not run is planned again. One that may have run is resent only if it is safe to repeat. Any
-//! other failure becomes an error for the client. `merge.rs` combines the successful replies.
+//! A sub-request that did not run is planned again. One that may have run is resent only if it is a read that is safe to
+//! repeat (`command/repeats.rs`), and if the client has sent no write since, which the read could then see. Any other
+//! failure becomes an error for the client. `merge.rs` combines the successful replies.
 //!
-//! Once an attempt of a write may have run, the request ends with success or with `-TIMEOUT`.
+//! Once a part of a request may have run, no error claims that the request did not.
 
 use super::admit::admit_and_serve;
 use super::serve::Served;
@@ -37,6 +38,8 @@ pub(super) struct CompletedFanout<'a> {
     pub(super) origin: Origin,
     /// See [`Fanout::is_follower`].
     pub(super) is_follower: bool,
+    /// See [`Fanout::is_overtaken`].
+    pub(super) is_overtaken: bool,
 }
 
 impl CompletedFanout<'_> {
@@ -181,7 +184,7 @@ impl CompletedFanout<'_> {
             ForwardError::LinkLost | ForwardError::TimedOut => {
                 (self.may_repeat(sub_request) || is_broken(Rule::WritesRunOnce)) && self.is_replicated(sub_request)
             }
-            ForwardError::Overloaded => false,
+            ForwardError::Overloaded | ForwardError::TooLarge => false,
         }
     }
 
@@ -194,7 +197,7 @@ impl CompletedFanout<'_> {
     fn may_repeat(&self, sub_request: &SubRequest) -> bool {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &sub_request.request);
-        route::may_repeat(self.node.replication(), self.view, self.origin.command, args, self.origin.context.database)
+        !self.is_overtaken && self.origin.command.may_repeat(args)
     }
 
     /// Returns whether the sub-request's partition has a replica that could be promoted.
@@ -224,7 +227,7 @@ impl CompletedFanout<'_> {
 }
 
 impl Fanout {
-    /// Records whether one of the failed sub-requests was a write that may have run.
+    /// Records whether one of the failed sub-requests may have run.
     #[cold]
     pub(super) fn note_unanswered(&mut self, replies: &[Result<Vec<u8>, ForwardError>]) {
         // The sub-requests of other plans are not the client's command, or are never resent.
@@ -235,21 +238,27 @@ impl Fanout {
         let is_unanswered =
             replies.iter().any(|reply| matches!(reply, Err(ForwardError::LinkLost | ForwardError::TimedOut)));
 
-        self.origin.may_have_run |= sends_command && is_unanswered && self.origin.command.may_write();
+        self.origin.may_have_run |= sends_command && is_unanswered;
     }
 }
 
 impl Origin {
-    /// Replaces the reply at `out[start..]` with `-TIMEOUT` if it is any other error.
+    /// Replaces the reply at `out[start..]` if it is an error which implies that the request did not run.
     #[cold]
     pub(super) fn keep_outcome_unknown(&self, out: &mut ReplyBuffer, start: usize) {
         debug_assert!(self.may_have_run, "any other request keeps its error");
 
-        let prefix = self.error_prefix();
-        if out[start..].strip_prefix(prefix).is_some_and(|error| !error.starts_with(b"TIMEOUT ")) {
-            out.truncate(start);
-            self.write_error(&failed_repeat(), out);
-        }
+        let Some(error) = out[start..].strip_prefix(self.error_prefix()) else { return };
+        let truth = match self.command.may_write() {
+            true if !error.starts_with(b"TIMEOUT ") => {
+                WireError::NotConfirmed { reason: "one part got no reply and may have run, and another failed".into() }
+            }
+            false if String::from_utf8_lossy(error).contains("did not run") => failed_repeat(),
+            _ => return,
+        };
+
+        out.truncate(start);
+        self.write_error(&truth, out);
     }
 
     /// Returns whether to close the connection instead of sending `error`, which may come from another node.
@@ -272,9 +281,9 @@ impl Origin {
     }
 }
 
-/// Returns the error for a write that has failed after one of its attempts got no reply.
+/// Returns the error for a read that could not be repeated after one of its attempts got no reply.
 pub(crate) fn failed_repeat() -> WireError {
-    WireError::NotConfirmed { reason: "one attempt got no reply and may have run, and another failed".into() }
+    WireError::ClusterDown { reason: "Hash slot not served: one attempt got no reply, and no node took over".into() }
 }
 
 /// Returns the client's error for a request that got no reply from node `id`.
@@ -291,6 +300,7 @@ pub(crate) fn explain(view: &View, id: Option<NodeId>, error: ForwardError, may_
         ForwardError::Overloaded => WireError::TryAgain {
             reason: format!("too many requests are queued for node {name}: it did not run this one"),
         },
+        ForwardError::TooLarge => WireError::ReplyTooLarge,
         ForwardError::Unreachable => WireError::ClusterDown {
             reason: format!("Hash slot not served: node {name} cannot be reached and did not run the request"),
         },

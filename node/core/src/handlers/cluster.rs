@@ -201,6 +201,7 @@ pub fn cluster_countkeysinslot(context: &mut CommandContext<'_>) -> Result<(), W
     require_cluster(context)?;
     let slot = slot_arg(context.arg(2), "Invalid slot")?;
     let count = match context.view.is_mine(slot) {
+        true if context.node.hides_tagged() => return Err(WireError::NoLease),
         true if context.client.access.database_limits.is_some() => keys_shown(context, slot, KEYS_MAX).len() as u64,
         true => context.node.engine().count_in_slot(slot.number(), 0),
         false => 0,
@@ -215,6 +216,7 @@ pub fn cluster_getkeysinslot(context: &mut CommandContext<'_>) -> Result<(), Wir
     let most = number::parse_integer(context.arg(3)).ok_or(WireError::NotInteger)?;
     let most = usize::try_from(most).map_err(|_| WireError::Other("ERR Invalid slot or number of keys".into()))?;
     let keys = match context.view.owner(slot) {
+        Owner::Me if context.node.hides_tagged() => return Err(WireError::NoLease),
         Owner::Me => keys_shown(context, slot, most.min(KEYS_MAX)),
         Owner::Other(_) | Owner::Down(_) | Owner::Unassigned => Vec::new(),
     };

@@ -31,6 +31,7 @@ pub fn command_count(context: &mut CommandContext<'_>) -> Result<(), WireError> 
 pub fn command_info(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let renames = &context.node.config.renames;
     let names = context.args.from(2);
+    let bytes_max = context.node.reply_bytes_max();
     let reply = &mut context.reply;
     if names.is_empty() {
         all_infos(renames, reply);
@@ -38,6 +39,10 @@ pub fn command_info(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     }
     reply.array(names.len());
     for name in names.iter() {
+        if reply.buffered() > bytes_max {
+            return Err(WireError::ReplyTooLarge);
+        }
+
         match named(renames, name) {
             Some(command) => info(reply, command),
             None => reply.null(),
@@ -57,6 +62,10 @@ pub fn command_docs(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
     context.reply.map(wanted.len());
     for command in wanted {
+        if context.reply.buffered() > context.node.reply_bytes_max() {
+            return Err(WireError::ReplyTooLarge);
+        }
+
         docs(&mut context.reply, command);
     }
     Ok(())

@@ -31,6 +31,9 @@ pub(crate) const PREFETCHING_ARGS: usize = 8;
 /// Maximum number of keys that a command prefetches. More could evict each other from the CPU's cache.
 const PREFETCHED_MAX: usize = 256;
 
+/// Maximum size of a command's reply in a transaction whose reply has already reached its limit.
+const LATE_REPLY_BYTES_MAX: usize = 256;
+
 /// The place and time at which a command runs.
 #[derive(Clone, Copy)]
 pub(crate) struct CallSite<'a> {
@@ -69,6 +72,30 @@ pub(crate) struct Invocation<'a> {
     place: Option<KeyPlace>,
     mode: RunMode,
     defers_events: bool,
+}
+
+/// Runs a command of a transaction that cannot be undone, and whose reply has reached its limit. A read is refused.
+/// Refusing a write would split the transaction, so it runs, and an error replaces its reply if that is large.
+#[cold]
+pub(crate) fn run_beyond_reply_limit(
+    command: &Command,
+    out: &mut ReplyBuffer,
+    run: impl FnOnce(&mut ReplyBuffer) -> Result<(), WireError>,
+) -> Result<(), WireError> {
+    if command.is_read() {
+        return Err(WireError::ReplyTooLarge);
+    }
+
+    let start = out.len();
+    run(out)?;
+    if out.len() - start <= LATE_REPLY_BYTES_MAX {
+        return Ok(());
+    }
+
+    out.truncate(start);
+    Err(WireError::Other(
+        "ERR the command ran, but its result was dropped: the transaction's reply is too large".into(),
+    ))
 }
 
 impl<'a> CallSite<'a> {
@@ -169,7 +196,7 @@ impl<'a> Invocation<'a> {
     #[inline]
     fn needs_guard(&self) -> bool {
         let may_refuse = matches!(self.mode, RunMode::Standalone | RunMode::Admitted);
-        may_refuse && (self.site.view.is_guarded() || self.site.node.is_isolated() || self.flushes())
+        may_refuse && (self.site.view.is_guarded() || self.site.node.hides_tagged() || self.flushes())
     }
 
     #[inline]

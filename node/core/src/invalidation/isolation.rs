@@ -4,8 +4,8 @@
 //! should outlast the election of a metadata leader. They therefore continue for [`FailureTimeout::isolated_reads`]
 //! after the lease, and an invalidation by prefix or key waits equally long after a node is marked down.
 //!
-//! No invalidation completes without a majority of the voters. Reads continue for as long as that majority is known not
-//! to be running.
+//! Nothing extends that time. A refused connection does not prove that the other voters are stopped, because a firewall
+//! can refuse it too.
 //!
 //! [`FailureTimeout::isolated_reads`]: dcache_protocol::FailureTimeout::isolated_reads
 
@@ -44,35 +44,14 @@ impl Isolation {
         *others = SilentNodes { nodes, range_start, since: if is_new { now } else { others.since } };
     }
 
-    /// Notes a lease that follows an expired one. The voters may have been down in between, which lets silent nodes
-    /// continue serving.
+    /// Notes a lease that follows an expired one. The voters may have been down in between, and a silent node of release
+    /// 0.3.0 continues to serve for as long as they are.
     pub fn note_gap(&self, now: Duration) {
         self.others.lock().since = now;
     }
 }
 
 impl Invalidator<'_> {
-    /// Returns the other voters if this node has no lease but is still serving, so that the caller can check whether
-    /// they are running.
-    pub fn voters_to_probe(&self) -> Vec<NodeId> {
-        let now = self.now();
-        let serves_until = self.lease.serves_until();
-        if !self.lease.may_lack_invalidations(now) || serves_until.is_none_or(|until| now >= until) {
-            return Vec::new();
-        }
-
-        self.voters(&self.view()).into_iter().filter(|voter| *voter != self.config.id).collect()
-    }
-
-    /// Reports that `count` voters refused a connection that was attempted at or after `since`.
-    pub fn note_stopped_voters(&self, count: usize, since: Duration) {
-        let voters = self.voters(&self.view()).len();
-        // An invalidation may already have completed if this node had stopped serving.
-        if count * 2 >= voters.max(1) && !self.lease.has_stopped_serving(self.views) {
-            self.lease.extend_isolated_reads(since);
-        }
-    }
-
     /// Returns the time after which no node that is marked down serves reads.
     pub(crate) fn isolated_reads_end(&self) -> Duration {
         let others = self.invalidations.isolation.others.lock();

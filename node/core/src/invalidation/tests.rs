@@ -90,11 +90,14 @@ fn leaseless_node_rejects_invalidations_and_hides_tagged_entries() {
     client.run(&format!("SET {mine}.plain 1"));
     assert_eq!(client.run(&format!("GET {mine}")), "$1\r\n1\r\n");
     cluster.nodes[0].lease.revoke();
-    assert_eq!(client.run(&format!("GET {mine}")), "$-1\r\n");
+    assert!(client.run(&format!("GET {mine}")).starts_with("-CLUSTERDOWN"));
     assert!(client.run("INVALIDATE TAG t").starts_with("-CLUSTERDOWN"));
     pass(Duration::from_secs(10));
     renew(&cluster, 0..1);
-    assert_eq!(client.run(&format!("GET {mine}")), "$-1\r\n", "the node has not caught up on invalidations yet");
+    assert!(
+        client.run(&format!("GET {mine}")).starts_with("-CLUSTERDOWN"),
+        "the node has not caught up on invalidations yet"
+    );
     cluster.exchange_interests();
     assert_eq!(client.run(&format!("GET {mine}")), "$1\r\n1\r\n");
 }

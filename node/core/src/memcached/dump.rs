@@ -8,6 +8,7 @@ use crate::access::permissions::Permissions;
 use crate::node::Node;
 use crate::view::View;
 use dcache_protocol::Slot;
+use dcache_protocol::error::WireError;
 use dcache_protocol::text::escape_word;
 use std::fmt::Write;
 
@@ -55,6 +56,11 @@ impl Dump {
     /// Appends the next batch of lines. Returns `false` once the listing is complete. `restricted` is the client's
     /// user, if that user is restricted to some namespaces.
     pub fn step(&mut self, node: &Node, view: &View, restricted: Option<&Permissions>, out: &mut Vec<u8>) -> bool {
+        if node.hides_tagged() {
+            out.extend_from_slice(super::error_line(&WireError::NoLease).as_bytes());
+            return false;
+        }
+
         let now_ms = node.unix_ms();
         let mut found = Vec::new();
         let is_served = |slot| Slot::new(slot).is_some_and(|slot| view.is_mine(slot));

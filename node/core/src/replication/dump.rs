@@ -201,6 +201,12 @@ impl Replicator<'_> {
     }
 
     fn freeze(&self, dump: &mut Dump) -> DumpStep {
+        // An RDB file has no tags, so an invalidation that this node has missed could not be applied to it later.
+        self.lease.check(self.engine, self.now());
+        if self.lease.hides_tagged(self.engine, self.views) {
+            return DumpStep::Waiting;
+        }
+
         let claim = match dump.barrier.poll(&self.replication.intents, 0..=SLOTS - 1, self.now()) {
             BarrierState::Reached(claim) => claim,
             BarrierState::Queued | BarrierState::Paused => return DumpStep::Waiting,

@@ -133,9 +133,11 @@ impl Replicator<'_> {
             return true;
         }
         let fresh_at = partition.fresh_at.load(Relaxed);
+
+        // A node without a lease hides tagged entries, which the primary may still serve.
         fresh_at > partition.stale_until.load(Relaxed)
             && fresh_at >= micros(now.saturating_sub(max_lag))
-            && !self.lease.is_isolated(self.engine, self.views)
+            && !self.lease.hides_tagged(self.engine, self.views)
     }
 
     /// Sends the freshness queries that are due. Returns `true` while polling is active.

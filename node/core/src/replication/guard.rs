@@ -1,4 +1,4 @@
-//! The consistency checks that surround each command on a replicated partition.
+//! The consistency checks that surround each command on a replicated partition, or on a node without a lease.
 //!
 //! *Before* the command runs, this node must be serving its partitions. Writes and all access to strong namespaces also
 //! require the lease, because another node may be promoted once it expires.
@@ -8,8 +8,9 @@
 //! committed. In a namespace with confirmed reads, a read also waits for all in-sync replicas to confirm that this node
 //! was still the primary after the read.
 //!
-//! Tagged entries are hidden while there is no lease. A strong request that may have missed an entry for that reason is
-//! run again.
+//! Tagged entries are hidden while there is no lease, with or without replicas. A request that could meet one is refused
+//! before it runs. A request that was admitted sees them even if the lease expires meanwhile, because no invalidation
+//! can have completed without this node before the request arrived.
 //!
 //! Reads in eventual namespaces continue without a lease, because they do not promise the latest write. They stop when
 //! the node is isolated (`lease.rs`), or when they would exceed the namespace's bound on staleness.
@@ -18,15 +19,15 @@
 
 use super::commit_wait::{CommitState, CommitWait};
 use super::{ANY_REPLICA, CONFIRM, MINORITY, Partition, Replication, Replicator, STRONG, is_settled};
-use crate::command::{self, Command};
+use crate::command::{self, Command, InternalFlags};
 use crate::lease::Lease;
 use crate::view::{Published, View};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::Engine;
 use dcache_keyspace::KeyPlace;
-use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
+use dcache_protocol::{Consistency, PartitionId};
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -36,9 +37,6 @@ use std::time::Duration;
 pub(crate) struct StrongKeys {
     first: Option<GuardedKey>,
     more: Vec<GuardedKey>,
-    /// Identifies the period during which tagged entries were visible when the command started. See
-    /// [`dcache_engine::Invalidations::shown_since`].
-    shown_since: Option<u64>,
     /// The partitions that the command reads in eventual namespaces.
     read: Option<PartitionId>,
     more_read: Vec<PartitionId>,
@@ -119,6 +117,10 @@ impl GuardedRequest<'_> {
         debug_assert!(begun.first.is_none() && begun.read.is_none(), "a request begins once");
 
         Replication::begin_command();
+        if self.engine.invalidations().hides() {
+            self.check_without_lease()?;
+        }
+
         if let [spec] = self.command.keys
             && let Some(place) = self.place
             && let Some(key) = self.args.get(1)
@@ -136,14 +138,41 @@ impl GuardedRequest<'_> {
         Ok(())
     }
 
+    /// Refuses a request that needs the lease, or that could meet a hidden entry.
+    #[cold]
+    pub fn check_without_lease(&self) -> Result<(), WireError> {
+        // The lease may have been renewed since the batch began.
+        self.lease.check(self.engine, self.now);
+        if !self.lease.hides_tagged(self.engine, self.views) {
+            return Ok(());
+        }
+
+        let has_undeclared_keys =
+            self.command.lists_keys() || self.command.internal_flags.has(InternalFlags::BY_PATTERN);
+        if has_undeclared_keys {
+            return Err(WireError::NoLease);
+        }
+
+        let is_isolated = self.lease.is_isolated(self.engine, self.views);
+        for key in command::keys_of(self.command, self.args) {
+            let namespace = self.view.namespace(self.view.namespace_of(self.database, key));
+            let needs_lease = self.command.is_write() || namespace.consistency == Consistency::Strong;
+            let is_refused = is_isolated || (needs_lease && !is_broken(Rule::ServesUnderLease));
+            if is_refused && !namespace.minority_writes {
+                return Err(WireError::NoLease);
+            }
+
+            let slot = self.view.slot_in(self.database, key);
+            if self.engine.lock(slot.number()).is_hidden(self.database, key) {
+                return Err(WireError::NoLease);
+            }
+        }
+        Ok(())
+    }
+
     #[inline]
     fn begin_key(&self, key: &[u8], place: KeyPlace, begun: &mut StrongKeys) -> Result<(), WireError> {
         let partition = self.view.partition_of(place.slot);
-        if self.lease.is_isolated(self.engine, self.views)
-            && !self.view.namespace(self.view.namespace_of(self.database, key)).minority_writes
-        {
-            return Err(WireError::NoLease);
-        }
         if !self.view.is_replicated(partition) {
             // Only the write log can block such a partition.
             let kind = || self.replication.kind(self.view.namespace_of(self.database, key));
@@ -200,12 +229,6 @@ impl GuardedRequest<'_> {
         }
 
         if is_strong {
-            if begun.first.is_none() && !is_broken(Rule::ServesUnderLease) {
-                // The lease may have been renewed since the batch began, or may have expired since the request arrived.
-                self.lease.check(self.engine, self.now);
-                begun.shown_since = Some(self.engine.invalidations().shown_since().ok_or(WireError::NoLease)?);
-            }
-
             let is_confirmed = kind & CONFIRM != 0;
             let key = GuardedKey { partition, term, hash: place.hash, is_confirmed };
             match begun.first {
@@ -246,15 +269,6 @@ impl GuardedRequest<'_> {
             if !were_served || !replication.is_numbered_as(self.view) {
                 return Err(WireError::NotServing);
             }
-        }
-
-        // Retry if tagged entries were hidden during a read, because the miss could later turn into a hit. A write that
-        // treated a hidden entry as missing has replaced it, which is equivalent to an eviction.
-        if !has_recorded
-            && begun.shown_since.is_some()
-            && begun.shown_since != self.engine.invalidations().shown_since()
-        {
-            return Err(WireError::NotServing);
         }
 
         for key in begun.first.iter().chain(&begun.more) {

@@ -9,7 +9,7 @@
 
 use super::coordinator::{Part, Round, may_be_torn, poll_batches};
 use super::plan::Plan;
-use super::retry::{AbortCause, Retries, check_still_awaited};
+use super::retry::{AbortCause, Retries, check_still_awaited, not_repeated};
 use super::tasks::{RoundContext, Task};
 use crate::clients::memory::BufferCharge;
 use crate::command::{self, Command, Gateway, InternalFlags, keys_of};
@@ -20,7 +20,6 @@ use crate::isolation::{Spread, Writes, may_not_fit};
 use crate::job::{Job, JobState};
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::reply_buffer::ReplyBuffer;
-use crate::route;
 use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::error::WireError;
@@ -43,8 +42,6 @@ pub(crate) struct AtomicRequest {
     is_transaction: bool,
     only_reads: bool,
     attempt: Option<Attempt>,
-    /// The error that replaces any other, because an earlier attempt may have taken effect.
-    doubt: Option<WireError>,
 }
 
 struct Attempt {
@@ -56,8 +53,6 @@ struct Attempt {
     /// `None` for a read without intents.
     round: Option<Round>,
     began: Duration,
-    /// Whether running its writes twice does no harm.
-    is_repeatable: bool,
     /// The expected memory of the replies if they are large, and a reference that counts this attempt as such.
     large_replies: Option<(BufferCharge, Arc<()>)>,
 }
@@ -70,7 +65,6 @@ struct Survey {
     written: Writes,
     writes: bool,
     flushes: bool,
-    is_repeatable: bool,
     /// Whether a node could reject its part for lack of memory.
     may_not_fit: bool,
 }
@@ -116,7 +110,6 @@ impl AtomicRequest {
             is_transaction: false,
             only_reads: false,
             attempt: None,
-            doubt: None,
         }
     }
 
@@ -130,7 +123,6 @@ impl AtomicRequest {
             self.is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
             if !self.is_transaction {
                 let command = command::resolve(args)?;
-                survey.is_repeatable = route::may_repeat(cx.node.replication(), view, command, args, database);
                 return survey.add(cx, database, command, args, &request.bytes);
             }
 
@@ -147,12 +139,29 @@ impl AtomicRequest {
         surveyed.unwrap_or(Err(WireError::Syntax)).map(|()| survey)
     }
 
+    /// Returns whether one of the request's commands can be expensive enough to make a node fail.
+    #[cold]
+    fn may_amplify(&self, cx: &RoundContext<'_>) -> bool {
+        let request = self.job.request();
+        let amplifies = |args: Args<'_>| command::find(args).is_some_and(|command| command.may_amplify(args));
+
+        let found = with_args(&request.bytes, |args| {
+            if !self.is_transaction {
+                return amplifies(args);
+            }
+
+            let (_, mut requests) = transaction::parts_of(cx.view.database(request.context.database % DATABASES), args);
+            requests.any(|request| with_args(request, amplifies) == Some(true))
+        });
+        found == Some(true)
+    }
+
     /// Plans the next attempt, or returns `None` if it must wait.
     fn begin(&mut self, cx: &RoundContext<'_>) -> Result<Option<Attempt>, WireError> {
         if !self.retries.is_due(cx) || (self.only_reads && lacks_buffer_space(cx)) {
             return Ok(None);
         }
-        let Survey { plan, spread, written, writes, flushes, is_repeatable, may_not_fit } = self.survey(cx)?;
+        let Survey { plan, spread, written, writes, flushes, may_not_fit } = self.survey(cx)?;
         self.only_reads = !writes;
         if self.only_reads && lacks_buffer_space(cx) {
             return Ok(None);
@@ -190,16 +199,7 @@ impl AtomicRequest {
         let locks = if locks_first { plan.locking_parts(cx.view) } else { Vec::new() };
 
         let header = self.job.request().header(cx.view, plan.covers_nodes());
-        Ok(Some(Attempt {
-            plan,
-            header,
-            mode: (locking, timing),
-            locks,
-            round,
-            began: cx.now,
-            is_repeatable,
-            large_replies: None,
-        }))
+        Ok(Some(Attempt { plan, header, mode: (locking, timing), locks, round, began: cx.now, large_replies: None }))
     }
 
     /// Returns the reply, or `None` while the request is in progress.
@@ -209,7 +209,7 @@ impl AtomicRequest {
                 self.attempt = self.begin(cx)?;
             }
             let Some(attempt) = &mut self.attempt else { return Ok(None) };
-            let Some(result) = attempt.poll(cx, self.is_transaction, &mut self.doubt) else {
+            let Some(result) = attempt.poll(cx, self.is_transaction) else {
                 attempt.charge_replies(cx);
                 return Ok(None);
             };
@@ -228,6 +228,9 @@ impl AtomicRequest {
                 }
                 Err(abort_cause) => abort_cause,
             };
+            if abort_cause.may_be_crash() && self.may_amplify(cx) {
+                return Err(not_repeated());
+            }
 
             self.may_read_unlocked &= abort_cause != AbortCause::Conflict;
             self.may_undo &= abort_cause != AbortCause::CannotUndo;
@@ -239,19 +242,13 @@ impl AtomicRequest {
 impl Task for AtomicRequest {
     fn poll(&mut self, cx: &RoundContext<'_>) -> bool {
         let Some(result) = self.advance(cx).transpose() else { return false };
-        let result = result.map_err(|error| self.doubt.take().unwrap_or(error));
         self.job.complete(result.map_or_else(JobState::Refused, JobState::Finished));
         true
     }
 }
 
 impl Attempt {
-    fn poll(
-        &mut self,
-        cx: &RoundContext<'_>,
-        is_transaction: bool,
-        doubt: &mut Option<WireError>,
-    ) -> Option<Result<ReplyBuffer, AbortCause>> {
+    fn poll(&mut self, cx: &RoundContext<'_>, is_transaction: bool) -> Option<Result<ReplyBuffer, AbortCause>> {
         let version = self.header.context.version;
         let is_tentative = self.mode.1 == Timing::Tentative;
         let Some(round) = &mut self.round else {
@@ -286,6 +283,9 @@ impl Attempt {
             if !is_tentative {
                 round.take_deferred(cx, &mut self.plan.parts);
             }
+            if !self.plan.writes() && exceeds_reply_limit(cx, &self.plan.parts) {
+                return Some(Err(AbortCause::Failed(WireError::ReplyTooLarge)));
+            }
             if is_transaction {
                 Reply::new(&mut bytes, version).array(self.plan.len());
             }
@@ -299,10 +299,6 @@ impl Attempt {
             None if !round.is_overdue(cx) => return None,
             Some(Cut::ABORT) if round.doubt.is_none() => round.abort_cause.take().unwrap_or(AbortCause::Abandoned),
             _ if !self.plan.writes() => AbortCause::Abandoned,
-            Some(_) if self.is_repeatable => {
-                *doubt = Some(round.unconfirmed(cx));
-                AbortCause::Abandoned
-            }
             _ => AbortCause::Failed(round.unconfirmed(cx)),
         }))
     }
@@ -326,6 +322,10 @@ impl Attempt {
             return Err(AbortCause::Conflict);
         }
 
+        if exceeds_reply_limit(cx, &self.plan.parts) {
+            return Err(AbortCause::Failed(WireError::ReplyTooLarge));
+        }
+
         self.merge_unlocked(cx).ok_or(AbortCause::Conflict)
     }
 
@@ -336,6 +336,12 @@ impl Attempt {
         self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {})?;
         Some(reply)
     }
+}
+
+/// Returns whether the nodes' replies are too large to be merged. As on one node, the largest part does not count.
+fn exceeds_reply_limit(cx: &RoundContext<'_>, parts: &[Part]) -> bool {
+    let sizes = || parts.iter().map(|part| part.replies().len());
+    sizes().sum::<usize>() - sizes().max().unwrap_or(0) > cx.node.reply_bytes_max()
 }
 
 /// Returns whether a read must wait, because others are still collecting large replies and the buffers are full.

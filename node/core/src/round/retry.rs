@@ -28,6 +28,14 @@ pub(crate) enum AbortCause {
 }
 
 impl AbortCause {
+    /// Returns whether a node may have failed while it ran the round's calls.
+    pub fn may_be_crash(&self) -> bool {
+        matches!(
+            self,
+            AbortCause::Abandoned | AbortCause::Unanswered(_, ForwardError::LinkLost | ForwardError::TimedOut)
+        )
+    }
+
     /// Returns the reason why a node did not accept a message, or `None` if it did.
     pub fn of(node: NodeId, result: &Result<Response, ForwardError>) -> Option<AbortCause> {
         let response = match result {
@@ -44,6 +52,12 @@ impl AbortCause {
             Status::Open | Status::Promised | Status::Decided(_) | Status::Ended(_) => AbortCause::Abandoned,
         })
     }
+}
+
+/// Returns the error for an aborted request that is not repeated, because it may have made a node fail.
+pub(crate) fn not_repeated() -> WireError {
+    let reason = "Hash slot not served: a node did not reply, and the request changed nothing";
+    WireError::ClusterDown { reason: reason.into() }
 }
 
 /// Fails if another node has forwarded `job`, and its link has closed or this node may have been marked down since. The

@@ -67,7 +67,7 @@ pub(crate) struct ParsedRequest {
     /// `None` if the request matches no entry in the command table. The error is reported when it runs.
     pub command: Option<&'static Command>,
     pub place: Option<KeyPlace>,
-    /// Whether this is a write that was forwarded in a pipeline, got no reply, and is about to be repeated.
+    /// Whether this is a read that was forwarded in a pipeline, got no reply, and is about to be repeated.
     pub may_have_run: bool,
     /// Whether the input calls the command by a new name. Only the arguments have the original one, so the request's
     /// bytes must not be passed on.

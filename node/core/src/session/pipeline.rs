@@ -9,7 +9,7 @@ use super::plain::Common;
 use super::request::Request;
 use super::survey::{Unit, Way};
 use super::{OUTPUT_BYTES_MAX, Replies, Session, Step};
-use crate::command::{Command, Gateway, keys_of};
+use crate::command::{Command, Gateway};
 use crate::commit::message::{CALL_HEADER_BYTES, Call, unit_index};
 use crate::gateway::{self, Fanout};
 use crate::job::{Job, JobState};
@@ -20,7 +20,6 @@ use crate::round::coordinator::Part;
 use crate::round::pipeline::{Needs, PipelineReplies, Run, UNITS_MAX};
 use crate::round::plan::{Plan, Unread};
 use crate::round::tasks::RoundContext;
-use crate::route;
 use crate::sub_request::ForwardError;
 use crate::view::View;
 use dcache_protocol::NodeId;
@@ -29,7 +28,6 @@ use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,17 +77,6 @@ enum Forwarded {
     Fixed(&'static [u8]),
     /// The request may have run. Holds its node, if it has only one.
     Unknown(Option<NodeId>),
-}
-
-/// The keys that later units write, by their hashes. They decide whether an earlier unit may be repeated.
-#[derive(Default)]
-struct LaterWrites {
-    /// The keys of the writes that have or may have run. A repeated read could see them.
-    any: BTreeSet<u64>,
-    /// The keys of those that a repeated write must not overwrite, because they have a reply or other keys.
-    lasting: BTreeSet<u64>,
-    /// Whether one of the writes is a script, which may use keys that it does not declare.
-    has_script: bool,
 }
 
 /// The result of [`Session::run_pipelined`].
@@ -311,7 +298,7 @@ impl Session {
 
         let complete = self.match_replies(common, sent, replies.attempted);
         if sent.results.iter().any(|result| matches!(result, Forwarded::Unknown(_))) {
-            self.choose_repeats(common, sent, input);
+            self.choose_repeats(sent, input);
         }
         self.count_results(common, sent, input);
 
@@ -402,52 +389,36 @@ impl Session {
         is_whole.then_some(Forwarded::Merged(start..merged.len()))
     }
 
-    /// Lets the units with an unknown outcome run again in the ordinary way, if that does no harm.
+    /// Lets the reads with an unknown outcome run again in the ordinary way, if they are safe to repeat. Those before a
+    /// write that has or may have run are not, because they could see it.
     #[cold]
-    fn choose_repeats(&mut self, common: &Common<'_>, sent: &mut Sent, input: &[u8]) {
-        let Common { node, view, .. } = *common;
-        let database = self.state.context.database;
+    fn choose_repeats(&mut self, sent: &mut Sent, input: &[u8]) {
         let requests: Vec<_> = self.batch.remaining(input).take(sent.results.len()).collect();
 
         let mut places = Vec::new();
         let mut end = 0;
         for unit in &sent.units {
-            places.push((unit, end..end + unit.requests));
+            places.push(end..end + unit.requests);
             end += unit.requests;
         }
 
-        let mut later = LaterWrites::default();
-        let mut repeated_writes = Vec::new();
-        for (unit, at) in places.into_iter().rev().filter(|(_, at)| at.end <= requests.len()) {
+        let mut repeated = Vec::new();
+        for at in places.into_iter().rev().filter(|at| at.end <= requests.len()) {
             let commands = requests[at.clone()].iter().filter(|(parsed, ..)| parsed.place.is_some());
-            let commands = commands.filter_map(|(parsed, args, _)| Some((parsed.command?, *args)));
-            let hashes = |(command, args)| keys_of(command, args).map(|key| node.engine().hash(database, key));
-
-            let writes = commands.clone().filter(|(command, _)| command.may_write());
-            let written: Vec<u64> = writes.flat_map(hashes).collect();
-            let is_harmless = |(command, args)| route::may_repeat(node.replication(), view, command, args, database);
-            let is_repeatable = written.is_empty() || (!unit.is_transaction() && commands.clone().all(is_harmless));
-
-            let overtaking = if written.is_empty() { &later.any } else { &later.lasting };
-            let is_script = commands.clone().any(|(command, _)| command.gateway == Gateway::Script);
-            let may_share_keys = later.has_script || (is_script && !overtaking.is_empty());
-            let is_overtaken = may_share_keys || commands.flat_map(hashes).any(|hash| overtaking.contains(&hash));
+            let mut commands = commands.filter_map(|(parsed, args, _)| Some((parsed.command?, *args)));
 
             match sent.results[at.end - 1] {
-                Forwarded::NotRun => continue,
-                Forwarded::Unknown(_) if is_repeatable && !is_overtaken => {
-                    repeated_writes.extend((!written.is_empty()).then_some(at.start));
+                Forwarded::NotRun => {}
+                _ if commands.clone().any(|(command, _)| command.may_write()) => break,
+                Forwarded::Unknown(_) if commands.all(|(command, args)| command.may_repeat(args)) => {
+                    repeated.push(at.start);
                     sent.results[at].fill(Forwarded::NotRun);
                 }
-                // Overwriting its only key is the same as if it had not run.
-                Forwarded::Unknown(_) if !unit.is_compound => {}
-                _ => later.lasting.extend(&written),
+                _ => {}
             }
-            later.has_script |= is_script && !written.is_empty();
-            later.any.extend(written);
         }
 
-        for offset in repeated_writes {
+        for offset in repeated {
             self.batch.mark_unanswered(offset);
         }
     }

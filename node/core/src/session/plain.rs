@@ -103,7 +103,7 @@ impl Session {
 
         client.command.store(u32::from(command.id) + 1, Relaxed);
         let version = state.context.version;
-        let is_guarded = view.has_replicas() || node.is_isolated() || node.replication().write_log.is_in_use();
+        let is_guarded = view.has_replicas() || node.hides_tagged() || node.replication().write_log.is_in_use();
 
         loop {
             let (parsed, args) = self.batch.request(&input[*consumed..]);

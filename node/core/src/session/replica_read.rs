@@ -45,6 +45,11 @@ impl Request<'_> {
     }
 
     fn zone_reader(&self, command: &'static Command, state: &ClientState) -> Option<ZoneReader<'_>> {
+        // If a replica fails, the primary gets the request next.
+        if command.draws_with_repetition(self.args) {
+            return None;
+        }
+
         ZoneReader::new(
             self.node,
             self.view,

@@ -448,7 +448,9 @@ impl Request<'_> {
     }
 
     pub(super) fn fail(&self, error: &WireError, state: &ClientState, out: &mut Vec<u8>) {
-        let unknown = self.parsed.may_have_run.then(gateway::failed_repeat);
+        let denies_run = matches!(error, WireError::NotServing | WireError::NoLease);
+        let unknown = (self.parsed.may_have_run && denies_run).then(gateway::failed_repeat);
+
         let start = out.len();
         Reply::new(out, state.context.version).error(unknown.as_ref().unwrap_or(error));
         self.node.record_error(self.worker, &out[start..], self.parsed.command, state.client.as_deref());

@@ -165,9 +165,9 @@ impl Survey<'_> {
         // A short request can create a huge string, and the owner could not foresee the size of its reads.
         let is_unbounded = self.needs.may_grow && !may_grow_string(command) && !command.is_absolute(args);
 
-        // Only the ordinary path turns the errors of a repeated write into `-TIMEOUT`, and forwards a renamed command
-        // under its original name.
-        let is_ordinary = parsed.may_have_run || parsed.is_renamed;
+        // Only the ordinary path knows whether a lost read may be repeated and how to report its failure, and forwards a
+        // renamed command under its original name.
+        let is_ordinary = parsed.may_have_run || parsed.is_renamed || command.draws_with_repetition(args);
         let is_refused = is_ordinary || is_denied || is_outdated || is_unbounded || self.bytes > BYTES_MAX;
         (!is_refused).then_some(command)
     }

@@ -11,6 +11,7 @@
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
 use crate::command::{Command, Gateway, Gather, InternalFlags, keys_of, written_keys};
+use crate::handlers::run::run_beyond_reply_limit;
 use crate::isolation::{LARGE_BYTES, is_refusal, is_undone};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
@@ -59,7 +60,7 @@ impl LocalTransaction<'_> {
     /// Runs the transaction and appends the reply to `EXEC`. On error, no data has changed and nothing is appended.
     pub fn run(&self, out: &mut ReplyBuffer, run_one: &mut RunOne<'_>) -> Result<(), WireError> {
         if !self.is_all_served() {
-            return Err(WireError::NotServing);
+            return Err(if self.node.hides_tagged() { WireError::NoLease } else { WireError::NotServing });
         }
 
         let is_unchanged =
@@ -175,8 +176,8 @@ impl LocalTransaction<'_> {
         Ok(())
     }
 
-    /// Runs one request and records its stats. Returns an error if the node refuses it and the transaction can be undone,
-    /// or if this node does not currently serve the keys and `may_restart` is set.
+    /// Runs one request and records its stats. Returns an error if the transaction can be undone and the node refuses the
+    /// request or the reply is too large, or if this node does not currently serve the keys and `may_restart` is set.
     fn run_one(
         &self,
         queued: &QueuedRequest<'_>,
@@ -187,7 +188,16 @@ impl LocalTransaction<'_> {
         let start = out.checkpoint();
         let began = self.node.now();
         let stats = self.node.stats().worker(self.worker);
-        if let Err(error) = run_one(queued, out) {
+
+        let ran = if out.len() <= self.node.reply_bytes_max() {
+            run_one(queued, out)
+        } else if may_restart || dcache_engine::saves_undo() {
+            return Err(discarded(&WireError::ReplyTooLarge));
+        } else {
+            run_beyond_reply_limit(queued.command, out, |out| run_one(queued, out))
+        };
+
+        if let Err(error) = ran {
             out.truncate(start.offset);
             let mut reply = Reply::new(out, self.version);
             match error {
@@ -235,11 +245,20 @@ impl LocalTransaction<'_> {
             if command.gateway == Gateway::Everywhere(Gather::Cursor) && !self.can_scan(command, database) {
                 return false;
             }
+            if self.node.hides_tagged() && !self.runs_without_lease(command, args, database) {
+                return false;
+            }
 
             let slots = keys_of(command, args).map(|key| view.slot_in(database, key));
             command.gateway == Gateway::Broadcast || slots.chain(route::implied_slot(command, database)).all(serves)
         };
         self.watched.iter().all(|(database, key, _)| serves(view.slot_in(*database, key))) && self.all(is_served)
+    }
+
+    #[cold]
+    fn runs_without_lease(&self, command: &'static Command, args: Args<'_>, database: u16) -> bool {
+        let request = self.node.replicator().guard(self.view, self.node.now(), command, args, database, None);
+        command.gateway == Gateway::Broadcast || request.check_without_lease().is_ok()
     }
 
     /// Returns whether this node serves every partition of its own that a `SCAN` may read.

@@ -150,6 +150,18 @@ impl Guard<'_> {
         Ok(true)
     }
 
+    /// Returns whether `key` has an entry that must not be served, because this node may have missed its invalidation.
+    ///
+    /// Lookups still find such an entry. The caller refuses the request instead, so that it never runs as if the key
+    /// were absent.
+    pub fn is_hidden(&mut self, database: u16, key: &[u8]) -> bool {
+        let hash = self.hash(database, key);
+        let Some(found) = self.stripe.find(self.slot, hash, database, key) else { return false };
+
+        let bytes = self.stripe.bytes_at(found.word);
+        self.stripe.is_hidden(bytes, &found.layout) && !self.stripe.is_dead(bytes, &found.layout)
+    }
+
     /// Checks an entry against the invalidation records. Returns its current location if the lookup should continue, or
     /// else the final lookup result.
     ///
@@ -167,7 +179,7 @@ impl Guard<'_> {
         let there = (purpose == LookupPurpose::Change).then_some(found);
         let expires_at_ms = found.layout.expires_at_ms(bytes);
         match self.stripe.verdict(bytes, &found.layout) {
-            Validity::Lives if !self.stripe.is_hidden(bytes, &found.layout) => {
+            Validity::Lives => {
                 self.stripe.renew_moved(found.word);
                 Ok(found)
             }

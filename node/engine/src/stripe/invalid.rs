@@ -85,11 +85,10 @@ impl Stripe {
             && (is_tagged() || !self.named_tags(layout.database(bytes), &bytes[layout.key()]).is_empty())
     }
 
-    /// Returns whether an entry is invalidated, soft-invalidated or hidden.
+    /// Returns whether an entry is invalidated or soft-invalidated.
     #[inline]
     pub fn is_invalid(&self, bytes: &[u8], layout: &Layout) -> bool {
-        (layout.has_tags() || self.affects_all_entries())
-            && (self.verdict(bytes, layout) != Validity::Lives || self.is_hidden(bytes, layout))
+        self.verdict(bytes, layout) != Validity::Lives
     }
 
     #[inline]

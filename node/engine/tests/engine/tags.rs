@@ -175,9 +175,11 @@ fn tagged_entries_hide_while_invalidations_may_be_missing() {
     set(&engine, "tagged", text, Some(&["t"]));
     set(&engine, "plain", text, None);
     engine.invalidations().hide(true);
-    assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
+    let is_hidden = |key: &str| engine.lock(slot_of(key.as_bytes())).is_hidden(0, key.as_bytes());
+    assert_eq!(["tagged", "plain", "missing"].map(is_hidden), [true, false, false]);
+    assert!(has(&engine, "tagged"), "a hidden entry is not absent");
     engine.invalidations().hide(false);
-    assert!(has(&engine, "tagged"), "hiding does not remove the entry");
+    assert!(!is_hidden("tagged"));
     engine.invalidations().invalidate_all_tagged(0);
     assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
 }

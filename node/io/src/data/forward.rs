@@ -69,6 +69,8 @@ pub struct OpenFanout {
     fanout: Option<Box<Fanout>>,
     replies: Vec<Option<SubReply>>,
     missing: usize,
+    /// The bytes of replies that may still be collected. `None` once they have exceeded the limit of one reply.
+    budget_bytes: Option<usize>,
     is_barrier: bool,
     notify: Arc<TaskNotify>,
 }
@@ -128,6 +130,21 @@ impl OpenFanout {
     }
 
     fn set_reply(&mut self, index: usize, reply: SubReply) {
+        if let Ok(reply) = &reply
+            && self.missing > 1
+        {
+            self.budget_bytes = self.budget_bytes.and_then(|left| left.checked_sub(reply.len()));
+        }
+
+        self.store_reply(index, reply);
+        if self.budget_bytes.is_none() && self.missing > 0 {
+            for index in 0..self.replies.len() {
+                self.store_reply(index, Err(ForwardError::TooLarge));
+            }
+        }
+    }
+
+    fn store_reply(&mut self, index: usize, reply: SubReply) {
         if let Some(place) = self.replies.get_mut(index)
             && place.is_none()
         {
@@ -168,6 +185,7 @@ impl Links {
             fanout: None,
             replies: (0..count).map(|_| None).collect(),
             missing: count,
+            budget_bytes: Some(worker.shared.core.reply_bytes_max()),
             notify,
         }));
 
@@ -207,6 +225,7 @@ impl Links {
             fanout: None,
             replies: vec![None],
             missing: 1,
+            budget_bytes: Some(usize::MAX),
             is_barrier: false,
             notify: notify.clone(),
         }));
@@ -444,6 +463,9 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
         }
     };
 
+    // Requests that have been reported as unconfirmed must not be delivered long after the link was abandoned.
+    crate::sys::sockets::discard_on_close(stream.stream())?;
+
     let has_shut_down = || worker.shared.core.view().has_shut_down(to);
     let shut_down = || io::Error::new(io::ErrorKind::ConnectionAborted, "the node has shut down");
     // A stopping node waits only for links that were open before it was marked down.
@@ -583,6 +605,7 @@ mod tests {
     fn overdue_script_does_not_break_link() {
         let link = Link { forward_timeout: dcache_protocol::FailureTimeout::DEFAULT.forward(), ..Link::default() };
         let fanout = Rc::new(RefCell::new(OpenFanout {
+            budget_bytes: Some(usize::MAX),
             fanout: None,
             replies: vec![None, None],
             missing: 2,

@@ -482,6 +482,10 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
 
+    if !claim.only_ids {
+        check_repeated_ids(context, &mut guard, &ids)?;
+    }
+
     let reserve = claim_bytes(if claim.forces { ids.len() } else { 0 }, consumer);
     let mut bytes = Vec::new();
     let events = |(is_new, _): &(bool, usize)| when(*is_new, &["xgroup-createconsumer"]);
@@ -504,6 +508,22 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
 
     context.reply.array(taken);
     context.reply.raw(&bytes);
+    Ok(())
+}
+
+/// Fails if the reply to `XCLAIM` could be too large because `ids` name an entry again.
+fn check_repeated_ids(context: &Context<'_>, guard: &mut Guard<'_>, ids: &[StreamId]) -> Result<(), WireError> {
+    let entry = guard.peek(context.database, context.arg(1), context.now_ms);
+    let Some(stream) = entry.as_ref().and_then(|entry| entry.value().as_stream()) else { return Ok(()) };
+
+    let mut budget = context.reply_budget();
+    let mut seen = std::collections::BTreeSet::new();
+    let mut encoded = Vec::new();
+    for entry in ids.iter().filter(|id| !seen.insert(**id)).filter_map(|id| stream.get(*id)) {
+        encoded.clear();
+        put_entry(&mut Reply::new(&mut encoded, context.reply.version()), entry);
+        budget.spend(encoded.len())?;
+    }
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 use std::time::Duration;
 
 /// The end of the `NOGROUP` error of `XREADGROUP`.
@@ -257,6 +257,7 @@ pub fn xread(context: &mut Context<'_>) -> Result<(), WireError> {
     let options = ReadOptions::parse(context, false)?;
     let froms = options.froms(context)?;
 
+    let mut budget = context.reply_budget();
     let mut found = Vec::new();
     for (key, from) in options.keys.iter().zip(&froms) {
         let From::Behind(id) = from else { continue };
@@ -270,6 +271,7 @@ pub fn xread(context: &mut Context<'_>) -> Result<(), WireError> {
         let mut bytes = Vec::new();
         let mut reply = Reply::new(&mut bytes, context.reply.version());
         put_entries(&mut reply, stream.range(start..=StreamId::MAX).take(options.count));
+        budget.spend(bytes.len())?;
         found.push((*key, bytes));
     }
 
@@ -310,6 +312,7 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
     let options = ReadOptions::parse(context, true)?;
     let froms = options.froms(context)?;
     let Some((group, consumer)) = options.group else { return Err(WireError::Syntax) };
+    check_repeated_streams(context, &options.keys)?;
 
     let mut found = Vec::new();
     let mut missing = None;
@@ -366,6 +369,20 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
     }
 
     write_reply(context, &options, &froms, &found);
+    Ok(())
+}
+
+/// Fails if the reply could be too large because `keys` name a stream again, which may return all of it each time. A group
+/// read cannot fail once it has delivered entries.
+fn check_repeated_streams(context: &Context<'_>, keys: &[&[u8]]) -> Result<(), WireError> {
+    let mut budget = context.reply_budget();
+    let mut seen = BTreeSet::new();
+
+    for key in keys.iter().filter(|key| keys.len() > 1 && !seen.insert(**key)) {
+        let mut guard = context.lock(key);
+        let entry = guard.peek(context.database, key, context.now_ms);
+        budget.spend(entry.map_or(0, |entry| entry.kind_and_bytes().1 as usize))?;
+    }
     Ok(())
 }
 

@@ -6,23 +6,17 @@
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Peers, Response};
 use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
-use dcache_node_io::data::dial;
 use dcache_node_io::state::watchdog::Thread;
-use dcache_node_io::sys::tasks::{self, join_all};
+use dcache_node_io::sys::tasks;
 use dcache_node_io::sys::{process, timers};
 use dcache_protocol::level::BUSY_NOTICES;
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
-
-/// Interval at which a node without a lease checks whether the voters are running.
-const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 
 /// A message from another thread to the heartbeat thread.
 pub enum HeartbeatInput {
@@ -43,17 +37,8 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
     let pending = RefCell::new(BTreeMap::<u64, oneshot::Sender<Option<Epoch>>>::new());
     let mut next_request_id = 0;
     let mut outputs = Vec::new();
-    let mut probed_at = process::monotonic();
 
     loop {
-        if process::monotonic() >= probed_at + PROBE_INTERVAL {
-            probed_at = process::monotonic();
-            let voters = cluster.shared.core.invalidator().voters_to_probe();
-            if !voters.is_empty() {
-                tasks::spawn(probe(cluster.clone(), voters));
-            }
-        }
-
         let wait = machine.next_tick().saturating_sub(process::monotonic());
         let due = timers::before(Instant::now() + wait, machine.early());
         let input = tokio::select! {
@@ -181,20 +166,6 @@ async fn send(cluster: Arc<Cluster>, peers: Arc<Peers>, to: NodeId) {
     } else {
         cluster.shared.book.missed(to, &address);
     }
-}
-
-/// Counts the voters whose host refuses connections to the peer port, which shows that they are stopped and not just
-/// unreachable.
-async fn probe(cluster: Arc<Cluster>, voters: Vec<NodeId>) {
-    let since = process::monotonic();
-    let timeout = cluster.shared.failure_timeout();
-    let addresses = voters.into_iter().filter_map(|voter| cluster.shared.book.peer_address(voter));
-    let attempts = addresses.map(|address| async move {
-        dial::connect(&address, timeout).await.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
-    });
-
-    let stopped = join_all(attempts).await.into_iter().filter(|is_refused| *is_refused).count();
-    cluster.shared.core.invalidator().note_stopped_voters(stopped, since);
 }
 
 async fn confirm(cluster: Arc<Cluster>, round: u64) {

@@ -502,19 +502,8 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    /// Reads a key while every node has its lease. A node without one hides tagged values, which is not a loss.
     async fn read(&self, key: &str) -> Result<Option<u64>, String> {
-        let shown_since = || -> Option<Vec<u64>> {
-            let of_node = |node| self.world.process(node)?.core.engine().invalidations().shown_since();
-            self.world.nodes().map(of_node).collect()
-        };
-        loop {
-            self.until("every node has a lease", || shown_since().is_some()).await?;
-            let (before, reply) = (shown_since(), self.request(&["GET", key]).await?);
-            if before == shown_since() {
-                return Ok(value_of(&reply));
-            }
-        }
+        Ok(value_of(&self.request(&["GET", key]).await?))
     }
 
     /// Checks that a node that is cut off serves no value that has been invalidated.

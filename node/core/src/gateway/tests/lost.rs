@@ -113,6 +113,7 @@ fn cluster_wide_commands_name_the_down_node() {
         "-CLUSTERDOWN node n2 is down: its keys were skipped, but the command ran on all other nodes\r\n"
     );
     assert_eq!([0, 2].map(|n: usize| cluster.nodes[n].items()), [0, 0]);
+    assert_eq!(client.call(&["RANDOMKEY"]), expected, "the missing node may have keys");
 }
 
 #[test]
@@ -390,7 +391,7 @@ fn replicated() -> dcache_cluster::metadata::Metadata {
 }
 
 #[test]
-fn failover_retries_only_idempotent_requests() {
+fn failover_repeats_only_ordinary_reads() {
     for replicas in [false, true] {
         let cluster = Cluster::new(3);
         let mut metadata = if replicas { replicated() } else { fixture::metadata(3) };
@@ -415,9 +416,17 @@ fn failover_retries_only_idempotent_requests() {
         for (request, may_run_twice) in [
             (format!("GET {key}"), true),
             (format!("GET {strong}"), true),
-            (format!("SET {key} v"), true),
-            (format!("SET {key} v PX 1000"), true),
-            (format!("SETEX {key} 10 v"), true),
+            (format!("HGETALL {key}"), true),
+            (format!("HMGET {key} a b"), true),
+            (format!("SRANDMEMBER {key} 10"), true),
+            (format!("SRANDMEMBER {key} -10"), false),
+            (format!("HRANDFIELD {key} -10 WITHVALUES"), false),
+            (format!("HMGET {key} a a"), false),
+            (format!("MGET {key} {key}"), false),
+            (format!("SORT_RO {key}"), false),
+            (format!("SET {key} v"), false),
+            (format!("SET {key} v PX 1000"), false),
+            (format!("SETEX {key} 10 v"), false),
             (format!("SET {strong} v"), false),
             (format!("SET {key} v NX"), false),
             (format!("SET {key} v GET"), false),
@@ -428,7 +437,7 @@ fn failover_retries_only_idempotent_requests() {
             (format!("EVAL return(1) 1 {key}"), false),
             (format!("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 1 {key}"), false),
             (format!("FCALL name 1 {key}"), false),
-            (format!("EVAL_RO return(1) 1 {key}"), true),
+            (format!("EVAL_RO return(1) 1 {key}"), false),
         ] {
             assert_eq!(retries(&request, ForwardError::Unreachable), replicas, "{request}");
             assert!(!retries(&request, ForwardError::Overloaded), "{request}");
@@ -440,65 +449,72 @@ fn failover_retries_only_idempotent_requests() {
 }
 
 #[test]
-fn failed_repeat_of_a_write_stays_unconfirmed() {
-    let key = key_of(1, 3, 0);
-    let refusals = [
-        Err(ForwardError::Unreachable),
-        Err(ForwardError::NotOwner),
-        Err(ForwardError::Overloaded),
-        Ok(format!("-{}\r\n", WireError::OutOfMemory).into_bytes()),
-        Ok(format!("-{}\r\n", WireError::TooFewReplicas).into_bytes()),
-    ];
-
-    for last in refusals {
-        for (args, is_write) in [(vec!["SET", &key, "v"], true), (vec!["GET", &key], false)] {
-            let cluster = Cluster::new(3);
-            cluster.publish(&replicated());
-            let mut client = gateway(&cluster);
-            let mut out = Vec::new();
-
-            let first = open(&mut client, &args);
-            let outcome = first.finish(&client.node, vec![Err(ForwardError::LinkLost)], &mut out);
-            let FanoutOutcome::Again(repeat) = outcome else { panic!("{outcome:?}") };
-            fixture::pass(client.node.failure_timeout().gateway_retry());
-            repeat.finish(&client.node, vec![last.clone()], &mut out);
-
-            assert!(out.starts_with(b"-"), "{args:?} {last:?}");
-            assert_eq!(out.starts_with(b"-TIMEOUT "), is_write, "{args:?} {last:?}");
-        }
-    }
-}
-
-#[test]
-fn failed_repeat_of_a_pipeline_stays_unconfirmed() {
-    // The repeated writes are forwarded and fail, or are rejected at once.
-    for is_marked_down in [false, true] {
+fn failed_repeat_does_not_deny_the_first_attempt() {
+    for last in [ForwardError::Unreachable, ForwardError::NotOwner, ForwardError::Overloaded] {
         let cluster = Cluster::new(3);
         cluster.publish(&replicated());
         let mut client = gateway(&cluster);
-        let key = key_of(1, 3, 0);
-        let input = format!("SET {key} 1\r\nSET {key} 2\r\nSET {key} 3\r\n");
+        let mut out = Vec::new();
 
-        let step = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new()).step;
-        let Step::Forward(fanout) = step else { panic!("{step:?}") };
-        cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
-        assert_eq!(client.finish(*fanout), "");
+        let first = open(&mut client, &["GET", &key_of(1, 3, 0)]);
+        let outcome = first.finish(&client.node, vec![Err(ForwardError::LinkLost)], &mut out);
+        let FanoutOutcome::Again(repeat) = outcome else { panic!("{outcome:?}") };
+        fixture::pass(client.node.failure_timeout().gateway_retry());
+        repeat.finish(&client.node, vec![Err(last)], &mut out);
 
-        cluster.broken.borrow_mut().insert(id(1), ForwardError::Unreachable);
-        if is_marked_down {
-            let mut metadata = replicated();
-            metadata.nodes.get_mut(&id(1)).expect("a member").state = NodeState::Down;
-            metadata.epoch.0 += 1;
-            cluster.publish(&metadata);
-        }
-
-        let replies = String::from_utf8(client.send(input.as_bytes())).expect("text");
-        assert_eq!(replies.lines().filter(|reply| reply.starts_with("-TIMEOUT ")).count(), 3, "{replies}");
+        assert_eq!(out, format!("-{}\r\n", failed_repeat()).as_bytes(), "{last:?}");
     }
 }
 
 #[test]
-fn failed_repeat_of_memcached_flush_stays_unconfirmed() {
+fn read_is_not_repeated_after_a_later_write() {
+    let key = key_of(1, 3, 0);
+    for (later, is_repeated) in [(vec!["GET", &key], true), (vec!["SET", &key, "later"], false)] {
+        let cluster = Cluster::new(3);
+        cluster.publish(&replicated());
+        let mut client = gateway(&cluster);
+
+        let read = open(&mut client, &["GET", &key]);
+        let _later = open(&mut client, &later);
+        let outcome = read.finish(&client.node, vec![Err(ForwardError::LinkLost)], &mut Vec::new());
+        assert_eq!(matches!(outcome, FanoutOutcome::Again(_)), is_repeated, "{later:?}");
+    }
+}
+
+#[test]
+fn lost_pipeline_repeats_only_its_trailing_reads() {
+    let cluster = Cluster::new(3);
+    cluster.publish(&replicated());
+    let mut client = gateway(&cluster);
+    let key = key_of(1, 3, 0);
+    let input = format!("GET {key}\r\nSET {key} 1\r\nSET {key} 2\r\nGET {key}\r\n");
+
+    let step = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new()).step;
+    let Step::Forward(fanout) = step else { panic!("{step:?}") };
+    cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
+    assert_eq!(client.finish(*fanout), "");
+    cluster.broken.borrow_mut().clear();
+
+    let replies = String::from_utf8(client.send(input.as_bytes())).expect("text");
+    let codes: Vec<&str> = replies.lines().filter_map(|reply| reply.split(' ').next()).collect();
+    assert_eq!(codes, ["-CLUSTERDOWN", "-TIMEOUT", "-TIMEOUT", "$-1"]);
+}
+
+#[test]
+fn round_does_not_repeat_an_amplified_read() {
+    let cluster = Cluster::new(3);
+    cluster.publish(&replicated());
+    let mut client = gateway(&cluster);
+    let [there, other] = [1, 2].map(|node| key_of(node, 3, 0));
+
+    cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
+    let fanout = client.start(&["MGET", &there, &there, &other]);
+    let reply = finish_in_steps(&mut client, fanout);
+    assert_eq!(reply, format!("-{}|", crate::round::retry::not_repeated()));
+}
+
+#[test]
+fn unanswered_flush_is_not_repeated() {
     let cluster = Cluster::new(3);
     let mut metadata = fixture::metadata(3);
     for partition in metadata.table.iter_mut() {
@@ -511,9 +527,8 @@ fn failed_repeat_of_memcached_flush_stays_unconfirmed() {
     let step = client.session.advance(&client.node, b"flush_all\r\n", &mut out).step;
     let Step::Forward(first) = step else { panic!("{step:?}") };
     let outcome = first.finish(&client.node, vec![Err(ForwardError::LinkLost)], &mut out);
-    let FanoutOutcome::Again(repeat) = outcome else { panic!("{outcome:?}") };
-    repeat.finish(&client.node, vec![Err(ForwardError::Overloaded)], &mut out);
 
+    assert!(matches!(outcome, FanoutOutcome::Done(..)), "{outcome:?}");
     assert!(out.starts_with(b"SERVER_ERROR TIMEOUT "), "{}", String::from_utf8_lossy(&out));
 }
 

@@ -32,8 +32,7 @@ impl Node {
             self.replication().reads_in_zone(view.namespace_of(database, key))
                 && self.replicator().is_fresh(partition_of(key), max_lag, now)
         };
-        // A node without a lease hides tagged entries, which the primary may still serve.
-        let may_serve = || keys_of(command, args).all(is_fresh) && !self.engine().invalidations().hides();
+        let may_serve = || keys_of(command, args).all(is_fresh);
         // Versions only increase, so their sum changes with any of them.
         let version = || -> Option<u64> {
             keys_of(command, args).map(|key| self.replication().replica_version(partition_of(key))).sum()

@@ -141,25 +141,10 @@ fn prefix_invalidation_outlasts_an_isolated_node() {
     trio.lose_last();
     assert_eq!(trio.run(2, &format!("GET {key}")), HIT, "reads outlast the lease");
     assert_eq!(trio.run(0, "INVALIDATE PREFIX key:"), OK);
-    assert!(trio.cluster.nodes[2].is_isolated());
+    assert!(trio.run(2, &format!("GET {key}")).starts_with("-CLUSTERDOWN"));
     pass(Duration::from_secs(2));
     trio.return_last();
     assert_eq!(trio.run(2, &format!("GET {key}")), MISS);
-}
-
-#[test]
-fn reads_continue_while_most_voters_are_stopped() {
-    let trio = Trio::new();
-    let node = &trio.cluster.nodes[2];
-    pass(HOUR);
-    for (stopped, is_isolated) in [(2, false), (1, true), (2, true)] {
-        for _ in 0..5 {
-            node.invalidator().note_stopped_voters(stopped, node.monotonic());
-            pass(Duration::from_secs(1));
-            node.maintain(0, 1);
-        }
-        assert_eq!(node.is_isolated(), is_isolated, "{stopped}");
-    }
 }
 
 #[test]

@@ -38,7 +38,7 @@ impl Notifier<'_> {
     /// Returns `true` if other nodes cannot have marked this process down.
     pub(crate) fn has_lease(&self, view: &View) -> bool {
         let is_granted = || self.lease.was_granted(self.now());
-        let may_serve_before_first = || self.lease.is_first() && !self.lease.has_stopped_serving(self.views);
+        let may_serve_before_first = || self.lease.may_serve_before_first(self.views);
 
         self.is_member(view) && (view.nodes().len() == 1 || is_granted() || may_serve_before_first())
     }

@@ -88,7 +88,6 @@ impl Driver {
 
         let units = pipelines.concat();
         let permits = self.permits();
-        let unknown = Outcome::Unknown;
         let mut concurrent = Vec::new();
         for ((client, pipeline), (outcomes, span)) in clients.iter().zip(pipelines).zip(&results) {
             for (position, (unit, outcome)) in pipeline.iter().zip(outcomes).enumerate() {
@@ -101,9 +100,6 @@ impl Driver {
                 }
                 if !self.may_see_a_part(unit, &units) {
                     concurrent.push(Concurrent { unit, outcome, context, position: Some(position) });
-                }
-                if self.may_run_twice(unit, outcome) {
-                    concurrent.push(Concurrent { unit, outcome: &unknown, context, position: None });
                 }
             }
         }
@@ -198,20 +194,6 @@ impl Driver {
 
         let may_use_replica = read.form != Form::Transaction && !read.writes();
         may_use_replica && read.keys.iter().any(|key| is_on_replicas(key) && is_written(key))
-    }
-
-    /// Returns whether the gateway may have repeated a write whose reply was lost, so that another unit can run between
-    /// the attempts ("one key" and "Did a failed write happen?" in `guarantees.md`).
-    fn may_run_twice(&self, unit: &Unit, outcome: &Outcome) -> bool {
-        let command = &unit.commands[0];
-        let is_unconditional = match &*command[0] {
-            "SET" => command.len() == 3 || (command.len() == 5 && command[3] == "PX"),
-            name => matches!(name, "SETEX" | "PSETEX" | "MSET"),
-        };
-        let is_eventual = unit.keys.iter().all(|key| self.causes.spec(*key).consistency == Consistency::Eventual);
-        let may_have_run = !matches!(outcome, Outcome::Refused(_));
-
-        unit.form == Form::Command && is_unconditional && is_eventual && may_have_run && self.causes.is_interrupted()
     }
 
     /// Reads the keys of `units` in one transaction. If one of them may still take effect, the next audit does so.
