@@ -18,7 +18,9 @@ x-node: &node
   tmpfs: [/tmp]
   environment:
     DCACHE_MEMORY: 256MiB
-    DCACHE_INSECURE: 'true'
+    DCACHE_ALLOW_ANONYMOUS: 'true'
+    # The first node to start generates the secret, and the others read it from the same volume.
+    DCACHE_CLUSTER_SECRET_FILE: /var/lib/dcache-shared/cluster.secret
   healthcheck:
     # The image has no HTTP client.
     test: [CMD, bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/7401 && printf "GET /readyz HTTP/1.0\r\n\r\n" >&3 && grep -qx ready <&3']
@@ -30,17 +32,17 @@ services:
     <<: *node
     command: node start --name node1 --announce node1 --join node2:7402 --join node3:7402
     ports: ['127.0.0.1:6379:6379', '127.0.0.1:7401:7401']
-    volumes: ['node1:/var/lib/dcache']
+    volumes: ['node1:/var/lib/dcache', 'shared:/var/lib/dcache-shared']
   node2:
     <<: *node
     command: node start --name node2 --announce node2 --join node1:7402 --join node3:7402
     ports: ['127.0.0.1:6380:6379', '127.0.0.1:7411:7401']
-    volumes: ['node2:/var/lib/dcache']
+    volumes: ['node2:/var/lib/dcache', 'shared:/var/lib/dcache-shared']
   node3:
     <<: *node
     command: node start --name node3 --announce node3 --join node1:7402 --join node2:7402
     ports: ['127.0.0.1:6381:6379', '127.0.0.1:7421:7401']
-    volumes: ['node3:/var/lib/dcache']
+    volumes: ['node3:/var/lib/dcache', 'shared:/var/lib/dcache-shared']
   # Forms the cluster. Running it again changes nothing.
   init:
     <<: *image
@@ -55,6 +57,7 @@ services:
         dcache --endpoint node1:7401 cluster init --file /tmp/cluster.yaml --yes
 
 volumes:
+  shared:
   node1:
   node2:
   node3:

@@ -2,13 +2,14 @@
 #
 # A three-node cluster that forms automatically and supports rolling updates without losing keys:
 #
+#   kubectl create secret generic dcache-cluster-secret --from-literal=secret="$(openssl rand -hex 32)"
 #   kubectl apply -f kubernetes.yaml
 #   kubectl rollout status statefulset/dcache
 #   kubectl exec dcache-0 -- dcache cluster status
 #
 # Set your image below (see cli/package/Containerfile). Redis clients in the same Kubernetes namespace connect to dcache:6379.
 ---
-# Peer connections are unencrypted until `dcache cluster secure` has run, and without a password every caller is an administrator.
+# Without a password, every caller is an administrator.
 # This policy limits the peer port to the nodes, and the other ports to this Kubernetes namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -85,7 +86,7 @@ kind: StatefulSet
 metadata:
   name: dcache
   labels: {app: dcache}
-  annotations: {checksum/pod: "80273bfcafc4ab23"}
+  annotations: {checksum/pod: "5300c63afdb3459d"}
 spec:
   serviceName: dcache-nodes
   replicas: 3
@@ -130,7 +131,8 @@ spec:
             # Seed address for joining, and for reconnecting after all pods have new addresses.
             - {name: DCACHE_JOIN, value: 'dcache-nodes:7402'}
             - {name: DCACHE_MEMORY, value: "60%"}
-            - {name: DCACHE_INSECURE, value: 'true'}
+            - {name: DCACHE_CLUSTER_SECRET_FILE, value: /etc/dcache/cluster/secret}
+            - {name: DCACHE_ALLOW_ANONYMOUS, value: 'true'}
           ports:
             - {name: gateway, containerPort: 6379}
             - {name: cluster, containerPort: 7400}
@@ -159,8 +161,14 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/dcache}
             - {name: tmp, mountPath: /tmp}
+            - {name: cluster-secret, mountPath: /etc/dcache/cluster, readOnly: true}
       volumes:
         - {name: tmp, emptyDir: {sizeLimit: 1Gi}}
+        - name: cluster-secret
+          secret:
+            secretName: "dcache-cluster-secret"
+            items: [{key: "secret", path: secret}]
+            defaultMode: 0440
   volumeClaimTemplates:
     - metadata:
         name: data

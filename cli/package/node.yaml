@@ -67,14 +67,20 @@ memory: 40%
 # Omit this on the nodes that you pass to `dcache cluster init`.
 #join: [cache-a2.internal:7402, cache-a3.internal:7402]
 
-# File with the output of `dcache cluster token create`. Needed once, to join a cluster with encrypted peer connections.
+# File with the secret that lets nodes form and join a cluster. Give every machine a copy of the same file, which only the
+# node's user can read. To create one: openssl rand -hex 32
+#cluster-secret-file: /etc/dcache/cluster.secret
+
+# File with the output of `dcache cluster token create`. Needed once, to join a cluster without its secret.
 #token-file: /etc/dcache/join.token
 
-# Accept remote clients without a password and remote nodes without encryption. Use only on a trusted network.
+# Serve remote clients and operators without a login while no password is set. Use only on a trusted network.
+#allow-anonymous: false
+
+# Like allow-anonymous, and also let any node form or join a cluster, with unencrypted peer connections.
 #insecure: false
 
-# File with the initial password of the user `default`, on one line. Applied at the first start; later, the node warns if
-# it is not the password in effect.
+# File with the password of the user `default`, on one line. Applied whenever it has changed since the last start.
 #password-file: /etc/dcache/password
 
 # --- Storage and logs

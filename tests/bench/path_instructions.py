@@ -2,7 +2,8 @@
 """Counts the instructions of unpipelined requests in real nodes, from socket to socket. Needs valgrind.
 
 The counts cover the workers and script threads of both nodes of a cluster, without the kernel. Work that follows the clock is left
-out, because valgrind slows the requests. With --check, fails if a count exceeds the one in README.md by more than 10 %."""
+out, because valgrind slows the requests, and so is peer TLS.
+With --check, fails if a count exceeds the one in README.md by more than 10 %."""
 
 import argparse
 import os
@@ -33,7 +34,7 @@ def start_cluster(dcache, home, cleanup, replicas=0):
     wrapper.chmod(0o755)
     nodes = []
     for name in ("n1", "n2"):
-        nodes.append(Node(str(wrapper), str(home), name, 256, "--workers", "1"))
+        nodes.append(Node(str(wrapper), str(home), name, 256, "--workers", "1", "--insecure"))
         cleanup.callback(nodes[-1].process.wait)
         cleanup.callback(nodes[-1].process.kill)
     members = ", ".join(f"{{peers: '{node.peers}'}}" for node in nodes)

@@ -61,14 +61,13 @@ fn remote_nodes_join_by_token_without_insecure_flag() {
     let start = |place: usize, args: &[&str]| {
         let peers = format!("{}:7402", nets[place].host(With::Peers));
         let name = format!("n{}", place + 1);
-        Node::start_at(&home, &name, inside(place), ["127.0.0.1", "127.0.0.1", "127.0.0.1", &peers], args)
+
+        // Each machine has a secret of its own.
+        let secret = home.path().join(format!("{name}.secret"));
+        let args = [args, &["--cluster-secret-file", secret.to_str().unwrap()]].concat();
+        Node::start_at(&home, &name, inside(place), ["127.0.0.1", "127.0.0.1", "127.0.0.1", &peers], &args)
     };
     let first = start(0, &[]);
-    assert!(
-        first.log().contains("cannot connect until peer connections are encrypted: dcache cluster secure"),
-        "{}",
-        first.log()
-    );
     let request = |args: &[&str]| run(inside(0).args(["--endpoint", &first.control, "--yes"]).args(args));
     let ok = |args: &[&str]| {
         let outcome = request(args);
@@ -80,13 +79,12 @@ fn remote_nodes_join_by_token_without_insecure_flag() {
     let second = start(1, &[]);
     let both = format!("name: two\nnodes: [\"{}\", \"{}\"]\n", first.peers, second.peers);
     let refused = request(&["cluster", "init", "-f", home.file("two.yaml", both).to_str().unwrap()]);
-    assert!(refused.code != 0 && refused.stderr.contains("started without --insecure"), "{refused:?}");
+    assert!(refused.code != 0 && refused.stderr.contains("different cluster secrets"), "{refused:?}");
     send("TERM", second.process.id());
     drop(second);
 
     let alone = format!("name: one\npartitions: 32\nnodes: [\"{}\"]\n", first.peers);
     ok(&["cluster", "init", "-f", home.file("one.yaml", alone).to_str().unwrap()]);
-    ok(&["cluster", "secure"]);
     let token = home.file("join.token", ok(&["cluster", "token", "create"]).stdout);
     let second = start(1, &["--join", &first.peers, "--token-file", token.to_str().unwrap()]);
     wait_until("it is added", || (request(&["cluster", "add"]).code == 0).then_some(()));

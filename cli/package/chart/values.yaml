@@ -30,6 +30,11 @@ auth:
   existingSecret: ''       # holds the password of the user `default`; if empty, one is generated and kept
   key: password
 
+# The secret with which nodes form and join the cluster. They then authenticate each other with mTLS.
+clusterSecret:
+  existingSecret: ''       # holds at least 16 random bytes; if empty, one is generated
+  key: secret
+
 tls:
   existingSecret: ''       # holds tls.crt, tls.key and ca.crt; enables TLS
   mode: required           # or optional; the control API port always accepts both, for the probes

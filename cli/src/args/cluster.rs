@@ -44,9 +44,9 @@ pub enum ClusterVerb {
     Upgrade(ClusterUpgrade),
     /// Perform a rolling restart
     Restart(ClusterRestart),
-    /// Enable mutual TLS between nodes, without downtime
+    /// Enable mutual TLS between nodes that run with --insecure, without downtime
     Secure(ClusterSecure),
-    /// Manage join tokens, which new nodes need once peer connections are encrypted
+    /// Manage join tokens, which admit nodes that do not have the cluster secret
     #[command(subcommand, disable_help_subcommand = true)]
     Token(ClusterToken),
     /// List the local clusters on this machine, with their process ids

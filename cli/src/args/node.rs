@@ -211,20 +211,28 @@ pub struct NodeStart {
     #[arg(long, env = "DCACHE_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
     pub join: Vec<String>,
 
-    /// File containing a join token from `dcache cluster token create`, needed if the cluster encrypts peer connections
+    /// File containing a join token from `dcache cluster token create`, to join without the cluster secret
     #[arg(long, visible_alias = "join-token-file", env = "DCACHE_JOIN_TOKEN_FILE", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub token_file: Option<PathBuf>,
+
+    /// File containing the secret that lets nodes form and join a cluster; created if it does not exist [default: one that
+    /// this account's nodes share]
+    #[arg(long, env = "DCACHE_CLUSTER_SECRET_FILE", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub cluster_secret_file: Option<PathBuf>,
 
     /// Directory for the node's identity and the cluster metadata [default: a directory named after the node]
     #[arg(long, env = "DCACHE_DATA_DIR", value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub data_dir: Option<PathBuf>,
 
-    /// Allow remote clients without a login, and unencrypted peer and control API connections; use only on a trusted
-    /// network
+    /// Serve remote clients and operators without a login while no password is set; use only on a trusted network
+    #[arg(long, env = "DCACHE_ALLOW_ANONYMOUS", value_parser = switch)]
+    pub allow_anonymous: bool,
+
+    /// Like --allow-anonymous, and also let any node form or join a cluster, with unencrypted peer connections
     #[arg(long, env = "DCACHE_INSECURE", value_parser = switch)]
     pub insecure: bool,
 
-    /// File containing the initial password of the `default` user on one line; applies only at the first start
+    /// File containing the password of the `default` user on one line; applies if it has changed since the last start
     #[arg(long, env = "DCACHE_PASSWORD_FILE", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub password_file: Option<PathBuf>,
 

@@ -116,7 +116,10 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
             ("dcache node start", "start a local node with the default configuration"),
             ("dcache node start --redis-conf redis.conf", "start with the configuration and keys of Redis"),
             ("dcache node start -f node.yaml --check", "validate the configuration file"),
-            ("dcache node start --join 10.0.1.12:7402 --listen 10.0.1.11:7400 --insecure", "join an existing cluster"),
+            (
+                "dcache node start --join 10.0.1.12:7402 --bind 10.0.1.11 --cluster-secret-file secret",
+                "join an existing cluster",
+            ),
         ],
     ),
     (

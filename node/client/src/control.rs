@@ -56,6 +56,8 @@ pub struct Control {
     known: Arc<Mutex<KnownEndpoints>>,
     watcher: Option<Watcher>,
     login: Option<Login>,
+    /// Returns the token for an endpoint, given as `HOST:PORT`, if there is no login.
+    token_for: fn(&str) -> Option<String>,
 }
 
 /// One attempt of one request, as passed to the callback of [`Control::watched`].
@@ -150,7 +152,7 @@ impl Control {
             responded_at: None,
             failure_timeout: None,
         }));
-        Ok(Control { http, timeout, scales_timeout: false, known, watcher: None, login: None })
+        Ok(Control { http, timeout, scales_timeout: false, known, watcher: None, login: None, token_for: |_| None })
     }
 
     /// Sets a callback that is invoked for every attempt.
@@ -161,6 +163,11 @@ impl Control {
     /// Sets the credentials. They are sent to every endpoint, including those learned later.
     pub fn logged_in(self, login: Option<Login>) -> Control {
         Control { login, ..self }
+    }
+
+    /// Sets a function that finds a token for a single endpoint, given as `HOST:PORT`. It applies if there is no login.
+    pub fn with_endpoint_tokens(self, token_for: fn(&str) -> Option<String>) -> Control {
+        Control { token_for, ..self }
     }
 
     /// Sets the timeout. The known endpoints remain shared with other clones.
@@ -385,6 +392,8 @@ impl Control {
         let mut request = self.http.request(method.clone(), &url);
         if let Some(login) = &self.login {
             request = login.show(request);
+        } else if let Some(token) = (self.token_for)(&short(endpoint)) {
+            request = Login::Token(token).show(request);
         }
         if !body.is_empty() {
             request = request.header("content-type", "application/json").body(body.clone());

@@ -3,6 +3,7 @@
 //!
 //! Everything here is either read-mostly or a single atomic value.
 
+pub mod account_token;
 pub mod admin_token;
 pub mod api_queue;
 pub mod buffers;
@@ -18,6 +19,7 @@ pub use buffers::Buffers;
 
 use crate::net::tls::ListenerTls;
 use crate::net::tls::links::LinkTls;
+use crate::net::tls::secret::ClusterSecret;
 use crate::persist::Store;
 use crate::telemetry::SpanCounts;
 use crate::telemetry::audit::Audit;
@@ -25,6 +27,7 @@ use admin_token::AdminToken;
 use api_queue::ApiRequests;
 use dcache_core::ListenerKind;
 use dcache_protocol::sort::ColdCollect;
+use dcache_protocol::tls::TlsMode;
 use dcache_protocol::{Addresses, FailureTimeout, NodeId};
 use parking_lot::RwLock;
 use replica_links::ReplicationLinks;
@@ -57,6 +60,8 @@ pub struct Shared {
     pub tls: Option<Arc<ListenerTls>>,
     /// TLS state of peer connections.
     pub links: Arc<LinkTls>,
+    /// The secret that authenticates nodes without a certificate.
+    pub secret: ClusterSecret,
     /// The outgoing replication links.
     pub replication_links: ReplicationLinks,
     /// The bytes exchanged with each zone.
@@ -69,12 +74,20 @@ pub struct Shared {
     pub watchdog: Watchdog,
     /// The shutdown signal.
     pub stop: watch::Receiver<StopPhase>,
-    /// Whether `--insecure` is set, which allows remote clients while no password is configured.
+    /// Whether `--insecure` is set, so that peers need no credential until the cluster is secured.
     pub is_insecure: bool,
+    /// Whether this node may take part in a cluster whose peer connections are not encrypted yet.
+    pub tolerates_unencrypted_cluster: bool,
+    /// Whether remote clients and operators are served while no password is set.
+    pub allows_anonymous: bool,
     /// Whether `protected-mode no` admits remote gateway clients without a password.
     pub is_gateway_open: bool,
     /// Whether gateway connections close after their next reply, so that Sentinel clients leave a stopping node.
     pub is_shedding: std::sync::atomic::AtomicBool,
+    /// Whether the ports that Redis would not have refuse even local callers that have no credential.
+    pub guards_extra_ports: bool,
+    /// The token that passes that guard while no password is set.
+    pub account_token: Option<AdminToken>,
     /// The token that grants local admin access to the control API.
     pub admin_token: AdminToken,
     /// The audit log.
@@ -97,16 +110,17 @@ impl Shared {
         let view = self.core.view();
         match view.metadata.is_formed() {
             true => view.metadata.admits(node),
-            false => self.book.peer_address(node).is_some(),
+            false => node == self.id || self.book.peer_address(node).is_some(),
         }
     }
 
     /// Fails if the peer of an open link is no longer a cluster member. `node` is `None` for an unencrypted link, whose
-    /// peer is unauthenticated and always passes.
+    /// peer is unauthenticated and passes until the cluster requires TLS.
     pub fn still_admits(&self, node: Option<NodeId>) -> io::Result<()> {
-        match node.is_none_or(|node| self.is_of_cluster(node)) {
-            true => Ok(()),
-            false => Err(io::Error::other("the peer is no longer a cluster member")),
+        match node {
+            Some(node) if !self.is_of_cluster(node) => Err(io::Error::other("the peer is no longer a cluster member")),
+            None if self.links.mode() == TlsMode::Required => Err(io::Error::other("the cluster now requires TLS")),
+            _ => Ok(()),
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A standalone node applies each command immediately and stores the result in `node.json`. A cluster member commits
 //! commands through the metadata log (`node/raft`). In both cases the result reaches the control state machine as
-//! [`ControlInput::Committed`]. See `cluster/bootstrap.rs` for forming and joining a cluster, and
+//! [`ControlInput::Committed`]. See `cluster/bootstrap.rs` and `cluster/join.rs` for forming and joining a cluster, and
 //! `cluster/query/status.rs` for collecting stats from all nodes.
 
 pub mod apply;
@@ -10,6 +10,7 @@ pub mod bootstrap;
 mod capacity;
 pub mod catch_up;
 pub mod certificates;
+pub mod configured_users;
 pub mod control_loop;
 pub mod degraded;
 pub mod disk_recovery;
@@ -17,6 +18,8 @@ pub mod enroll;
 pub mod event_log;
 pub mod failback;
 pub mod heartbeat;
+mod introduction;
+mod join;
 mod join_failures;
 pub mod listener;
 pub mod node_file;
@@ -34,8 +37,10 @@ pub mod systemd;
 pub mod warnings;
 
 use crate::config::data_dir::{Identity, KnownMembership};
+use bootstrap::Adoption;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::heartbeat::AddressHints;
+use dcache_cluster::metadata::users::{Users, find};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_core::PartitionStats;
 use dcache_node_io::error::ConfigError;
@@ -46,6 +51,7 @@ use dcache_node_io::telemetry;
 use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::LinkKind;
+use dcache_protocol::user::DEFAULT_USER;
 use dcache_protocol::{Addresses, Epoch, Incarnation, LEVEL, NodeId, NodeRecord};
 use node_file::SharedIdentity;
 use operations::snapshots::threads::DirectoryThreads;
@@ -91,6 +97,8 @@ pub struct Cluster {
     pub(crate) is_leaving: AtomicBool,
     /// Whether the dump of a Redis configuration is being imported.
     pub(crate) is_importing: AtomicBool,
+    /// Whether the users of this node's configuration may still have to be applied to the cluster.
+    pub(crate) has_pending_users: AtomicBool,
     /// The advertised address of the Sentinel port, if it is enabled.
     pub(crate) sentinel: std::sync::OnceLock<String>,
     /// The absolute path of the Unix socket for Redis clients, if there is one.
@@ -164,6 +172,7 @@ impl Cluster {
             p99_rise_us: Mutex::default(),
             is_leaving: AtomicBool::new(false),
             is_importing: AtomicBool::new(false),
+            has_pending_users: AtomicBool::new(false),
             sentinel: Default::default(),
             socket: Default::default(),
             wants_failback: AtomicBool::new(true),
@@ -205,6 +214,10 @@ impl Cluster {
         let incarnation = self.shared.core.config().incarnation;
         if metadata.nodes.get(&self.shared.id).is_some_and(|me| me.incarnation == incarnation) {
             self.was_registered.store(true, Ordering::Relaxed);
+        }
+
+        if metadata.is_formed() {
+            self.note_needs_login(needs_login(&metadata.users));
         }
 
         self.config_warnings(&metadata);
@@ -423,13 +436,10 @@ impl Cluster {
                 self.on_heartbeat(cluster_id, node).await
             }
             Call::Propose { command } => self.propose_here(command).await,
-            Call::Identify => {
-                let items = self.with_engine(|cluster| cluster.shared.core.items()).await;
-                Response::Identity(PeerIdentity { known: self.known(), items, ..self.identify() })
-            }
+            Call::Identify => Response::Identity(self.identify_fully().await),
             Call::Adopt { cluster_id, cluster_name, known, drop_keys, failure_timeout } => {
-                match self.adopt(KnownMembership { cluster_id, cluster_name, failure_timeout }, known, drop_keys).await
-                {
+                let membership = KnownMembership { cluster_id, cluster_name, failure_timeout };
+                match self.adopt(Adoption { membership, known, drop_keys, enrollment: None }).await {
                     Ok(()) => Response::Adopted,
                     Err(error) => Response::Failed(error),
                 }
@@ -552,6 +562,12 @@ impl Cluster {
         }
     }
 
+    /// Returns this node's identity, with the addresses of other nodes and the number of its keys.
+    async fn identify_fully(self: &Arc<Cluster>) -> PeerIdentity {
+        let items = self.with_engine(|cluster| cluster.shared.core.items()).await;
+        PeerIdentity { known: self.known(), items, ..self.identify() }
+    }
+
     /// Runs `work`, which takes the engine's locks, on a blocking thread. A long command can hold those locks for
     /// seconds, and must not stop Raft or the health probes.
     pub(crate) async fn with_engine<T: Send + 'static>(
@@ -580,6 +596,11 @@ impl Cluster {
             ops_a_second,
         }
     }
+}
+
+/// Returns whether a client must log in, because the `default` user has a password or is disabled.
+pub fn needs_login(users: &Users) -> bool {
+    find(users, DEFAULT_USER).is_some_and(|user| !(user.rules.is_open && user.rules.is_on))
 }
 
 pub fn internal(message: String) -> ApiError {

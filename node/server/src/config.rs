@@ -87,11 +87,15 @@ pub struct StartOptions {
     pub join: Vec<String>,
     /// File that contains the join token.
     pub token_file: Option<PathBuf>,
+    /// File that contains the cluster secret.
+    pub cluster_secret_file: Option<PathBuf>,
     /// Path of the data directory.
     pub data_dir: Option<PathBuf>,
-    /// Trust the network: accept remote clients without a password and remote peers without TLS.
+    /// Trust the network: accept remote clients without a password, and peers without a credential.
     pub insecure: Option<bool>,
-    /// File that contains the initial password of the `default` user.
+    /// Accept remote clients and operators while no password is set.
+    pub allow_anonymous: Option<bool>,
+    /// File that contains the password of the `default` user.
     pub password_file: Option<PathBuf>,
     /// Enable the `DEBUG` command.
     pub debug_commands: Option<bool>,
@@ -154,11 +158,15 @@ pub struct Config {
     pub join: Vec<String>,
     /// File that contains the join token. It is read only if the node is not in a cluster yet.
     pub token_file: Option<PathBuf>,
+    /// File that contains the cluster secret, or `None` for the secret of the account.
+    pub cluster_secret_file: Option<PathBuf>,
     /// Path of the data directory.
     pub data_dir: PathBuf,
-    /// Whether the network is trusted, so that remote clients need no password and remote peers need no TLS.
+    /// Whether the network is trusted, so that peers need no credential.
     pub insecure: bool,
-    /// Hash of the initial password of the `default` user.
+    /// Whether remote clients and operators are served while no password is set.
+    pub allows_anonymous: bool,
+    /// Hash of the configured password of the `default` user.
     pub password: Option<String>,
     /// Whether the `DEBUG` command is enabled.
     pub debug_commands: bool,
@@ -215,10 +223,14 @@ struct NodeFile {
     join: Vec<String>,
     #[serde(alias = "tokenFile")]
     token_file: Option<PathBuf>,
+    #[serde(alias = "clusterSecretFile")]
+    cluster_secret_file: Option<PathBuf>,
     #[serde(alias = "dataDir")]
     data_dir: Option<PathBuf>,
     workers: Option<usize>,
     insecure: bool,
+    #[serde(alias = "allowAnonymous")]
+    allow_anonymous: bool,
     #[serde(alias = "passwordFile")]
     password_file: Option<PathBuf>,
     #[serde(alias = "debugCommands")]
@@ -263,7 +275,6 @@ impl Config {
 
         let password =
             options.password_file.clone().or(file.password_file).map(|path| password_in(&path)).transpose()?;
-        let password = password.or_else(|| redis.first_password.clone());
 
         let log = LogFormat::parse(options.log_format.as_deref().or(file.log_format.as_deref()))?;
         let audit = AuditTo::parse(options.audit.as_deref().or(file.audit.as_deref()))?;
@@ -297,8 +308,10 @@ impl Config {
             host_names: network.host_names,
             join: network.join,
             token_file: network.token_file,
+            cluster_secret_file: network.cluster_secret_file,
             data_dir: network.data_dir,
             insecure: network.insecure,
+            allows_anonymous: network.insecure || options.allow_anonymous.unwrap_or(file.allow_anonymous),
             password,
             debug_commands: options.debug_commands.unwrap_or(file.debug_commands),
             log,
@@ -309,6 +322,12 @@ impl Config {
             tls,
             warnings,
         })
+    }
+
+    /// Returns whether the node may take part in a cluster whose peer connections are not encrypted yet. On other
+    /// machines, only a given secret lets such a cluster secure itself.
+    pub fn tolerates_unencrypted_cluster(&self) -> bool {
+        self.insecure || self.cluster_secret_file.is_some() || is_loopback(self.peers.ip())
     }
 }
 
@@ -329,6 +348,7 @@ struct Network {
     host_names: Vec<String>,
     join: Vec<String>,
     token_file: Option<PathBuf>,
+    cluster_secret_file: Option<PathBuf>,
     data_dir: PathBuf,
     insecure: bool,
 }
@@ -362,7 +382,10 @@ impl Network {
 
         let data_dir = resolve_data_dir(options.data_dir.as_ref().or(file.data_dir.as_ref()), name)?;
 
-        let is_guarded = insecure || refuses_remote_peers(&data_dir, token_file.is_some() || join.is_empty());
+        let cluster_secret_file = options.cluster_secret_file.clone().or_else(|| file.cluster_secret_file.clone());
+        let cluster_secret_file = cluster_secret_file.map(expand_dir).transpose()?;
+
+        let is_guarded = insecure || cluster_secret_file.is_some() || refuses_remote_peers(&data_dir);
         let peers = resolve("peers", options.peers.as_ref().or(file.peers.as_ref()), 7402, is_guarded)?;
         let memcached = match options.memcached.as_ref().or(file.memcached.as_ref()) {
             Some(address) => Some(resolve("memcached", Some(address), 11211, insecure)?),
@@ -433,6 +456,7 @@ impl Network {
             host_names,
             join,
             token_file,
+            cluster_secret_file,
             data_dir,
             insecure,
         })
@@ -572,14 +596,13 @@ fn default_name() -> String {
 }
 
 /// Returns `true` if the node can reject remote peers that have no certificate. A member of a multi-node cluster
-/// without peer TLS cannot, because it would cut itself off. For a node that is not in a cluster, returns
-/// `is_new_one_guarded`.
-fn refuses_remote_peers(data_dir: &Path, is_new_one_guarded: bool) -> bool {
+/// without peer TLS cannot, because it would cut itself off.
+fn refuses_remote_peers(data_dir: &Path) -> bool {
     match Identity::peek(data_dir) {
         Ok(Some(state)) if state.cluster.is_some() => {
             are_required(data_dir) || state.known.keys().all(|node| *node == state.id)
         }
-        _ => is_new_one_guarded,
+        _ => true,
     }
 }
 
@@ -600,7 +623,7 @@ fn resolve_listen_address(flag: &str, text: &str, default: &str, is_guarded: boo
                  read and modify all data",
             )
             .hint("to listen on this machine only, omit the flag or use 127.0.0.1")
-            .hint("to join a cluster with encrypted peer connections, see: dcache help security")
+            .hint("to have the cluster encrypt them, give every node the same --cluster-secret-file")
             .hint(format!("on a trusted network: dcache node start --{flag} {text} --insecure")));
     }
     Ok(address)
@@ -707,8 +730,6 @@ mod tests {
         assert!(Config::load(&overridden).expect("valid").warnings[0].contains("has no effect"));
         assert!(Config::load(&bind("0.0.0.0")).expect_err("not advertisable").hints[0].contains("--announce"));
         assert!(Config::load(&bind("192.0.2.1:6379")).expect_err("a port").hints[0].contains("without a port"));
-        let unencrypted = StartOptions { join: vec!["192.0.2.2".into()], insecure: None, ..bind("192.0.2.1") };
-        assert!(Config::load(&unencrypted).is_err());
     }
 
     #[test]
@@ -727,13 +748,24 @@ mod tests {
         assert_eq!((config.name.as_str(), config.memory_bytes, config.memory_is_default), ("n1", 64 << 20, false));
         assert_eq!(config.gateway.port(), 6379);
 
-        // A standalone node rejects remote peers, so it may listen on any address. A node that joins without TLS would
-        // have to accept them.
-        let open = StartOptions { peers: Some("192.0.2.1:7402".into()), ..options.clone() };
-        assert!(Config::load(&open).is_ok());
-        let open = StartOptions { join: vec!["192.0.2.2:7402".into()], ..open };
+        // A new node rejects peers without a credential, so it may listen on any address.
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = StartOptions {
+            peers: Some("192.0.2.1:7402".into()),
+            join: vec!["192.0.2.2:7402".into()],
+            data_dir: Some(dir.path().into()),
+            ..options.clone()
+        };
+        assert!(!Config::load(&open).expect("valid").tolerates_unencrypted_cluster());
+
+        // A member of an unencrypted cluster would have to accept them.
+        let member = r#"{"format": 1, "id": "0000000000000001",
+            "cluster": {"clusterId": "0000000000000009", "clusterName": "c"},
+            "known": {"0000000000000002": {"gateway": "a:1", "cluster": "a:2", "control": "a:3", "peers": "a:4"}}}"#;
+        std::fs::write(dir.path().join("node.json"), member).expect("written");
         let error = Config::load(&open).expect_err("not loopback");
-        assert!(error.hints.iter().any(|h| h.contains("--insecure")), "{error:?}");
+        assert!(error.hints.iter().any(|h| h.contains("--cluster-secret-file")), "{error:?}");
+        assert!(Config::load(&StartOptions { cluster_secret_file: Some("secret".into()), ..open.clone() }).is_ok());
         assert!(Config::load(&StartOptions { insecure: Some(true), ..open }).is_ok());
 
         let unspecified = StartOptions { listen: Some("0.0.0.0:7400".into()), insecure: Some(true), ..options.clone() };

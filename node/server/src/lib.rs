@@ -30,6 +30,7 @@ pub use config::yaml::{check_nothing_dropped, load_yaml, parse_yaml, read_config
 pub use config::{CheckReport, Config, StartOptions, TlsOptions, check};
 pub use dcache_node_io::error::ConfigError;
 pub use dcache_node_io::persist::{KeySource, snapshot};
+pub use dcache_node_io::state::account_token;
 pub use dcache_node_io::sys::os::{holder_of, host_name};
 pub use dcache_node_io::sys::paths::expand_dir;
 pub use dcache_node_io::sys::sockets::is_address_free;

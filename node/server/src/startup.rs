@@ -33,6 +33,7 @@ mod redis;
 
 pub use hooks::{Hooks, ImportRequest, KeyFilter};
 
+use crate::cluster::configured_users::ConfiguredUsers;
 use crate::cluster::older_releases::ReleaseCheck;
 use crate::cluster::operations::snapshots;
 use crate::cluster::warnings::ConfigWarnings;
@@ -56,6 +57,7 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls;
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::net::tls::links::LinkTls;
+use dcache_node_io::net::tls::secret::ClusterSecret;
 use dcache_node_io::net::tls::token::Enrollment;
 use dcache_node_io::net::tls::token::JoinSecret;
 use dcache_node_io::persist::Store;
@@ -66,7 +68,7 @@ use dcache_node_io::state::watchdog::{Thread, Watchdog};
 use dcache_node_io::state::{
     AddressBook, Buffers, Connections, CutCounters, LinkCount, Shared, StopPhase, compression,
 };
-use dcache_node_io::state::{host, memory, watchdog};
+use dcache_node_io::state::{account_token, host, memory, watchdog};
 use dcache_node_io::sys::tasks;
 use dcache_node_io::sys::{os, process, sockets, threads, timers};
 use dcache_node_io::telemetry::audit;
@@ -74,7 +76,7 @@ use dcache_node_io::telemetry::audit::Audit;
 use dcache_node_io::{persist, telemetry};
 use dcache_protocol::peer::LinkKind;
 use dcache_protocol::{LEVEL, LEVEL_OLDEST, NodeId, NodeRecord, VERSION};
-use listeners::{BoundAddresses, Listeners};
+use listeners::{BoundAddresses, Listeners, OwnedFile};
 use redis::Saver;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -92,6 +94,13 @@ const LOADING_GRACE: Duration = Duration::from_millis(200);
 
 /// Maximum number of clients, regardless of the open file limit.
 const CLIENTS_MAX: u64 = 100_000;
+
+/// The keys and certificates with which the node authenticates itself.
+struct Credentials {
+    tls: Option<Arc<ListenerTls>>,
+    links: LinkTls,
+    secret: ClusterSecret,
+}
 
 /// Starts a node and runs it until it shuts down.
 pub fn run(mut config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
@@ -112,6 +121,7 @@ pub fn run(mut config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
     // This comes before the ports are bound, or nodes that start together would wait for each other's responses.
     check_peer_releases(&config)?;
     let listeners = Listeners::bind(&config, &umask)?;
+    let secret = cluster_secret(&config)?;
     let newcomer = newcomer(&config)?;
 
     // The data directory is unchanged up to here.
@@ -124,7 +134,6 @@ pub fn run(mut config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
         );
     }
     let mut identity = Identity::open(&config.data_dir, newcomer.as_ref().map(|(node, _)| *node))?;
-    identity.begin_with(config.password.as_deref())?;
     let links = LinkTls::open(&identity.dir, identity.state.id)?;
     if let Some((_, enrollment)) = newcomer {
         let failed = |why: String| ConfigError::failed("cannot save the certificate for peer connections").why(why);
@@ -137,13 +146,40 @@ pub fn run(mut config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
     let admin_token = AdminToken::make(&config.data_dir)?;
     let _pid_file = redis::write_pid_file(&config.redis);
     let temporary = config.redis.is_data_dir_temporary.then(|| config.data_dir.clone());
-    let served = serve(config, (tls, links), listeners, identity, admin_token, hooks, begun);
+    let served = serve(config, Credentials { tls, links, secret }, listeners, identity, admin_token, hooks, begun);
 
     if let Some(Err(error)) = temporary.map(std::fs::remove_dir_all) {
         tracing::warn!("cannot remove the temporary data directory: {error}");
     }
     telemetry::finish();
     served.map_err(|error| error.downcast::<StartError>().unwrap_or_else(StartError::Failed))
+}
+
+/// Opens the configured cluster secret, or else that of the account.
+fn cluster_secret(config: &Config) -> Result<ClusterSecret, ConfigError> {
+    if let Some(path) = &config.cluster_secret_file {
+        return ClusterSecret::open(path);
+    }
+    if config.redis.is_peer_port_off {
+        return ClusterSecret::random();
+    }
+
+    // A node without a home directory can still form a cluster alone, and admit other nodes by token.
+    ClusterSecret::of_account().or_else(|error| {
+        let why = error.why.map(|why| format!(": {why}")).unwrap_or_default();
+        tracing::warn!("this node shares no cluster secret with others: {}{why}", error.message);
+        ClusterSecret::random()
+    })
+}
+
+/// Creates the token with which this account's CLI passes a guarded control API port, and the guard that removes it.
+fn account_token(config: &Config, control: &TcpListener) -> Option<(AdminToken, OwnedFile)> {
+    let address = control.local_addr().ok().filter(|_| config.redis.guards_extra_ports)?;
+
+    let token = account_token::create(address);
+    let token = token.inspect_err(|error| tracing::info!("the CLI will need --token-file: {error}")).ok()?;
+    let file = OwnedFile::new(&token.path, 0o600).ok()?;
+    Some((token, file))
 }
 
 /// Fails if a running peer has a release that this one cannot run beside. Writes nothing to disk.
@@ -187,7 +223,7 @@ fn newcomer(config: &Config) -> Result<Option<(NodeId, Enrollment)>, StartError>
 
 fn serve(
     config: Config,
-    (tls, links): (Option<Arc<ListenerTls>>, LinkTls),
+    Credentials { tls, links, secret }: Credentials,
     listeners: Listeners,
     mut identity: Identity,
     admin_token: AdminToken,
@@ -199,6 +235,9 @@ fn serve(
     let me = node_record(&config, &identity, &bound);
     let mut metadata = identity.first_metadata(&me, !config.join.is_empty());
     let import = redis::apply(&config, &mut identity, &mut metadata)?;
+    let users = ConfiguredUsers::of(&config);
+    users.apply_alone(&mut identity, &mut metadata).map_err(StartError::from)?;
+    let (account_token, _account_token_file) = account_token(&config, &control_listener).unzip();
 
     let (stop, stopping) = watch::channel(StopPhase::No);
     let clients_max = raise_client_limit(&config);
@@ -228,13 +267,18 @@ fn serve(
         connections: Connections::default(),
         tls: tls.clone(),
         links: Arc::new(links),
+        secret,
         replication_links: ReplicationLinks::default(),
         zone_traffic: Default::default(),
         inbound_data_links: LinkCount::default(),
         stop: stopping,
         is_insecure: config.insecure,
+        tolerates_unencrypted_cluster: config.tolerates_unencrypted_cluster(),
+        allows_anonymous: config.allows_anonymous,
         is_gateway_open: config.redis.value("protected-mode") == "no",
         is_shedding: Default::default(),
+        guards_extra_ports: config.redis.guards_extra_ports,
+        account_token,
         admin_token,
         audit: Arc::new(audit),
         requests: ApiRequests::default(),
@@ -255,6 +299,7 @@ fn serve(
     let handles = [&control_runtime, &heartbeat_runtime].map(|runtime| runtime.handle().clone());
     let cluster = Cluster::new(shared.clone(), identity, me.clone(), metadata, inputs, beats, handles);
     acl_store::install(&config, &cluster);
+    start_configured_users(users, &cluster, !config.join.is_empty());
     *cluster.warnings.lock() = ConfigWarnings::of(&config);
     advertise_sentinel(&config, &me, &cluster, &bound);
     advertise_socket(&config, &cluster);
@@ -449,11 +494,19 @@ fn exit_action(
     Ok(ExitAction::Stop)
 }
 
+fn start_configured_users(users: ConfiguredUsers, cluster: &Arc<Cluster>, is_joining: bool) {
+    let is_pending = users.may_be_pending(&cluster.identity.lock().state, is_joining);
+    cluster.has_pending_users.store(is_pending, Ordering::Release);
+
+    let _in_runtime = cluster.runtime.enter();
+    threads::spawn_task("the configured users task", users.apply_to_cluster(Arc::clone(cluster)));
+}
+
 fn start_control(
     runtime: timers::Runtime,
     cluster: &Arc<Cluster>,
     pool: worker::WorkerPool,
-    peers: TcpListener,
+    peers: Option<TcpListener>,
     inputs: mpsc::UnboundedReceiver<ControlInput>,
     join: Vec<String>,
 ) -> std::io::Result<()> {
@@ -585,12 +638,14 @@ fn start_tls_acceptor(tls: &Arc<ListenerTls>, shared: &Arc<Shared>) -> anyhow::R
 async fn control_thread(
     cluster: Arc<Cluster>,
     pool: worker::WorkerPool,
-    peers: TcpListener,
+    peers: Option<TcpListener>,
     inputs: mpsc::UnboundedReceiver<ControlInput>,
     join: Vec<String>,
 ) {
     let startup_progress = tasks::spawn(watchdog::keep(Thread::Control, cluster.shared.clone()));
-    threads::spawn_task("the peer listener", listener::accept(peers, cluster.clone(), pool));
+    if let Some(peers) = peers {
+        threads::spawn_task("the peer listener", listener::accept(peers, cluster.clone(), pool));
+    }
     if cluster.is_member()
         && let Err(error) = cluster.open_log().await
     {
@@ -611,6 +666,7 @@ async fn control_thread(
     threads::spawn_task("the node file task", node_file::run(cluster.clone()));
     threads::spawn_task("the failback task", cluster.clone().run_failback());
     threads::spawn_task("the certificate renewal task", cluster.clone().tend_certificate());
+    threads::spawn_task("the peer encryption task", cluster.clone().secure_when_possible());
     threads::spawn_task("the function library proposer", proposer::run(cluster.clone()));
 
     // The loop records its own progress, so that the watchdog also notices if it waits for ever.

@@ -423,6 +423,7 @@ fn node_file_is_checked_without_starting() {
     let bad = home.file("bad.yaml", "name: n1\nmemroy: 64MiB\n");
     let refused = home.run(&["node", "start", "-f", bad.to_str().unwrap(), "--check"]);
     assert!(refused.code == 2 && refused.stderr.contains("did you mean `memory`?"), "{refused:?}");
-    let open = home.run(&["node", "start", "--peers", "192.0.2.1:7402", "--join", "192.0.2.2:7402", "--check"]);
-    assert!(open.code == 2 && open.stderr.contains("--insecure"), "{open:?}");
+
+    // A joining node accepts only peers with a credential, so it may listen on any address.
+    home.ok(&["node", "start", "--peers", "192.0.2.1:7402", "--join", "192.0.2.2:7402", "--check"]);
 }

@@ -14,7 +14,11 @@ fn settings_ignored_on_a_later_start_are_reported() {
     let password = password.to_str().unwrap();
     let node = Node::start(&home, "n1", &["--password-file", password, "--weight", "200"]);
     node.wait_until_ready();
-    let warning = "--password-file is ignored";
+
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["AUTH", "a later password"]), "+OK\r\n");
+    assert_eq!(client.request(&["ACL", "SETUSER", "default", "nopass"]), "+OK\r\n");
+    let warning = "--password-file is not in effect";
     wait_until("the warning is logged", || node.log().contains(warning).then_some(()));
     assert!(node.run(&home, &["cluster", "status"]).text().contains(warning));
     assert!(node.run(&home, &["doctor"]).text().contains(warning));

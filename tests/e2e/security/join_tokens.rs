@@ -10,9 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// Starts a one-node cluster that accepts only encrypted peer connections.
 fn secured(home: &Home, name: &str) -> Node {
-    let node = formed_of(home, vec![Node::start(home, name, &[])], "partitions: 32\ncopies: 0\n").remove(0);
-    node.ok(home, &["cluster", "secure", "--yes"]);
-    node
+    formed_of(home, vec![Node::start(home, name, &[])], "partitions: 32\ncopies: 0\n").remove(0)
 }
 
 fn token(home: &Home, node: &Node, name: &str, args: &[&str]) -> PathBuf {
@@ -38,15 +36,16 @@ fn join_token_admits_only_its_number_of_uses() {
     let home = Home::new();
     let node = Node::start(&home, "alone", &[]);
     let early = node.run(&home, &["cluster", "token", "create"]);
-    assert!(early.code == 7 && early.stderr.contains("join without a token"), "{early:?}");
+    assert!(early.code == 7 && early.stderr.contains("not in a cluster"), "{early:?}");
 
     let first = secured(&home, "n1");
     let good = token(&home, &first, "good", &["--uses", "2"]);
     let listed = || first.ok(&home, &["cluster", "token", "list", "--columns", "used", "--no-headers"]);
     assert_eq!(listed().text(), "0/2\n");
-    let mut nodes: Vec<Node> = ["n2", "n3"]
-        .map(|name| Node::start(&home, name, &["--join", &first.peers, "--token-file", &good.to_string_lossy()]))
-        .into();
+    let secret = home.path().join("other.secret");
+    let credentials = ["--token-file", good.to_str().unwrap(), "--cluster-secret-file", secret.to_str().unwrap()];
+    let flags = [&["--join", &first.peers], &credentials[..]].concat();
+    let mut nodes: Vec<Node> = ["n2", "n3"].map(|name| Node::start(&home, name, &flags)).into();
     wait_until("both are members", || {
         let output = status(&home, &first);
         let up = output["nodes"].as_array().unwrap().iter().filter(|node| node["reachable"] == true).count();
@@ -92,13 +91,12 @@ fn join_token_admits_only_its_number_of_uses() {
     });
     assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "a", "2"]), "+OK\r\n");
 
-    // A member's peer port requires a certificate, so it may listen on all interfaces without `--insecure`. A new node
-    // may not.
+    // The peer port requires a credential, so it may listen on all interfaces without `--insecure`.
     let check = |name: &str, args: &[&str]| {
         let address = ["node", "start", "--check", "--name", name, "--peers", "0.0.0.0:0", "--announce", "localhost"];
         home.run(&[&address, args].concat()).code
     };
-    assert_eq!((check("n1", &[]), check("fresh", &["--join", "localhost:7402"])), (0, 2));
+    assert_eq!((check("n1", &[]), check("fresh", &["--join", "localhost:7402"])), (0, 0));
 
     // A removed node's certificate is no longer accepted, although it has not expired.
     first.ok(&home, &["cluster", "remove", "n3", "--drain", "--yes", "--confirm", "n3"]);

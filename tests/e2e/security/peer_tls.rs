@@ -1,7 +1,7 @@
 //! Enabling mutual TLS between nodes without downtime, including when nodes fail during the change. Afterwards, nodes
 //! without a certificate are rejected.
 
-use dcache_harness::history::{cluster, survive_with, wait_until_healthy};
+use dcache_harness::history::{formed, survive_with, wait_until_healthy};
 use dcache_harness::load::Load;
 use dcache_harness::resp::RespClient;
 use dcache_harness::sized;
@@ -9,6 +9,11 @@ use dcache_harness::{Home, Node, send, status, wait_until};
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+
+fn unencrypted_cluster(home: &Home) -> Vec<Node> {
+    let nodes = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &["--insecure"])).collect();
+    formed(home, nodes, 1)
+}
 
 /// Waits until every node reports that it requires TLS and that all its peer connections are encrypted.
 fn wait_until_encrypted(home: &Home, nodes: &[Node]) {
@@ -62,7 +67,7 @@ fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
 #[test]
 fn peer_tls_is_enabled_without_client_errors() {
     let home = sized(Home::new as fn() -> Home, Home::for_busy_failover)();
-    let mut nodes = cluster(&home);
+    let mut nodes = unencrypted_cluster(&home);
     let before = status(&home, &nodes[0]);
     assert_eq!((&before["links"]["mode"], &before["links"]["encrypted"]), (&"off".into(), &0.into()));
     assert!(certificates(&home, &nodes[0]).iter().all(Value::is_null));
@@ -101,7 +106,9 @@ fn peer_tls_is_enabled_without_client_errors() {
     assert!(nodes[0].ok(&home, &["cluster", "secure", "--yes"]).stderr.contains("already encrypted"));
 
     // A node without a certificate logs why it is rejected.
-    let outsider = Node::start(&home, "stranger", &["--join", &nodes[0].peers]);
+    let secret = home.path().join("other.secret");
+    let flags = ["--insecure", "--cluster-secret-file", secret.to_str().unwrap()];
+    let outsider = Node::start(&home, "stranger", &[&["--join", &nodes[0].peers], &flags[..]].concat());
     wait_until("the rejection is logged", || {
         outsider.log().contains("this cluster requires encrypted peer connections").then_some(())
     });
@@ -144,10 +151,40 @@ fn peer_tls_is_enabled_without_client_errors() {
 }
 
 #[test]
+fn cluster_secures_itself_without_the_insecure_flag() {
+    let home = Home::new();
+    let mut nodes = unencrypted_cluster(&home);
+    let restart_with = |node: &mut Node, flags: &[&str]| {
+        send("TERM", node.process.id());
+        assert_eq!(node.process.wait(), 0);
+
+        let addresses = node.addresses();
+        *node = Node::start_at(&home, &node.name, home.dcache(), addresses.each_ref().map(String::as_str), flags);
+        node.wait_until_ready();
+    };
+
+    // The key is sent only to a node that has the cluster secret.
+    let other = home.path().join("other.secret");
+    restart_with(&mut nodes[0], &["--cluster-secret-file", other.to_str().unwrap()]);
+    let refused = nodes[1].run(&home, &["cluster", "secure", "--yes"]);
+    assert!(refused.code == 7 && refused.stderr.contains("the cluster secret of n1 differs"), "{refused:?}");
+
+    restart_with(&mut nodes[1], &[]);
+    restart_with(&mut nodes[2], &[]);
+    wait_until("the obstacle is reported", || {
+        status(&home, &nodes[1])["findings"].to_string().contains("still unencrypted").then_some(())
+    });
+
+    restart_with(&mut nodes[0], &[]);
+    wait_until_encrypted(&home, &nodes);
+    wait_until_healthy(&home, &nodes[0]);
+}
+
+#[test]
 #[cfg(feature = "slow")]
 fn enabling_peer_tls_survives_leader_failure() {
     let home = Home::for_failover();
-    let mut nodes = cluster(&home);
+    let mut nodes = unencrypted_cluster(&home);
     let of = |status: &Value| {
         let leads = |node: &Node| {
             status["nodes"].as_array().unwrap().iter().any(|n| n["leader"] == true && n["name"] == *node.name)
@@ -178,7 +215,7 @@ fn enabling_peer_tls_survives_leader_failure() {
 #[cfg(feature = "slow")]
 fn enabling_peer_tls_can_be_cancelled_and_retried() {
     let home = Home::for_failover();
-    let nodes = cluster(&home);
+    let nodes = unencrypted_cluster(&home);
     let of = |status: &Value| status["nodes"].as_array().unwrap().iter().position(|node| node["leader"] == true);
     let leader = wait_until("a leader is elected", || of(&status(&home, &nodes[0])));
     let silent = &nodes[(leader + 1) % 3];
@@ -199,7 +236,7 @@ fn enabling_peer_tls_can_be_cancelled_and_retried() {
 #[cfg(feature = "volume")]
 fn strong_writes_survive_kills_with_peer_tls() {
     let home = Home::for_busy_failover();
-    let nodes = cluster(&home);
+    let nodes = unencrypted_cluster(&home);
     nodes[0].ok(&home, &["cluster", "secure", "--yes"]);
     survive_with("killed, with encrypted links", &home, nodes, |home, victim, time| {
         send("KILL", victim.process.id());

@@ -115,7 +115,8 @@ impl Target {
 
     /// Returns a control API client for `endpoints`, using this target's TLS settings and credentials.
     pub fn control(&self, endpoints: &[String], timeout: Duration) -> Result<Control> {
-        Ok(self.trust.control(endpoints, timeout)?.logged_in(self.logins.find()?))
+        let control = self.trust.control(endpoints, timeout)?.logged_in(self.logins.find()?);
+        Ok(control.with_endpoint_tokens(dcache_node::account_token::find))
     }
 
     /// Merges the TLS files from the flags and the environment into the target.

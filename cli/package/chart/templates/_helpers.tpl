@@ -31,6 +31,15 @@ were installed under an alias would be renamed and lose their volumes.
 {{ .Values.auth.existingSecret | default (print (include "dcache.name" .) "-password") }}
 {{- end }}
 
+{{/* `helm upgrade --reuse-values` omits clusterSecret if the installed chart did not have it. */}}
+{{- define "dcache.clusterSecret" -}}
+{{ (.Values.clusterSecret).existingSecret | default (print (include "dcache.name" .) "-cluster-secret") }}
+{{- end }}
+
+{{- define "dcache.clusterSecretKey" -}}
+{{ (.Values.clusterSecret).key | default "secret" }}
+{{- end }}
+
 {{/* The pod fields that nodes and Jobs share. */}}
 {{- define "dcache.pod" -}}
 # Service link variables would start with DCACHE_ and collide with dcache's own.

@@ -35,12 +35,14 @@ spec:
         # Seed address for joining, and for reconnecting after all pods have new addresses.
         - {name: DCACHE_JOIN, value: '{{ $name }}-nodes:7402'}
         - {name: DCACHE_MEMORY, value: {{ include "dcache.text" .Values.memory | quote }}}
-        - {name: DCACHE_INSECURE, value: 'true'}
+        - {name: DCACHE_CLUSTER_SECRET_FILE, value: /etc/dcache/cluster/secret}
         {{- if .Values.zones.enabled }}
         - {name: DCACHE_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
         {{- end }}
         {{- if .Values.auth.enabled }}
         - {name: DCACHE_PASSWORD_FILE, value: /etc/dcache/password/password}
+        {{- else }}
+        - {name: DCACHE_ALLOW_ANONYMOUS, value: 'true'}
         {{- end }}
         {{- if .Values.tls.existingSecret }}
         - {name: DCACHE_TLS_CERT, value: /etc/dcache/tls/tls.crt}
@@ -85,6 +87,7 @@ spec:
       volumeMounts:
         - {name: data, mountPath: /var/lib/dcache}
         - {name: tmp, mountPath: /tmp}
+        - {name: cluster-secret, mountPath: /etc/dcache/cluster, readOnly: true}
         {{- if .Values.auth.enabled }}
         - {name: password, mountPath: /etc/dcache/password, readOnly: true}
         {{- end }}
@@ -96,6 +99,11 @@ spec:
         {{- end }}
   volumes:
     - {name: tmp, emptyDir: {sizeLimit: 1Gi}}
+    - name: cluster-secret
+      secret:
+        secretName: {{ include "dcache.clusterSecret" . | quote }}
+        items: [{key: {{ include "dcache.clusterSecretKey" . | quote }}, path: secret}]
+        defaultMode: 0440
     {{- if .Values.auth.enabled }}
     - name: password
       secret:

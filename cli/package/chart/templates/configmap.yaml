@@ -25,7 +25,7 @@
   {{- $documents = append $documents $document }}
 {{- end }}
 
-{{- /* Nodes read the password only at their first start. Declaring it also covers later changes. */}}
+{{- /* Nodes read the password only when they start. Declaring it applies a change without a restart. */}}
 {{- if .Values.auth.enabled }}
   {{- $documents = append $documents (dict "kind" "User" "name" "default" "rules" "~* &* +@all" "password-file" "/etc/dcache/password/password") }}
 {{- end }}

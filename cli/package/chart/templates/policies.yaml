@@ -9,7 +9,7 @@ spec:
   selector: {matchLabels: {app: {{ $name }}}}
 {{- if .Values.networkPolicy.enabled }}
 ---
-# Peer connections are unencrypted until `dcache cluster secure` has run, and without a password every caller is an administrator.
+# Without a password, every caller is an administrator.
 # This policy limits the peer port to the nodes, and the other ports to this Kubernetes namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

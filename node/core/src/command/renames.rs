@@ -58,6 +58,11 @@ impl Renames {
         self.names.is_empty()
     }
 
+    /// Returns whether the command with the original name `name` has been renamed or disabled.
+    pub fn hides(&self, name: &[u8]) -> bool {
+        self.lookup(name).is_none_or(|command| command.name_instead_of(name).is_some())
+    }
+
     /// Returns whether a command has a new name, as opposed to none.
     pub(crate) fn has_new_names(&self) -> bool {
         self.names.iter().any(|(_, command)| command.is_some())

@@ -9,7 +9,8 @@
 //! encrypted.rs  non-blocking I/O on an established TLS connection
 //! links.rs      certificates and TLS configuration for peer connections
 //! authority.rs  the cluster CA, and the node certificates that it issues
-//! handover.rs   transfers the cluster key to a node that has no certificate yet
+//! handover.rs   encrypts the cluster key for one node
+//! secret.rs     the cluster secret, which authenticates nodes that have no certificate yet
 //! token.rs      join tokens, with which a new node obtains a certificate
 //! trust.rs      verifies certificates against the cluster CA
 //! ```
@@ -19,6 +20,7 @@ pub mod encrypted;
 mod files;
 pub mod handover;
 pub mod links;
+pub mod secret;
 pub mod token;
 pub mod trust;
 

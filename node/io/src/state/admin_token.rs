@@ -22,10 +22,14 @@ pub struct AdminToken {
 impl AdminToken {
     /// Generates a token and writes it to `admin.token` in `dir`, replacing the token of the previous run.
     pub fn make(dir: &Path) -> Result<AdminToken, ConfigError> {
+        AdminToken::make_at(dir.join("admin.token"))
+    }
+
+    /// Generates a token and writes it to `path`.
+    pub(super) fn make_at(path: PathBuf) -> Result<AdminToken, ConfigError> {
         let mut random = [0; RANDOM_BYTES];
         rand::RngCore::fill_bytes(&mut rand::thread_rng(), &mut random);
         let text = text_of(&random);
-        let path = dir.join("admin.token");
         write(&path, &text).map_err(|error| {
             ConfigError::failed(format!("cannot write {}", path.display()))
                 .why(error.to_string())

@@ -1,7 +1,7 @@
 //! Protected mode, which rejects remote clients until a password is set.
 //!
 //! A new node serves local clients without authentication. It serves remote clients only once the `default` user has a
-//! password, or if it was started with `--insecure`.
+//! password, or if it was started with `--allow-anonymous` or `--insecure`.
 
 use crate::state::Shared;
 use dcache_core::ListenerKind;
@@ -9,11 +9,15 @@ use std::net::SocketAddr;
 
 /// The error sent to a remote client while no password is set.
 pub const NO_PASSWORD: &str = "dcache has no password yet and accepts local connections only. Set one with: dcache user passwd default. \
-     On a trusted network, start the node with --insecure instead";
+     On a trusted network, start the node with --allow-anonymous instead";
 
 /// The error sent to a remote client before the node has opened its metadata log, when it cannot know whether a
 /// password is set.
 pub const NOT_KNOWN: &str = "dcache is still loading its users. Try again in a moment";
+
+/// The error sent to a client of a Redis replacement's cluster port while no password is set.
+const NOT_A_REDIS_PORT: &str =
+    "Redis has no such port, so it is closed until a password is set. Use the configured port";
 
 /// Returns `true` if the client is on another machine. A local client that connects to one of this machine's addresses
 /// uses that same address as its source.
@@ -23,11 +27,23 @@ pub fn is_remote(remote: SocketAddr, local: SocketAddr) -> bool {
     !remote.is_loopback() && remote != local
 }
 
+/// Returns the encoded error to send to every client of a port that Redis would not have, or `None` if clients are allowed.
+pub fn extra_port_refusal(shared: &Shared, listener_kind: ListenerKind) -> Option<String> {
+    if listener_kind != ListenerKind::Cluster || !shared.guards_extra_ports || shared.allows_anonymous {
+        return None;
+    }
+
+    // In a cluster, other nodes redirect their clients to this port.
+    let view = shared.core.view();
+    let is_standalone = view.users().are_known() && !view.metadata.is_formed();
+    (is_standalone && view.users().have_no_password()).then(|| format!("-DENIED {NOT_A_REDIS_PORT}\r\n"))
+}
+
 /// Returns the encoded error to send to a remote client, or `None` if remote clients are allowed.
 pub fn refusal(shared: &Shared, listener_kind: ListenerKind) -> Option<String> {
     let view = shared.core.view();
     let (word, why) = match view.users() {
-        _ if shared.is_insecure => return None,
+        _ if shared.allows_anonymous => return None,
         users if !users.are_known() => ("LOADING", NOT_KNOWN),
         _ if shared.is_gateway_open && listener_kind == ListenerKind::Gateway => return None,
         users if users.have_no_password() => ("DENIED", NO_PASSWORD),

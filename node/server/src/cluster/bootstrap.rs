@@ -1,39 +1,55 @@
-//! Forms a cluster from standalone nodes, and joins new nodes to an existing cluster.
+//! Forms a cluster from standalone nodes.
 //!
-//! To form a cluster, the coordinating node identifies and validates every node, plans the partition table, has each
-//! node adopt the cluster (open its metadata log), lets the initial voters elect a leader, and commits `Form` as the
-//! first log entry. Every step is idempotent, so an interrupted run is completed by running it again. Validation
-//! happens before any node is changed.
+//! The coordinating node identifies and validates every node, plans the partition table, creates the cluster CA, has
+//! each node adopt the cluster (issue its certificate and open its metadata log), lets the initial voters elect a
+//! leader, and commits `Form` as the first log entry. Every step is idempotent, so an interrupted run is completed by
+//! running it again. Validation happens before any node is changed.
+//!
+//! Up to the adoption, the cluster secret authenticates the nodes (`introduction.rs`). A coordinator that was started
+//! with `--insecure` uses unencrypted links instead, and creates no CA.
 
-use crate::cluster::join_failures::JoinFailures;
+use crate::cluster::introduction::{IntroductionReply, IntroductionRequest};
 use crate::cluster::rpc::{Call, CallError, PeerIdentity, Response};
 use crate::cluster::{Cluster, internal, unavailable};
 use crate::config::data_dir::KnownMembership;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::failover::Configuration;
+use dcache_cluster::metadata::authority::Authority;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata, initial_pin_rules};
 use dcache_cluster::placement::{self, Assignment, Candidate};
 use dcache_cluster::repair::{can_spread, voters_of};
-use dcache_node_io::data::dial;
+use dcache_node_io::net::tls::authority::{ClusterKey, make_root};
+use dcache_node_io::net::tls::token::Enrollment;
 use dcache_node_io::sys::process::random_u64;
 use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, InitRequest, InitResult, InitShare};
 use dcache_protocol::namespace::{ClusterShape, REPLICAS_MAX, is_name};
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::sort::ColdCollect;
+use dcache_protocol::tls::TlsMode;
 use dcache_protocol::{
-    Addresses, FailureTimeout, LEVEL, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist, SLOTS, Share, VERSION,
+    Addresses, FailureTimeout, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist, SLOTS, VERSION,
 };
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Delay before retrying the `--join` addresses.
-const JOIN_AGAIN_AFTER: Duration = Duration::from_millis(500);
-
 /// Maximum number of nodes in a new cluster.
 const NODES_MAX: usize = 1000;
+
+/// The instructions that make a node a member.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Adoption {
+    pub membership: KnownMembership,
+    /// The addresses of the members.
+    pub known: BTreeMap<NodeId, Addresses>,
+    /// Whether the node may discard its keys.
+    pub drop_keys: bool,
+    /// The cluster CA and key, unless the node has them already or the cluster is unencrypted.
+    pub enrollment: Option<Enrollment>,
+}
 
 impl Cluster {
     /// Runs `cluster init`, with this node as the coordinator. This node must be listed in the spec.
@@ -43,6 +59,14 @@ impl Cluster {
         check_spec(&spec)?;
         if let Some(result) = already_formed(&self.metadata(), &spec)? {
             return Ok(result);
+        }
+
+        if self.me.read().addresses.peers.ends_with(":0") {
+            return Err(ApiError {
+                why: Some("under the name redis-server, a node opens none unless it is asked to".into()),
+                hints: vec!["restart it with one: DCACHE_PEERS=127.0.0.1:7402".into()],
+                ..conflict("this node has no peer port".into())
+            });
         }
 
         // Memory limits and zones are not known yet. Neither can make a setting impossible.
@@ -69,15 +93,23 @@ impl Cluster {
         }
 
         let known: BTreeMap<NodeId, Addresses> = records.iter().map(|n| (n.id, n.addresses.clone())).cold_collect();
-        self.adopt_all(cluster_id, &spec, &known, drop_keys).await?;
+        let enrollment = match self.shared.is_insecure {
+            true => None,
+            false => Some(self.enrollment_for(cluster_id, &spec, &nodes).await?),
+        };
+        let authority = enrollment.as_ref().map(|enrollment| Box::new(enrollment.authority.clone()));
+
+        let membership =
+            KnownMembership { cluster_id, cluster_name: spec.name.clone(), failure_timeout: spec.failure_timeout };
+        self.adopt_all(Adoption { membership, known, drop_keys, enrollment }).await?;
+
         let voters: Vec<NodeId> = records.iter().take(voters_of(records.len())).map(|node| node.id).collect();
         self.elect(&voters, &records).await?;
 
         let mut namespaces = spec.namespaces.clone();
         let mine = self.identity.lock().state.standalone.clone();
         // Carry over the users from when this node was standalone. Adoption has already cleared the metadata in effect.
-        let first = self.identity.lock().state.users.clone();
-        let users = mine.as_ref().map(|metadata| metadata.users.clone()).or(first).unwrap_or_default();
+        let users = self.identity.lock().state.own_users();
         let inherited = mine.as_ref().map(|metadata| metadata.pin_rules.clone());
         let pin_rules = initial_pin_rules(&records, inherited.unwrap_or_default());
         for mut namespace in mine.into_iter().flat_map(|metadata| metadata.namespaces.into_values()) {
@@ -103,7 +135,7 @@ impl Cluster {
             namespaces,
             users,
             pin_rules,
-            authority: None,
+            authority,
         };
         match self.propose(form).await? {
             Ok(_) | Err(ChangeRefused::AlreadyFormed) => {}
@@ -117,14 +149,14 @@ impl Cluster {
 
     /// Identifies all nodes concurrently and checks that each can join. Returns their identities in `spec` order.
     async fn identify_all(&self, spec: &ClusterSpec, drop_keys: bool) -> Result<Vec<PeerIdentity>, ApiError> {
-        let calls = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
+        let calls = join_all(spec.nodes.iter().map(|node| self.identify_candidate(&node.peers, spec))).await;
 
         let mut nodes = Vec::new();
         let mut silent = Vec::new();
         for call in calls {
             match call {
                 Ok(node) => nodes.push(node),
-                Err(error @ CallError::TooOld { .. }) => return Err(error.to_api()),
+                Err(error @ (CallError::TooOld { .. } | CallError::Refused { .. })) => return Err(error.to_api()),
                 Err(error) => silent.push(error.to_string()),
             }
         }
@@ -144,7 +176,41 @@ impl Cluster {
         Ok(nodes)
     }
 
-    async fn identify_at(&self, address: &str, timeout: FailureTimeout) -> Result<PeerIdentity, CallError> {
+    /// Identifies a node of `spec`. Fails if that node and this one must not trust each other.
+    async fn identify_candidate(&self, address: &str, spec: &ClusterSpec) -> Result<PeerIdentity, CallError> {
+        if self.shared.is_insecure {
+            return self.identify_at(address, spec.failure_timeout).await;
+        }
+
+        let introduced = match self.meet(address, spec.failure_timeout).await {
+            Ok(introduced) => introduced,
+            // A node of an older release has no cluster secret. `check_nodes` rejects it because of its version.
+            Err(error @ CallError::Unreachable { .. }) => match self.identify_at(address, spec.failure_timeout).await {
+                Ok(identity) if identity.node.version != VERSION => return Ok(identity),
+                Err(error @ CallError::TooOld { .. }) => return Err(error),
+                _ => return Err(error),
+            },
+            Err(error) => return Err(error),
+        };
+
+        // The cluster takes this node's users, so this node's administrator must not get past another node's password.
+        let is_vouched_for = match (&introduced.passwords, self.default_passwords()) {
+            (None, _) => true,
+            (Some(_), None) => false,
+            (Some(theirs), Some(own)) => *theirs == own || theirs.iter().any(|hash| own.contains(hash)),
+        };
+        if !is_vouched_for && !introduced.identity.formed {
+            let why = format!(
+                "{} has a password that {} lacks. Give the user default the same password on both",
+                introduced.identity.node.name,
+                self.me.read().name
+            );
+            return Err(CallError::Refused { address: address.into(), why });
+        }
+        Ok(introduced.identity)
+    }
+
+    pub(super) async fn identify_at(&self, address: &str, timeout: FailureTimeout) -> Result<PeerIdentity, CallError> {
         match self.peers.call(address, &Call::Identify, timeout.handshake()).await? {
             Response::Identity(identity) => Ok(identity),
             _ => Err(CallError::Unreachable { address: address.into(), why: "it did not identify itself".into() }),
@@ -160,45 +226,73 @@ impl Cluster {
         }
     }
 
-    async fn adopt_all(
-        self: &Arc<Cluster>,
+    /// Returns the CA that an interrupted `cluster init` has distributed, or a new one.
+    ///
+    /// The CA must not be replaced, because a metadata log may already hold a `Form` command that names it.
+    async fn enrollment_for(
+        &self,
         cluster_id: NodeId,
         spec: &ClusterSpec,
-        known: &BTreeMap<NodeId, Addresses>,
-        drop_keys: bool,
-    ) -> Result<(), ApiError> {
-        let cluster_name = spec.name.clone();
-        let failure_timeout = spec.failure_timeout;
-        let membership = KnownMembership { cluster_id, cluster_name: cluster_name.clone(), failure_timeout };
-        let call = Call::Adopt { cluster_id, cluster_name, known: known.clone(), drop_keys, failure_timeout };
+        nodes: &[PeerIdentity],
+    ) -> Result<Enrollment, ApiError> {
+        let begun = spec.nodes.iter().zip(nodes).filter(|(_, node)| node.cluster_id == Some(cluster_id));
+        for (listed, _) in begun {
+            let reply = self.introduce(&listed.peers, &IntroductionRequest::Credentials, spec.failure_timeout).await;
 
-        let others = known.iter().filter(|(id, _)| **id != self.shared.id);
-        let calls = others
-            .map(|(id, addresses)| self.peers.call_node(*id, &addresses.peers, &call, failure_timeout.disk_request()));
-        for response in join_all(calls).await {
-            match response {
-                Ok(Response::Adopted) => {}
-                Ok(Response::Failed(error)) => return Err(error),
-                Ok(_) => {
-                    return Err(unavailable(
-                        "a node sent an unexpected response when asked to join the cluster".into(),
-                    ));
-                }
-                Err(error) => return Err(error.to_api()),
+            if let IntroductionReply::Credentials(Some(enrollment)) = reply.map_err(|error| error.to_api())?
+                && enrollment.cluster == cluster_id
+            {
+                return Ok(Enrollment { known: BTreeMap::new(), ..*enrollment });
             }
         }
 
-        self.adopt(membership, known.clone(), drop_keys).await
+        let key = ClusterKey::random();
+        let (root, sealed_key) = make_root(cluster_id, &key).map_err(internal)?;
+        let authority = Authority { root, sealed_key, links: TlsMode::Required, renewal: None };
+
+        Ok(Enrollment { cluster: cluster_id, authority, key, known: BTreeMap::new() })
+    }
+
+    async fn adopt_all(self: &Arc<Cluster>, adoption: Adoption) -> Result<(), ApiError> {
+        let others = adoption.known.iter().filter(|(id, _)| **id != self.shared.id);
+        let calls = others.map(|(id, addresses)| self.ask_to_adopt(*id, &addresses.peers, &adoption));
+        for result in join_all(calls).await {
+            result?;
+        }
+
+        self.adopt(adoption).await
+    }
+
+    async fn ask_to_adopt(&self, node: NodeId, address: &str, adoption: &Adoption) -> Result<(), ApiError> {
+        let KnownMembership { cluster_id, cluster_name, failure_timeout } = adoption.membership.clone();
+        let unexpected = || unavailable("a node sent an unexpected response when asked to join the cluster".into());
+
+        if adoption.enrollment.is_some() {
+            let request = IntroductionRequest::Adopt { node, adoption: Box::new(adoption.clone()) };
+            let reply = self.introduce(address, &request, failure_timeout).await;
+
+            return match reply.map_err(|error| error.to_api())? {
+                IntroductionReply::Done => Ok(()),
+                IntroductionReply::Failed(error) => Err(error),
+                _ => Err(unexpected()),
+            };
+        }
+
+        let known = adoption.known.clone();
+        let call = Call::Adopt { cluster_id, cluster_name, known, drop_keys: adoption.drop_keys, failure_timeout };
+        let response = self.peers.call_node(node, address, &call, failure_timeout.disk_request()).await;
+
+        match response.map_err(|error| error.to_api())? {
+            Response::Adopted => Ok(()),
+            Response::Failed(error) => Err(error),
+            _ => Err(unexpected()),
+        }
     }
 
     /// Makes this node a member of a cluster and opens its metadata log. The node serves no keys until the first entry
     /// commits.
-    pub async fn adopt(
-        self: &Arc<Cluster>,
-        membership: KnownMembership,
-        known: BTreeMap<NodeId, Addresses>,
-        drop_keys: bool,
-    ) -> Result<(), ApiError> {
+    pub async fn adopt(self: &Arc<Cluster>, adoption: Adoption) -> Result<(), ApiError> {
+        let Adoption { membership, known, drop_keys, enrollment } = adoption;
         let mine = self.identity.lock().state.cluster.clone();
         let KnownMembership { cluster_id, failure_timeout, .. } = membership;
         match mine {
@@ -210,7 +304,13 @@ impl Cluster {
                     self.me.read().name
                 )));
             }
-            Some(cluster) if cluster.cluster_id == cluster_id => return Ok(()),
+            Some(cluster) if cluster.cluster_id == cluster_id => {
+                return match enrollment.filter(|_| self.shared.links.mode() != TlsMode::Required) {
+                    // The interrupted run was unencrypted.
+                    Some(enrollment) => self.enter_with(enrollment).await,
+                    None => Ok(()),
+                };
+            }
             Some(cluster) => {
                 return Err(conflict(format!(
                     "node {} belongs to cluster {} ({})",
@@ -224,6 +324,11 @@ impl Cluster {
 
         if self.shared.core.items() > 0 && !drop_keys {
             return Err(holds_keys(&self.me.read().name, self.shared.core.items()));
+        }
+
+        // The certificate comes first, or a crash would leave a member that accepts unencrypted connections.
+        if let Some(enrollment) = enrollment {
+            self.enter_with(enrollment).await?;
         }
 
         {
@@ -297,144 +402,6 @@ impl Cluster {
     async fn is_formed_at(&self, address: &str, spec: &ClusterSpec) -> bool {
         self.identify_at(address, spec.failure_timeout).await.is_ok_and(|node| node.formed)
     }
-
-    /// Contacts the `--join` addresses until this node is a member and knows a leader.
-    ///
-    /// One response is not enough for an existing member: if every node has changed address, the first node to respond
-    /// knows only the old addresses of the others.
-    pub async fn find_cluster(self: &Arc<Cluster>, endpoints: Vec<String>) {
-        let mut failures = JoinFailures::default();
-        loop {
-            for address in &endpoints {
-                let calls = match dial::resolve(address).await {
-                    // A host name may resolve to every node, including this one.
-                    Ok(addresses) => self.try_each(&addresses).await,
-                    Err(error) => Err(format!("cannot resolve {address}: {error}")),
-                };
-                match calls {
-                    Ok(()) if self.is_member() && self.lead().leader.is_some() => {
-                        self.warnings.lock().foreign_join_address = None;
-                        return;
-                    }
-                    Ok(()) => {}
-                    Err(error) => failures.log(address, &error, self.is_member()),
-                }
-            }
-            tokio::time::sleep(JOIN_AGAIN_AFTER).await;
-        }
-    }
-
-    /// Tries to join through each of `addresses`. An existing member learns node addresses from every one that
-    /// responds.
-    async fn try_each(self: &Arc<Cluster>, addresses: &[SocketAddr]) -> Result<(), String> {
-        let mut result = Err("the address resolves only to this node".into());
-        for address in addresses {
-            match self.try_join(&address.to_string()).await {
-                Ok(Contact::Myself) => {}
-                Ok(Contact::Other) => result = Ok(()),
-                Err(why) if result.is_err() => result = Err(why),
-                Err(_) => {}
-            }
-        }
-        result
-    }
-
-    async fn try_join(self: &Arc<Cluster>, address: &str) -> Result<Contact, String> {
-        let timeout = self.shared.failure_timeout();
-        let identity = self.identify_at(address, timeout).await.map_err(|error| error.to_string())?;
-        if identity.node.id == self.shared.id {
-            return Ok(Contact::Myself);
-        }
-
-        let mine = self.identity.lock().state.cluster.clone();
-        if let Some(mine) = mine {
-            // This node is already a member, so it only needs the current addresses of the other nodes.
-            if identity.cluster_id != Some(mine.cluster_id) {
-                if identity.formed {
-                    self.warnings.lock().foreign_join_address.get_or_insert_with(|| address.into());
-                    self.config_warnings(&self.metadata());
-                }
-                return Err(format!("{address} belongs to a different cluster"));
-            }
-            for (id, addresses) in identity.known.iter().filter(|(id, _)| **id != self.shared.id) {
-                self.shared.book.learn(*id, addresses);
-            }
-            self.shared.book.meet(identity.node.id, &identity.node.addresses);
-            return Ok(Contact::Other);
-        }
-        if !identity.formed {
-            return Err(format!(
-                "{} at {address} is not in a cluster yet; run: dcache cluster init",
-                identity.node.name
-            ));
-        }
-
-        // The cluster may have been unreachable when this node started.
-        if identity.node.level < LEVEL {
-            self.stop_beside_older_release(vec![address.to_owned()]).await.map_err(|error| error.message)?;
-        }
-
-        let node = self.me.read().clone();
-        let mut target = address.to_string();
-        for _ in 0..5 {
-            match self.peers.call(&target, &Call::Join { node: node.clone() }, timeout.proposal()).await {
-                Ok(Response::Joined { cluster_id, cluster_name, known, failure_timeout }) => {
-                    let membership = KnownMembership { cluster_id, cluster_name, failure_timeout };
-                    let adopted = self.adopt(membership, known, false).await;
-                    return adopted.map(|()| Contact::Other).map_err(|error| error.message);
-                }
-                Ok(Response::NotLeader { leader: Some(leader) }) => {
-                    let addresses = identity.known.get(&leader).ok_or("the leader's address is unknown")?;
-                    target = addresses.peers.clone();
-                }
-                Ok(Response::Failed(error)) => {
-                    return Err([vec![error.message], error.hints].concat().join("; "));
-                }
-                Ok(_) => return Err("the cluster has no leader".into()),
-                Err(error) => return Err(error.to_string()),
-            }
-        }
-        Err("the cluster's leader keeps changing".into())
-    }
-
-    /// Handles [`Call::Join`] on the leader. Registers `node` as a member with no partitions.
-    pub async fn take_in(self: &Arc<Cluster>, node: NodeRecord) -> Response {
-        let lead = self.lead();
-        let metadata = self.metadata();
-        let Some(cluster_id) = metadata.cluster_id.filter(|_| self.log().is_some()) else {
-            return Response::Failed(conflict("this node is not in a cluster".into()));
-        };
-        if lead.leader != Some(self.shared.id) {
-            return Response::NotLeader { leader: lead.leader };
-        }
-
-        // A node that is down may have lost its addresses, and a namesake is being replaced.
-        let mut others = metadata.nodes.values().filter(|other| other.state == NodeState::Up && other.id != node.id);
-        if let Some(error) = others.find_map(|other| address_conflict(other, &node).filter(|_| other.name != node.name))
-        {
-            return Response::Failed(error);
-        }
-
-        self.shared.book.learn(node.id, &node.addresses);
-        // The node gets no partitions until an `Add` operation assigns them.
-        let node = NodeRecord { share: Share::Joined, ..node };
-        match self.propose(Command::Register { node }).await {
-            Ok(Ok(_) | Err(ChangeRefused::NoChange)) => Response::Joined {
-                cluster_id,
-                cluster_name: metadata.name.clone(),
-                known: self.known(),
-                failure_timeout: metadata.failure_timeout(),
-            },
-            Ok(Err(refusal)) => Response::Failed(conflict(refusal.to_string())),
-            Err(error) => Response::Failed(error),
-        }
-    }
-}
-
-/// The node that responded at a `--join` address.
-enum Contact {
-    Myself,
-    Other,
 }
 
 fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
@@ -599,7 +566,7 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
 
 /// Returns an error if two nodes advertise the same cluster or peer address. Other ports may be meant for each node's
 /// own machine, so `doctor` only reports them.
-fn address_conflict(one: &NodeRecord, other: &NodeRecord) -> Option<ApiError> {
+pub(super) fn address_conflict(one: &NodeRecord, other: &NodeRecord) -> Option<ApiError> {
     let a = &one.addresses;
     let b = &other.addresses;
     let ports = [("cluster", &a.cluster, &b.cluster), ("peer", &a.peers, &b.peers)];
@@ -642,7 +609,7 @@ fn invalid(message: String) -> ApiError {
     ApiError { code: ErrorCode::Invalid, message, why: None, hints: Vec::new() }
 }
 
-fn conflict(message: String) -> ApiError {
+pub(super) fn conflict(message: String) -> ApiError {
     ApiError { code: ErrorCode::Conflict, message, why: None, hints: Vec::new() }
 }
 

@@ -5,12 +5,16 @@
 
 use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal, unavailable};
+use dcache_cluster::metadata::Metadata;
+use dcache_node_io::net::tls::authority::ClusterKey;
 use dcache_node_io::net::tls::handover::SealedKey;
+use dcache_node_io::net::tls::token::Enrollment;
 use dcache_node_io::sys::process;
 use dcache_node_io::sys::tasks::join_all;
 use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::Addresses;
 use dcache_protocol::control::{ApiError, ErrorCode, Job};
+use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::tls::{CertificateStatus, TlsMode};
@@ -67,26 +71,50 @@ impl Cluster {
         Ok(())
     }
 
+    /// Stores the CA and key of the cluster that this node is about to join, and issues this node's certificate.
+    pub(super) async fn enter_with(self: &Arc<Cluster>, enrollment: Enrollment) -> Result<(), ApiError> {
+        if self.cluster_id().is_some_and(|own| own != enrollment.cluster) {
+            return Err(unavailable("this node has become a member of another cluster".into()));
+        }
+
+        // Until the metadata arrives, the address book decides which certificates are accepted.
+        for (id, addresses) in enrollment.known.iter().filter(|(id, _)| **id != self.shared.id) {
+            self.shared.book.learn(*id, addresses);
+        }
+
+        let cluster = Arc::clone(self);
+        let enter = move || {
+            let _in_order = cluster.following_links.lock();
+            let hosts = hosts_of(&cluster.me.read().addresses);
+            cluster.shared.links.enter_with(&enrollment, &hosts)
+        };
+        self.unblock(enter).await?.map_err(internal)
+    }
+
     /// Handles [`Call::TakeKey`]: decrypts and stores the cluster key that another node sent.
     pub fn take_key(&self, sealed: &SealedKey) -> Response {
         let metadata = self.metadata();
-        let Some((cluster, authority)) = metadata.cluster_id.zip(metadata.authority.as_ref()) else {
-            return Response::Failed(unavailable("this node has not received the cluster CA yet".into()));
-        };
-
-        let links = &self.shared.links;
-        let Some(key) = links.open_sealed(sealed, cluster).filter(|key| key.opens(authority.newest_key(), cluster))
-        else {
-            return Response::Failed(unavailable(
-                "this node has a different cluster CA, or restarted during the key exchange".into(),
-            ));
-        };
-
-        let taken = links.take_key(key).map_err(|error| format!("cannot write cluster.key: {error}"));
-        match taken.and_then(|()| self.follow_links()) {
-            Ok(()) => Response::HoldsKey,
-            Err(why) => Response::Failed(internal(why)),
+        if needs_secret_for_key(&metadata) {
+            return Response::Failed(unavailable("the sender of the cluster key must have the cluster secret".into()));
         }
+
+        let key = metadata.cluster_id.and_then(|cluster| self.shared.links.open_sealed(sealed, cluster));
+        let Some(key) = key else {
+            return Response::Failed(unavailable("this node restarted during the key exchange".into()));
+        };
+        self.store_key(key).map_or_else(Response::Failed, |()| Response::HoldsKey)
+    }
+
+    /// Stores the key of the committed CA, and issues a certificate for this node if it needs one.
+    pub(super) fn store_key(&self, key: ClusterKey) -> Result<(), ApiError> {
+        let metadata = self.metadata();
+        let committed = metadata.cluster_id.zip(metadata.authority.as_ref());
+        if !committed.is_some_and(|(cluster, authority)| key.opens(authority.newest_key(), cluster)) {
+            return Err(unavailable("this node has not received the cluster CA yet".into()));
+        }
+
+        self.shared.links.take_key(key).map_err(|error| internal(format!("cannot write cluster.key: {error}")))?;
+        self.follow_links().map_err(internal)
     }
 
     /// Returns the certificate of each node (`GET /v1/certificates`).
@@ -144,6 +172,12 @@ impl Cluster {
             (Ok(()), None) => Response::Failed(internal("this node has no certificate".into())),
         }
     }
+}
+
+/// Returns whether the cluster key must travel in an introduction, because ordinary links are not authenticated yet.
+/// Nodes of the previous release have no cluster secret.
+pub(super) fn needs_secret_for_key(metadata: &Metadata) -> bool {
+    metadata.links() != TlsMode::Required && metadata.level >= SAFE_DEFAULTS
 }
 
 pub(crate) fn not_encrypted() -> ApiError {

@@ -1,7 +1,7 @@
 //! Enrollment: how a new node obtains a certificate for a cluster whose peer connections are encrypted.
 //!
 //! This module implements both sides. The node then joins over an encrypted connection, like any other traffic between
-//! members (`bootstrap.rs`).
+//! members (`join.rs`).
 //!
 //! ```text
 //! new node                                    any member
@@ -42,6 +42,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum time to wait for a token that was created on another node to reach this one.
 const TOKEN_PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Validity period of a token that is used at once. The leader checks it against its own clock, which may differ.
+const ADMISSION_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Delay before retrying the `--join` addresses.
 const AGAIN_AFTER: Duration = Duration::from_millis(500);
@@ -158,11 +161,18 @@ impl Cluster {
         let metadata = self.metadata();
         let Some(authority) = metadata.authority.as_ref().filter(|authority| authority.links == TlsMode::Required)
         else {
+            let (message, hint) = match metadata.is_formed() {
+                true => (
+                    "peer connections do not require encryption, so nodes join without a token",
+                    "enable encryption: dcache cluster secure",
+                ),
+                false => ("this node is not in a cluster", "create a cluster: dcache cluster init"),
+            };
             return Err(ApiError {
                 code: ErrorCode::Conflict,
-                message: "peer connections do not require encryption, so nodes join without a token".into(),
+                message: message.into(),
                 why: None,
-                hints: vec!["enable encryption: dcache cluster secure".into()],
+                hints: vec![hint.into()],
             });
         };
 
@@ -173,6 +183,17 @@ impl Cluster {
             Ok(_) => Ok(JoinToken { token: token.text(), expires_unix_ms, uses }),
             Err(refusal) => Err(forbidden_or(ErrorCode::Invalid, &refusal)),
         }
+    }
+
+    /// Admits a node that has proved that it has the cluster secret, by using a join token on its behalf.
+    pub(super) async fn admit(&self, node: NodeId) -> Result<Enrollment, ApiError> {
+        if self.metadata().admits(node) {
+            return self.enrollment_of(node);
+        }
+
+        let created = self.create_token(ADMISSION_TTL, 1).await?;
+        let token = JoinSecret::parse(&created.token).map_err(crate::cluster::internal)?;
+        self.let_in(&token.secret, node).await
     }
 
     async fn let_in(&self, secret: &str, node: NodeId) -> Result<Enrollment, ApiError> {
@@ -190,6 +211,14 @@ impl Cluster {
             Err(refusal) => return Err(forbidden_or(ErrorCode::Forbidden, &refusal)),
         }
 
+        // The node opens a link to this one next. If the wait times out, it is rejected and tries again.
+        let mut acting = self.watch_metadata();
+        let _ = tokio::time::timeout(TOKEN_PROPAGATION_TIMEOUT, acting.wait_for(|it| it.admits(node))).await;
+
+        self.enrollment_of(node)
+    }
+
+    fn enrollment_of(&self, node: NodeId) -> Result<Enrollment, ApiError> {
         let metadata = self.metadata();
         let unavailable = || crate::cluster::unavailable("this node has no certificate yet".into());
         let authority = metadata.authority.clone().ok_or_else(unavailable)?;

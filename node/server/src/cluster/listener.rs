@@ -6,9 +6,11 @@
 //! | TLS, with a member's certificate | accepted | accepted |
 //! | TLS, with a removed node's certificate | closed, with an explanation | closed, with an explanation |
 //! | TLS, without a certificate | must enroll with a token | must enroll with a token |
-//! | unencrypted | accepted | closed, with an explanation |
+//! | TLS, with the key of the cluster secret | may send one introduction | may send one introduction |
+//! | unencrypted | see below | closed, with an explanation |
 //!
-//! Without `--insecure`, connections from other machines always need a certificate.
+//! Unencrypted connections need `--insecure`. The exception is a member of a cluster that has not secured itself yet,
+//! which would otherwise cut itself off during an upgrade.
 //!
 //! TLS handshakes run on a dedicated thread, so that a burst of them delays neither Raft nor established links. The
 //! number of connections that have not identified themselves is limited, and a new one evicts the oldest. Members
@@ -21,13 +23,15 @@ use dcache_node_io::data::tls_acceptor::is_encrypted;
 use dcache_node_io::data::worker::{Arrival, WorkerPool};
 use dcache_node_io::net::stream::{Incoming, Stream};
 use dcache_node_io::net::tls::links::peer_of;
-use dcache_node_io::state::protected_mode::is_remote;
+use dcache_node_io::net::tls::secret::SERVER_NAME;
+use dcache_node_io::state::Shared;
 use dcache_node_io::sys::tasks;
 use dcache_node_io::sys::{sockets, threads};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::{Addressee, Hello, HelloError, LinkKind, WELCOME};
 use dcache_protocol::tls::TlsMode;
 use parking_lot::Mutex;
+use rustls::server::Acceptor;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -37,7 +41,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio_rustls::TlsAcceptor;
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
 /// Maximum number of connections that have not identified themselves yet.
@@ -53,13 +57,12 @@ static ENROLLMENT_PERMITS: Semaphore = Semaphore::const_new(64);
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 
 /// Error sent to a peer that connects without TLS when the cluster requires it.
-const ENCRYPTED_ONLY: &str = "this cluster requires encrypted peer connections: create a token with `dcache cluster token create`, and \
-     join with --token-file";
+const ENCRYPTED_ONLY: &str = "this cluster requires encrypted peer connections: join with its --cluster-secret-file, or \
+     create a token with `dcache cluster token create` and join with --token-file";
 
-/// Error sent to a remote peer that connects without TLS when this node was started without `--insecure`.
-const THIS_MACHINE_ONLY: &str = "peer connections are not encrypted and the target node was started without --insecure, so it accepts only \
-     nodes on the same machine. Run `dcache cluster secure` there, create a token with `dcache cluster token \
-     create`, and join with --token-file";
+/// Error sent to a peer that connects without TLS when this node was started without `--insecure`.
+const NEEDS_SECRET: &str = "that node was started without --insecure, so it accepts only nodes that have its cluster secret. Start \
+     every node with the same --cluster-secret-file, and without --insecure";
 
 /// Accepts connections on the peer port until the node stops.
 pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool: WorkerPool) {
@@ -161,6 +164,33 @@ enum Greeted {
     Link(LinkKind, Incoming),
     /// A TLS connection without a client certificate, which may only enroll with a join token.
     Enters(Box<TlsStream<TcpStream>>),
+    /// A TLS connection from a node that has the cluster secret.
+    Introduces(Box<TlsStream<TcpStream>>),
+}
+
+/// Performs the TLS handshake with the key of the cluster secret if the peer asks for it, and otherwise with this
+/// node's certificate.
+async fn shake_hands(stream: std::net::TcpStream, shared: &Shared) -> io::Result<TlsStream<TcpStream>> {
+    let started = LazyConfigAcceptor::new(Acceptor::default(), TcpStream::from_std(stream)?).await?;
+
+    let config = match started.client_hello().server_name() {
+        Some(SERVER_NAME) => shared.secret.server(),
+        _ => shared.links.server().ok_or_else(|| io::Error::other("this node has no certificate yet"))?,
+    };
+    started.into_stream(config).await
+}
+
+/// Returns the reason to reject an unencrypted connection, or `None` to accept it.
+fn refusal_of_unencrypted(cluster: &Cluster) -> Option<&'static str> {
+    let shared = &cluster.shared;
+    let has_unencrypted_peers =
+        || shared.tolerates_unencrypted_cluster && cluster.is_member() && !shared.book.all().is_empty();
+
+    match shared.links.mode() {
+        TlsMode::Required => Some(ENCRYPTED_ONLY),
+        _ if shared.is_insecure || has_unencrypted_peers() => None,
+        _ => Some(NEEDS_SECRET),
+    }
 }
 
 async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) -> io::Result<Greeted> {
@@ -169,14 +199,17 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
 
     let (kind, incoming) = match is_encrypted(&stream).await? {
         Some(true) => {
-            let config = links.server().ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
+            let shared = Arc::clone(&cluster.shared);
             let stream = stream.into_std()?;
             let mut shaking = JoinSet::new();
             // If the connection is evicted, dropping the `JoinSet` aborts the handshake.
             shaking.spawn_on(
                 async move {
-                    let shaken = TlsAcceptor::from(config).accept(TcpStream::from_std(stream)?);
-                    tokio::time::timeout(timeout, shaken).await.unwrap_or_else(|late| Err(late.into()))
+                    // A new node does not know its cluster's failure timeout yet, so this limit is generous.
+                    let timeout = shared.failure_timeout().bootstrap();
+                    tokio::time::timeout(timeout, shake_hands(stream, &shared))
+                        .await
+                        .unwrap_or_else(|late| Err(late.into()))
                 },
                 handshakes,
             );
@@ -184,6 +217,10 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             let shaken = shaken.unwrap_or_else(|error| Err(io::Error::other(error)));
             let mut encrypted = shaken.inspect_err(|_| links.note_refused())?;
 
+            if encrypted.get_ref().1.server_name() == Some(SERVER_NAME) {
+                debug_assert!(encrypted.get_ref().1.peer_certificates().is_some(), "the secret's key is mandatory");
+                return Ok(Greeted::Introduces(Box::new(encrypted)));
+            }
             if encrypted.get_ref().1.peer_certificates().is_none() {
                 return Ok(Greeted::Enters(Box::new(encrypted)));
             }
@@ -206,12 +243,7 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             (kind, Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })
         }
         _ => {
-            let is_untrusted = !cluster.shared.is_insecure && is_remote(stream.peer_addr()?, stream.local_addr()?);
-            let why = match links.mode() {
-                TlsMode::Required => Some(ENCRYPTED_ONLY),
-                _ => is_untrusted.then_some(THIS_MACHINE_ONLY),
-            };
-            if let Some(why) = why {
+            if let Some(why) = refusal_of_unencrypted(cluster) {
                 links.note_refused();
                 let result = tokio::time::timeout(timeout, refuse(&mut stream, why)).await;
                 return Err(io::Error::other(format!(
@@ -242,6 +274,7 @@ async fn serve(
             };
             return tokio::time::timeout(cluster.shared.failure_timeout().bootstrap(), entered).await?;
         }
+        Greeted::Introduces(mut encrypted) => return cluster.serve_introduction(&mut encrypted).await,
     };
     match kind {
         LinkKind::Control => serve_calls(incoming, cluster, stop).await,

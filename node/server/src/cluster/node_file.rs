@@ -85,6 +85,19 @@ impl Cluster {
         }
     }
 
+    /// Records whether the cluster requires a login, for the time after a start in which its users are unknown.
+    pub(super) fn note_needs_login(&self, needs_login: bool) {
+        if self.identity.lock().state.needs_login.replace(needs_login) != Some(needs_login) {
+            self.save_in_background("it will be written again in a few seconds");
+        }
+    }
+
+    /// Returns whether this node required a login when it last knew its users.
+    pub(crate) fn needed_login(&self) -> bool {
+        let state = &self.identity.lock().state;
+        state.needs_login.unwrap_or_else(|| crate::cluster::needs_login(&state.own_users()))
+    }
+
     fn save_in_background(&self, advice: &'static str) {
         let file = self.identity.clone();
         self.runtime.spawn_blocking(move || {

@@ -182,6 +182,7 @@ impl Cluster {
             return Ok(plan);
         }
         if request.kind == OperationKind::Secure {
+            self.require_same_secret(&metadata).await?;
             return self.plan_secure(&metadata, request);
         }
         let (table, reports) = tokio::join!(self.partition_table(), self.reports());
@@ -347,7 +348,7 @@ impl Cluster {
     }
 
     /// Waits for this node to apply `epoch`, and returns the metadata in effect.
-    async fn metadata_at(&self, epoch: Epoch) -> Arc<Metadata> {
+    pub(super) async fn metadata_at(&self, epoch: Epoch) -> Arc<Metadata> {
         let mut acting = self.watch_metadata();
         let caught_up = acting.wait_for(|metadata| metadata.epoch >= epoch);
         // A timeout is harmless: the change is committed, and this node will apply it later.

@@ -71,6 +71,7 @@ impl Cluster {
             let view = self.shared.core.view();
             let known = view.metadata.nodes.get(&me.node);
             view.metadata.is_formed()
+                && !self.has_pending_users.load(Acquire)
                 && known.is_some_and(|known| known.incarnation == me.incarnation && known.state == NodeState::Up)
         };
         while self.is_member() && !is_in_place() && Instant::now() < until {
@@ -102,6 +103,10 @@ impl Cluster {
         }
         if metadata.is_formed() && !lead.quorum {
             return Some("the metadata log has no quorum".into());
+        }
+
+        if self.has_pending_users.load(Acquire) {
+            return Some("applying the configured users".into());
         }
 
         let awaited = self.shared.core.invalidator().awaited_for_invalidations().join(", ");

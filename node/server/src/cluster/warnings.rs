@@ -12,6 +12,7 @@ use dcache_cluster::metadata::Metadata;
 use dcache_cluster::metadata::users::find;
 use dcache_protocol::NodeRecord;
 use dcache_protocol::user::DEFAULT_USER;
+use std::sync::atomic::Ordering::Acquire;
 
 /// The inputs from which a node's warnings are derived.
 #[derive(Debug, Default)]
@@ -24,6 +25,8 @@ pub struct ConfigWarnings {
     pub(super) weight: Option<u32>,
     /// A `--join` address that belongs to another cluster.
     pub(super) foreign_join_address: Option<String>,
+    /// The reason that this node, as the leader, cannot encrypt the peer connections.
+    pub(super) unsecured: Option<String>,
     /// The warnings that applied when the log was last updated.
     logged: Vec<String>,
 }
@@ -40,7 +43,7 @@ impl ConfigWarnings {
     }
 
     /// Returns the warnings that apply to the node `me` under `metadata`.
-    fn current(&self, me: &NodeRecord, metadata: &Metadata) -> Vec<String> {
+    fn current(&self, me: &NodeRecord, metadata: &Metadata, has_pending_users: bool) -> Vec<String> {
         let mut warnings = self.permanent.clone();
         if let Some(address) = &self.foreign_join_address {
             warnings.push(format!(
@@ -48,10 +51,16 @@ impl ConfigWarnings {
             ));
         }
 
+        if let Some(why) = &self.unsecured {
+            warnings.push(format!("peer connections are still unencrypted, because {why}; see dcache help security"));
+        }
+
         // The metadata lists this node once it has loaded its users.
         let Some(registered) = metadata.nodes.get(&me.id) else { return warnings };
-        if let Some((hash, user)) = self.password.as_ref().zip(find(&metadata.users, DEFAULT_USER)) {
-            let ignored = "--password-file is ignored, because it applies only to a node's first start";
+        if let Some((hash, user)) = self.password.as_ref().zip(find(&metadata.users, DEFAULT_USER))
+            && !has_pending_users
+        {
+            let ignored = "--password-file is not in effect until it changes";
             if user.rules.is_open {
                 warnings.push(format!("{ignored}: no login is required. Set the password: dcache user passwd default"));
             } else if !user.rules.passwords.contains(hash) {
@@ -77,7 +86,7 @@ impl Cluster {
     /// Returns the warnings that apply to this node under `metadata`, and logs those that are new.
     pub fn config_warnings(&self, metadata: &Metadata) -> Vec<String> {
         let mut state = self.warnings.lock();
-        let mut warnings = state.current(&self.me.read(), metadata);
+        let mut warnings = state.current(&self.me.read(), metadata, self.has_pending_users.load(Acquire));
         warnings.extend(self.shared.tls.as_ref().and_then(|tls| tls.validity_warning()));
         for warning in warnings.iter().filter(|warning| !state.logged.contains(warning)) {
             tracing::warn!("{warning}");
@@ -110,13 +119,13 @@ mod tests {
             Metadata { users, ..Metadata::standalone(me.clone()) }
         };
         let warnings = ConfigWarnings { password: Some(hash_password(b"new")), ..ConfigWarnings::default() };
-        let current = |metadata: Metadata| warnings.current(&me, &metadata).concat();
+        let current = |metadata: Metadata| warnings.current(&me, &metadata, false).concat();
         assert!(current(Metadata::standalone(me.clone())).contains("no login is required"));
         assert!(current(with_password("old")).contains("a different password"));
         assert_eq!(current(with_password("new")) + &current(Metadata::empty()), "");
 
         let warnings = ConfigWarnings { weight: Some(200), ..ConfigWarnings::default() };
         let mixed = Metadata { level: 4, ..with_password("new") };
-        assert!(warnings.current(&me, &mixed)[0].contains("--weight 200 is ignored"));
+        assert!(warnings.current(&me, &mixed, false)[0].contains("--weight 200 is ignored"));
     }
 }

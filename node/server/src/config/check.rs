@@ -6,6 +6,7 @@ use super::{Config, StartOptions};
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::net::tls::links::LinkTls;
+use dcache_node_io::net::tls::secret::ClusterSecret;
 use dcache_node_io::net::tls::token::JoinSecret;
 use dcache_node_io::persist::KeySource;
 use dcache_node_io::sys::paths::check_writable;
@@ -61,6 +62,8 @@ pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
         LinkTls::open(dir, state.id)?;
         STATE_FILES.iter().try_for_each(|name| open_all(&dir.join(name), 1))?;
     }
+    config.cluster_secret_file.as_deref().map(ClusterSecret::check).transpose()?;
+
     // A node that is already in a cluster does not read its join token.
     if let Some(path) = config.token_file.filter(|_| state.is_none_or(|state| state.cluster.is_none())) {
         JoinSecret::from_file(path)?;

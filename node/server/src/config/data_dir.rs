@@ -9,13 +9,12 @@ mod replace;
 pub(crate) use replace::{replace_file, reserve_space};
 
 use dcache_cluster::metadata::Metadata;
-use dcache_cluster::metadata::users::{UserRules, Users, changed};
+use dcache_cluster::metadata::users::Users;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::level::level_first;
-use dcache_protocol::user::DEFAULT_USER;
 use dcache_protocol::{
-    Addresses, Epoch, FailureTimeout, Incarnation, LEVEL, LEVEL_OLDEST, NamespaceSpec, NodeId, NodeRecord, VERSION,
+    Addresses, FailureTimeout, Incarnation, LEVEL, LEVEL_OLDEST, NamespaceSpec, NodeId, NodeRecord, VERSION,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -55,6 +54,12 @@ pub struct IdentityFile {
     /// The initial users of a standalone node. They apply until its first metadata change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users: Option<Users>,
+    /// The configured users that were last applied, or `None` if an earlier release wrote the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub applied_users: Option<AppliedUsers>,
+    /// Whether the cluster required a login when this member last knew its users.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needs_login: Option<bool>,
     /// Last known addresses of the other nodes, used as hints at the next start.
     #[serde(default)]
     pub known: BTreeMap<NodeId, Addresses>,
@@ -68,6 +73,16 @@ pub struct IdentityFile {
     /// Incarnation of the last process that opened the directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<Incarnation>,
+}
+
+/// A record of the users in a node's configuration. See `cluster/configured_users.rs`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AppliedUsers {
+    /// The cluster that they were applied to, or `None` for the node alone.
+    pub cluster: Option<NodeId>,
+    /// The SHA-256 hash of each user's rules, by user name.
+    pub digests: BTreeMap<String, String>,
 }
 
 /// The cluster details that a member needs before it opens its metadata log.
@@ -104,6 +119,12 @@ impl IdentityFile {
                 Metadata { users: self.users.clone().unwrap_or_default(), namespaces, ..fresh }
             }
         }
+    }
+
+    /// Returns the users that the node has, or had, outside a cluster.
+    pub fn own_users(&self) -> Users {
+        let stored = self.standalone.as_ref().map(|metadata| &metadata.users);
+        stored.or(self.users.as_ref()).cloned().unwrap_or_default()
     }
 
     /// Replaces the metadata of a standalone node, and returns the previous one.
@@ -191,6 +212,8 @@ impl Identity {
                     cluster: None,
                     standalone: None,
                     users: None,
+                    applied_users: None,
+                    needs_login: None,
                     known: BTreeMap::new(),
                     is_removed: false,
                     level: level_first(),
@@ -212,17 +235,6 @@ impl Identity {
         Ok(identity)
     }
 
-    /// Sets the password of the `default` user from its hash, on the first start only. Later starts leave the users
-    /// unchanged, and `cluster/warnings.rs` reports a password that is not in effect.
-    pub fn begin_with(&mut self, password: Option<&str>) -> Result<(), ConfigError> {
-        let is_first = self.state.users.is_none() && self.state.standalone.is_none() && self.state.cluster.is_none();
-        let Some(hash) = password.filter(|_| is_first) else { return Ok(()) };
-        let rules = vec!["resetpass".to_owned(), format!("#{hash}")];
-        let rules = UserRules::from([(DEFAULT_USER.to_owned(), rules)]);
-        self.state.users = Some(changed(&Users::new(), &rules, Epoch(1)).map_err(ConfigError::failed)?);
-        self.save().map_err(|error| ConfigError::failed("cannot write node.json").why(error.to_string()))
-    }
-
     /// Returns the metadata that the node starts with, until its metadata log provides a newer state.
     pub fn first_metadata(&self, me: &NodeRecord, is_joining: bool) -> Metadata {
         if self.state.cluster.is_some() {
@@ -230,7 +242,7 @@ impl Identity {
         }
         if is_joining {
             // While the node waits for a cluster, an operator running `cluster init` authenticates as on any new node.
-            return Metadata { users: self.state.users.clone().unwrap_or_default(), ..Metadata::empty() };
+            return Metadata { users: self.state.own_users(), ..Metadata::empty() };
         }
 
         self.state.standalone_metadata(me)

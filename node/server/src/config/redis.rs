@@ -29,7 +29,6 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::paths::expand_dir;
 use dcache_protocol::Persist;
 use dcache_protocol::sort::ColdCollect;
-use dcache_protocol::user::hash_password;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -63,7 +62,7 @@ const DEFAULTS: [(&str, &str); 20] = [
 const INTERVAL_MAX: u64 = 30 * 24 * 3600;
 
 /// The directives, besides runtime settings, that concern the whole cluster.
-const CLUSTER_WIDE: &str = "maxmemory maxmemory-policy save appendonly requirepass user aclfile acl-pubsub-default dbfilename \
+const CLUSTER_WIDE: &str = "maxmemory maxmemory-policy save appendonly dbfilename \
                             appendfilename appenddirname appendfsync stop-writes-on-bgsave-error";
 
 const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
@@ -96,8 +95,10 @@ pub struct RedisConfig {
     pub movable_ports: Vec<&'static str>,
     /// Whether the node has its own metadata. The members of a cluster share theirs, so no file may change it.
     pub is_standalone: bool,
-    /// The hash of the password that protects a node until it has joined its cluster.
-    pub first_password: Option<String>,
+    /// Whether the node has no peer port, because it runs as `redis-server` and nothing has asked for one.
+    pub is_peer_port_off: bool,
+    /// Whether the ports that Redis would not have refuse even local callers that have no credential.
+    pub guards_extra_ports: bool,
     /// Whether Redis clients are served on the Unix socket only.
     pub is_tcp_off: bool,
     /// Whether the data directory is removed when the node stops.
@@ -143,12 +144,17 @@ impl RedisConfig {
         config.read_output_limits()?;
         config.read_users(&reader.directives)?;
 
+        let wants_peers = options.peers.is_some() || options.cluster_secret_file.is_some();
         config.fill_in(options)?;
         let state = options.data_dir.clone().and_then(|dir| Identity::peek(&expand_dir(dir).ok()?).ok()?);
         config.is_standalone = options.join.is_empty() && state.is_none_or(|state| state.cluster.is_none());
         if !config.is_standalone {
             config.defer_to_cluster();
         }
+
+        let is_redis_server = options.redis_args.is_some();
+        config.is_peer_port_off = is_redis_server && config.is_standalone && !wants_peers;
+        config.guards_extra_ports = is_redis_server || config.is_tcp_off;
         Ok(config)
     }
 
@@ -285,15 +291,12 @@ impl RedisConfig {
 
     fn defer_to_cluster(&mut self) {
         self.memory_ceiling_bytes = None;
-        let password = Some(self.value("requirepass")).filter(|password| !password.is_empty());
-        self.first_password = password.map(|password| hash_password(password.as_bytes()));
         let is_shared =
             |name: &str| CLUSTER_WIDE.split(' ').any(|shared| shared == name) || check_directive(name, "").is_some();
         self.values.retain(|name, _| !is_shared(name));
         for (_, verdict) in self.report.iter_mut().filter(|(name, _)| is_shared(name)) {
-            *verdict = Verdict::Differs(
-                "the cluster's own value applies; use dcache namespace, user, config or import".into(),
-            );
+            *verdict =
+                Verdict::Differs("the cluster's own value applies; use dcache namespace, config or import".into());
         }
     }
 

@@ -1,10 +1,14 @@
 //! Authentication and authorization for the control API.
 //!
 //! - While no password is set, local callers have full access without logging in. Remote callers must log in, unless
-//!   the node runs with `--insecure`.
+//!   the node runs with `--allow-anonymous`.
+//! - A node that replaces Redis serves local callers only if they have its account token, or log in.
 //! - Once the `default` user has a password, every caller must log in, with a password, a token or a client
 //!   certificate, as a user whose role allows the route.
 //! - Requests from the pages of other web sites are rejected; see `origin.rs`.
+//! - `rename-command` closes the equivalent routes; see `access/renamed.rs`.
+
+mod renamed;
 
 use super::error::Failure;
 use super::routes::HttpRoute;
@@ -121,6 +125,15 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
     };
 
     let (refusal, event) = match identity {
+        Ok(operator)
+            if operator.role >= needs
+                && !operator.has_admin_token()
+                && let Some(command) =
+                    renamed::renamed_equivalent(route, &caller.cluster.shared.core.config().renames) =>
+        {
+            let event = AuditEvent { user: operator.name(), ..refused("refused", format!("{command} is renamed")) };
+            (caller.renamed(command), event)
+        }
         Ok(operator) if operator.role >= needs => {
             caller.note_login(&operator);
             throttle.await;
@@ -177,8 +190,12 @@ fn named_in(route: &str, path: &str) -> String {
 impl Operator {
     /// Returns the name to record in the audit log, or `None` if no login was required.
     fn name(&self) -> Option<String> {
-        let token = || self.is_by_token.then_some("admin.token");
+        let token = || self.has_admin_token().then_some("admin.token");
         self.user.as_deref().or_else(token).map(str::to_owned)
+    }
+
+    fn has_admin_token(&self) -> bool {
+        self.is_by_token && self.user.is_none()
     }
 }
 
@@ -220,7 +237,6 @@ impl Caller {
         let shared = &self.cluster.shared;
         let view = shared.core.view();
         let users = view.users();
-        let is_served_anyway = users.have_no_password() && (!self.is_remote || shared.is_insecure);
         // Until the node has loaded its cluster's users, allow only read access. The exception is `cluster init` on a
         // node that is not in a cluster yet.
         let is_known = users.are_known() || (route.path == FORMS_A_CLUSTER && !self.cluster.is_member());
@@ -230,8 +246,12 @@ impl Caller {
             Credentials::Nothing if route.path == change_events::PATH => token_in_query(uri),
             credentials => credentials,
         };
-        let login = self.log_in(credentials);
-        if !is_served_anyway {
+        let has_account_token = matches!(&credentials, Credentials::Token(text) if self.is_account_token(text));
+        let login = self.log_in(if has_account_token { Credentials::Nothing } else { credentials });
+
+        let is_trusted_locally = !self.is_remote && (has_account_token || !shared.guards_extra_ports);
+        let has_no_password = users.have_no_password() && (users.are_known() || !self.cluster.needed_login());
+        if !has_no_password || !(is_trusted_locally || shared.allows_anonymous) {
             return login;
         }
         match (login, self.foreign_host(headers)) {
@@ -241,11 +261,15 @@ impl Caller {
         }
     }
 
+    fn is_account_token(&self, text: &[u8]) -> bool {
+        self.cluster.shared.account_token.as_ref().is_some_and(|token| token.is(text))
+    }
+
     /// Returns the request's host name if it rules out serving the caller without a login.
     fn foreign_host(&self, headers: &HeaderMap) -> Option<String> {
         let shared = &self.cluster.shared;
-        // With `--insecure`, programs may use any name, such as that of a load balancer. Only browsers send `Origin`.
-        if shared.is_insecure && !headers.contains_key(header::ORIGIN) {
+        // With `--allow-anonymous`, programs may use any name, such as that of a load balancer. Only browsers send `Origin`.
+        if shared.allows_anonymous && !headers.contains_key(header::ORIGIN) {
             return None;
         }
         origin::foreign_host(headers, |name| {
@@ -331,6 +355,17 @@ impl Caller {
         }
     }
 
+    /// Returns the error for a route whose equivalent `command` has been renamed or disabled.
+    fn renamed(&self, command: &str) -> ApiError {
+        let path = self.cluster.shared.admin_token.path.display();
+        ApiError {
+            code: ErrorCode::Forbidden,
+            message: format!("this action is the equivalent of {command}, which rename-command has disabled"),
+            why: None,
+            hints: vec![format!("run the command on the node's machine as its OS user, and pass --token-file {path}")],
+        }
+    }
+
     /// Returns the error for an unauthenticated caller.
     fn unknown(&self, needs: Role, why: NoLogin) -> ApiError {
         let view = self.cluster.shared.core.view();
@@ -359,7 +394,7 @@ impl Caller {
             _ if !users.are_known() => {
                 return crate::cluster::unavailable(protected_mode::NOT_KNOWN.into());
             }
-            NoLogin::NotTried if users.have_no_password() => {
+            NoLogin::NotTried if users.have_no_password() && self.is_remote => {
                 return ApiError {
                     code: ErrorCode::Forbidden,
                     message: NO_PASSWORD.into(),

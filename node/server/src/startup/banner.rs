@@ -1,13 +1,11 @@
 //! The startup banner: the node's addresses, and warnings about who can reach them.
 
 use super::listeners::BoundAddresses;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, needs_login};
 use crate::config::Config;
-use dcache_cluster::metadata::users::find;
 use dcache_protocol::control::API_VERSION;
 use dcache_protocol::size::format_size;
 use dcache_protocol::tls::TlsMode;
-use dcache_protocol::user::DEFAULT_USER;
 use dcache_protocol::{NodeRecord, VERSION};
 use std::net::SocketAddr;
 
@@ -35,7 +33,10 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, bound: &Bound
         describe(&me.addresses.gateway, &listening.gateway),
         describe(&me.addresses.cluster, &listening.cluster),
         describe(&me.addresses.control, &listening.control),
-        describe(&me.addresses.peers, &listening.peers),
+        match config.redis.is_peer_port_off {
+            true => "off".into(),
+            false => describe(&me.addresses.peers, &listening.peers),
+        },
         config.data_dir.display(),
     );
     banner.extend(bound.extra_gateways.iter().map(|address| format!("\n  also      {address}   any Redis client")));
@@ -67,21 +68,18 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, bound: &Bound
         .chain(&bound.extra_gateways)
         .filter(|address| !address.ip().is_loopback())
         .collect();
-    if !config.insecure && !config.peers.ip().is_loopback() && cluster.shared.links.mode() != TlsMode::Required {
-        tracing::info!(
-            "nodes on other machines cannot connect until peer connections are encrypted: dcache cluster secure"
-        );
-    }
-    let users = &cluster.metadata().users;
-    let needs_login = find(users, DEFAULT_USER).is_some_and(|user| !(user.rules.is_open && user.rules.is_on));
+    let needs_login = needs_login(&cluster.metadata().users);
     let is_member = identity.cluster_id.is_some() || !config.join.is_empty();
-    match (open.is_empty(), config.insecure) {
-        (true, true) => tracing::info!("started with --insecure, but listening on loopback addresses only"),
+    match (open.is_empty(), config.allows_anonymous) {
+        (true, _) if config.insecure => {
+            tracing::info!("started with --insecure, but listening on loopback addresses only")
+        }
         (true, _) if needs_login || is_member => tracing::info!("listening on loopback addresses only"),
         (true, _) => tracing::info!("listening on loopback addresses only; no login is required"),
-        (false, true) if needs_login => {
+        (false, _) if needs_login && config.insecure => {
             tracing::warn!("INSECURE: peers are not required to authenticate; listening on {open:?}")
         }
+        (false, _) if needs_login => tracing::info!("clients and operators must log in"),
         (false, true) if is_member => {
             tracing::warn!(
                 "INSECURE: reachable from the network, and no login is required unless the cluster has a \
@@ -92,7 +90,6 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, bound: &Bound
             let lacks = if config.tls.is_some() { "authentication" } else { "encryption or authentication" };
             tracing::warn!("INSECURE: reachable from the network without {lacks}: {open:?}");
         }
-        (false, false) if needs_login => tracing::info!("clients and operators must log in"),
         (false, false) if cluster.shared.is_gateway_open => {
             tracing::warn!(
                 "INSECURE: protected-mode is off, so remote Redis clients need no login unless a password is set"

@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 pub struct Listeners {
     pub clients: Vec<ClientListener>,
     pub control: TcpListener,
-    pub peers: TcpListener,
+    pub peers: Option<TcpListener>,
     pub sentinel: Option<TcpListener>,
     pub bound: BoundAddresses,
     pub socket_files: Vec<OwnedFile>,
@@ -91,7 +91,9 @@ impl Listeners {
         let gateway = bind_for_clients(ListenerKind::Gateway, "gateway", config.gateway)?;
         let cluster = bind_for_clients(ListenerKind::Cluster, "listen", config.cluster)?;
         let (control, control_address) = bind("control", "control", config.control)?;
-        let (peers, peers_address) = bind("peers", "peers", config.peers)?;
+        let peers = (!redis.is_peer_port_off).then(|| bind("peers", "peers", config.peers)).transpose()?;
+        let (peers, peers_address) = peers.unzip();
+        let peers_address = peers_address.unwrap_or(SocketAddr::new(config.peers.ip(), 0));
         let memcached = config
             .memcached
             .map(|address| bind_for_clients(ListenerKind::Memcached, "memcached", address))

@@ -9,7 +9,7 @@
 use super::read::MemcachedRequest;
 use super::{RequestOutcome, Session};
 use crate::access::acl_log::DenialContext;
-use crate::access::permissions::{Permissions, Scope};
+use crate::access::permissions::Scope;
 use crate::access::{AccessChecks, denied_text};
 use crate::command::Command;
 use crate::gateway::Fanout;
@@ -119,7 +119,10 @@ impl Session {
         is_read: bool,
         keys: &[&[u8]],
     ) -> Option<String> {
-        let AccessChecks::Permissions(user) = &self.state.access.limits else { return None };
+        if !matches!(self.state.access.limits, AccessChecks::Permissions(_)) && node.config.renames.is_empty() {
+            return None;
+        }
+
         keys.iter().find_map(|&key| {
             let request: &[&[u8]] = match verb {
                 _ if is_read => &[b"GET", key],
@@ -132,27 +135,33 @@ impl Session {
                 // `ms` can return the item's metadata, so it needs both read and write access.
                 _ => &[b"SET", key, b"x", b"GET"],
             };
-            self.deny(node, view, user, request)
+            self.deny(node, view, request)
         })
     }
 
     /// Returns the error line if the client may not run the server command `verb` with the arguments `rest`.
     pub(super) fn deny_server_command(&self, node: &Node, view: &View, verb: &[u8], rest: &[&[u8]]) -> Option<String> {
-        let AccessChecks::Permissions(user) = &self.state.access.limits else { return None };
+        let has_namespaces =
+            matches!(&self.state.access.limits, AccessChecks::Permissions(user) if user.have_namespaces);
         let request: &[&[u8]] = match (verb, rest) {
-            (b"flush_all", _) if user.have_namespaces => return Some(FLUSHES_ALL.into()),
-            (b"stats", [b"detail", ..]) if user.have_namespaces => return Some(DETAILS_ALL.into()),
+            (b"flush_all", _) if has_namespaces => return Some(FLUSHES_ALL.into()),
+            (b"stats", [b"detail", ..]) if has_namespaces => return Some(DETAILS_ALL.into()),
             (b"flush_all", _) => &[b"FLUSHALL"],
             (b"cache_memlimit", _) => &[b"CONFIG", b"SET", b"maxmemory", b"1"],
             (b"lru_crawler", _) | (b"stats", [b"cachedump" | b"detail", ..]) => &[b"KEYS", b"*"],
             (b"stats", [b"conns", ..]) => &[b"CLIENT", b"LIST"],
             _ => &[b"INFO"],
         };
-        self.deny(node, view, user, request)
+        self.deny(node, view, request)
     }
 
     /// Checks the Redis request `request`. If it is denied, logs the denial and returns the error line.
-    fn deny(&self, node: &Node, view: &View, user: &Permissions, request: &[&[u8]]) -> Option<String> {
+    fn deny(&self, node: &Node, view: &View, request: &[&[u8]]) -> Option<String> {
+        if node.config.renames.hides(request[0]) {
+            return Some(format!("CLIENT_ERROR rename-command has disabled {}\r\n", request[0].escape_ascii()));
+        }
+
+        let AccessChecks::Permissions(user) = &self.state.access.limits else { return None };
         let mut encoded = Vec::new();
         encode_request(request, &mut encoded);
         let denial = |command: &'static Command, args: Args<'_>| {

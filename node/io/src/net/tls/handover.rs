@@ -1,7 +1,6 @@
-//! Transfers the cluster key to another node while peer connections are still unencrypted.
+//! Encrypts the cluster key for one node, with a secret from an X25519 key exchange.
 //!
-//! The key is encrypted with a secret from an X25519 key exchange. This protects against passive eavesdropping, but not
-//! against an active man-in-the-middle attack.
+//! The exchange authenticates neither side, so it must run inside an authenticated connection.
 
 use super::authority::ClusterKey;
 use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};

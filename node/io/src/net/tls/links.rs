@@ -15,8 +15,8 @@ use crate::error::ConfigError;
 use crate::net::tls::token::Enrollment;
 use crate::sys::process;
 use dcache_cluster::metadata::authority::Authority;
-use dcache_protocol::NodeId;
 use dcache_protocol::tls::{LinkStats, TlsMode};
+use dcache_protocol::{Addresses, NodeId};
 use parking_lot::{Mutex, RwLock};
 use rustls::client::Resumption;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -25,6 +25,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::TLS13;
 use rustls::{ClientConfig, CommonState, RootCertStore, ServerConfig};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
@@ -99,9 +100,9 @@ pub fn are_required(data_dir: &Path) -> bool {
 
 /// The rustls configurations for outgoing and incoming peer connections.
 #[derive(Clone)]
-struct Proof {
-    client: Arc<ClientConfig>,
-    server: Arc<ServerConfig>,
+pub(super) struct Proof {
+    pub client: Arc<ClientConfig>,
+    pub server: Arc<ServerConfig>,
 }
 
 impl LinkTls {
@@ -190,7 +191,17 @@ impl LinkTls {
         Ok(())
     }
 
-    /// Stores the CA and cluster key that a new node received for its join token, and issues the node's certificate.
+    /// Returns what another node needs to issue its certificate, or `None` if this node does not have it.
+    pub fn enrollment(&self, known: BTreeMap<NodeId, Addresses>) -> Option<Enrollment> {
+        let state = self.state.read();
+        let cluster = state.stored.cluster;
+        let authority = state.stored.authority.clone()?;
+        let key = state.key_of(cluster, &authority.sealed_key)?;
+
+        Some(Enrollment { cluster, authority, key, known })
+    }
+
+    /// Stores the CA and cluster key that a new node has received, and issues the node's certificate.
     pub fn enter_with(&self, enrollment: &Enrollment, hosts: &[String]) -> Result<(), String> {
         let written = self.take_key(enrollment.key.clone());
         let written = written.and_then(|()| self.follow(enrollment.cluster, &enrollment.authority));
@@ -337,7 +348,17 @@ impl Proof {
             }
         }
 
-        let trust = Arc::new(LinkVerifier::new(roots));
+        Proof::with_chain(chain, key, LinkVerifier::new(roots))
+    }
+
+    /// Builds configurations that present `chain` and accept the peers that `trust` accepts.
+    pub(super) fn with_chain(
+        chain: Vec<CertificateDer<'static>>,
+        key: PrivateKeyDer<'static>,
+        trust: LinkVerifier,
+    ) -> Result<Proof, String> {
+        let describe = |error: &dyn std::fmt::Display| error.to_string();
+        let trust = Arc::new(trust);
         let provider = Arc::new(default_provider());
         let client = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let client =

@@ -1,7 +1,8 @@
 //! Verifies that a peer's certificate was issued by the cluster CA.
 //!
 //! Host names are never checked: an address proves nothing, so a peer is identified by the node ID in its certificate.
-//! A joining node does not have the root certificate yet and recognises it by its fingerprint.
+//! A joining node does not have the root certificate yet and recognises it by its fingerprint. Nodes that share the
+//! cluster secret recognise the key that is derived from it.
 
 use super::authority::fingerprint_of;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -29,6 +30,8 @@ enum Roots {
     Known(RootCertStore),
     /// The root in the peer's chain that has this fingerprint.
     Pinned(String),
+    /// No root: the peer must present this public key, in DER.
+    Key(Vec<u8>),
 }
 
 /// Returns the client configuration for a joining node. It presents no certificate and trusts only the root with
@@ -45,6 +48,11 @@ impl LinkVerifier {
         LinkVerifier::of(Roots::Known(roots))
     }
 
+    /// Creates a verifier that accepts only the holder of `public_key`, and requires a certificate from clients.
+    pub(super) fn for_key(public_key: Vec<u8>) -> LinkVerifier {
+        LinkVerifier::of(Roots::Key(public_key))
+    }
+
     fn of(roots: Roots) -> LinkVerifier {
         LinkVerifier { roots, algorithms: default_provider().signature_verification_algorithms }
     }
@@ -55,6 +63,8 @@ impl LinkVerifier {
             |roots| verify_server_cert_signed_by_trust_anchor(&parsed, roots, others, now, self.algorithms.all);
         match &self.roots {
             Roots::Known(roots) => verify(roots),
+            Roots::Key(key) if parsed.subject_public_key_info().as_ref() == key.as_slice() => Ok(()),
+            Roots::Key(_) => Err(CertificateError::UnknownIssuer.into()),
             Roots::Pinned(fingerprint) => {
                 let root = others.iter().find(|other| fingerprint_of(other) == *fingerprint);
                 let mut roots = RootCertStore::empty();
@@ -122,7 +132,7 @@ impl ClientCertVerifier for LinkVerifier {
 
     /// A joining node has no certificate yet, so the peer port requires a join token from it instead.
     fn client_auth_mandatory(&self) -> bool {
-        false
+        matches!(self.roots, Roots::Key(_))
     }
 
     fn verify_client_cert(

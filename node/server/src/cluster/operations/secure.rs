@@ -1,12 +1,15 @@
 //! `cluster secure`: enables mutual TLS between nodes without downtime.
 //!
+//! A cluster needs this only if an earlier release formed it, or a node with `--insecure`. The leader starts the
+//! operation by itself once no node has that flag or that release.
+//!
 //! The metadata leader drives the operation. Each stage is committed, so a new leader resumes where the previous one
 //! stopped.
 //!
 //! ```text
 //! TLS mode   action                                                    complete when
 //! off        the leader creates a CA and sends each node the cluster   every node has the key and
-//!            key, encrypted for that node; each issues its own         a certificate
+//!            key, if it has the cluster secret; each issues its own    a certificate
 //!            certificate
 //! optional   nodes replace their unencrypted links with encrypted      no node reports an
 //!            ones, and accept both kinds                               unencrypted link
@@ -21,22 +24,104 @@
 //! `data/replication_link.rs` in `node/io`.
 
 use crate::cluster::Cluster;
-use crate::cluster::certificates::not_encrypted;
+use crate::cluster::certificates::{needs_secret_for_key, not_encrypted};
+use crate::cluster::introduction::{IntroductionReply, IntroductionRequest};
 use crate::cluster::operations::upgrade::plan_id;
-use crate::cluster::rpc::{Call, Response};
+use crate::cluster::rpc::{Call, CallError, Response};
 use dcache_cluster::metadata::authority::{Authority, AuthorityChange, Renewal};
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_node_io::net::tls::authority::{ClusterKey, fingerprint, make_root};
 use dcache_node_io::net::tls::handover::seal_for;
 use dcache_node_io::sys::tasks::join_all;
-use dcache_protocol::control::{ApiError, NodeReport};
-use dcache_protocol::operation::{Balance, Operation, OperationKind, OperationState, Plan, PlanRequest};
+use dcache_protocol::control::{ApiError, ErrorCode, NodeReport};
+use dcache_protocol::level::SAFE_DEFAULTS;
+use dcache_protocol::operation::{
+    Balance, Operation, OperationKind, OperationState, Pace, Plan, PlanRequest, StartRequest,
+};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkStats, NEW_ROOT, TlsMode};
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// Interval at which the leader of an unencrypted cluster checks whether it can secure it.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Cluster {
+    /// Secures an unencrypted cluster as soon as all of its nodes allow it. Returns once the cluster is secure.
+    pub async fn secure_when_possible(self: Arc<Cluster>) {
+        let mut acting = self.watch_metadata();
+
+        // The wait cannot fail, because the sender lives as long as the process.
+        while acting.wait_for(|metadata| metadata.level >= SAFE_DEFAULTS && metadata.is_formed()).await.is_ok() {
+            let metadata = self.metadata();
+            if self.shared.is_insecure || metadata.links() == TlsMode::Required {
+                self.warnings.lock().unsecured = None;
+                return;
+            }
+
+            let leads = self.log().is_some_and(|log| log.leads_with_quorum());
+            let obstacle = match leads && metadata.operation().is_none() {
+                true => self.try_to_secure(&metadata).await.err(),
+                false => None,
+            };
+            self.warnings.lock().unsecured = obstacle;
+
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Starts the operation, unless a node was started with `--insecure`. An error describes what prevents it.
+    async fn try_to_secure(self: &Arc<Cluster>, metadata: &Metadata) -> Result<(), String> {
+        let reports = self.reports().await;
+        if reports.iter().any(|report| report.insecure) {
+            return Ok(());
+        }
+
+        // The operation would wait for such a node, and block the operations that could replace it.
+        let is_silent = |node: &&NodeRecord| reports.iter().all(|report| report.id != node.id);
+        if let Some(node) = metadata.nodes.values().find(is_silent) {
+            return Err(format!("{} is not responding", node.name));
+        }
+
+        let start = async {
+            let plan = self.plan(&PlanRequest::of(OperationKind::Secure)).await?;
+            self.start_operation(StartRequest { plan, pace: Pace::default(), force: Vec::new() }).await
+        };
+        let status = start.await.map_err(|error| error.message)?;
+
+        tracing::info!(operation = %status.id, "encrypting the peer connections");
+        Ok(())
+    }
+
+    /// Fails if a running node has a different cluster secret, so that it could not be sent the cluster key.
+    pub(crate) async fn require_same_secret(&self, metadata: &Metadata) -> Result<(), ApiError> {
+        if !needs_secret_for_key(metadata) {
+            return Ok(());
+        }
+
+        let calls = metadata.nodes.values().filter(|node| node.state == NodeState::Up).map(|node| async move {
+            let address = self.shared.book.peer_address(node.id)?;
+            let met = self.meet(&address, self.shared.failure_timeout()).await;
+            matches!(met, Err(CallError::Refused { .. })).then_some(node.name.as_str())
+        });
+        let others: Vec<&str> = join_all(calls).await.into_iter().flatten().collect();
+        if others.is_empty() {
+            return Ok(());
+        }
+
+        Err(ApiError {
+            code: ErrorCode::Conflict,
+            message: format!(
+                "the cluster secret of {} differs from that of {}",
+                others.join(", "),
+                self.me.read().name
+            ),
+            why: Some("the secret proves that the cluster key reaches the right node".into()),
+            hints: vec!["restart each node with a copy of the same file: --cluster-secret-file FILE".into()],
+        })
+    }
+
     /// Plans `cluster secure`. The plan lists every node, or none if TLS is already required and no CA rotation is
     /// requested.
     pub(crate) fn plan_secure(&self, metadata: &Metadata, request: &PlanRequest) -> Result<Plan, ApiError> {
@@ -156,7 +241,11 @@ async fn hand_over_key(
 ) -> Result<(), String> {
     let others = metadata.nodes.values().filter(|node| node.id != cluster.shared.id);
     let calls = others.map(|node| async move {
-        match hand_over_to(cluster, node.id, key, id).await {
+        let has_key = match needs_secret_for_key(metadata) {
+            true => hand_over_by_secret(cluster, node.id, key).await,
+            false => hand_over_to(cluster, node.id, key, id).await,
+        };
+        match has_key {
             true => None,
             false if node.state == NodeState::Down => Some(format!("{} (down)", node.name)),
             false => Some(node.name.clone()),
@@ -167,6 +256,14 @@ async fn hand_over_key(
         true => cluster.follow_links_unblocked().await,
         false => Err(format!("nodes without a certificate: {}", lacking.join(", "))),
     }
+}
+
+async fn hand_over_by_secret(cluster: &Cluster, node: NodeId, key: &ClusterKey) -> bool {
+    let Some(address) = cluster.shared.book.peer_address(node) else { return false };
+
+    let request = IntroductionRequest::TakeKey { node, key: key.clone() };
+    let reply = cluster.introduce(&address, &request, cluster.shared.failure_timeout()).await;
+    matches!(reply, Ok(IntroductionReply::Done))
 }
 
 async fn hand_over_to(cluster: &Cluster, node: NodeId, key: &ClusterKey, id: NodeId) -> bool {

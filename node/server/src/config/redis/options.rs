@@ -140,7 +140,7 @@ impl RedisConfig {
                 );
             }
             (None, true) => {
-                let text = "Redis clients cannot use TCP, but the control API and peer ports still listen on loopback";
+                let text = "Redis clients cannot use TCP. The control API listens on loopback, and needs a credential";
                 self.report.insert("port".into(), Verdict::Differs(text.into()));
                 self.is_tcp_off = true;
             }
