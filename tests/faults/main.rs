@@ -13,6 +13,7 @@
 //! | `ends.rs` | kills and pauses of the leader, or of several nodes at once |
 //! | `clock.rs` | wall clock jumps; needs Debian's `faketime` package |
 //! | `disk.rs` | full disks |
+//! | `fallbacks.rs` | late requests, slow links and a rejecting firewall, in both consistencies |
 //! | `first_process.rs` | signals to PID 1 of a container |
 //! | `frozen.rs` | single stalled threads; needs `python3` |
 //! | `names.rs` | slow DNS, and a name with several addresses; needs a C compiler |
@@ -29,6 +30,7 @@ mod clock;
 mod cuts;
 mod disk;
 mod ends;
+mod fallbacks;
 mod first_process;
 mod frozen;
 mod lab;

@@ -111,6 +111,12 @@ impl Net {
         }
     }
 
+    /// Permanently refuses this node's connections to `other`, as a firewall that rejects them does.
+    pub fn reject_connections_to(&self, other: &Net) {
+        // Nothing listens at that address in this node's namespace.
+        ip(&format!("-n {} route add local {} dev lo", self.name, other.host(With::Peers)));
+    }
+
     pub fn heal(&self, with: With, way: Way) {
         self.rule("del", with, way);
     }

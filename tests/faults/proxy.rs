@@ -1,7 +1,7 @@
 //! A fault-injecting TCP proxy between nodes, for faults that a packet filter cannot produce. `netem` is not available
 //! in the test kernel.
 //!
-//! Each direction between two nodes can be delayed, stalled, silently dropped or reset, which also affects bytes
+//! Each direction between two nodes can be delayed, slowed, stalled, silently dropped or reset, which also affects bytes
 //! already in flight. Nodes announce the proxy's address instead of their own, and the proxy identifies the caller by
 //! the connection's source address. Each direction of a connection has a queue of chunks with their delivery times.
 
@@ -26,6 +26,8 @@ pub enum Fault {
     Late { by: Duration, up_to: Duration },
     /// Delays only the links that carry forwarded requests.
     LateRequests(Duration),
+    /// Limits each connection to this many bytes per second.
+    Slow(u32),
     /// Holds bytes until the fault is lifted, as repeated packet loss would.
     Stall,
     /// Accepts bytes and silently discards them, like a half-dead connection. Connections that lost bytes are closed
@@ -134,6 +136,9 @@ impl Link {
                 let fault = fault_now(&faults.borrow());
                 // Delivery times never decrease, so bytes stay in order.
                 last = last.max(Instant::now() + self.delay(fault, is_data_link));
+                if let Fault::Slow(bytes_per_second) = fault {
+                    last += Duration::from_secs(length as u64) / bytes_per_second;
+                }
                 in_progress.send((last, bytes)).await.map_err(io::Error::other)?;
             }
         };

@@ -34,9 +34,10 @@ fn isolated_node_serves_no_invalidated_values() {
     let [strong, eventual] = tagged_keys(&lab, &nodes[2]);
     cut_while(lab.net(&nodes[2]), &[(With::Peers, Way::In), (With::Peers, Way::Out)], || {
         invalidate(&nodes[0], "an invalidation without one node");
-        assert_eq!(get(&nodes[2], &eventual), "$-1\r\n");
-        let refusal = get(&nodes[2], &strong);
-        assert!(refusal.starts_with("-CLUSTERDOWN"), "{refusal}");
+        for key in [&eventual, &strong] {
+            let refusal = get(&nodes[2], key);
+            assert!(refusal.starts_with("-CLUSTERDOWN"), "{key}: {refusal}");
+        }
     });
     wait_until_healthy(&lab.home, &nodes[0]);
     for (node, key) in nodes.iter().flat_map(|node| [(node, &strong), (node, &eventual)]) {

@@ -107,7 +107,7 @@ pub struct Fanout {
     /// Whether this is a first attempt that was sent behind an unanswered request on the same channel. It may then be
     /// refused only to keep the order, so its retry is not delayed and does not depend on the retry window.
     is_follower: bool,
-    /// Whether this attempt has failed after the client sent a later write, which a repeated read could see.
+    /// Whether this attempt has failed after the client sent a write to one of its keys, which a repeated read could see.
     is_overtaken: bool,
     /// The cell that receives the reply instead of the client, if the reply is part of a larger one.
     kept: Option<PartialReply>,
@@ -151,6 +151,8 @@ pub(crate) struct Origin {
     pub queue: Duration,
     /// Epoch of the view that the request was planned with.
     pub epoch: Epoch,
+    /// The hash of the request's key, if it is known to use no other.
+    pub only_key: Option<u64>,
     /// Whether some node may have run its part of this write, which is not atomic. See [`partial`].
     pub is_partial: bool,
     /// Whether an attempt got no reply, so that no later error may claim that the request did not run.
@@ -324,7 +326,7 @@ impl Fanout {
         let is_follower = self.is_follower;
         let underway = self.underway.take();
         if replies.iter().any(Result::is_err) {
-            self.is_overtaken = underway.as_ref().is_some_and(InProgress::has_later_write);
+            self.is_overtaken = underway.as_ref().is_some_and(|underway| self.reads_later_write(node, underway));
         }
 
         let kept = self.kept.take();

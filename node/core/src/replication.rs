@@ -61,6 +61,7 @@ mod tables;
 #[cfg(test)]
 mod tests;
 mod throttle;
+pub mod transfers;
 pub(crate) mod undo;
 pub(crate) mod unlogged;
 mod walk;
@@ -105,6 +106,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tables::{Partitions, Tables};
 use throttle::Throttle;
+use transfers::Transfers;
 use write_log::{LOG, Logging, WriteLog};
 
 /// Memory limits for the partitions' logs.
@@ -225,6 +227,10 @@ pub struct Replication {
     log_bounds: LogBounds,
     /// Total size of all partitions' logs, as of each partition's last step.
     log_bytes: AtomicU64,
+    /// See [`Replication::largest_write`].
+    largest_write: AtomicU64,
+    /// The progress of transfers that take several reads.
+    pub transfers: Transfers,
 }
 
 /// Replica set changes waiting to be proposed to the metadata leader.
@@ -339,6 +345,8 @@ impl Replication {
             syncs: stats::Syncs::default(),
             log_bounds: LogBounds::new(memory_bytes),
             log_bytes: AtomicU64::new(0),
+            largest_write: AtomicU64::new(0),
+            transfers: Transfers::default(),
         }
     }
 
@@ -350,11 +358,12 @@ impl Replication {
         let share = bytes_max / partitions;
 
         let now = replica.map_or(0, |replica| {
-            let is_full = self.log_bytes.load(Relaxed) > bytes_max;
+            let large_bytes: u64 = replica.large_writes().sum();
+            let is_full = self.log_bytes.load(Relaxed) > bytes_max + self.largest_write(partition, replica);
             // Old entries are not in the CPU cache, so dropping several at once is much cheaper.
             let backlog = backlog_bytes / partitions;
             let backlog = if replica.log_bytes() > backlog { backlog - (backlog / 4).min(2048) } else { backlog };
-            replica.trim(backlog, if is_full { share } else { share.max(bytes_max_each) });
+            replica.trim(backlog, if is_full { share } else { share.max(bytes_max_each) + large_bytes });
             replica.log_bytes()
         });
 
@@ -367,6 +376,18 @@ impl Replication {
         let before = partition.log_bytes.swap(now, Relaxed);
         // If the log shrank, the wrapped difference makes this addition a subtraction.
         self.log_bytes.fetch_add(now.wrapping_sub(before), Relaxed);
+    }
+
+    /// Returns the size of the largest uncommitted write in any log, by which their total may exceed its limit.
+    fn largest_write(&self, partition: &Partition, replica: &Replica) -> u64 {
+        let known = self.largest_write.load(Relaxed);
+
+        match replica.large_writes().max() {
+            Some(own) => self.largest_write.fetch_max(own, Relaxed).max(own),
+            // This log may have held that write. If another one does, it reports the write again.
+            None if known > 0 && partition.log_bytes.load(Relaxed) >= known => self.largest_write.swap(0, Relaxed),
+            None => known,
+        }
     }
 
     /// Appends an effect to a partition's log. Returns `None` if this node is not serving the partition, in which case
@@ -466,6 +487,7 @@ impl Replication {
                 continue;
             };
 
+            self.transfers.inform(replica, now);
             replica.defer_resends(now, |peer| self.queues.of_partition(peer.node, number).is_congested());
             replica.flush(now, outputs);
             stats::add_checkpoint(checkpoints, now, replica);

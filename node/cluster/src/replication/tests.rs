@@ -215,6 +215,31 @@ fn resends_wait_only_while_their_link_is_congested() {
 }
 
 #[test]
+fn replica_is_silent_only_once_its_transfer_stalls() {
+    let mut pair = Pair::new(&[1, 2]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
+    pair.tick(1, ms(100));
+
+    let primary = pair.of(1);
+    primary.write(ms(100), None, vec![0; 2 << 20].into()).expect("serves");
+    primary.flush(ms(100), &mut Vec::new());
+    assert_eq!(primary.large_writes().count(), 1);
+
+    let mut outputs_at = |now: u64, progress_at: u64| {
+        let mut out = Vec::new();
+        primary.note_transfers(|_| ms(progress_at));
+        primary.tick(ms(now), &mut out);
+        out
+    };
+    for now in (150..5000).step_by(50) {
+        assert!(outputs_at(now, now - 25).is_empty(), "neither resent nor dropped at {now} ms");
+    }
+
+    let is_shrink = |output: &ReplicaOutput| matches!(output, ReplicaOutput::Propose { change: Change::Shrink(_), .. });
+    assert!(outputs_at(5500, 4925).iter().any(is_shrink));
+}
+
+#[test]
 fn learner_syncs_in_chunks_and_counts_while_pending() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[]);

@@ -3,9 +3,13 @@
 
 use dcache_protocol::{Epoch, NodeId};
 use parking_lot::Mutex;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
+
+/// Maximum number of later writes that are remembered. A read that is followed by more is not repeated.
+const LATER_WRITES_MAX: usize = 256;
 
 /// A destination that runs requests in the order in which they were sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,12 +40,25 @@ struct OpenRequests {
     open: usize,
     /// Number of outstanding requests that may write.
     writes: usize,
-    /// Number of such requests that have ever begun.
-    writes_begun: u64,
+    /// The last writes that were sent while a read was outstanding, each with the hash of its key if it has only one.
+    later_writes: VecDeque<Option<u64>>,
+    /// Number of writes that have ever been added to `later_writes`.
+    later_count: u64,
     /// The destination shared by all outstanding requests.
     place: Option<OrderedTarget>,
     /// Monotonic time at which the client's last script that could write completed.
     script_ended: Duration,
+}
+
+impl OpenRequests {
+    fn note_later_write(&mut self, only_key: Option<u64>) {
+        if self.later_writes.len() == LATER_WRITES_MAX {
+            self.later_writes.pop_front();
+        }
+
+        self.later_writes.push_back(only_key);
+        self.later_count += 1;
+    }
 }
 
 /// A guard for an outstanding request. Dropping it marks the request as complete.
@@ -49,8 +66,8 @@ struct OpenRequests {
 pub(crate) struct InProgress {
     order: Arc<RequestOrder>,
     is_read: bool,
-    /// The value of [`OpenRequests::writes_begun`] once this request had begun.
-    writes_begun: u64,
+    /// The value of [`OpenRequests::later_count`] when this request began.
+    later_count: u64,
     /// The destination of the requests that were outstanding when this one began, if there were any.
     pub behind: Option<OrderedTarget>,
 }
@@ -62,9 +79,14 @@ impl InProgress {
         self.order.leave_queue();
     }
 
-    /// Returns whether the client has sent a request that may write since this one.
-    pub fn has_later_write(&self) -> bool {
-        self.order.requests.lock().writes_begun != self.writes_begun
+    /// Returns whether the client has sent a request since this read that may write one of the keys with these hashes.
+    #[cold]
+    pub fn is_overtaken(&self, keys: &BTreeSet<u64>) -> bool {
+        let requests = self.order.requests.lock();
+        let count = (requests.later_count - self.later_count) as usize;
+        let mut later = requests.later_writes.iter().rev().take(count);
+
+        count > requests.later_writes.len() || later.any(|key| key.is_none_or(|key| keys.contains(&key)))
     }
 
     /// See [`RequestOrder::note_script`].
@@ -108,15 +130,19 @@ impl RequestOrder {
         self.requests.lock().place != Some(OrderedTarget::Several)
     }
 
-    pub fn begin(self: &Arc<RequestOrder>, place: OrderedTarget, is_read: bool) -> InProgress {
+    /// Registers a request. `only_key` is the hash of its key, if it is known to use no other.
+    pub fn begin(self: &Arc<RequestOrder>, place: OrderedTarget, is_read: bool, only_key: Option<u64>) -> InProgress {
         let mut requests = self.requests.lock();
+        if !is_read && requests.open > requests.writes {
+            requests.note_later_write(only_key);
+        }
+
         let behind = requests.place;
         requests.open += 1;
         requests.writes += usize::from(!is_read);
-        requests.writes_begun += u64::from(!is_read);
         requests.place = Some(requests.place.filter(|known| *known != place).map_or(place, |_| OrderedTarget::Several));
         self.open.store(requests.open, Relaxed);
-        InProgress { order: Arc::clone(self), is_read, writes_begun: requests.writes_begun, behind }
+        InProgress { order: Arc::clone(self), is_read, later_count: requests.later_count, behind }
     }
 
     /// Returns the time after which a replica must have caught up to have the writes of the client's scripts. Returns

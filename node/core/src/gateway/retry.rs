@@ -1,7 +1,7 @@
 //! Retry policy for sub-requests.
 //!
 //! A sub-request that did not run is planned again. One that may have run is resent only if it is a read that is safe to
-//! repeat (`command/repeats.rs`), and if the client has sent no write since, which the read could then see. Any other
+//! repeat (`command/repeats.rs`), and if the client has sent no write to its keys since, which it could see. Any other
 //! failure becomes an error for the client. `merge.rs` combines the successful replies.
 //!
 //! Once a part of a request may have run, no error claims that the request did not.
@@ -14,13 +14,15 @@ use super::{
     own_request, scripts,
 };
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Flags, Merge};
+use crate::clients::order::InProgress;
+use crate::command::{Flags, Merge, keys_of};
 use crate::job::EncodedRequest;
 use crate::node::Node;
 use crate::replication::commit_wait::NOT_CONFIRMED_READ;
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
+use crate::transaction::with_args;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::NodeId;
@@ -28,6 +30,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::parse::{Limits, Parser};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Context for processing the replies to a fan-out.
@@ -227,6 +230,23 @@ impl CompletedFanout<'_> {
 }
 
 impl Fanout {
+    /// Returns whether this is a read, and the client has sent a write to one of its keys since.
+    #[cold]
+    pub(super) fn reads_later_write(&self, node: &Node, underway: &InProgress) -> bool {
+        let Origin { command, context, .. } = self.origin;
+        if !command.is_read() || !matches!(self.plan, FanoutPlan::Whole | FanoutPlan::Split { .. }) {
+            return false;
+        }
+
+        let mut keys = BTreeSet::new();
+        for sub_request in &self.sub_requests {
+            with_args(&sub_request.request, |args| {
+                keys.extend(keys_of(command, args).map(|key| node.engine().hash(context.database, key)));
+            });
+        }
+        underway.is_overtaken(&keys)
+    }
+
     /// Records whether one of the failed sub-requests may have run.
     #[cold]
     pub(super) fn note_unanswered(&mut self, replies: &[Result<Vec<u8>, ForwardError>]) {

@@ -2,6 +2,8 @@
 //!
 //! A busy node answers no requests, like a hung one, but its watchdog sees the difference and keeps announcing it. If
 //! the announcements stop, the usual timeouts apply again. This node counts too: while it is busy, it reads no replies.
+//!
+//! A node also announces that it is busy while a large write is on its way to a replica.
 
 use super::Node;
 use crate::time::Clock;
@@ -12,6 +14,9 @@ use std::time::Duration;
 
 /// The longest pause that a command can explain. An endless loop looks the same, and must cause a failover in the end.
 pub const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Interval at which an overdue reply checks whether a transfer is still in progress.
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The nodes that have announced that they are busy.
 #[derive(Debug)]
@@ -44,6 +49,16 @@ impl BusyNodes {
 }
 
 impl Node {
+    /// Returns how long a reply that has been held for `waited` may wait for the replicas. The result grows while a
+    /// large write is in transit, so check again when it has passed.
+    pub fn confirmation_timeout(&self, waited: Duration) -> Duration {
+        let timeout = self.failure_timeout().write_confirmation();
+        let is_extended =
+            waited < timeout + BUSY_TIMEOUT && self.replication().transfers.is_write_in_transit(self.now());
+
+        if is_extended { timeout.max(waited + TRANSFER_POLL_INTERVAL) } else { timeout }
+    }
+
     /// Records that `node` is busy now. It then has the usual time to answer the requests that have queued up.
     pub fn note_busy(&self, node: NodeId) {
         let now = self.now();

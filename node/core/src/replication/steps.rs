@@ -671,6 +671,7 @@ impl Replicator<'_> {
             is_busy = true;
             if now >= Duration::from_micros(partition.tick_after.load(Relaxed)) {
                 self.step(number, partition, |replica, now, out| {
+                    self.replication.transfers.inform(replica, now);
                     replica.defer_resends(now, |peer| {
                         self.replication.queues.of_partition(peer.node, number).is_congested()
                     });

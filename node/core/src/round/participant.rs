@@ -9,7 +9,7 @@ use crate::commit::clock::FrozenClock;
 use crate::commit::message::{Locking, Status, Timing, Work, is_compound, put_bytes};
 use crate::commit::{Anchor, Cut, RoundId};
 use crate::handlers::ClientState;
-use crate::handlers::run::{CallSite, Invocation, RunMode};
+use crate::handlers::run::{CallSite, Invocation, RunMode, run_beyond_reply_limit};
 use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
 use crate::isolation::{after_partial_run, is_refusal};
 use crate::node::Node;
@@ -383,6 +383,10 @@ impl Participant {
         state: &mut ClientState,
         out: &mut Vec<u8>,
     ) -> Result<(), WireError> {
+        if out.len() > invocation.site.node.reply_bytes_max() {
+            return Err(WireError::ReplyTooLarge);
+        }
+
         let mut refusal = None;
         let run = |state: &mut ClientState, out: &mut Vec<u8>| {
             let result = self.run(invocation, timing, state, out);
@@ -614,7 +618,12 @@ fn run_committed(
     let mode = if is_guarded { RunMode::Admitted } else { RunMode::Committed };
     let invocation = calls.invocation(site, call, mode);
 
-    if !(is_held && put_reply(state, out, |state, out| invocation.run(state, out))) {
+    let run = |state: &mut ClientState, out: &mut ReplyBuffer| match out.len() <= node.reply_bytes_max() {
+        true => invocation.run(state, out),
+        false => run_beyond_reply_limit(command, out, |out| invocation.run(state, out)),
+    };
+
+    if !(is_held && put_reply(state, out, run)) {
         put_bytes(&[], out);
     }
 }

@@ -422,12 +422,25 @@ impl<'a> Execution<'a> {
         }
 
         self.attempt.remote_calls += 1;
-        self.run_plan(&mut plan)?;
+        self.run_plan(&mut plan).inspect_err(|_| self.forbid_fatal_repeat(requests))?;
 
         let cx = RoundContext::new(&self.host.node, self.view, self.host.worker);
         let merged =
             plan.merge(&cx, self.state.context.version, &mut Vec::new(), |_, reply| replies.push(reply.to_vec()));
         merged.map_or_else(|| self.fail(AbortCause::Abandoned), |()| Ok(replies))
+    }
+
+    /// Ends the job instead of restarting it, if one of `requests` may have made another node fail.
+    #[cold]
+    fn forbid_fatal_repeat(&mut self, requests: &[Vec<u8>]) {
+        let amplifies = |request: &Vec<u8>| with_call(request, |command, args| command.may_amplify(args)) == Some(true);
+
+        if let Some(cause) = &mut self.attempt.round.abort_cause
+            && cause.may_be_crash()
+            && requests.iter().any(amplifies)
+        {
+            *cause = AbortCause::Failed(crate::round::retry::not_repeated());
+        }
     }
 
     /// Adds the job's declared slots to the plan, and chooses the deciders if the round first leaves this node.

@@ -123,6 +123,7 @@ impl Execution<'_> {
             started: node.now(),
             queue: Duration::ZERO,
             epoch: view.epoch(),
+            only_key: None,
             is_partial: false,
             may_have_run: false,
             is_own: true,

@@ -408,6 +408,7 @@ impl Session {
             started,
             queue: self.paused_since.map_or(Duration::ZERO, |since| started.saturating_sub(since)),
             epoch: view.epoch(),
+            only_key: None,
             is_partial: false,
             may_have_run: false,
             is_own: self.state.is_own,

@@ -9,7 +9,7 @@ use super::plain::Common;
 use super::request::Request;
 use super::survey::{Unit, Way};
 use super::{OUTPUT_BYTES_MAX, Replies, Session, Step};
-use crate::command::{Command, Gateway};
+use crate::command::{Command, Gateway, keys_of};
 use crate::commit::message::{CALL_HEADER_BYTES, Call, unit_index};
 use crate::gateway::{self, Fanout};
 use crate::job::{Job, JobState};
@@ -28,6 +28,7 @@ use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -298,7 +299,7 @@ impl Session {
 
         let complete = self.match_replies(common, sent, replies.attempted);
         if sent.results.iter().any(|result| matches!(result, Forwarded::Unknown(_))) {
-            self.choose_repeats(sent, input);
+            self.choose_repeats(common.node, sent, input);
         }
         self.count_results(common, sent, input);
 
@@ -389,10 +390,10 @@ impl Session {
         is_whole.then_some(Forwarded::Merged(start..merged.len()))
     }
 
-    /// Lets the reads with an unknown outcome run again in the ordinary way, if they are safe to repeat. Those before a
-    /// write that has or may have run are not, because they could see it.
+    /// Lets the reads with an unknown outcome run again in the ordinary way, if they are safe to repeat. A read is not if
+    /// a later write to one of its keys has or may have run, because it could see that write.
     #[cold]
-    fn choose_repeats(&mut self, sent: &mut Sent, input: &[u8]) {
+    fn choose_repeats(&mut self, node: &Node, sent: &mut Sent, input: &[u8]) {
         let requests: Vec<_> = self.batch.remaining(input).take(sent.results.len()).collect();
 
         let mut places = Vec::new();
@@ -402,19 +403,30 @@ impl Session {
             end += unit.requests;
         }
 
+        let database = self.state.context.database;
+        let hashes = |(command, args)| keys_of(command, args).map(|key| node.engine().hash(database, key));
+        let mut written = BTreeSet::new();
         let mut repeated = Vec::new();
+
         for at in places.into_iter().rev().filter(|at| at.end <= requests.len()) {
             let commands = requests[at.clone()].iter().filter(|(parsed, ..)| parsed.place.is_some());
-            let mut commands = commands.filter_map(|(parsed, args, _)| Some((parsed.command?, *args)));
+            let commands = commands.filter_map(|(parsed, args, _)| Some((parsed.command?, *args)));
+            let may_repeat = || {
+                commands.clone().all(|(command, args)| command.may_repeat(args))
+                    && !commands.clone().flat_map(hashes).any(|hash| written.contains(&hash))
+            };
 
             match sent.results[at.end - 1] {
                 Forwarded::NotRun => {}
-                _ if commands.clone().any(|(command, _)| command.may_write()) => break,
-                Forwarded::Unknown(_) if commands.all(|(command, args)| command.may_repeat(args)) => {
+                Forwarded::Unknown(_) if may_repeat() => {
                     repeated.push(at.start);
                     sent.results[at].fill(Forwarded::NotRun);
                 }
-                _ => {}
+                // A script may write keys that it does not declare.
+                _ if commands.clone().any(|(command, _)| command.gateway == Gateway::Script && command.may_write()) => {
+                    break;
+                }
+                _ => written.extend(commands.filter(|(command, _)| command.may_write()).flat_map(hashes)),
             }
         }
 

@@ -456,6 +456,19 @@ impl Request<'_> {
         self.node.record_error(self.worker, &out[start..], self.parsed.command, state.client.as_deref());
     }
 
+    /// Returns the hash of the request's key, if it can use no other.
+    #[inline]
+    fn only_key(&self, command: &Command, state: &ClientState) -> Option<u64> {
+        let has_one_key = match command.gateway {
+            Gateway::Single => command.name != "move",
+            Gateway::Split(_) => self.args.len() == 2,
+            _ => false,
+        };
+
+        let place = self.parsed.place.filter(|place| has_one_key && place.database == state.context.database);
+        place.map(|place| place.hash)
+    }
+
     pub(super) fn origin(&self, command: &'static Command, state: &ClientState) -> Origin {
         Origin {
             command,
@@ -465,6 +478,7 @@ impl Request<'_> {
             started: self.started,
             queue: self.queue,
             epoch: self.view.epoch(),
+            only_key: self.only_key(command, state),
             is_partial: false,
             may_have_run: self.parsed.may_have_run,
             is_own: state.is_own,

@@ -6,6 +6,9 @@
 //! Any thread with data to send takes the link's lock and writes as much as the socket accepts. A task on one worker
 //! opens the connection, writes the remainder, and detects when the stream breaks. Messages for a disconnected node are
 //! dropped, because the state machines in `dcache-core` retransmit anything that is not acknowledged.
+//!
+//! While a message takes long to arrive, its receiver sends single bytes in the other direction. They show the sender
+//! that the stream is making progress (`replication/transfers.rs` in `dcache-core`).
 
 use crate::data::forward::Frames;
 use crate::data::worker::Worker;
@@ -15,12 +18,14 @@ use crate::state::replica_links::ReplicationLink;
 use crate::sys::sockets;
 use dcache_cluster::failover::Member;
 use dcache_core::replication::queue::StreamId;
+use dcache_core::replication::transfers::PROGRESS_INTERVAL;
+use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::peer::{LinkKind, ReplicationHello};
 use dcache_protocol::{Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::{Rc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 
 /// Delay before reconnecting a failed link.
@@ -101,7 +106,7 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
     stream.write_all(&ReplicationHello { node: me.node, incarnation: me.incarnation }.encode()).await?;
     let number = link.connect(stream, shared.zone_traffic.of(node));
 
-    let mut nothing = [0; 16];
+    let mut notices = [0; 64];
     let mut is_full = false;
     loop {
         let interest = if is_full { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
@@ -122,10 +127,9 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
                     is_full = false;
                     link.write();
                 }
-                // The peer never sends data on this stream, so a read can only report that it has closed.
-                match link.with(number, |stream| stream.try_read(&mut nothing)) {
+                match link.with(number, |stream| stream.try_read(&mut notices)) {
                     Ok(0) => return Ok(StreamEnd::Gone),
-                    Ok(_) => return Err(io::Error::from(io::ErrorKind::InvalidData)),
+                    Ok(_) => note_progress(worker, node),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     Err(error) => return Err(error),
                 }
@@ -160,6 +164,7 @@ async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
 
     let shared = &worker.shared;
     let mut input = Frames::default();
+    let mut backlog = Backlog::default();
     loop {
         stream.ready(Interest::READABLE).await?;
         if worker.is_stopping() || !input.read(stream, &mut worker.scratch.borrow_mut().input)? {
@@ -172,10 +177,57 @@ async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
             false => Err(io::Error::from(io::ErrorKind::InvalidData)),
         })?;
 
+        if backlog.is_notice_due(&input) {
+            note_progress(worker, from.node);
+            send_notice(stream, worker)?;
+        }
+
         shared.replication_links.write_queued(&shared.core);
         worker.flush_replication();
         // Yield to clients. Awaiting a socket that is already ready does not yield, and a full sync keeps it ready for
         // seconds.
         event_loop::yield_now().await;
+    }
+}
+
+/// The state of an incoming stream whose reads keep ending within a frame.
+#[derive(Default)]
+struct Backlog {
+    /// The time of the first such read or of the last notice, and the bytes that the stream had received by then.
+    since: Option<(Instant, u64)>,
+}
+
+impl Backlog {
+    /// Returns whether the progress of `input` must be reported now. Call it after each read.
+    fn is_notice_due(&mut self, input: &Frames) -> bool {
+        if !input.is_within_frame() {
+            self.since = None;
+            return false;
+        }
+
+        let now = Instant::now();
+        let (since, received) = *self.since.get_or_insert((now, input.received_bytes()));
+        let is_due = now >= since + PROGRESS_INTERVAL && input.received_bytes() > received;
+        if is_due {
+            self.since = Some((now, input.received_bytes()));
+        }
+        is_due
+    }
+}
+
+fn note_progress(worker: &Worker, node: NodeId) {
+    let core = &worker.shared.core;
+    core.replication().transfers.note_progress(node, core.monotonic());
+}
+
+/// Notifies the sender of `stream` of its progress, unless the socket is full. Release 0.3.0 would close the stream.
+fn send_notice(stream: &mut Stream, worker: &Worker) -> io::Result<()> {
+    if worker.shared.core.view().level() < SAFE_DEFAULTS {
+        return Ok(());
+    }
+
+    match stream.try_write(&[0]) {
+        Err(error) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
+        _ => Ok(()),
     }
 }

@@ -50,7 +50,8 @@ pub async fn run(cluster: Arc<Cluster>, mut messages: mpsc::UnboundedReceiver<He
 
                 let now = process::monotonic();
                 let timeout = cluster.shared.failure_timeout();
-                if cluster.shared.watchdog.check_busy(now, timeout) {
+                let is_replicating = cluster.shared.core.replication().transfers.is_write_in_transit(now);
+                if cluster.shared.watchdog.check_busy(now, timeout) || is_replicating {
                     announce_busy(&cluster, &peers);
                 }
                 Input::Tick { is_fit: cluster.shared.watchdog.may_renew(now, timeout) }

@@ -467,9 +467,16 @@ fn failed_repeat_does_not_deny_the_first_attempt() {
 }
 
 #[test]
-fn read_is_not_repeated_after_a_later_write() {
+fn repeated_read_never_follows_a_write_to_its_key() {
     let key = key_of(1, 3, 0);
-    for (later, is_repeated) in [(vec!["GET", &key], true), (vec!["SET", &key, "later"], false)] {
+    let other = key_of(1, 3, 1);
+    for (later, is_repeated) in [
+        (vec!["GET", &key], true),
+        (vec!["SET", &other, "later"], true),
+        (vec!["SET", &key, "later"], false),
+        (vec!["DEL", &other, &key], false),
+        (vec!["EVAL", "return 1", "1", &other], false),
+    ] {
         let cluster = Cluster::new(3);
         cluster.publish(&replicated());
         let mut client = gateway(&cluster);

@@ -29,6 +29,7 @@ pub struct Frames {
     /// Whether the last read was large. More data is then likely to be waiting, so the task yields before
     /// reading again.
     is_flooded: bool,
+    received_bytes: u64,
 }
 
 impl Frames {
@@ -37,8 +38,13 @@ impl Frames {
     }
 
     /// Returns `true` if a partial frame is buffered.
-    pub(super) fn is_within_frame(&self) -> bool {
+    pub fn is_within_frame(&self) -> bool {
         !self.buffer.is_empty()
+    }
+
+    /// Returns the number of bytes that have ever been read.
+    pub fn received_bytes(&self) -> u64 {
+        self.received_bytes
     }
 
     /// Reads from `stream` once, without blocking. Returns `false` at end of stream.
@@ -53,6 +59,7 @@ impl Frames {
         match read {
             Ok(0) => Ok(false),
             Ok(length) => {
+                self.received_bytes += length as u64;
                 self.is_flooded = length >= scratch.len();
                 Ok(true)
             }

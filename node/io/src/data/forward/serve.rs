@@ -96,7 +96,7 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
             Some(first) => tokio::select! {
                 ready = stream.ready(interest), if has_replies || !is_full => ready?,
                 () = settled.notified() => continue,
-                () = event_loop::sleep_until(first.since + worker.shared.failure_timeout().write_confirmation()) => continue,
+                () = event_loop::sleep_until(first.deadline(&worker.shared.core)) => continue,
             },
         };
 
@@ -225,7 +225,7 @@ impl Responder<'_> {
         }
 
         self.held.retain_mut(|reply| {
-            if reply.since.elapsed() >= core.failure_timeout().write_confirmation() {
+            if Instant::now() >= reply.deadline(core) {
                 reply.held.give_up();
             }
             let waits = !reply.held.settle(core.replication());
@@ -371,4 +371,11 @@ struct HeldReply {
     /// Time spent on the request before its reply was held.
     stages: Stages,
     since: Instant,
+}
+
+impl HeldReply {
+    /// Returns the time at which the reply is reported as unconfirmed, unless a transfer has made progress by then.
+    fn deadline(&self, core: &dcache_core::Node) -> Instant {
+        self.since + core.confirmation_timeout(self.since.elapsed())
+    }
 }

@@ -114,7 +114,7 @@ impl Driver {
 
     /// Returns isolated units for several runs. A few are of any form, such as scripts, which make the runs wait.
     fn units_of_runs(&mut self) -> Vec<Unit> {
-        // During an incident, each unit may run twice.
+        // During an incident, many outcomes are unknown, and each multiplies the orders to search.
         let count = if self.causes.incidents.is_empty() { RUN_UNITS_MAX } else { CONCURRENT_MAX / 2 };
         let mut units: Vec<Unit> = Vec::new();
 

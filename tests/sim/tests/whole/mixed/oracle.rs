@@ -17,7 +17,7 @@ const STATES_MAX: usize = 600;
 /// The limit for the states after concurrent units, which later reads often cannot distinguish.
 const ORDERS_MAX: usize = 24;
 
-/// The most concurrent units: those of a burst, each of which may run twice.
+/// The most concurrent units: those of a burst.
 pub const CONCURRENT_MAX: usize = 8;
 
 /// The time for which a change can be undone by loading a file, and for which an old value can be read.
