@@ -602,6 +602,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn fanout_stops_collecting_at_the_reply_limit() {
+        let mut fanout = OpenFanout {
+            fanout: None,
+            replies: vec![None; 100],
+            missing: 100,
+            budget_bytes: Some(1000),
+            is_barrier: false,
+            notify: Arc::default(),
+        };
+        for index in 0..100 {
+            fanout.set_reply(index, Ok(vec![0; 400]));
+        }
+
+        assert_eq!(fanout.held_bytes(), 1200);
+        assert_eq!(fanout.replies[3], Some(Err(ForwardError::TooLarge)));
+        assert_eq!(fanout.missing, 0);
+    }
+
+    #[test]
     fn overdue_script_does_not_break_link() {
         let link = Link { forward_timeout: dcache_protocol::FailureTimeout::DEFAULT.forward(), ..Link::default() };
         let fanout = Rc::new(RefCell::new(OpenFanout {

@@ -105,7 +105,7 @@ fn requests_that_could_meet_hidden_keys_fail() {
         let mut memcached = cluster.client(0, ListenerKind::Memcached);
         for request in [format!("get {key}|"), format!("add {key} 0 0 1|x|"), "lru_crawler metadump all|".into()] {
             let reply = memcached.memcached(&request);
-            assert!(reply.starts_with("SERVER_ERROR CLUSTERDOWN"), "{request}: {reply}");
+            assert!(reply.starts_with("SERVER_ERROR ") && reply.contains("did not run"), "{request}: {reply}");
         }
 
         fixture::lease(&cluster.nodes[0]);
