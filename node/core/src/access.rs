@@ -117,8 +117,9 @@ impl Access {
     fn find_limits(&mut self) {
         let Some(users) = &self.users else { return };
         self.limits = match self.user() {
-            _ if !users.are_known() => AccessChecks::Permissions(Arc::clone(&WHILE_UNKNOWN)),
+            // A node's own password protects it until it knows the users of its cluster.
             None => AccessChecks::Login,
+            Some(_) if !users.are_known() => AccessChecks::Permissions(Arc::clone(&WHILE_UNKNOWN)),
             Some(user) if user.are_unlimited => AccessChecks::None,
             Some(user) => AccessChecks::Permissions(Arc::clone(user)),
         };

@@ -84,6 +84,8 @@ pub struct Shared {
     pub is_gateway_open: bool,
     /// Whether gateway connections close after their next reply, so that Sentinel clients leave a stopping node.
     pub is_shedding: std::sync::atomic::AtomicBool,
+    /// Whether the node started as a member of a cluster that required a login.
+    pub needed_login: bool,
     /// Whether the ports that Redis would not have refuse even local callers that have no credential.
     pub guards_extra_ports: bool,
     /// The token that passes that guard while no password is set.

@@ -175,9 +175,7 @@ impl Sentinel {
             _ => Stream::new(Incoming::plain(stream.into_std()?))?,
         };
 
-        match protected_mode::refusal(shared, ListenerKind::Gateway)
-            .filter(|_| protected_mode::is_remote(remote, local))
-        {
+        match protected_mode::refusal(shared, ListenerKind::Gateway, || protected_mode::is_remote(remote, local)) {
             Some(refusal) => stream.write_all(refusal.as_bytes()).await,
             None => self.converse(stream, connection).await,
         }

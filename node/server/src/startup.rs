@@ -37,7 +37,7 @@ use crate::cluster::configured_users::ConfiguredUsers;
 use crate::cluster::older_releases::ReleaseCheck;
 use crate::cluster::operations::snapshots;
 use crate::cluster::warnings::ConfigWarnings;
-use crate::cluster::{Cluster, ShutdownReason, node_file, self_report};
+use crate::cluster::{Cluster, ShutdownReason, needs_login, node_file, self_report};
 use crate::cluster::{certificates, control_loop, enroll, heartbeat, listener, operations, proposer, rpc};
 use crate::config::Config;
 use crate::config::data_dir::{Identity, IdentityFile};
@@ -172,6 +172,11 @@ fn cluster_secret(config: &Config) -> Result<ClusterSecret, ConfigError> {
     })
 }
 
+/// Returns whether the node is a member whose cluster required a login when the node last knew its users.
+fn needed_login(state: &IdentityFile) -> bool {
+    state.cluster.is_some() && state.needs_login.unwrap_or_else(|| needs_login(&state.own_users()))
+}
+
 /// Creates the token with which this account's CLI passes a guarded control API port, and the guard that removes it.
 fn account_token(config: &Config, control: &TcpListener) -> Option<(AdminToken, OwnedFile)> {
     let address = control.local_addr().ok().filter(|_| config.redis.guards_extra_ports)?;
@@ -277,6 +282,7 @@ fn serve(
         allows_anonymous: config.allows_anonymous,
         is_gateway_open: config.redis.value("protected-mode") == "no",
         is_shedding: Default::default(),
+        needed_login: needed_login(&identity.state),
         guards_extra_ports: config.redis.guards_extra_ports,
         account_token,
         admin_token,

@@ -80,7 +80,7 @@ fn check_ports(stranger: &Home, pid: u32) -> Vec<Port> {
     for address in listening(pid) {
         let response = exchange(address, &request(&["GET", "card"]));
         let port = match response.split(' ').next().unwrap() {
-            "-NOAUTH" | "-DENIED" | "-CLUSTERDOWN" => Redis,
+            "-NOAUTH" | "-DENIED" | "-LOADING" => Redis,
             "HTTP/1.1" | "HTTP/1.0" => Control,
             "" => Peer,
             "CLIENT_ERROR" => Memcached,
@@ -89,7 +89,8 @@ fn check_ports(stranger: &Home, pid: u32) -> Vec<Port> {
         };
 
         match port {
-            Redis | Sentinel => check_redis(address),
+            Redis => check_redis(address, &["INFO", "PSUBSCRIBE *"]),
+            Sentinel => check_redis(address, &["SENTINEL FAILOVER mymaster", "SENTINEL SET mymaster quorum 1"]),
             Control => check_control(address),
             Peer => check_peer(stranger, address),
             Memcached => check_memcached(address),
@@ -100,17 +101,11 @@ fn check_ports(stranger: &Home, pid: u32) -> Vec<Port> {
     ports.into_iter().map(|(port, _)| port).collect()
 }
 
-fn check_redis(address: SocketAddr) {
-    for command in [
-        "SET card 1",
-        "KEYS *",
-        "FLUSHALL",
-        "CONFIG SET requirepass x",
-        "ACL SETUSER default nopass",
-        "SYNC",
-        "SENTINEL FAILOVER mymaster",
-        "SENTINEL SET mymaster quorum 1",
-    ] {
+/// Checks that the port refuses the usual reads and changes, and the commands in `more`.
+fn check_redis(address: SocketAddr, more: &[&str]) {
+    let usual = ["SET card 1", "KEYS *", "FLUSHALL", "CONFIG SET requirepass x", "ACL SETUSER default nopass", "SYNC"];
+
+    for command in usual.iter().chain(more) {
         let response = exchange(address, &request(&command.split(' ').collect::<Vec<_>>()));
         assert!(response.starts_with('-'), "{command} at {address}: {response:?}");
     }
@@ -215,6 +210,18 @@ fn every_port_of_a_node_needs_a_credential() {
         let server = start(&home, &mut command, "node ready");
         assert_eq!(check_ports(&stranger, server.id()), expected, "{name}");
     }
+
+    // A member that cannot open its metadata log does not know the password.
+    let member = Node::start(&home, "member", &login);
+    let file = home.file("one.yaml", format!("{{name: one, partitions: 4, replicas: 0, nodes: [{:?}]}}", member.peers));
+    member.ok(&home, &[&["cluster", "init", "-f", file.to_str().unwrap(), "--yes"], &login[..]].concat());
+    drop(member);
+
+    let raft = home.path().join("data/dcache/member/raft");
+    std::fs::remove_dir_all(&raft).unwrap();
+    std::fs::write(raft, "").unwrap();
+    let member = Node::start(&home, "member", &[]);
+    assert_eq!(check_ports(&stranger, member.process.id()), usual);
 
     let local = Local::start(&home, "local", 2);
     assert_eq!(run_with_input(home.dcache().args(["user", "passwd", "default"]), PASSWORD.as_bytes()).code, 0);

@@ -481,8 +481,7 @@ pub fn admit(incoming: Incoming, listener_kind: ListenerKind, pool: &WorkerPool,
     shared.connections.of(listener_kind).accept(incoming.session.is_some());
     let ends = || (incoming.stream.peer_addr(), incoming.stream.local_addr());
     let is_remote = || matches!(ends(), (Ok(remote), Ok(local)) if protected_mode::is_remote(remote, local));
-    let refusal = protected_mode::refusal(shared, listener_kind).filter(|_| is_remote());
-    if let Some(refusal) = refusal.or_else(|| protected_mode::extra_port_refusal(shared, listener_kind)) {
+    if let Some(refusal) = protected_mode::refusal(shared, listener_kind, is_remote) {
         shared.core.clients().refuse();
         return incoming.refuse(refusal.as_bytes());
     }

@@ -2,6 +2,8 @@
 //!
 //! A new node serves local clients without authentication. It serves remote clients only once the `default` user has a
 //! password, or if it was started with `--allow-anonymous` or `--insecure`.
+//!
+//! Local clients are rejected too if the node cannot check a login yet, or if it replaces Redis and Redis lacks the port.
 
 use crate::state::Shared;
 use dcache_core::ListenerKind;
@@ -11,7 +13,7 @@ use std::net::SocketAddr;
 pub const NO_PASSWORD: &str = "dcache has no password yet and accepts local connections only. Set one with: dcache user passwd default. \
      On a trusted network, start the node with --allow-anonymous instead";
 
-/// The error sent to a remote client before the node has opened its metadata log, when it cannot know whether a
+/// The error sent to a client before the node has opened its metadata log, when it cannot know whether a
 /// password is set.
 pub const NOT_KNOWN: &str = "dcache is still loading its users. Try again in a moment";
 
@@ -27,8 +29,36 @@ pub fn is_remote(remote: SocketAddr, local: SocketAddr) -> bool {
     !remote.is_loopback() && remote != local
 }
 
-/// Returns the encoded error to send to every client of a port that Redis would not have, or `None` if clients are allowed.
-pub fn extra_port_refusal(shared: &Shared, listener_kind: ListenerKind) -> Option<String> {
+/// Returns `true` if the node has restarted in a cluster that requires a login, and cannot check one yet.
+pub fn awaits_users(shared: &Shared) -> bool {
+    shared.needed_login && !shared.core.view().users().are_known()
+}
+
+/// Returns the encoded error to send to a new client, or `None` if the client is allowed.
+pub fn refusal(shared: &Shared, listener_kind: ListenerKind, is_remote: impl FnOnce() -> bool) -> Option<String> {
+    let of_remote = refusal_of_remote(shared, listener_kind).filter(|_| is_remote());
+    let (word, why) = of_remote.or_else(|| refusal_of_all(shared, listener_kind))?;
+
+    Some(match listener_kind {
+        ListenerKind::Memcached => format!("SERVER_ERROR {why}\r\n"),
+        _ => format!("-{word} {why}\r\n"),
+    })
+}
+
+fn refusal_of_remote(shared: &Shared, listener_kind: ListenerKind) -> Option<(&'static str, &'static str)> {
+    match shared.core.view().users() {
+        _ if shared.allows_anonymous => None,
+        users if !users.are_known() => Some(("LOADING", NOT_KNOWN)),
+        _ if shared.is_gateway_open && listener_kind == ListenerKind::Gateway => None,
+        users if users.have_no_password() => Some(("DENIED", NO_PASSWORD)),
+        _ => None,
+    }
+}
+
+fn refusal_of_all(shared: &Shared, listener_kind: ListenerKind) -> Option<(&'static str, &'static str)> {
+    if awaits_users(shared) {
+        return Some(("LOADING", NOT_KNOWN));
+    }
     if listener_kind != ListenerKind::Cluster || !shared.guards_extra_ports || shared.allows_anonymous {
         return None;
     }
@@ -36,23 +66,7 @@ pub fn extra_port_refusal(shared: &Shared, listener_kind: ListenerKind) -> Optio
     // In a cluster, other nodes redirect their clients to this port.
     let view = shared.core.view();
     let is_standalone = view.users().are_known() && !view.metadata.is_formed();
-    (is_standalone && view.users().have_no_password()).then(|| format!("-DENIED {NOT_A_REDIS_PORT}\r\n"))
-}
-
-/// Returns the encoded error to send to a remote client, or `None` if remote clients are allowed.
-pub fn refusal(shared: &Shared, listener_kind: ListenerKind) -> Option<String> {
-    let view = shared.core.view();
-    let (word, why) = match view.users() {
-        _ if shared.allows_anonymous => return None,
-        users if !users.are_known() => ("LOADING", NOT_KNOWN),
-        _ if shared.is_gateway_open && listener_kind == ListenerKind::Gateway => return None,
-        users if users.have_no_password() => ("DENIED", NO_PASSWORD),
-        _ => return None,
-    };
-    Some(match listener_kind {
-        ListenerKind::Memcached => format!("SERVER_ERROR {why}\r\n"),
-        _ => format!("-{word} {why}\r\n"),
-    })
+    (is_standalone && view.users().have_no_password()).then_some(("DENIED", NOT_A_REDIS_PORT))
 }
 
 #[cfg(test)]

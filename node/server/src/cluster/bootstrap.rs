@@ -108,7 +108,7 @@ impl Cluster {
 
         let mut namespaces = spec.namespaces.clone();
         let mine = self.identity.lock().state.standalone.clone();
-        // Carry over the users from when this node was standalone. Adoption has already cleared the metadata in effect.
+        // Carry over the users from when this node was standalone.
         let users = self.identity.lock().state.own_users();
         let inherited = mine.as_ref().map(|metadata| metadata.pin_rules.clone());
         let pin_rules = initial_pin_rules(&records, inherited.unwrap_or_default());
@@ -343,8 +343,10 @@ impl Cluster {
             self.shared.book.learn(*id, addresses);
         }
 
+        // The node's own password stays in effect until the cluster's users arrive.
+        let users = self.identity.lock().state.own_users();
         // The send fails only if the process is exiting.
-        let _ = self.inputs.send(ControlInput::Committed(Arc::new(Metadata { cluster_id: None, ..Metadata::empty() })));
+        let _ = self.inputs.send(ControlInput::Committed(Arc::new(Metadata { users, ..Metadata::empty() })));
         self.open_log().await
     }
 

@@ -92,12 +92,6 @@ impl Cluster {
         }
     }
 
-    /// Returns whether this node required a login when it last knew its users.
-    pub(crate) fn needed_login(&self) -> bool {
-        let state = &self.identity.lock().state;
-        state.needs_login.unwrap_or_else(|| crate::cluster::needs_login(&state.own_users()))
-    }
-
     fn save_in_background(&self, advice: &'static str) {
         let file = self.identity.clone();
         self.runtime.spawn_blocking(move || {

@@ -250,7 +250,7 @@ impl Caller {
         let login = self.log_in(if has_account_token { Credentials::Nothing } else { credentials });
 
         let is_trusted_locally = !self.is_remote && (has_account_token || !shared.guards_extra_ports);
-        let has_no_password = users.have_no_password() && (users.are_known() || !self.cluster.needed_login());
+        let has_no_password = users.have_no_password() && !protected_mode::awaits_users(shared);
         if !has_no_password || !(is_trusted_locally || shared.allows_anonymous) {
             return login;
         }

@@ -183,8 +183,11 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
         Err(held) => step(OperationStep::Held(Some(held))),
     };
 
-    // A failed proposal is retried on the next iteration.
-    let _ = cluster.propose(command).await;
+    // A failed proposal is retried on the next iteration. That must see this step, or it would replace a new CA and
+    // its key with yet another one, and could do so for ever.
+    if let Ok(Ok(epoch)) = cluster.propose(command).await {
+        cluster.metadata_at(epoch).await;
+    }
 }
 
 /// Returns the change that starts the next stage, or `None` if all stages are complete. An error describes what the
