@@ -3,6 +3,7 @@
 mod blocking;
 mod bounds;
 mod compression;
+mod eviction;
 mod grace;
 mod listeners;
 mod memory;

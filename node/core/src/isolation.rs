@@ -45,7 +45,10 @@ impl From<Denial> for WireError {
 /// Returns whether `error` is the node's refusal of a write, which undoes the whole atomic request. A command's own
 /// error does not, as in Redis.
 pub(crate) fn is_refusal(error: &WireError) -> bool {
-    matches!(error, WireError::OutOfMemory | WireError::TooFewReplicas | WireError::LogUnavailable { .. })
+    matches!(
+        error,
+        WireError::OutOfMemory | WireError::OnlyDataLeft | WireError::TooFewReplicas | WireError::LogUnavailable { .. }
+    )
 }
 
 /// Returns whether a node could refuse a command of `bytes` for lack of memory.

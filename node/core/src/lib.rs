@@ -57,7 +57,7 @@ pub use blocking::{Blocked, Waited};
 pub use clients::listener_kind::ListenerKind;
 pub use clients::traced::TraceParent;
 pub use config::Config;
-pub use dcache_engine::Relocation;
+pub use dcache_engine::{Class, Relocation};
 pub use gateway::admit::Settled;
 pub use gateway::{Fanout, FanoutOutcome, Served};
 pub use invalidation::Invalidator;

@@ -186,7 +186,7 @@ type MemcachedResult<T = ()> = Result<T, MemcachedError>;
 /// Formats an error as a memcached `SERVER_ERROR` line.
 pub(crate) fn error_line(error: &WireError) -> String {
     match error {
-        WireError::OutOfMemory => OUT_OF_MEMORY.into(),
+        WireError::OutOfMemory | WireError::OnlyDataLeft => OUT_OF_MEMORY.into(),
         WireError::ValueTooLarge => TOO_LARGE.into(),
         error => format!("SERVER_ERROR {}\r\n", error.to_string().replace(['\r', '\n'], " ")),
     }
@@ -530,7 +530,9 @@ impl<'a> Item<'a> {
     /// value, so that clients do not mistake it for the new one.
     fn or_forget(&mut self, stored: MemcachedResult, replaces: bool) -> MemcachedResult {
         match stored {
-            Err(MemcachedError::Server(WireError::OutOfMemory)) => self.count(MemcachedCounter::NoMemory),
+            Err(MemcachedError::Server(WireError::OutOfMemory | WireError::OnlyDataLeft)) => {
+                self.count(MemcachedCounter::NoMemory)
+            }
             Err(MemcachedError::Server(WireError::ValueTooLarge)) => self.count(MemcachedCounter::TooLarge),
             _ => return stored,
         }

@@ -6,6 +6,7 @@
 
 mod collections;
 mod fills;
+mod late_fills;
 mod patches;
 mod stale;
 mod tagged;
@@ -24,7 +25,7 @@ use crate::stripe::{Found, Frames, GROWTH_PADDING_DIVISOR, Prepared, ReclaimUrge
 use crate::table::Word;
 use crate::tags::Tags;
 use crate::value::{Kind, Patch, ValueRef};
-use crate::{Engine, NamespaceId, OutOfMemory, Overdraft, Refused, TABLE_SHARE, overdraft};
+use crate::{Class, Engine, NamespaceId, OutOfMemory, Overdraft, Refused, TABLE_SHARE, overdraft};
 use parking_lot::MutexGuard;
 use stale::LookupPurpose;
 
@@ -38,6 +39,8 @@ pub struct Guard<'a> {
     /// A precomputed hash for one key: the key's address, length and database, and then the hash.
     known: Option<(*const u8, usize, u16, u64)>,
     tagging: Tagging,
+    /// The class of the strings that are written through the guard.
+    class: Class,
 }
 
 /// The tags to attach to values written through the guard.
@@ -102,6 +105,11 @@ impl<'a> EntryRef<'a> {
         self.layout.is_changed_in_parts()
     }
 
+    /// Returns the value's class.
+    pub fn class(&self) -> Class {
+        self.layout.class()
+    }
+
     /// Returns the expiry time in Unix milliseconds, or `None` if the entry does not expire.
     pub fn expires_at_ms(&self) -> Option<u64> {
         Some(self.layout.expires_at_ms(self.bytes)).filter(|at| *at != NEVER)
@@ -139,7 +147,7 @@ impl<'a> Guard<'a> {
         slot: u16,
         prepared: Option<Prepared>,
     ) -> Guard<'a> {
-        Guard { engine, stripe, number, slot, prepared, known: None, tagging: Tagging::Kept }
+        Guard { engine, stripe, number, slot, prepared, known: None, tagging: Tagging::Kept, class: Class::Cached }
     }
 
     /// Supplies the precomputed [`Engine::hash`] of `key`. It is reused when the same slice is passed to this guard.
@@ -147,6 +155,12 @@ impl<'a> Guard<'a> {
     pub fn knows(mut self, database: u16, key: &[u8], hash: u64) -> Guard<'a> {
         self.known = Some((key.as_ptr(), key.len(), database, hash));
         self
+    }
+
+    /// Sets the class of the strings that are written through this guard, which is [`Class::Cached`] at first.
+    #[inline]
+    pub fn classify(&mut self, class: Class) {
+        self.class = class;
     }
 
     #[inline]
@@ -163,7 +177,19 @@ impl<'a> Guard<'a> {
     /// it refreshes the value.
     #[inline]
     pub fn get(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> Option<EntryRef<'_>> {
-        self.get_as(LookupPurpose::Read, database, key, namespace, now_ms)
+        self.get_as(LookupPurpose::Read, None, database, key, namespace, now_ms)
+    }
+
+    /// Like [`Guard::get`], and records a miss for [`Guard::is_late_fill`]. `host` is the client's [`Fill::host`].
+    #[inline]
+    pub fn get_for(
+        &mut self,
+        host: u64,
+        (database, key): (u16, &[u8]),
+        namespace: NamespaceId,
+        now_ms: u64,
+    ) -> Option<EntryRef<'_>> {
+        self.get_as(LookupPurpose::Read, Some(host), database, key, namespace, now_ms)
     }
 
     /// Like [`Guard::get`], but never returns a stale value. For commands that then modify the key.
@@ -174,13 +200,14 @@ impl<'a> Guard<'a> {
         namespace: NamespaceId,
         now_ms: u64,
     ) -> Option<EntryRef<'_>> {
-        self.get_as(LookupPurpose::Peek, database, key, namespace, now_ms)
+        self.get_as(LookupPurpose::Peek, None, database, key, namespace, now_ms)
     }
 
     #[inline]
     fn get_as(
         &mut self,
         purpose: LookupPurpose,
+        host: Option<u64>,
         database: u16,
         key: &[u8],
         namespace: NamespaceId,
@@ -189,6 +216,9 @@ impl<'a> Guard<'a> {
         let (hash, found, is_seen) = self.lookup(database, key, now_ms, purpose);
         let Some(mut found) = found.filter(|_| is_seen) else {
             self.stripe.count_miss(namespace, hash, found.is_some(), tick_of(now_ms));
+            if let Some(host) = host {
+                self.note_open_miss(hash, host, now_ms);
+            }
             return None;
         };
 
@@ -254,9 +284,9 @@ impl<'a> Guard<'a> {
         namespace: NamespaceId,
         now_ms: u64,
     ) -> Result<(), Refused> {
-        let (bytes, is_collection) = match value {
-            ValueRef::String(bytes) => (bytes, false),
-            ValueRef::Packed(block) => (block, true),
+        let (bytes, is_collection, class) = match value {
+            ValueRef::String(bytes) => (bytes, false, self.class),
+            ValueRef::Packed(block) => (block, true, Class::Data),
             ValueRef::Compressed(_) => unreachable!("a scan does not provide the contents of a value"),
             ValueRef::Large(large) => {
                 let large = Box::new(large.clone());
@@ -277,6 +307,7 @@ impl<'a> Guard<'a> {
             key,
             value: bytes,
             is_collection,
+            class,
             grows: false,
             expires_at_ms,
             used,
@@ -307,9 +338,10 @@ impl<'a> Guard<'a> {
         if is_journaled {
             let expires_at_ms = Some(draft.expires_at_ms).filter(|at| *at != NEVER);
             let tags = draft.tags;
+            let class = self.engine.shared_class(draft.class);
             let change = match patch {
                 Some(patch) => EntryChange::Patch { database, key, hash, patch, namespace },
-                None => EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace },
+                None => EntryChange::Set { database, key, hash, value, class, expires_at_ms, tags, namespace },
             };
             if !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
@@ -358,6 +390,8 @@ impl<'a> Guard<'a> {
         self.save_range((database, key, hash), &found, at, patch.len())?;
         let namespace = self.stripe.namespace_of(found.word);
         let is_journaled = self.stripe.begin_change(self.slot);
+        let may_gain_protection =
+            is_journaled && found.layout.class() == Class::Cached && !self.stripe.is_protected(found.word);
         let change = EntryChange::Splice { database, key, hash, at: at as u64, bytes: patch, namespace };
 
         if fits {
@@ -369,6 +403,9 @@ impl<'a> Guard<'a> {
             let is_done = self.stripe.splice(self.slot, &found, at, patch);
             debug_assert!(is_done, "the patch was checked to fit");
             self.stripe.stats_of(namespace).sets += self.counts();
+            if may_gain_protection {
+                self.journal_if_protected((database, key, hash), found.word);
+            }
             return Ok(Spliced::Done);
         }
 
@@ -389,6 +426,7 @@ impl<'a> Guard<'a> {
             key,
             value: &value,
             is_collection: false,
+            class: Class::Data,
             grows: true,
             expires_at_ms,
             used,
@@ -402,9 +440,11 @@ impl<'a> Guard<'a> {
         let found = self.stripe.find(self.slot, hash, database, key);
         let value = ValueRef::String(&value);
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at != NEVER);
-        let change = match found {
-            Some(_) => change,
-            None => EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace },
+        let class = self.engine.shared_class(Class::Data);
+        let is_whole = found.is_none() || (may_gain_protection && self.stripe.is_protected(word));
+        let change = match is_whole {
+            false => change,
+            true => EntryChange::Set { database, key, hash, value, class, expires_at_ms, tags, namespace },
         };
         if is_journaled && !self.stripe.record(self.slot, change) {
             let layout = Layout::read(self.stripe.bytes_at(word));
@@ -439,7 +479,8 @@ impl<'a> Guard<'a> {
             let value = ValueRef::String(&bytes[layout.value()]);
             let expires_at_ms = Some(layout.expires_at_ms(bytes)).filter(|at| *at != NEVER);
             let tags = layout.tags(bytes);
-            let change = EntryChange::Set { database, key: &key, hash, value, expires_at_ms, tags, namespace };
+            let class = self.engine.shared_class(layout.class());
+            let change = EntryChange::Set { database, key: &key, hash, value, class, expires_at_ms, tags, namespace };
             if !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
             }
@@ -544,6 +585,14 @@ impl<'a> Guard<'a> {
         }
     }
 
+    /// Journals all of an entry that was evictable, if it is now protected. A replica may have evicted it.
+    #[cold]
+    fn journal_if_protected(&mut self, (database, key, hash): (u16, &[u8], u64), word: Word) {
+        if self.stripe.is_protected(word) && self.stripe.begin_change(self.slot) {
+            self.journal_entry(database, key, hash, self.stripe.namespace_of(word));
+        }
+    }
+
     /// Returns 1 if a change counts in this node's stats, or 0 on a replica, because the primary has counted it.
     fn counts(&self) -> u64 {
         u64::from(self.stripe.role(self.slot) != SlotRole::Kept)
@@ -631,17 +680,7 @@ impl<'a> Guard<'a> {
     ) -> Result<(), Refused> {
         if self.stripe.begin_change(self.slot) {
             let namespace = self.stripe.namespace_of(found.word);
-            let mut change = EntryChange::Expiry { database, key, hash, expires_at_ms, namespace };
-
-            // A replica may have evicted the entry while it had an expiry, and needs all of it from now on.
-            let original;
-            if found.layout.has_expiry() && self.stripe.protects(namespace, expires_at_ms.is_some()) {
-                original = self.decompressed(found);
-                let entry = self.entry(*found);
-                let value = original.as_deref().map_or(entry.value, ValueRef::String);
-                change = EntryChange::Set { database, key, hash, value, expires_at_ms, tags: entry.tags(), namespace };
-            }
-
+            let change = EntryChange::Expiry { database, key, hash, expires_at_ms, namespace };
             if !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
             }
@@ -680,6 +719,7 @@ impl<'a> Guard<'a> {
             key,
             value: &value,
             is_collection,
+            class: found.layout.class(),
             grows: false,
             expires_at_ms,
             used,
@@ -688,11 +728,12 @@ impl<'a> Guard<'a> {
 
         let namespace = self.stripe.namespace_of(found.word);
         let target = self.stripe.present_target(found);
+        let was_protected = self.stripe.is_protected(found.word);
 
         // Hold on to a large collection meanwhile, so that it survives if making space evicts the entry.
         let handle = self.stripe.handle_at(found);
         let large = handle.and_then(|handle| self.stripe.lend_large(handle));
-        let word = match self.stripe.must_keep(namespace, false) {
+        let word = match self.stripe.must_keep_some(namespace) {
             true => Overdraft::Large.allow(|| self.append(namespace, target, hash, &draft, now_ms)),
             false => self.append(namespace, target, hash, &draft, now_ms),
         };
@@ -721,6 +762,13 @@ impl<'a> Guard<'a> {
                 self.stripe.remove(self.slot, &found);
             }
             (Err(OutOfMemory), None) => {}
+        }
+
+        if let Some(stored) = self.stripe.find(self.slot, hash, database, key) {
+            self.stripe.count_kept_heap(stored.word);
+            if !was_protected && found.is_some() {
+                self.journal_if_protected((database, key, hash), stored.word);
+            }
         }
 
         let bytes = (value.len() + HEADER_MAX) as u64;

@@ -1,7 +1,7 @@
 //! The layout of an entry in a segment: a short header, the key and the value, without padding.
 //!
 //! ```text
-//!   byte 0            1 or 4       1, 2 or 4      4         0 or 2      0, 6 or 8       0, or 6 + 4 per tag
+//!   byte 0          1, 3 or 7      1, 2 or 4      4         0 or 2      0, 6 or 8       0, or 6 + 4 per tag
 //! ┌────────┬──────────────┬──────────────┬─────────┬────────────┬──────────────┬───────────────────┬───────┬─────────┐
 //! │ shape  │ key length   │ value length │ used    │ database   │ expires at   │ invalidation time │ key   │ value   │
 //! │        │              │              │ (ticks) │ (if not 0) │ (optional)   │ and tags (if any) │       │         │
@@ -9,10 +9,11 @@
 //! shape, from the lowest bit:  2 bits  width of the value length: 1, 2 or 4 bytes; 3: a filler, not an entry
 //!                              2 bits  width of the expiry: 0, 6 or 8 bytes (Unix milliseconds); 3: no expiry, and the
 //!                                      string has been spliced
-//!                              1 bit   the key length takes 4 bytes
+//!                              1 bit   the value is data, not a cached string (`class.rs`)
 //!                              1 bit   dead: no table word refers to the entry
 //!                              1 bit   the database field is present; its top bit means that tags follow (`tags.rs`)
 //!                              1 bit   the value is a collection or compressed (`value.rs`), not a plain string
+//! key length:  one byte; if that is 0, two more; if those are 0, four more
 //! filler:  shape 0x03: one byte;  shape 0x07: the next 4 bytes hold its total length
 //! ```
 //!
@@ -24,6 +25,7 @@
 //! `used` is the time of the last access, in *ticks* of [`TICK_MS`] ms. It wraps after 49 days, so an entry that has
 //! been idle for that long appears recently used.
 
+use crate::Class;
 use crate::tags::{self, Tags};
 use std::ops::Range;
 
@@ -31,7 +33,7 @@ use std::ops::Range;
 pub const TICK_MS: u64 = 1;
 
 /// Maximum size of a header's numeric fields, in bytes.
-const NUMBERS_MAX: usize = 1 + 4 + 4 + 4 + 2 + 8;
+const NUMBERS_MAX: usize = 1 + 7 + 4 + 4 + 2 + 8;
 
 /// Maximum size of a header, excluding the tag hashes.
 pub const HEADER_MAX: usize = NUMBERS_MAX + tags::HEAD_BYTES;
@@ -45,7 +47,7 @@ const LONG_FILLER: u8 = 0b111;
 const LONG_FILLER_BYTES: usize = 5;
 const EXPIRY_SHIFT: u32 = 2;
 const CHANGED_IN_PARTS: u8 = 0b11;
-const LONG_KEY: u8 = 1 << 4;
+const IS_DATA: u8 = 1 << 4;
 const DEAD: u8 = 1 << 5;
 const HAS_DATABASE: u8 = 1 << 6;
 const IS_COLLECTION: u8 = 1 << 7;
@@ -79,6 +81,7 @@ pub struct Draft<'a> {
     pub value: &'a [u8],
     /// Whether the value is a collection or a compressed string.
     pub is_collection: bool,
+    pub class: Class,
     /// Whether the value has just grown, and is therefore likely to grow again.
     pub grows: bool,
     /// Expiry time in Unix milliseconds, or [`NEVER`].
@@ -96,6 +99,7 @@ pub struct Head<'a> {
     pub value_len: usize,
     /// Whether the value is a collection or a compressed string.
     pub is_collection: bool,
+    pub class: Class,
     /// Expiry time in Unix milliseconds, or [`NEVER`].
     pub expires_at_ms: u64,
     pub used: u32,
@@ -105,12 +109,13 @@ pub struct Head<'a> {
 impl<'a> Draft<'a> {
     #[inline]
     fn head(&self) -> Head<'a> {
-        let Draft { database, pin, key, value, is_collection, expires_at_ms, used, tags, grows: _ } = *self;
+        let Draft { database, pin, key, value, is_collection, class, expires_at_ms, used, tags, grows: _ } = *self;
         Head {
             database: database | pin,
             key_len: key.len(),
             value_len: value.len(),
             is_collection,
+            class,
             expires_at_ms,
             used,
             tags,
@@ -155,7 +160,11 @@ impl Head<'_> {
     /// Returns the encoded size of the header in bytes.
     #[inline]
     pub fn len(&self) -> usize {
-        let key = if self.key_len > 0xff { 4 } else { 1 };
+        let key = match self.key_len {
+            1..=0xff => 1,
+            0x100..=0xffff => 3,
+            _ => 7,
+        };
         let value = [1, 2, 4][usize::from(value_code(self.value_len))];
         let database = if self.database_word() != 0 { 2 } else { 0 };
         let expiry = [0, 6, 8][usize::from(self.expiry_code())];
@@ -195,14 +204,24 @@ impl Head<'_> {
             shape |= IS_COLLECTION;
         }
 
-        let mut at = 1;
-        head[at..at + 4].copy_from_slice(&(self.key_len as u32).to_le_bytes());
-        if self.key_len > 0xff {
-            shape |= LONG_KEY;
-            at += 4;
-        } else {
-            at += 1;
+        if self.class == Class::Data {
+            shape |= IS_DATA;
         }
+
+        let mut at = match self.key_len {
+            1..=0xff => {
+                head[1] = self.key_len as u8;
+                2
+            }
+            0x100..=0xffff => {
+                head[1..5].copy_from_slice(&((self.key_len as u32) << 8).to_le_bytes());
+                4
+            }
+            _ => {
+                head[1..9].copy_from_slice(&((self.key_len as u64) << 24).to_le_bytes());
+                8
+            }
+        };
 
         head[at..at + 4].copy_from_slice(&(self.value_len as u32).to_le_bytes());
         at += 1 << value;
@@ -269,8 +288,9 @@ pub fn is_plain(bytes: &[u8]) -> bool {
     bytes[0] & (IS_COLLECTION | HAS_DATABASE) == 0
 }
 
-/// Flags the entry at the start of `bytes` as spliced. Does nothing if it has an expiry, which uses the same bits.
+/// Flags the entry at the start of `bytes` as data and, unless it has an expiry, which uses the same bits, as spliced.
 pub fn note_changed_in_parts(bytes: &mut [u8]) {
+    bytes[0] |= IS_DATA;
     if bytes[0] >> EXPIRY_SHIFT & 0b11 == 0 {
         bytes[0] |= CHANGED_IN_PARTS << EXPIRY_SHIFT;
     }
@@ -292,12 +312,21 @@ fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
 
+/// Returns a key length that does not fit in one byte, and the offset of the next field.
+#[inline]
+fn long_key_len(bytes: &[u8]) -> (u32, usize) {
+    match u16::from_le_bytes([bytes[2], bytes[3]]) {
+        0 => (word(bytes, 4), 8),
+        length => (u32::from(length), 4),
+    }
+}
+
 impl Layout {
     /// Decodes the layout of the entry at the start of `bytes`, which must not be a filler.
     #[inline(always)]
     pub fn read(bytes: &[u8]) -> Layout {
         let shape = bytes[0];
-        let (key_len, at) = if shape & LONG_KEY == 0 { (u32::from(bytes[1]), 2) } else { (word(bytes, 1), 5) };
+        let (key_len, at) = if bytes[1] != 0 { (u32::from(bytes[1]), 2) } else { long_key_len(bytes) };
         let (value_len, used_at) = match shape & VALUE_WIDTH {
             0 => (u32::from(bytes[at]), at + 1),
             1 => (u32::from(u16::from_le_bytes([bytes[at], bytes[at + 1]])), at + 2),
@@ -354,6 +383,11 @@ impl Layout {
     #[inline]
     pub fn is_collection(&self) -> bool {
         self.shape & IS_COLLECTION != 0
+    }
+
+    #[inline]
+    pub fn class(&self) -> Class {
+        if self.shape & IS_DATA == 0 { Class::Cached } else { Class::Data }
     }
 
     pub fn is_dead(&self) -> bool {
@@ -492,6 +526,7 @@ mod tests {
             key: b"key",
             value: b"value",
             is_collection: false,
+            class: Class::Cached,
             grows: false,
             expires_at_ms: NEVER,
             used: 0x0403_0201,
@@ -506,12 +541,13 @@ mod tests {
             key: &[b'k'; 300],
             value: &[b'v'; 70_000],
             is_collection: false,
+            class: Class::Cached,
             grows: false,
             expires_at_ms: 1 << 50,
             used: 0x0403_0201,
             tags: Tags::NONE,
         };
-        let header = [0b101_1010, 0x2c, 1, 0, 0, 0x70, 0x11, 1, 0, 1, 2, 3, 4, 7, 8, 0, 0, 0, 0, 0, 0, 4, 0];
+        let header = [0b100_1010, 0, 0x2c, 1, 0x70, 0x11, 1, 0, 1, 2, 3, 4, 7, 8, 0, 0, 0, 0, 0, 0, 4, 0];
         assert_eq!(written(everything), [&header[..], &[b'k'; 300], &[b'v'; 70_000]].concat());
         let tags = tags::encode(0x05_0403_0201, [TagHash(0x0d0c_0b0a)]);
         let tags = Tags::decode(&tags).expect("tags");
@@ -519,7 +555,9 @@ mod tests {
         let header = [0b100_0000, 3, 5, 1, 2, 3, 4, 0, 0x80, 1, 2, 3, 4, 5, 1, 0x0a, 0x0b, 0x0c, 0x0d];
         assert_eq!(written(tagged), [&header[..], b"key", b"value"].concat());
         let untagged = Draft { tags: Tags::decode(&[0; 6]).expect("an invalidation time without tags"), ..everything };
-        assert_eq!(untagged.head().len(), HEADER_MAX);
+        assert_eq!(Draft { key: &[b'k'; 70_000], ..untagged }.head().len(), HEADER_MAX);
+        let counter = Draft { class: Class::Data, ..plain };
+        assert_eq!(written(counter), [&[0x10, 3, 5, 1, 2, 3, 4][..], b"key", b"value"].concat());
         let collection = Draft { is_collection: true, ..plain };
         assert_eq!(written(collection), [&[0x80, 3, 5, 1, 2, 3, 4][..], b"key", b"value"].concat());
         let middle = Draft { value: &[b'v'; 256], ..plain };
@@ -531,7 +569,7 @@ mod tests {
         let tags = tags::encode(9, [7, 8, 9].map(TagHash));
         let tags = Tags::decode(&tags).expect("tags");
         for (database, tags) in [0, 1, 511].into_iter().flat_map(|of| [(of, Tags::NONE), (of, tags)]) {
-            for key_len in [0, 1, 255, 256, 70_000] {
+            for key_len in [0, 1, 255, 256, 65_535, 65_536] {
                 for value_len in [0, 1, 255, 256, 65_535, 65_536] {
                     for expires_at_ms in [NEVER, 0, (1 << 48) - 1, 1 << 48, NEVER - 1] {
                         let (key, value) = (vec![1; key_len], vec![2; value_len]);
@@ -541,6 +579,7 @@ mod tests {
                             key: &key,
                             value: &value,
                             is_collection: false,
+                            class: Class::Cached,
                             grows: false,
                             expires_at_ms,
                             used: 77,
@@ -577,6 +616,7 @@ mod tests {
                     key: b"k",
                     value: b"v",
                     is_collection: false,
+                    class: Class::Cached,
                     grows: false,
                     expires_at_ms: before,
                     used: 0,

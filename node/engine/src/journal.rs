@@ -7,7 +7,7 @@
 //!
 //! Whatever its role, a slot also remembers whether it has changed; see [`Engine::take_changed`].
 
-use crate::{Engine, NamespaceId, Patch, Tags, ValueRef, Visit};
+use crate::{Class, Engine, NamespaceId, Patch, Tags, ValueRef, Visit};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -42,6 +42,8 @@ pub enum EntryChange<'a> {
         hash: u64,
         /// The new value.
         value: ValueRef<'a>,
+        /// The value's [`Engine::shared_class`].
+        class: Option<Class>,
         /// Expiry time in Unix milliseconds, if any.
         expires_at_ms: Option<u64>,
         /// The entry's tags and invalidation time.
@@ -90,7 +92,7 @@ pub enum EntryChange<'a> {
         /// The entry's namespace.
         namespace: NamespaceId,
     },
-    /// Shortens a string. Occurs only as undo data.
+    /// Shortens a string and restores its class. Occurs only as undo data.
     Truncate {
         /// The key's database.
         database: u16,
@@ -100,6 +102,8 @@ pub enum EntryChange<'a> {
         hash: u64,
         /// The number of bytes that stay.
         length: u64,
+        /// The string's [`Engine::shared_class`].
+        class: Option<Class>,
         /// The entry's namespace.
         namespace: NamespaceId,
     },

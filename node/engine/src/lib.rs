@@ -57,6 +57,7 @@
 #![cfg_attr(all(test, not(feature = "volume")), allow(dead_code, reason = "the volume tests use the rest"))]
 
 mod budget;
+mod class;
 mod compression;
 mod guard;
 mod inspect;
@@ -80,6 +81,7 @@ mod tags;
 mod value;
 
 pub use budget::Writer;
+pub use class::Class;
 pub use compression::CompressionEstimate;
 pub use guard::{EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited, saves_undo, set_saves_undo};
 pub use inspect::{EntrySummary, Largest};
@@ -96,7 +98,7 @@ pub use refresh::Refresh;
 pub use scan::{EntryPart, Visit};
 pub use staged::{Staged, StagedCollection};
 pub use stats::{CompressionCounters, NamespaceCounters};
-pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
+pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, KeptKeys, MissCauseCounts, MissStats};
 pub use tags::{KeyHash, LOGICAL_TIME_END, TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
 pub use value::packed::is_block;
 pub use value::{
@@ -116,7 +118,7 @@ use std::ops::Deref;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use stripe::{Stripe, StripeSetup};
+use stripe::{ProtectionRule, Stripe, StripeSetup};
 use table::{CHUNK_BYTES, SEGMENT_BYTES_MAX, Tables};
 use tags::NamedTags;
 
@@ -192,13 +194,40 @@ pub struct EngineConfig {
     pub slot_of: fn(u16, &[u8]) -> u16,
 }
 
+/// The entries that a namespace's policy may evict. The others are *protected*.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Scope {
+    /// Any entry.
+    #[default]
+    All,
+    /// Entries with an expiry. [`Policy::Fifo`] then evicts those first that expire first.
+    Expiring,
+    /// Cached values. The first row that matches an entry decides:
+    ///
+    /// | entry | |
+    /// |---|---|
+    /// | one of the [`KeptKeys`] | protected |
+    /// | has an expiry | evictable |
+    /// | in a namespace with [`NamespaceConfig::is_durable`] | protected |
+    /// | tagged, or of [`Class::Cached`] | evictable |
+    /// | anything else | protected |
+    Cached,
+}
+
+impl Scope {
+    /// All scopes.
+    pub const ALL: [Scope; 3] = [Scope::All, Scope::Expiring, Scope::Cached];
+}
+
 /// The operator's settings for a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceConfig {
     /// The eviction policy.
     pub policy: Policy,
-    /// Whether entries without an expiry are never evicted.
-    pub evicts_only_expiring: bool,
+    /// The entries that the policy may evict.
+    pub scope: Scope,
+    /// Whether every entry without an expiry counts as data under [`Scope::Cached`].
+    pub is_durable: bool,
     /// Whether strings are compressed.
     pub compresses: bool,
     /// Memory limit for the namespace's entries, in bytes. If `None`, only the engine's limit applies.
@@ -237,6 +266,8 @@ pub struct Engine {
     limits: value::PackingLimits,
     /// See [`Engine::use_compact_encodings`].
     is_compact: AtomicBool,
+    /// See [`Engine::share_classes`].
+    shares_classes: AtomicBool,
     compression: compression::Compression,
     /// Location of each slot's hash table, for prefetching, or 0 if it has none. Written under the stripe lock and read
     /// without it.
@@ -355,6 +386,7 @@ impl Engine {
             hasher,
             limits: value::PackingLimits::default(),
             is_compact: AtomicBool::new(false),
+            shares_classes: AtomicBool::new(true),
             compression: compression::Compression::new(),
             hints,
             shared,
@@ -384,10 +416,11 @@ impl Engine {
 
         self.budget.configure(&configs, self.is_default_max_suspended.load(Relaxed));
         let policies = configs.map(|config| config.policy);
+        let rules = configs.map(|config| ProtectionRule { scope: config.scope, is_durable: config.is_durable });
         let refreshes = configs.map(|config| config.refresh);
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
-            stripe.configure(&policies, configs.map(|config| config.evicts_only_expiring));
+            stripe.configure(&policies, rules);
             stripe.leases.configure(&refreshes);
         }
 
@@ -397,6 +430,20 @@ impl Engine {
         self.configure_compression(configs.map(|config| config.compresses));
 
         *configured = Some(Box::new(configs));
+    }
+
+    /// Sets the keys that [`Scope::Cached`] keeps even if they have an expiry. Entries that are no longer among them
+    /// become evictable in [`Engine::reclassify_slot`].
+    pub fn set_kept_keys(&self, keys: &KeptKeys) {
+        for stripe in &self.stripes {
+            stripe.lock().kept_keys = keys.clone();
+        }
+    }
+
+    /// Estimates the memory that [`Scope::Cached`] would protect in a namespace that has [`Scope::All`]. Reads a few
+    /// thousand entries in each stripe.
+    pub fn data_bytes(&self, namespace: NamespaceId) -> u64 {
+        self.stripes.iter().map(|stripe| stripe.lock().data_bytes(namespace)).sum()
     }
 
     /// Sets the function that derives tags from key names in `namespaces`, in addition to explicit tags. Also applies
@@ -483,6 +530,17 @@ impl Engine {
     /// never falls, and a node brings no keys into a cluster.
     pub fn use_compact_encodings(&self, on: bool) {
         self.is_compact.store(on, Relaxed);
+    }
+
+    /// Sets whether strings leave the engine with their [`Class`], which release 0.3.0 cannot read.
+    pub fn share_classes(&self, on: bool) {
+        self.shares_classes.store(on, Relaxed);
+    }
+
+    /// Returns `class` if it may be sent to other nodes and written to files.
+    #[inline]
+    pub fn shared_class(&self, class: Class) -> Option<Class> {
+        self.shares_classes.load(Relaxed).then_some(class)
     }
 
     #[inline]
@@ -775,7 +833,8 @@ impl Engine {
         while self.budget.arena().purge_step(16) {}
     }
 
-    /// Recomputes the namespace of every entry in a slot, and moves the entries whose namespace changed. Returns the
+    /// Recomputes the namespace of every entry in a slot, and moves the entries whose namespace changed or
+    /// whose protection has ended. Returns the
     /// number visited.
     ///
     /// Access counts and times are preserved. `classify` receives the database and key, and must not call the engine.

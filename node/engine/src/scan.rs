@@ -19,7 +19,7 @@ use crate::listing::SLOTS_AHEAD;
 use crate::stripe::Stripe;
 use crate::table::{Word, order_of};
 use crate::value::{Large, PLACE_BITS, ValueRef};
-use crate::{Engine, NamespaceId, Tags, item};
+use crate::{Class, Engine, NamespaceId, Tags, item};
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -65,6 +65,8 @@ pub struct Visit<'a> {
     pub key: &'a [u8],
     /// The whole value.
     pub value: ValueRef<'a>,
+    /// The value's class.
+    pub class: Class,
     /// The value's bytes in the segment.
     stored: &'a [u8],
     /// Expiry time in Unix milliseconds, or `None` if the entry does not expire.
@@ -87,6 +89,7 @@ impl<'a> Visit<'a> {
             database: layout.database(bytes),
             key: &bytes[layout.key()],
             value: stripe.value(bytes, &layout),
+            class: layout.class(),
             stored: &bytes[layout.value()],
             expires_at_ms: Some(layout.expires_at_ms(bytes)).filter(|at| *at != item::NEVER),
             tags: layout.tags(bytes),

@@ -19,7 +19,7 @@ use crate::item::{self, HEADER_MAX, Head, NEVER, tick_of};
 use crate::pages::{PageRun, pages_for};
 use crate::tags::{TAGS_MAX, Tags, max_tag_bytes};
 use crate::value::{Kind, Large, Value};
-use crate::{Engine, NamespaceId, OutOfMemory, Refused, charge, overdraft};
+use crate::{Class, Engine, NamespaceId, OutOfMemory, Refused, charge, overdraft};
 use std::sync::Arc;
 
 /// Bytes reserved before the key: enough for the longest header.
@@ -38,6 +38,8 @@ pub struct Staged {
     value_len: usize,
     /// Number of value bytes received so far.
     filled: usize,
+    /// The class, if the sender has named it.
+    class: Option<Class>,
 }
 
 impl Staged {
@@ -85,6 +87,11 @@ impl Staged {
         }
     }
 
+    /// Sets the value's class. Without one, it is guessed.
+    pub fn classify(&mut self, class: Option<Class>) {
+        self.class = class;
+    }
+
     /// Overwrites bytes that have already been received. The rest of the patch is ignored, because later chunks already
     /// contain it.
     pub fn splice(&mut self, at: u64, bytes: &[u8]) {
@@ -98,11 +105,13 @@ impl Staged {
 
     /// Writes the header and returns its offset.
     fn finish(&mut self, slot: u16, expires_at_ms: Option<u64>, tags: Tags<'_>, now_ms: u64) -> usize {
+        let value = &self.bytes()[GAP + self.key_len..][..self.value_len];
         let head = Head {
             database: self.database | item::pin_of(slot),
             key_len: self.key_len,
             value_len: self.value_len,
             is_collection: false,
+            class: self.class.unwrap_or_else(|| Class::guess(value)),
             expires_at_ms: expires_at_ms.unwrap_or(NEVER),
             used: tick_of(now_ms),
             tags,
@@ -270,6 +279,7 @@ impl Engine {
             key_len: key.len(),
             value_len: value_bytes as usize,
             filled: 0,
+            class: None,
         })
     }
 

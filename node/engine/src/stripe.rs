@@ -17,6 +17,7 @@
 //! LOCK: everything here is protected by the stripe's mutex.
 
 mod compressed;
+mod deadlines;
 mod entries;
 mod fills;
 mod frames;
@@ -25,6 +26,7 @@ mod held;
 mod invalid;
 mod leases;
 mod miss_causes;
+mod open_misses;
 mod protected;
 mod reclaim;
 mod sample;
@@ -37,6 +39,8 @@ pub use frames::{FRAME_HEADER_BYTES, Frames};
 pub(crate) use heap::value_of;
 pub use leases::{LEASE_MS_DEFAULT, LeaseRole};
 pub use miss_causes::{GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
+pub(crate) use protected::ProtectionRule;
+pub use protected::{KeptKeys, Traits};
 pub use reclaim::{ReclaimUrgency, Reclaimed};
 
 use crate::budget::Budget;
@@ -59,7 +63,8 @@ use fills::FillLog;
 use heap::Garbage;
 use leases::FillLeases;
 use miss_causes::{MissTracker, RemovalCause};
-use protected::{PROTECTED, Protection};
+use open_misses::OpenMisses;
+use protected::{KeptHeap, PROTECTED, Protection};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -130,6 +135,8 @@ struct ReclaimWalk {
     at: u32,
     /// Whether the walk only removes dead space and keeps all live entries.
     compacts: bool,
+    /// The time after which an expiry saves its entry from this walk (`deadlines.rs`).
+    cutoff_ms: u64,
 }
 
 /// One namespace's part of a stripe.
@@ -195,6 +202,8 @@ pub struct Stripe {
     segments: Vec<Option<Segment>>,
     /// Large collections, indexed by handle.
     larges: Vec<Option<Box<Large>>>,
+    /// The protected part of each large collection, indexed by handle.
+    kept_heaps: Vec<KeptHeap>,
     /// Number of changes to entries.
     pub changes: std::cell::Cell<u64>,
     /// The last version stamp assigned to a large collection.
@@ -208,8 +217,8 @@ pub struct Stripe {
     free_segments: Vec<u32>,
     spaces: Vec<Option<Box<Space>>>,
     policies: Box<[Policy; NAMESPACES]>,
-    /// Whether each namespace evicts only entries with an expiry.
-    protecting: [bool; NAMESPACES],
+    rules: [ProtectionRule; NAMESPACES],
+    pub kept_keys: KeptKeys,
     /// Each namespace's policy state that is shared by all stripes.
     shared: Arc<[Arc<NamespacePolicy>]>,
     /// Tick of the most recent access, write or reclamation.
@@ -229,6 +238,7 @@ pub struct Stripe {
     /// Refresh leases on this stripe's keys.
     pub leases: FillLeases,
     pub fills: FillLog,
+    pub open_misses: OpenMisses,
     pub frames: Frames,
     /// Remaining number of miss-cause records that namespaces may allocate.
     record_capacity: usize,
@@ -274,6 +284,7 @@ impl Stripe {
             tables: parts.tables,
             segments: vec![None],
             larges: Vec::new(),
+            kept_heaps: Vec::new(),
             changes: Default::default(),
             stamps: 0,
             due_fields: Vec::new(),
@@ -283,7 +294,8 @@ impl Stripe {
             free_segments: Vec::new(),
             spaces: Vec::new(),
             policies: Box::new([Policy::default(); NAMESPACES]),
-            protecting: [false; NAMESPACES],
+            rules: [ProtectionRule::default(); NAMESPACES],
+            kept_keys: KeptKeys::default(),
             shared: parts.shared,
             now: 0,
             slots: vec![SlotState::default(); parts.slots as usize],
@@ -296,6 +308,7 @@ impl Stripe {
             invalid: invalid::Pass::default(),
             leases: FillLeases::new(bytes),
             fills: FillLog::new(bytes),
+            open_misses: OpenMisses::new(bytes),
             record_capacity: miss_causes::record_capacity(bytes),
             frames: Frames::default(),
             debt: 0,
@@ -440,6 +453,12 @@ impl Stripe {
         })
     }
 
+    /// Returns whether any namespace derives tags from key names.
+    #[inline]
+    pub fn has_named_tags(&self) -> bool {
+        self.named_tags.is_some()
+    }
+
     /// Returns whether the namespace's policy allows eviction.
     pub fn evicts(&mut self, namespace: NamespaceId) -> bool {
         self.space(namespace).policy != Policy::None
@@ -490,9 +509,9 @@ impl Stripe {
     }
 
     /// Sets each namespace's eviction policy. Existing entries are kept.
-    pub fn configure(&mut self, policies: &[Policy; NAMESPACES], protecting: [bool; NAMESPACES]) {
+    pub(crate) fn configure(&mut self, policies: &[Policy; NAMESPACES], rules: [ProtectionRule; NAMESPACES]) {
         *self.policies = *policies;
-        self.protecting = protecting;
+        self.rules = rules;
 
         for index in 0..self.spaces.len() {
             if self.spaces[index].is_some() {

@@ -5,7 +5,6 @@ use super::string::{STRING_BYTES_MAX, splice};
 use crate::events::EventClass;
 use crate::number::parse_integer;
 use crate::{Context, string_of};
-use dcache_engine::ValueRef;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 
@@ -65,7 +64,7 @@ fn change<R>(
             let (part, is_other, result) = changed(&value);
             value.resize(value.len().max(first + part.len()), 0);
             value[first..first + part.len()].copy_from_slice(&part);
-            context.put(&mut guard, key, ValueRef::String(&value), expires_at_ms, namespace)?;
+            context.put_data(&mut guard, key, &value, expires_at_ms, namespace)?;
             (is_other, result)
         }
     };
@@ -284,7 +283,7 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
         let namespace = context.namespace_of(target);
         let mut guard = context.reserve_and_lock(target, namespace, length)?;
         let expires_at_ms = context.expiry_of_write(namespace, None);
-        context.put(&mut guard, target, ValueRef::String(&result), expires_at_ms, namespace)?;
+        context.put_data(&mut guard, target, &result, expires_at_ms, namespace)?;
         context.notify(EventClass::STRING, "set", target);
     }
 

@@ -7,11 +7,11 @@
 //!
 //! Each edit names the keyspace events to emit once it is applied. This module adds the `new` and `del` events.
 
+use crate::Context;
 use crate::events::EventClass;
 use crate::glob::{self, Case};
 use crate::number::{Extended, TEXT_BYTES_MAX, parse_integer};
 use crate::tag::NewTags;
-use crate::{Context, refused};
 use dcache_engine::{
     Edit, Guard, HashRef, Kind, ListRef, NamespaceId, ScannedElement, SetRef, SortedSetRef, Unedited, Value, ValueRef,
 };
@@ -259,13 +259,13 @@ impl<'a> Context<'a> {
         });
 
         if changed.is_ok() && matches!(key_change, KeyChange::New) {
-            self.check_stored_fill(guard, key, true)?;
+            self.check_new_collection(guard, key)?;
         }
 
         match changed {
             Ok(result) => result.map(|result| (result, key_change)),
             Err(Unedited::WrongKind) => Err(WireError::WrongType),
-            Err(Unedited::Refused(why)) => Err(refused(why)),
+            Err(Unedited::Refused(why)) => Err(self.refusal(why, key)),
         }
     }
 
@@ -323,7 +323,7 @@ impl<'a> Context<'a> {
         let expires_at_ms = self.expiry_of_write(namespace, requested_ms);
         tags.give(self, &mut guard, key);
         let set = guard.set_value(self.database, key, value, expires_at_ms, namespace, self.now_ms);
-        set.map_err(|(why, _)| refused(why))?;
+        set.map_err(|(why, _)| self.refusal(why, key))?;
         Ok((guard, is_new))
     }
 

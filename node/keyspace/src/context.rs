@@ -7,7 +7,7 @@
 use super::{KeyPlace, Keyspace};
 use crate::events::{EventClass, KeyEvent};
 use crate::namespaces::Namespaces;
-use dcache_engine::{EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, ValueRef, Writer, charge};
+use dcache_engine::{Class, EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, ValueRef, Writer, charge};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::parse::Args;
@@ -279,7 +279,7 @@ impl<'a> Context<'a> {
         let writer = || if self.arg(0).eq_ignore_ascii_case(b"restore") { Writer::Import } else { Writer::Client };
         let guard =
             self.keyspace.engine.reserve_for_command(writer, place.slot.number(), namespace, bytes, self.now_ms);
-        let guard = guard.map_err(|OutOfMemory| WireError::OutOfMemory)?;
+        let guard = guard.map_err(|OutOfMemory| self.namespaces.out_of_memory(place.database, key))?;
         Ok(guard.knows(place.database, key, place.hash))
     }
 
@@ -292,7 +292,7 @@ impl<'a> Context<'a> {
         debug_assert!(!(self.is_quiet && self.only_reads), "a quiet read never takes the fast path");
 
         let entry = match self.only_reads && !self.no_touch && !self.namespaces.has_fills() {
-            true => guard.get(self.database, key, namespace, self.now_ms),
+            true => guard.get_for(self.host, (self.database, key), namespace, self.now_ms),
             false => self.read_otherwise(guard, key, namespace),
         };
         if entry.is_none() {
@@ -307,7 +307,7 @@ impl<'a> Context<'a> {
             return guard.peek(self.database, key, self.now_ms);
         }
 
-        let Some(fill) = self.fill(key) else { return self.look_up(guard, key, namespace) };
+        let fill = self.fill(key);
         let is_hit = self.look_up(guard, key, namespace).is_some();
         guard.hit_or_note_miss(&fill, is_hit)
     }
@@ -342,7 +342,28 @@ impl<'a> Context<'a> {
         }
 
         let set = guard.set(self.database, key, value, expires_at_ms, namespace, self.now_ms);
-        set.map_err(refused)
+        set.map_err(|why| self.refusal(why, key))
+    }
+
+    /// Like [`refused`], with the error that the namespace of `key` has for a lack of memory.
+    pub fn refusal(&self, why: Refused, key: &[u8]) -> WireError {
+        match why {
+            Refused::OutOfMemory(_) => self.namespaces.out_of_memory(self.database, key),
+            Refused::Journal => refused(why),
+        }
+    }
+
+    /// Like [`Context::put`], for a string that a command has computed, which is therefore data.
+    pub fn put_data(
+        &self,
+        guard: &mut Guard<'_>,
+        key: &[u8],
+        value: &[u8],
+        expires_at_ms: Option<u64>,
+        namespace: NamespaceId,
+    ) -> Result<(), WireError> {
+        guard.classify(Class::Data);
+        self.put(guard, key, ValueRef::String(value), expires_at_ms, namespace)
     }
 
     /// Sets or clears the expiry of an existing key. An expiry in the past deletes the key.

@@ -3,6 +3,8 @@
 //! `RESTORE` has two dcache extensions. `TAGHASHES n hash…` restores tags from a snapshot, which stores their hashes
 //! but not their names. `TAGDUMP` is described in `tag/inherit.rs`.
 //!
+//! A restored string's class is guessed from its content. `DUMP` marks the payload if that guess would be wrong.
+//!
 //! `dcache_rdb` encodes and decodes the bytes. This module converts between its elements and engine values, with
 //! streams handled in `stream`.
 
@@ -15,11 +17,11 @@ use crate::events::EventClass;
 use crate::number::parse_integer;
 use crate::refused;
 use crate::tag::{NewTags, count_of};
-use dcache_engine::{Edit, EntryUse, Kind, Op, TagHash, Value, ValueRef};
+use dcache_engine::{Class, Edit, EntryRef, EntryUse, Kind, Op, TagHash, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_rdb;
 use dcache_rdb::RdbVersion;
-use dcache_rdb::payload::{ElementRef, PayloadReader, body_of, of_value, visit_elements};
+use dcache_rdb::payload::{ElementRef, PayloadReader, body_of, is_marked, marked, of_value, visit_elements};
 use dcache_rdb::value::Element;
 use dcache_rdb::write::{EncodedValue, ValueWriter};
 
@@ -66,11 +68,23 @@ pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
 
     let key = context.arg(1);
     let mut guard = context.lock(key);
-    match context.value(&mut guard, key) {
-        Some(value) => context.reply.bulk(dumped(value, context.keyspace.unix.ahead_ms())),
-        None => context.reply.null(),
-    }
+    let Some(entry) = context.read(&mut guard, key, context.namespace_of(key)) else {
+        context.reply.null();
+        return Ok(());
+    };
+
+    // For clients, a number has the same payload however it was written, and is restored as a counter.
+    let is_number = entry.value().as_string().and_then(parse_integer).is_some();
+    let needs_mark = needs_mark(&entry) && (context.is_quiet || !is_number);
+
+    let (_, encoded) = encode(entry.value(), context.keyspace.unix.ahead_ms());
+    context.reply.bulk(of_value(if needs_mark { marked(encoded) } else { encoded }));
     Ok(())
+}
+
+/// Returns whether an entry is a string that only a marked payload restores with its class.
+pub fn needs_mark(entry: &EntryRef<'_>) -> bool {
+    entry.value().as_string().is_some_and(|text| Class::guess(text) != entry.class())
 }
 
 /// Decodes a payload body into a value. Returns `None` if it is invalid, and `Some(None)` if all its fields have
@@ -214,6 +228,9 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
             let expires_at_ms = context.expiry_of_write(namespace, requested_ms);
             // If the tags have been invalidated since, the value is stored as invalid, just like its source.
             tags.give(context, &mut guard, key);
+
+            let guess = Class::guess(&text);
+            guard.classify(if is_marked(body) { guess.opposite() } else { guess });
             context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
             context.notify(EventClass::GENERIC, "restore", key);
         }

@@ -1,25 +1,18 @@
 //! Command hooks for stale-write protection.
 //!
-//! In namespaces with a fill guard or a source lag window, commands report misses, deletions and writes to the engine
-//! (see [`Fill`]). If no namespace has either setting, each hook costs one branch.
+//! Commands report misses, deletions and writes to the engine (see [`Fill`]). Late fills of tagged values are always
+//! discarded. A namespace's fill guard takes the place of that check, and extends it to all values.
 
 use crate::{Context, refused};
 use dcache_engine::{Fill, Guard};
 use dcache_protocol::error::WireError;
 
 impl Context<'_> {
-    /// Returns the stale-write protection parameters for `key`, or `None` if its namespace has neither a fill guard nor
-    /// a source lag window.
-    #[inline]
-    pub(crate) fn fill<'k>(&self, key: &'k [u8]) -> Option<Fill<'k>> {
-        if self.namespaces.has_fills() { self.fill_by_namespace(key) } else { None }
-    }
-
-    #[inline(never)]
-    fn fill_by_namespace<'k>(&self, key: &'k [u8]) -> Option<Fill<'k>> {
+    /// Returns the stale-write protection parameters for `key`.
+    pub(crate) fn fill<'k>(&self, key: &'k [u8]) -> Fill<'k> {
         let namespace = self.namespace_of(key);
         let spec = self.namespace(namespace);
-        (spec.lookback_ms() > 0).then(|| Fill {
+        Fill {
             database: self.database,
             key,
             namespace,
@@ -27,17 +20,33 @@ impl Context<'_> {
             window_ms: spec.fills_ms.unwrap_or(0),
             settle_ms: spec.settle_ms.unwrap_or(0),
             now_ms: self.now_ms,
-        })
+        }
+    }
+
+    /// Like [`Context::fill`], but returns `None` if the namespace has neither a fill guard nor a source lag window.
+    #[inline]
+    fn guarded_fill<'k>(&self, key: &'k [u8]) -> Option<Fill<'k>> {
+        self.namespaces.has_fills().then(|| self.fill(key)).filter(|fill| fill.window_ms > 0 || fill.settle_ms > 0)
     }
 
     /// Returns the expiry for a whole string that is about to be written. It is shortened if the value may be stale,
     /// and is the current time if the value is known to be stale.
     #[inline]
     pub fn expiry_of_fill(&self, guard: &mut Guard<'_>, key: &[u8], expires_at_ms: Option<u64>) -> Option<u64> {
-        match self.fill(key) {
-            Some(fill) => sooner(expires_at_ms, guard.check_fill(&fill)),
-            None => expires_at_ms,
+        match self.namespaces.has_fills() || guard.may_write_tags() {
+            true => self.expiry_of_checked_fill(guard, key, expires_at_ms),
+            false => expires_at_ms,
         }
+    }
+
+    #[inline(never)]
+    fn expiry_of_checked_fill(&self, guard: &mut Guard<'_>, key: &[u8], expires_at_ms: Option<u64>) -> Option<u64> {
+        let fill = self.fill(key);
+        if fill.window_ms == 0 && guard.is_late_fill(&fill, expires_at_ms.is_some()) {
+            return Some(self.now_ms);
+        }
+
+        sooner(expires_at_ms, self.guarded_fill(key).and_then(|fill| guard.check_fill(&fill)))
     }
 
     /// Like `expiry_of_fill`, but skips the fill guard, because the lease token identifies when the miss occurred. The
@@ -48,7 +57,7 @@ impl Context<'_> {
         key: &[u8],
         expires_at_ms: Option<u64>,
     ) -> Option<u64> {
-        sooner(expires_at_ms, self.fill(key).and_then(|fill| guard.check_fill(&Fill { window_ms: 0, ..fill })))
+        sooner(expires_at_ms, self.guarded_fill(key).and_then(|fill| guard.check_fill(&Fill { window_ms: 0, ..fill })))
     }
 
     /// Caps `requested_ms` at the key's fill deadline, so that a client cannot extend the life of a possibly stale
@@ -59,18 +68,46 @@ impl Context<'_> {
         key: &[u8],
         requested_ms: Option<u64>,
     ) -> Option<u64> {
-        sooner(requested_ms, self.fill(key).and_then(|fill| guard.fill_deadline(&fill)))
+        sooner(requested_ms, guard.fill_deadline(self.database, key, self.now_ms))
     }
 
-    /// Shortens the TTL of a stored value that may be stale. See [`Guard::check_stored_fill`].
+    /// Shortens the TTL of a new collection that may be stale.
     #[inline]
-    pub(crate) fn check_stored_fill(&self, guard: &mut Guard<'_>, key: &[u8], is_new: bool) -> Result<(), WireError> {
-        self.fill(key).map_or(Ok(()), |fill| guard.check_stored_fill(&fill, is_new).map_err(refused))
+    pub(crate) fn check_new_collection(&self, guard: &mut Guard<'_>, key: &[u8]) -> Result<(), WireError> {
+        if !self.namespaces.has_fills() && !guard.may_write_tags() {
+            return Ok(());
+        }
+
+        let fill = self.fill(key);
+        if fill.window_ms == 0 {
+            guard.shorten_late_collection(&fill).map_err(refused)?;
+        }
+        self.guarded_fill(key).map_or(Ok(()), |fill| guard.check_stored_fill(&fill, true).map_err(refused))
+    }
+
+    /// Checks a value to which tags have been added. `are_first` means that it had none before. Returns `false` if the
+    /// value was a late fill and has been removed.
+    pub(crate) fn check_added_tags(
+        &self,
+        guard: &mut Guard<'_>,
+        key: &[u8],
+        are_first: bool,
+    ) -> Result<bool, WireError> {
+        let fill = self.fill(key);
+        if fill.window_ms == 0 && are_first && guard.is_stored_fill_late(&fill) {
+            guard.remove(self.database, key, self.now_ms).map_err(refused)?;
+            return Ok(false);
+        }
+
+        if let Some(fill) = self.guarded_fill(key) {
+            guard.check_stored_fill(&fill, false).map_err(refused)?;
+        }
+        Ok(true)
     }
 
     /// Records the deletion of `key` for stale-write protection. See [`Guard::note_deletion`].
     pub fn note_deletion(&self, guard: &mut Guard<'_>, key: &[u8], is_soft: bool) {
-        if let Some(fill) = self.fill(key) {
+        if let Some(fill) = self.guarded_fill(key) {
             guard.note_deletion(&fill, is_soft);
         }
     }

@@ -87,7 +87,7 @@ pub fn pfmerge(context: &mut Context<'_>) -> Result<(), WireError> {
         Some(entry) => entry.expires_at_ms(),
         None => context.expiry_of_write(namespace, None),
     };
-    context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
+    context.put_data(&mut guard, key, &text, expires_at_ms, namespace)?;
     context.notify(EventClass::STRING, "pfadd", key);
 
     context.reply.ok();
@@ -112,7 +112,7 @@ fn rewrite(context: &Context<'_>, key: &[u8], observations: &[Observation]) -> R
     };
     let Some(text) = text else { return Ok(false) };
 
-    context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
+    context.put_data(&mut guard, key, &text, expires_at_ms, namespace)?;
     Ok(true)
 }
 

@@ -4,15 +4,18 @@
 //! entries of slots that this node has lost but not yet dropped. If the source and destination of `RENAME` or `COPY`
 //! are in different slots, the slots are locked one after the other, so another client's command may run in between.
 
+mod heritage;
+
 use crate::events::EventClass;
 use crate::glob::{self, Case};
 use crate::number::parse_integer;
 use crate::{Context, refused, string_of, text};
-use dcache_engine::{Engine, Guard, NamespaceId, Overdraft, Tags, Value, ValueRef};
+use dcache_engine::{Engine, Guard, NamespaceId, Overdraft, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::{Eviction, SLOTS};
+use heritage::Heritage;
 
 /// Number of entries that a scan visits per lock acquisition. Kept small because patterns are matched under the lock.
 const VISITS_PER_LOCK: usize = 128;
@@ -402,8 +405,7 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     }
 
     let (value, expires_at_ms) = read_value(context, &mut guard, source)?;
-    let tags = guard.tags(context.database, source, context.now_ms);
-    guard.tag_as(Tags::of_entry(&tags));
+    Heritage::of(context, &mut guard, source).pass_to(&mut guard);
 
     // Write the target before deleting the source, so that a rejected write loses nothing.
     let expires_at_ms = context.expiry_within(namespace, expires_at_ms);
@@ -447,20 +449,20 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
     }
 
     let mut guard = context.lock(source);
-    let tags = guard.tags(context.database, source, context.now_ms);
+    let heritage = Heritage::of(context, &mut guard, source);
     let taken = guard.take(context.database, source, context.now_ms).map_err(refused)?;
     drop(guard);
     let (value, expires_at_ms) = taken.ok_or(WireError::NoSuchKey)?;
 
     let put = |key: &[u8], value: Value, namespace: NamespaceId, expires_at_ms: Option<u64>| {
-        let reserve = ValueRef::from(&value).beside_key().len() + tags.len();
+        let reserve = ValueRef::from(&value).beside_key().len() + heritage.tags.len();
         let mut guard = match context.reserve_and_lock(key, namespace, reserve) {
             Ok(guard) => guard,
             Err(error) => return Err((error, value)),
         };
-        guard.tag_as(Tags::of_entry(&tags));
+        heritage.pass_to(&mut guard);
         let set = guard.set_value(context.database, key, value, expires_at_ms, namespace, context.now_ms);
-        set.map_err(|(why, value)| (refused(why), value))
+        set.map_err(|(why, value)| (context.refusal(why, target), value))
     };
 
     match put(target, value, namespace, context.expiry_within(namespace, expires_at_ms)) {
@@ -508,7 +510,7 @@ pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
 
     let copied = context.lock(source).peek(context.database, source, context.now_ms).map(|entry| {
         let value = entry.value().to_owned();
-        (value, entry.expires_at_ms(), entry.tags().bytes().to_vec())
+        (value, entry.expires_at_ms(), Heritage::of_entry(&entry))
     });
     let is_copied = match copied {
         Some(copied) => put_copy(context, target, database, copied, replaces)?,
@@ -554,20 +556,20 @@ fn put_copy(
     context: &Context<'_>,
     target: &[u8],
     database: u16,
-    (value, expires_at_ms, tags): (Value, Option<u64>, Vec<u8>),
+    (value, expires_at_ms, heritage): (Value, Option<u64>, Heritage),
     replaces: bool,
 ) -> Result<bool, WireError> {
     let namespace = context.namespaces.of(database, target);
-    let reserve = ValueRef::from(&value).beside_key().len() + tags.len();
+    let reserve = ValueRef::from(&value).beside_key().len() + heritage.tags.len();
     let mut guard = context.reserve_and_lock_in(database, target, namespace, reserve)?;
     if !replaces && guard.peek(database, target, context.now_ms).is_some() {
         return Ok(false);
     }
 
     let expires_at_ms = context.expiry_within(namespace, expires_at_ms);
-    guard.tag_as(Tags::of_entry(&tags));
+    heritage.pass_to(&mut guard);
     let set = guard.set_value(database, target, value, expires_at_ms, namespace, context.now_ms);
-    set.map_err(|(why, _)| refused(why))?;
+    set.map_err(|(why, _)| context.refusal(why, target))?;
 
     if context.keyspace.events.are_watched() {
         context.note(EventClass::NEW, "new", database, target);
@@ -624,8 +626,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     let expiry = |before| context.expiry_within(namespace, before);
     if let Some(value) = small {
         let expires_at_ms = expiry(expires_at_ms);
-        let tags = guard.tags(context.database, key, context.now_ms);
-        guard.tag_as(Tags::of_entry(&tags));
+        Heritage::of(context, &mut guard, key).pass_to(&mut guard);
         guard.set(database, key, (&value).into(), expires_at_ms, namespace, context.now_ms).map_err(refused)?;
         context.remove(&mut guard, key)?;
     } else {

@@ -8,8 +8,9 @@
 //! The node assigns the engine's namespace IDs and passes them in.
 
 use dcache_engine::NamespaceId;
-use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins, Placement};
-use dcache_protocol::{Match, NamespaceSpec};
+use dcache_protocol::error::WireError;
+use dcache_protocol::namespace::{self, DATABASES, PINNED, PinPattern, Pins, Placement};
+use dcache_protocol::{Eviction, EvictionScope, Match, NamespaceSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -25,6 +26,7 @@ pub struct Namespaces {
     pinned: u16,
     /// The pinned prefixes and the pin rules.
     pub pins: Arc<Pins>,
+    pin_patterns: Arc<[PinPattern]>,
     has_fills: bool,
 }
 
@@ -47,6 +49,7 @@ impl Namespaces {
             databases: [NamespaceId(0); DATABASES as usize],
             pinned: 0,
             pins: Arc::new(Pins::new(committed.values().filter_map(NamespaceSpec::pinned_prefix))),
+            pin_patterns: Arc::default(),
             has_fills: committed.values().any(|spec| spec.lookback_ms() > 0),
         };
         namespaces.specs[0] = Some(namespaces.default.clone());
@@ -77,9 +80,15 @@ impl Namespaces {
     }
 
     /// Adds the pin rules with the given patterns.
-    pub fn with_pin_rules<'a>(self, patterns: impl IntoIterator<Item = &'a String>) -> Namespaces {
+    pub fn with_pin_rules<'a>(self, patterns: impl IntoIterator<Item = &'a String> + Clone) -> Namespaces {
+        let pin_patterns = patterns.clone().into_iter().filter_map(|text| text.parse().ok()).collect();
         let pins = Arc::unwrap_or_clone(self.pins).with_rules(patterns);
-        Namespaces { pins: Arc::new(pins), ..self }
+        Namespaces { pins: Arc::new(pins), pin_patterns, ..self }
+    }
+
+    /// Returns whether a pin rule matches `key`, even if a hash tag or a pinned prefix decides its slot.
+    pub fn is_under_pin_rule(&self, key: &[u8]) -> bool {
+        self.pin_patterns.iter().any(|pattern| pattern.group_of(key).is_some())
     }
 
     /// Returns the namespace of `key` in `database`.
@@ -95,6 +104,16 @@ impl Namespaces {
     pub fn spec(&self, id: NamespaceId) -> &NamespaceSpec {
         let used = self.specs.get(usize::from(id.0)).and_then(Option::as_ref);
         used.unwrap_or(&self.default)
+    }
+
+    /// Returns the error for a write to `key` that does not fit in memory. Redis's policies get Redis's text.
+    #[cold]
+    pub fn out_of_memory(&self, database: u16, key: &[u8]) -> WireError {
+        let spec = self.spec(self.of(database, key));
+        match spec.evict == EvictionScope::Cached && spec.eviction != Eviction::None {
+            true => WireError::OnlyDataLeft,
+            false => WireError::OutOfMemory,
+        }
     }
 
     /// Returns whether any namespace has a fill guard or a source lag window.

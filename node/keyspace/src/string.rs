@@ -17,7 +17,7 @@ pub use msetex::{Msetex, msetex};
 use crate::events::EventClass;
 use crate::number::{Extended, parse_integer};
 use crate::tag::NewTags;
-use crate::{Context, Keyspace, refused, string_of as string, tag};
+use crate::{Context, Keyspace, string_of as string, tag};
 use compare::Comparison;
 use dcache_engine::{ENTRY_OVERHEAD, Guard, NamespaceId, Spliced, ValueRef};
 use dcache_protocol::error::WireError;
@@ -410,7 +410,7 @@ fn add(context: &mut Context<'_>, by: i64) -> Result<(), WireError> {
     };
 
     let sum = value.checked_add(by).ok_or(WireError::Overflow)?;
-    put(context, &mut guard, key, sum.to_string().as_bytes(), expires_at_ms, namespace, "incrby")?;
+    put_computed(context, &mut guard, key, sum.to_string().as_bytes(), expires_at_ms, namespace, "incrby")?;
     context.reply.integer(sum);
     Ok(())
 }
@@ -436,7 +436,7 @@ pub fn incrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
         let text = sum.to_text();
 
         if text.len() <= reserve {
-            put(context, &mut guard, key, text.as_bytes(), expires_at_ms, namespace, "incrbyfloat")?;
+            put_computed(context, &mut guard, key, text.as_bytes(), expires_at_ms, namespace, "incrbyfloat")?;
             context.reply.bulk(text);
             return Ok(());
         }
@@ -477,7 +477,10 @@ pub(super) fn splice<R>(
         }
 
         let place = (context.database, key);
-        match guard.splice(place, at.min(before), &patch, reserve.is_some(), context.now_ms).map_err(refused)? {
+        match guard
+            .splice(place, at.min(before), &patch, reserve.is_some(), context.now_ms)
+            .map_err(|why| context.refusal(why, key))?
+        {
             Spliced::Done => return Ok(Some((after, result))),
             Spliced::Missing => return Ok(None),
             Spliced::NeedsSpace(bytes) => reserve = Some(bytes),
@@ -517,7 +520,7 @@ pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
     };
 
     let length = value.len();
-    put(context, &mut guard, key, &value, expires_at_ms, namespace, "append")?;
+    put_computed(context, &mut guard, key, &value, expires_at_ms, namespace, "append")?;
     context.reply.integer(length as i64);
     Ok(())
 }
@@ -568,7 +571,7 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
         value.resize(value.len().max(end), 0);
         value[offset..end].copy_from_slice(patch);
         let length = value.len();
-        put(context, &mut guard, key, &value, expires_at_ms, namespace, "setrange")?;
+        put_computed(context, &mut guard, key, &value, expires_at_ms, namespace, "setrange")?;
 
         context.reply.integer(length as i64);
         return Ok(());
@@ -598,6 +601,21 @@ fn put_whole(
 ) -> Result<(), WireError> {
     let expires_at_ms = context.expiry_of_fill(guard, key, expires_at_ms);
     put(context, guard, key, value, expires_at_ms, namespace, "set")
+}
+
+/// Stores a value that was derived from the previous one, which makes it data.
+fn put_computed(
+    context: &Context<'_>,
+    guard: &mut Guard<'_>,
+    key: &[u8],
+    value: &[u8],
+    expires_at_ms: Option<u64>,
+    namespace: NamespaceId,
+    event: &'static str,
+) -> Result<(), WireError> {
+    context.put_data(guard, key, value, expires_at_ms, namespace)?;
+    context.notify(EventClass::STRING, event, key);
+    Ok(())
 }
 
 fn put(

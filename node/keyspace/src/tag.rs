@@ -89,12 +89,12 @@ fn change(
     }
 
     if changed > 0 {
-        let is_added = tags.len() > entry.tags().hashes().len();
+        let count_before = entry.tags().hashes().len();
+        let is_added = tags.len() > count_before;
         guard.set_tags(context.database, key, tags, context.now_ms).map_err(refused)?;
-        if is_added {
-            context.check_stored_fill(&mut guard, key, false)?;
-        }
-        context.notify(EventClass::GENERIC, "tag", key);
+
+        let is_kept = !is_added || context.check_added_tags(&mut guard, key, count_before == 0)?;
+        context.notify(EventClass::GENERIC, if is_kept { "tag" } else { "del" }, key);
     }
 
     context.reply.integer(changed as i64);
@@ -138,7 +138,7 @@ pub fn help(context: &mut Context<'_>) -> Result<(), WireError> {
         &[
             (
                 "ADD <key> <tag> [<tag> ...]",
-                "Add tags to a key and return the number added. Earlier invalidations do not apply.",
+                "Add tags to a key and return the number added. Earlier invalidations apply only to a late fill.",
             ),
             ("DUMP <key>", "Return the serialized tags of a key, for the TAGDUMP option of SET and RESTORE."),
             ("HAS <key> <tag> [<tag> ...]", "Return the number of the given tags that a key has."),

@@ -50,6 +50,8 @@ pub enum WireError {
     NoSuchKey,
     /// The write does not fit in memory.
     OutOfMemory,
+    /// Like `OutOfMemory`, in a namespace that evicts only cached values.
+    OnlyDataLeft,
     /// The reply would take too much of the node's memory.
     ReplyTooLarge,
     /// The client requested an unsupported RESP version.
@@ -131,6 +133,11 @@ impl fmt::Display for WireError {
             NoSuchKey => f.write_str("ERR no such key"),
             OutOfMemory => f.write_str("OOM command not allowed when used memory > 'maxmemory'."),
             ReplyTooLarge => f.write_str("ERR the reply is too large. Request less at once, or raise --memory"),
+            OnlyDataLeft => write!(
+                f,
+                "{OutOfMemory} The policy volatile-cached (--evict cached) keeps data, and too few cached values are left. \
+                 Delete keys, add memory, or set another maxmemory-policy, such as --evict all"
+            ),
             NoProto => f.write_str("NOPROTO unsupported protocol version"),
             CrossSlot => f.write_str("CROSSSLOT Keys in request don't hash to the same slot"),
             Moved { slot, address } => write!(f, "MOVED {slot} {address}"),

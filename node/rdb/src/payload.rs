@@ -7,7 +7,7 @@ pub use borrowed::{ElementRef, visit_elements};
 use super::bytes::{UnreadBytes, put_text};
 use super::value::{Element, ReadStep, Templates, ValueReader};
 use super::write::EncodedValue;
-use super::{Interruption, Parsed, RdbKind, RdbVersion, checksum, codes, whole};
+use super::{Interruption, Parsed, RdbKind, RdbVersion, checksum, codes, types, whole};
 
 /// The size of the footer: a 2-byte version and an 8-byte checksum.
 const FOOT: usize = 10;
@@ -26,6 +26,31 @@ pub fn of_value(written: EncodedValue) -> Vec<u8> {
     value.insert(0, number);
     seal(&mut value, version.max(RdbVersion::REDIS_7));
     value
+}
+
+/// The first byte of a length that takes 64 bits.
+const WIDE_LENGTH: u8 = 0x81;
+
+/// Marks a string by encoding its length in 64 bits. Redis reads that form, but needs it for no string. dcache marks the
+/// strings whose class of eviction cannot be told from their content. Other types are returned unchanged.
+pub fn marked(mut written: EncodedValue) -> EncodedValue {
+    if written.number != types::STRING {
+        return written;
+    }
+
+    let prefix_bytes = match written.value.first().map(|first| first >> 6) {
+        Some(0) => 1,
+        Some(1) => 2,
+        _ => 5,
+    };
+    let length = (written.value.len() - prefix_bytes) as u64;
+    written.value.splice(..prefix_bytes, [WIDE_LENGTH].into_iter().chain(length.to_be_bytes()));
+    written
+}
+
+/// Returns whether a payload's body is a string that was [`marked`].
+pub fn is_marked(body: &[u8]) -> bool {
+    body.starts_with(&[types::STRING, WIDE_LENGTH])
 }
 
 /// Verifies a payload's checksum and version, and returns its body and version.

@@ -27,9 +27,9 @@ def wait_until(what, check):
     sys.exit(f"timed out until {what}")
 
 
-def start_cluster():
+def start_cluster(*flags):
     """Starts the nodes that are not running. Returns the process ID of each node."""
-    nodes = cli("cluster", "init", "--local", "3", "--name", NAME, "--detach")["nodes"]
+    nodes = cli("cluster", "init", "--local", "3", "--name", NAME, "--detach", *flags)["nodes"]
 
     def is_healthy():
         statuses = [cli("cluster", "status", "--endpoint", f"127.0.0.1:{node['ports']['control']}") for node in nodes]

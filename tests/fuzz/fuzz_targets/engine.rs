@@ -6,7 +6,7 @@
 #[path = "../../../node/engine/tests/engine/history.rs"]
 mod history;
 
-use dcache_engine::{NamespaceConfig, Policy};
+use dcache_engine::{NamespaceConfig, Policy, Scope};
 use history::{Id, Op, SLOTS, run};
 use libfuzzer_sys::fuzz_target;
 
@@ -58,7 +58,7 @@ impl Reader<'_> {
         let flags = self.byte();
         (flags & 0x0f != 0).then(|| NamespaceConfig {
             policy: self.policy(),
-            evicts_only_expiring: flags & 0x40 != 0,
+            scope: if flags & 0x40 != 0 { Scope::ALL[1 + usize::from(flags & 1)] } else { Scope::All },
             compresses: flags & 0x80 != 0,
             memory_max_bytes: (flags & 0x10 != 0).then(|| (256 << 10) + self.word() * 27),
             memory_min_bytes: if flags & 0x20 != 0 { self.word() * 8 } else { 0 },

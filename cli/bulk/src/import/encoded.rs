@@ -1,6 +1,7 @@
 //! A pipeline whose requests are encoded as they are added, so that a request costs no allocation.
 
 use dcache_app::error::CliError;
+use dcache_node::snapshot::Class;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::push_integer;
 use dcache_protocol::resp::value::encode_request;
@@ -81,9 +82,10 @@ impl EncodedPipeline {
         };
         number(key.expires_at_ms.unwrap_or(0), &mut self.expiry);
 
-        // `SET` costs half as much as `RESTORE`, but cannot restore the time of the last use.
+        // `SET` costs half as much as `RESTORE`, but cannot restore the time of the last use, and stores a cached value.
         if let WholeValue::Text(text) = &key.value
             && key.used.is_none()
+            && Class::guess(text) == Class::Cached
         {
             let args: [&[u8]; 5] = [b"SET", &key.name, text, b"PXAT", &self.expiry];
             let count = if key.expires_at_ms.is_some() { 5 } else { 3 };

@@ -16,7 +16,7 @@ use dcache_protocol::glob::{Case, matches};
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::value::owned_args;
 use dcache_rdb::file::{Bookmark, Checksum, KeyRecord, LastUse, Record, WholeKey};
-use dcache_rdb::payload::of_value;
+use dcache_rdb::payload::{marked, of_value};
 use dcache_rdb::value::{Element, StreamCounts};
 use dcache_rdb::write::ValueWriter;
 use dcache_rdb::{Id, RdbKind, RdbVersion};
@@ -144,6 +144,8 @@ pub struct ImportRequests {
     current: Option<Current>,
     /// The tag hashes of the next key, if it has any.
     pub tags: Vec<u32>,
+    /// Whether the payload of the next key is [`marked`].
+    pub needs_mark: bool,
     batch: ImportBatch,
     /// Batches that are ready to be sent.
     pub ready: Vec<ImportBatch>,
@@ -166,6 +168,7 @@ impl ImportRequests {
             selected: None,
             current: None,
             tags: Vec::new(),
+            needs_mark: false,
             batch: ImportBatch::default(),
             ready: Vec::new(),
         }
@@ -398,7 +401,8 @@ impl ImportRequests {
 
         match current.writer.take() {
             Some(writer) => {
-                let payload = of_value(writer.finish());
+                let written = writer.finish();
+                let payload = of_value(if self.needs_mark { marked(written) } else { written });
                 self.push(self.restore(&current.key, payload), Purpose::Whole(value));
             }
             None => {

@@ -133,6 +133,7 @@ fn send_requests(
             if let Record::Key(key) = &record {
                 let database = u16::try_from(key.database).unwrap_or_default();
                 requests.tags = loaded.tags_of(database, &key.name);
+                requests.needs_mark = loaded.needs_mark(database, &key.name);
             }
             requests.take_inner(record);
             if !requests.ready.drain(..).all(&mut *send) {

@@ -2,6 +2,7 @@
 
 mod absence;
 mod fills;
+mod late_fills;
 mod parts;
 
 use crate::clients::listener_kind::ListenerKind;

@@ -1,10 +1,11 @@
 //! Applies namespace settings to the engine, and reports the eviction policies that the engine chose.
 
 use crate::view::View;
-use dcache_engine::{Engine, NamespaceConfig, NamespaceId, Policy, Refresh, TagHash};
-use dcache_protocol::Eviction;
+use dcache_engine::{Engine, KeptKeys, NamespaceConfig, NamespaceId, Policy, Refresh, Scope, TagHash};
 use dcache_protocol::control::{PolicyCandidate, PolicyChoice};
+use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::tag_rule::TagRule;
+use dcache_protocol::{Eviction, EvictionScope};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -54,19 +55,43 @@ pub(super) fn configure(engine: &Engine, view: &View) {
             ahead_ms: spec.ahead_ms.unwrap_or(0),
         });
         let memory_max_bytes = spec.memory_max_bytes;
-        let evicts_only_expiring = spec.evict == dcache_protocol::EvictionScope::Expiring;
+        let scope = match spec.evict {
+            EvictionScope::All => Scope::All,
+            EvictionScope::Expiring => Scope::Expiring,
+            EvictionScope::Cached => Scope::Cached,
+        };
         let compresses = spec.compress != dcache_protocol::compression::Compress::Off;
         configs[index] = Some(NamespaceConfig {
             policy,
-            evicts_only_expiring,
+            scope,
+            is_durable: view.metadata.is_logged(spec),
             compresses,
             memory_max_bytes,
             memory_min_bytes,
             refresh,
         });
     }
+
+    engine.set_kept_keys(&keys_under_pin_rules(view));
     engine.configure(&configs);
+    engine.share_classes(view.level() >= SAFE_DEFAULTS);
     engine.invalidations().set_lookback(view.namespaces().map(|(_, spec)| spec.lookback_ms()).max().unwrap_or(0));
+}
+
+fn keys_under_pin_rules(view: &View) -> KeptKeys {
+    let first_bytes = view.metadata.pin_rules.iter().filter_map(|pattern| pattern.bytes().next());
+    let namespaces = view.by_key().clone();
+    KeptKeys::new(first_bytes, move |key| namespaces.is_under_pin_rule(key))
+}
+
+/// Returns whether the entries of each namespace are protected from eviction by the same rule in both views. The
+/// pin rules are not compared.
+pub(super) fn protect_alike(before: &View, next: &View) -> bool {
+    next.namespaces().all(|(id, new)| {
+        let old = before.namespace(id);
+        let is_logged_alike = before.metadata.is_logged(old) == next.metadata.is_logged(new);
+        old.evict == new.evict && old.tags == new.tags && is_logged_alike
+    })
 }
 
 /// Notifies the engine of the slots that this node has just taken over from another process. The fill guard needs to

@@ -176,6 +176,10 @@ impl Node {
                 stats.stale_hits = engine.stale_hits;
                 stats.leases = engine.leases;
             }
+            stats.data_bytes = match spec.evict {
+                dcache_protocol::EvictionScope::All => self.engine().data_bytes(id),
+                _ => stats.protected_bytes,
+            };
             if spec.protects_keys() {
                 stats.reclaimable_bytes = self.engine().dead_bytes(id);
             }

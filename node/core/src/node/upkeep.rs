@@ -81,7 +81,7 @@ impl Upkeep {
     /// Called before `next` is published.
     pub fn about_to_publish(&self, node: &Node, before: &View, next: &View) {
         // A pass that is in progress must not end, because it has not seen the new namespaces.
-        if !before.classifies_as(next) {
+        if needs_sorting(before, next) {
             *self.sorting.lock() = Some(Sorting { next: 0, not_before: Duration::MAX });
         }
 
@@ -103,7 +103,7 @@ impl Upkeep {
         self.lost.lock().extend(next.slots_where(before, is_lost).map(|slot| (slot.number(), 0)));
         self.misplaced.published(before, next);
 
-        if !before.classifies_as(next) {
+        if needs_sorting(before, next) {
             *self.sorting.lock() = Some(Sorting { next: 0, not_before: now + GRACE });
         }
     }
@@ -289,4 +289,9 @@ impl Upkeep {
         let keeps_lost = self.keeps_lost.load(Relaxed);
         (keeps_lost || self.lost.lock().is_empty()) && self.sorting.lock().is_none() && self.outlived.lock().is_none()
     }
+}
+
+/// Returns whether some entries may belong to another namespace in `next`, or have another protection from eviction.
+fn needs_sorting(before: &View, next: &View) -> bool {
+    !before.classifies_as(next) || !super::policies::protect_alike(before, next)
 }

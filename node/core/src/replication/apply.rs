@@ -16,7 +16,7 @@ use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Replica, ReplicaOutput};
 use dcache_engine::{
-    Engine, Guard, NamespaceId, OutOfMemory, Overdraft, Patch, Refused, Spliced, Tags, ValueRef, Writer, charge,
+    Class, Engine, Guard, NamespaceId, OutOfMemory, Overdraft, Patch, Refused, Spliced, Tags, ValueRef, Writer, charge,
 };
 use dcache_protocol::{NodeId, PartitionId};
 use effect::Effect;
@@ -133,11 +133,12 @@ impl<'a> Applier<'a> {
 
         match effect {
             Effect::Part { .. } | Effect::Elements { .. } => self.stagings.apply((tags, effect), engine, view, now_ms),
-            Effect::Set { database, slot, key, value, expires_at_ms } => {
-                self.set((database, slot, key), ValueRef::String(value), expires_at_ms, tags)
+            Effect::Set { database, slot, key, value, class, expires_at_ms } => {
+                let class = class.unwrap_or_else(|| Class::guess(value));
+                self.set((database, slot, key), ValueRef::String(value), class, expires_at_ms, tags)
             }
             Effect::Block { database, slot, key, block, expires_at_ms } => {
-                self.set((database, slot, key), ValueRef::Packed(block), expires_at_ms, tags)
+                self.set((database, slot, key), ValueRef::Packed(block), Class::Data, expires_at_ms, tags)
             }
             Effect::Edit { database, slot, key, ops } => {
                 let has_capacity = self.stagings.edit(database, key, ops, engine, now_ms);
@@ -153,8 +154,10 @@ impl<'a> Applier<'a> {
                 self.splice((database, slot, key), at, bytes)
             }
             Effect::Patch { database, slot, key, patch } => self.patch((database, slot, key), patch),
-            Effect::Truncate { database, slot, key, length } => {
-                self.rewrite((database, slot, key), length, |guard, _| guard.truncate(database, key, length, now_ms))
+            Effect::Truncate { database, slot, key, length, class } => {
+                self.rewrite((database, slot, key), length, |guard, _| {
+                    guard.truncate((database, key), length, class, now_ms)
+                })
             }
             Effect::Tags { database, slot, key, tags } => {
                 // The key may be missing, because an effect can be replayed on data that already reflects later
@@ -185,6 +188,7 @@ impl Applier<'_> {
         &self,
         (database, slot, key): (u16, u16, &[u8]),
         value: ValueRef<'_>,
+        class: Class,
         expires_at_ms: Option<u64>,
         tags: Tags<'_>,
     ) -> bool {
@@ -193,6 +197,7 @@ impl Applier<'_> {
                 true => guard.tag(tags.hashes()),
                 false => guard.tag_as_received(database, key, tags),
             }
+            guard.classify(class);
             guard.set(database, key, value, expires_at_ms, namespace, self.now_ms)
         })
     }

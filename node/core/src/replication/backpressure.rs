@@ -109,7 +109,7 @@ impl Replication {
                 && replica.local_bytes.iter().all(|before| bytes >= before - before / 128)
             {
                 engine.count_refused(namespace);
-                return Err(WireError::OutOfMemory);
+                return Err(view.by_key().out_of_memory(database, key));
             }
         }
         Ok(())

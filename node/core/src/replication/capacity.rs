@@ -19,7 +19,8 @@ use crate::view::View;
 use dcache_cluster::capacity::{log_limit, sync_limit};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Body, Entry, Replica};
-use dcache_engine::NamespaceId;
+use dcache_engine::{Class, NamespaceId};
+use dcache_protocol::{Eviction, EvictionScope};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -68,26 +69,29 @@ impl Reservations {
     }
 }
 
-/// Returns the namespace of the key to which `effect` may add data, if that key is protected.
+/// Returns the namespace of the key to which `effect` may add data, unless that key is certainly evictable.
 pub(super) fn protected_namespace(view: &View, effect: &Effect<'_>) -> Option<NamespaceId> {
-    let has_ttl = match effect {
-        Effect::Set { expires_at_ms, .. }
-        | Effect::Block { expires_at_ms, .. }
-        | Effect::Elements { expires_at_ms, .. }
-        | Effect::Part { expires_at_ms, .. } => expires_at_ms.is_some(),
-        // These do not carry the key's TTL.
-        Effect::Edit { .. }
-        | Effect::Splice { .. }
-        | Effect::Patch { .. }
-        | Effect::Truncate { .. }
-        | Effect::Tags { .. } => false,
-        Effect::Remove { .. } | Effect::Expiry { .. } | Effect::Clear { .. } => return None,
-    };
+    if matches!(effect, Effect::Remove { .. } | Effect::Expiry { .. }) {
+        return None;
+    }
 
     let (database, _, key) = effect.place()?;
     let namespace = view.namespace_of(database, key);
-    let is_protected = view.namespace(namespace).protects(has_ttl) && !is_broken(Rule::ReplicasKeepProtectedKeys);
-    is_protected.then_some(namespace)
+    let spec = view.namespace(namespace);
+
+    // An effect that changes part of a value carries neither its TTL nor its class, and none carries its tags.
+    let has_ttl = effect.value_expires_at_ms().is_some();
+    let is_cached =
+        matches!(effect, Effect::Set { class, .. } | Effect::Part { class, .. } if *class == Some(Class::Cached));
+
+    let is_protected = match spec.evict {
+        _ if spec.eviction == Eviction::None => true,
+        EvictionScope::All => false,
+        EvictionScope::Expiring => !has_ttl,
+        EvictionScope::Cached if view.by_key().is_under_pin_rule(key) => true,
+        EvictionScope::Cached => !has_ttl && (!is_cached || view.metadata.is_logged(spec)),
+    };
+    (is_protected && !is_broken(Rule::ReplicasKeepProtectedKeys)).then_some(namespace)
 }
 
 impl Replicator<'_> {

@@ -22,6 +22,8 @@
 //! not included, because the receiver derives it from the key. Every effect is idempotent: applying it twice, or to
 //! data that already reflects it, changes nothing further.
 //!
+//! - The first byte of `set`, `part` and `truncate` also holds the string's class: 0x20 for cached, 0x40 for data. That
+//!   needs protocol level 11. Without a class, `set` and `part` leave it to [`Class::guess`], and `truncate` keeps it.
 //! - `part` and `elements` carry a large value in several effects, and change nothing until the last one arrives
 //!   (`staging.rs`). In `which`, bit 0 marks the first elements and bit 1 the last.
 //! - `edit` applies engine operations (`dcache_engine::Op`) to an existing collection.
@@ -39,7 +41,7 @@
 use super::round_records;
 use crate::commit::message::{put_bytes, take_bytes};
 use bytes::BufMut;
-use dcache_engine::{Kind, Patch, Tags, ValueRef};
+use dcache_engine::{Class, Kind, Patch, Tags, ValueRef};
 use dcache_protocol::NodeId;
 
 /// The database number that encodes "all databases" in [`Effect::Clear`].
@@ -47,6 +49,10 @@ const ALL: u16 = u16::MAX;
 
 /// The expiry time that encodes "no expiry".
 const NEVER: u64 = 0;
+
+/// The bits of an effect's first byte that name a string's class.
+const CACHED: u8 = 0x20;
+const DATA: u8 = 0x40;
 
 /// A change to the stored data, borrowing from its encoded form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -61,6 +67,8 @@ pub enum Effect<'a> {
         key: &'a [u8],
         /// The new value.
         value: &'a [u8],
+        /// The value's class, if the sender has named it.
+        class: Option<Class>,
         /// The expiry time, or `None` if the key does not expire.
         expires_at_ms: Option<u64>,
     },
@@ -141,6 +149,8 @@ pub enum Effect<'a> {
         key: &'a [u8],
         /// The number of bytes that stay.
         length: u64,
+        /// The string's class, if the sender has named it.
+        class: Option<Class>,
     },
     /// Replaces an entry's tags.
     Tags {
@@ -190,6 +200,8 @@ pub enum Effect<'a> {
         expires_at_ms: Option<u64>,
         /// The length of the whole value in bytes.
         total: u64,
+        /// The value's class when this part was read, if the sender has named it.
+        class: Option<Class>,
         /// The offset of this part within the value.
         offset: u64,
         /// The bytes of this part.
@@ -203,11 +215,12 @@ impl<'a> Effect<'a> {
         (database, slot): (u16, u16),
         key: &'a [u8],
         value: ValueRef<'a>,
+        class: Option<Class>,
         expires_at_ms: Option<u64>,
         ops: &'a mut Vec<u8>,
     ) -> Effect<'a> {
         match value {
-            ValueRef::String(value) => Effect::Set { database, slot, key, value, expires_at_ms },
+            ValueRef::String(value) => Effect::Set { database, slot, key, value, class, expires_at_ms },
             ValueRef::Packed(block) => Effect::Block { database, slot, key, block, expires_at_ms },
             value => {
                 *ops = value.ops();
@@ -277,8 +290,8 @@ impl<'a> Effect<'a> {
         let expiry = |at: &Option<u64>| at.unwrap_or(NEVER);
 
         match self {
-            Effect::Set { database, slot, key, value, expires_at_ms } => {
-                out.put_u8(1);
+            Effect::Set { database, slot, key, value, class, expires_at_ms } => {
+                out.put_u8(1 | class_bits(*class));
                 out.put_u16_le(*database);
                 out.put_u16_le(*slot);
                 out.put_u64_le(expiry(expires_at_ms));
@@ -331,8 +344,8 @@ impl<'a> Effect<'a> {
                 out.put_slice(key);
                 patch.encode(|part| out.put_slice(part));
             }
-            Effect::Truncate { database, slot, key, length } => {
-                out.put_u8(16);
+            Effect::Truncate { database, slot, key, length, class } => {
+                out.put_u8(16 | class_bits(*class));
                 out.put_u16_le(*database);
                 out.put_u16_le(*slot);
                 out.put_u64_le(*length);
@@ -363,8 +376,8 @@ impl<'a> Effect<'a> {
                 out.put_u8(4);
                 out.put_u16_le(database.unwrap_or(ALL));
             }
-            Effect::Part { database, slot, key, expires_at_ms, total, offset, bytes } => {
-                out.put_u8(5);
+            Effect::Part { database, slot, key, expires_at_ms, total, class, offset, bytes } => {
+                out.put_u8(5 | class_bits(*class));
                 out.put_u16_le(*database);
                 out.put_u16_le(*slot);
                 out.put_u64_le(expiry(expires_at_ms));
@@ -379,7 +392,8 @@ impl<'a> Effect<'a> {
 
     /// Decodes an effect that has no `for` or `tagged` prefix. Returns `None` if the bytes are malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Effect<'a>> {
-        let (kind, rest) = bytes.split_first()?;
+        let (first, rest) = bytes.split_first()?;
+        let (kind, class) = kind_and_class(*first);
         let (database, rest) = rest.split_first_chunk::<2>()?;
         let database = u16::from_le_bytes(*database);
 
@@ -389,7 +403,7 @@ impl<'a> Effect<'a> {
                 let (expires_at_ms, rest) = expiry_of(rest)?;
                 let (length, rest) = rest.split_first_chunk::<4>()?;
                 let (key, value) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-                Some(Effect::Set { database, slot, key, value, expires_at_ms })
+                Some(Effect::Set { database, slot, key, value, class, expires_at_ms })
             }
             2 => {
                 let (slot, key) = slot_of(rest)?;
@@ -414,7 +428,7 @@ impl<'a> Effect<'a> {
                 let total = u64::from_le_bytes(*total);
                 let offset = u64::from_le_bytes(*offset);
                 let is_within = offset.checked_add(bytes.len() as u64)? <= total;
-                is_within.then_some(Effect::Part { database, slot, key, expires_at_ms, total, offset, bytes })
+                is_within.then_some(Effect::Part { database, slot, key, expires_at_ms, total, class, offset, bytes })
             }
             7 => {
                 let (slot, rest) = slot_of(rest)?;
@@ -457,7 +471,7 @@ impl<'a> Effect<'a> {
             16 => {
                 let (slot, rest) = slot_of(rest)?;
                 let (length, key) = rest.split_first_chunk::<8>()?;
-                Some(Effect::Truncate { database, slot, key, length: u64::from_le_bytes(*length) })
+                Some(Effect::Truncate { database, slot, key, length: u64::from_le_bytes(*length), class })
             }
             _ => None,
         }
@@ -515,6 +529,22 @@ pub fn addressed(bytes: &[u8]) -> (Option<NodeId>, &[u8]) {
     match bytes.split_first_chunk::<FOR_BYTES>() {
         Some(([FOR, node @ ..], rest)) => (Some(NodeId(u64::from_le_bytes(*node))), rest),
         _ => (None, bytes),
+    }
+}
+
+fn class_bits(class: Option<Class>) -> u8 {
+    match class {
+        None => 0,
+        Some(Class::Cached) => CACHED,
+        Some(Class::Data) => DATA,
+    }
+}
+
+fn kind_and_class(first: u8) -> (u8, Option<Class>) {
+    match (first & !(CACHED | DATA), first & (CACHED | DATA)) {
+        (kind @ (1 | 5 | 16), CACHED) => (kind, Some(Class::Cached)),
+        (kind @ (1 | 5 | 16), DATA) => (kind, Some(Class::Data)),
+        _ => (first, None),
     }
 }
 
@@ -596,13 +626,20 @@ mod tests {
 
     fn some() -> [Effect<'static>; 18] {
         [
-            Effect::Set { database: 0, slot: 1, key: b"k", value: b"", expires_at_ms: None },
-            Effect::Set { database: 15, slot: 16383, key: b"", value: b"value", expires_at_ms: Some(u64::MAX) },
+            Effect::Set { database: 0, slot: 1, key: b"k", value: b"", class: None, expires_at_ms: None },
+            Effect::Set {
+                database: 15,
+                slot: 16383,
+                key: b"",
+                value: b"value",
+                class: Some(Class::Data),
+                expires_at_ms: Some(u64::MAX),
+            },
             Effect::Remove { database: 3, slot: 0, key: b"k" },
             Effect::Expiry { database: 1, slot: 700, key: b"key", expires_at_ms: Some(1) },
             Effect::Expiry { database: 1, slot: 700, key: b"key", expires_at_ms: None },
             Effect::Patch { database: 1, slot: 2, key: b"k", patch: Patch::decode(&[7; 25]).expect("complete") },
-            Effect::Truncate { database: 1, slot: 2, key: b"k", length: 1 << 40 },
+            Effect::Truncate { database: 1, slot: 2, key: b"k", length: 1 << 40, class: Some(Class::Cached) },
             Effect::Clear { database: None },
             Effect::Clear { database: Some(2) },
             part(7, 3, b"mid"),
@@ -626,7 +663,16 @@ mod tests {
     }
 
     fn part(total: u64, offset: u64, bytes: &[u8]) -> Effect<'_> {
-        Effect::Part { database: 2, slot: 9, key: b"key", expires_at_ms: Some(8), total, offset, bytes }
+        Effect::Part {
+            database: 2,
+            slot: 9,
+            key: b"key",
+            expires_at_ms: Some(8),
+            total,
+            class: Some(Class::Data),
+            offset,
+            bytes,
+        }
     }
 
     #[test]

@@ -92,9 +92,9 @@ impl Replication {
         let mut tags_of_value = Tags::NONE;
         let mut time = Default::default();
         let (namespace, key, effect) = match change {
-            EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace } => {
+            EntryChange::Set { database, key, hash, value, class, expires_at_ms, tags, namespace } => {
                 tags_of_value = tags.or_time(self.invalidations.newest_retired(), &mut time);
-                (namespace, hash, Effect::set((database, slot), key, value, expires_at_ms, &mut ops))
+                (namespace, hash, Effect::set((database, slot), key, value, class, expires_at_ms, &mut ops))
             }
             EntryChange::Tags { database, key, hash, tags, namespace } => {
                 (namespace, hash, Effect::Tags { database, slot, key, tags })
@@ -108,8 +108,8 @@ impl Replication {
             EntryChange::Patch { database, key, hash, patch, namespace } => {
                 (namespace, hash, Effect::Patch { database, slot, key, patch })
             }
-            EntryChange::Truncate { database, key, hash, length, namespace } => {
-                (namespace, hash, Effect::Truncate { database, slot, key, length })
+            EntryChange::Truncate { database, key, hash, length, class, namespace } => {
+                (namespace, hash, Effect::Truncate { database, slot, key, length, class })
             }
             EntryChange::Expiry { database, key, hash, expires_at_ms, namespace } => {
                 (namespace, hash, Effect::Expiry { database, slot, key, expires_at_ms })

@@ -40,6 +40,14 @@ impl Replicator<'_> {
         }
     }
 
+    /// Returns whether a key's payload must be marked to keep its class. See [`dcache_keyspace::dump`].
+    pub fn needs_mark(&self, database: u16, key: &[u8]) -> bool {
+        let view = self.view();
+        let database = view.database(database);
+        let mut guard = self.engine.lock(view.slot_in(database, key).number());
+        guard.peek(database, key, self.unix_ms()).is_some_and(|entry| dcache_keyspace::dump::needs_mark(&entry))
+    }
+
     /// Returns the hashes of a key's tags, in the form that [`dcache_keyspace::dump`] accepts.
     pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u32> {
         let view = self.view();

@@ -10,7 +10,7 @@ use crate::view::View;
 use dcache_cluster::replication::Replica;
 use dcache_engine::NamespaceId;
 use dcache_protocol::PartitionId;
-use dcache_protocol::namespace::{DATABASES, Match};
+use dcache_protocol::namespace::{DATABASES, Evictable, Match};
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Acquire;
 
@@ -51,8 +51,10 @@ impl Replicator<'_> {
                 change.replicated.push(old_id);
             }
 
-            let was_evictable = !old.protects_keys() || (new.protects(true) && !old.protects(true));
-            change.protects_keys |= new.protects_keys() && was_evictable;
+            let was_evictable = old.evictable(Some(before.metadata.persist_of(old)));
+            let is_evictable = new.evictable(Some(next.metadata.persist_of(new)));
+            let loses_tags = is_evictable == Evictable::Cached && old.tags.iter().any(|rule| !new.tags.contains(rule));
+            change.protects_keys |= was_evictable.exceeds(is_evictable) || loses_tags;
         }
         Some(change)
     }

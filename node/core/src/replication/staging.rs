@@ -171,7 +171,9 @@ impl Stagings {
         if let Effect::Elements { .. } = effect {
             return self.apply_elements(tagged, engine, view, now_ms);
         }
-        let Effect::Part { database, slot, key, expires_at_ms, total, offset, bytes } = effect else { return true };
+        let Effect::Part { database, slot, key, expires_at_ms, total, class, offset, bytes } = effect else {
+            return true;
+        };
 
         let begun = self.list.iter().position(|staging| staging.is_of(database, key));
         // Take the staging out of the list, so that any failure below drops it.
@@ -191,6 +193,7 @@ impl Stagings {
 
         let added = staged.and_then(|mut staged| {
             staged.move_to(namespace);
+            staged.classify(class);
             engine.fill(&mut staged, bytes, now_ms).map(|()| staged)
         });
         let stored = match added {

@@ -265,7 +265,8 @@ mod tests {
         let mut payload = Vec::new();
         let key = format!("{tag}new");
         let slot = slot_of(key.as_bytes()).number();
-        let new = Effect::Set { database: 0, slot, key: key.as_bytes(), value: b"new", expires_at_ms: None };
+        let new =
+            Effect::Set { database: 0, slot, key: key.as_bytes(), value: b"new", class: None, expires_at_ms: None };
         effect::push_to_chunk((dcache_engine::Tags::NONE, new), &mut payload);
         let (state, end) = (Bytes::from(payload), Some(7));
         let chunk = || Body::Chunk { attempt, index: 0, start, as_of: 7, state: state.clone(), end };
@@ -299,7 +300,8 @@ mod tests {
         let keys = (0..).map(|number| format!("key:{number}")).filter(|key| slot_of(key.as_bytes()).number() < 1024);
         for key in keys.take(FEW as usize + 1) {
             let slot = slot_of(key.as_bytes()).number();
-            let new = Effect::Set { database: 0, slot, key: key.as_bytes(), value: b"new", expires_at_ms: None };
+            let new =
+                Effect::Set { database: 0, slot, key: key.as_bytes(), value: b"new", class: None, expires_at_ms: None };
             effect::push_to_chunk((dcache_engine::Tags::NONE, new), &mut payload);
         }
         let state = Bytes::from(payload);

@@ -13,8 +13,8 @@ use crate::tests::fixture::{member, metadata, node};
 use crate::view::View;
 use dcache_cluster::replication::ReplicaOutput;
 use dcache_engine::{
-    Edit, Engine, EngineConfig, EntryChange, InvalidationTarget, Journal, Keep, Kind, NamespaceId, Op, Precision,
-    SlotRole, Spliced, StreamId, TagHash, Tags, ValueRef, charge,
+    Class, Edit, Engine, EngineConfig, EntryChange, InvalidationTarget, Journal, Keep, Kind, NamespaceId, Op,
+    Precision, SlotRole, Spliced, StreamId, TagHash, Tags, ValueRef, charge,
 };
 use dcache_protocol::{PartitionId, Slot, SlotRange};
 use dcache_test_size::sized;
@@ -123,6 +123,7 @@ impl Target {
     /// Applies the part at `offset` of a ten-byte value.
     fn part(&self, key: &[u8], offset: u64, bytes: &[u8]) -> bool {
         self.apply(Effect::Part {
+            class: None,
             database: 0,
             slot: slot_of(0, key),
             key,
@@ -141,7 +142,7 @@ impl Target {
 const KEY: &[u8] = b"key";
 
 fn set(value: &'static [u8]) -> Effect<'static> {
-    Effect::Set { database: 0, slot: slot_of(0, KEY), key: KEY, value, expires_at_ms: None }
+    Effect::Set { database: 0, slot: slot_of(0, KEY), key: KEY, value, class: None, expires_at_ms: None }
 }
 
 #[test]
@@ -195,6 +196,7 @@ fn oversized_value_is_dropped_along_with_old_value() {
     let target = Target::new(1 << 20);
     target.apply(set(b"old"));
     let part = Effect::Part {
+        class: None,
         database: 0,
         slot: slot_of(0, KEY),
         key: KEY,
@@ -235,6 +237,46 @@ fn stored_chunk_with_compact_encodings_loads() {
     }
     assert_eq!(target.get(b"ids").map(|item| item.0), Some(ids));
     assert_eq!(target.get(b"log").map(|item| item.0), Some(b"committed".to_vec()));
+}
+
+/// The sample's strings have the class that their content does not suggest, except for the old ones, which have none.
+#[test]
+fn stored_chunk_with_classes_loads() {
+    let chunk = include_bytes!("../../../../tests/fixtures/partition-files/classes.chunk");
+    let target = Target::new(16 << 20);
+    for (_, effect) in super::effect::decode_with_undo(chunk) {
+        assert!(target.apply(effect));
+    }
+
+    let class_of = |key: &str| Some(target.engine.lock(slot_of(0, key.as_bytes())).peek(0, key.as_bytes(), 0)?.class());
+    assert_eq!(["number", "undone", "old page"].map(class_of), [Some(Class::Cached); 3]);
+    assert_eq!(["log", "parts", "old counter", "old bitmap"].map(class_of), [Some(Class::Data); 4]);
+}
+
+#[test]
+fn scan_carries_classes_once_all_nodes_read_them() {
+    for (is_shared, expected) in [(true, Class::Data), (false, Class::Cached)] {
+        let source = engine(16 << 20);
+        source.share_classes(is_shared);
+
+        let values = [(&b"whole"[..], vec![b'v'; 10]), (b"parts", vec![b'v'; 3 * PART])];
+        for (key, value) in &values {
+            let mut guard = source.lock(slot_of(0, key));
+            guard.classify(Class::Data);
+            guard.set(0, key, ValueRef::String(value), None, NS, 0).expect("room");
+        }
+
+        let target = Target::new(16 << 20);
+        let mut apply = |_, tagged: (Tags<'_>, Effect<'_>)| assert!(target.receive(tagged));
+        let mut cursor = Some(Engine::cursor_of(0));
+        while let Some(at) = cursor {
+            cursor = walk::in_parts_of(PART, &source, (at, SLOTS), PART, &|_, _| true, &mut apply);
+        }
+
+        for (key, _) in values {
+            assert_eq!(target.engine.lock(slot_of(0, key)).peek(0, key, 0).map(|entry| entry.class()), Some(expected));
+        }
+    }
 }
 
 #[test]
@@ -302,9 +344,9 @@ impl Journal for Log {
     fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         let (mut ops, mut of_value) = (Vec::new(), Tags::NONE);
         let effect = match change {
-            EntryChange::Set { database, key, value, expires_at_ms, tags, .. } => {
+            EntryChange::Set { database, key, value, class, expires_at_ms, tags, .. } => {
                 of_value = tags;
-                Effect::set((database, slot), key, value, expires_at_ms, &mut ops)
+                Effect::set((database, slot), key, value, class, expires_at_ms, &mut ops)
             }
             EntryChange::Tags { database, key, tags, .. } => Effect::Tags { database, slot, key, tags },
             EntryChange::Edit { database, key, ops, .. } => Effect::Edit { database, slot, key, ops },

@@ -12,7 +12,7 @@ use crate::commit::message::{put_bytes, take_bytes};
 use crate::commit::{Anchor, ChainId, RoundId};
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
-use dcache_engine::{EntryChange, ValueRef, saves_undo, set_saves_undo};
+use dcache_engine::{Class, EntryChange, ValueRef, saves_undo, set_saves_undo};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
 use dcache_protocol::{PartitionId, Slot};
@@ -404,16 +404,23 @@ impl Replicator<'_> {
         let engine = self.engine;
         let now_ms = self.unix_ms();
         // A write without a reservation can reuse the entry's place, so it often succeeds even on a full node.
-        let overwrite = |value, expires_at_ms| {
+        let overwrite = |value, class, expires_at_ms| {
             let mut guard = engine.lock(slot);
             guard.tag_as_received(database, key, tags);
+            guard.classify(class);
             guard.set(database, key, value, expires_at_ms, view.namespace_of(database, key), now_ms).is_ok()
         };
         let is_done = match effect {
             Effect::Edit { ops, .. } => engine.lock(slot).revert(database, key, ops, now_ms).is_ok(),
-            Effect::Set { value, expires_at_ms, .. } => overwrite(ValueRef::String(value), expires_at_ms),
-            Effect::Block { block, expires_at_ms, .. } => overwrite(ValueRef::Packed(block), expires_at_ms),
-            Effect::Truncate { length, .. } => engine.lock(slot).truncate(database, key, length, now_ms).is_ok(),
+            Effect::Set { value, class, expires_at_ms, .. } => {
+                overwrite(ValueRef::String(value), class.unwrap_or_else(|| Class::guess(value)), expires_at_ms)
+            }
+            Effect::Block { block, expires_at_ms, .. } => {
+                overwrite(ValueRef::Packed(block), Class::Data, expires_at_ms)
+            }
+            Effect::Truncate { length, class, .. } => {
+                engine.lock(slot).truncate((database, key), length, class, now_ms).is_ok()
+            }
             _ => false,
         };
 

@@ -44,14 +44,15 @@ pub(super) fn in_parts_of(
         let slot = entry.slot;
         let key = entry.key;
         let expires_at_ms = entry.expires_at_ms;
+        let class = engine.shared_class(entry.class);
 
         let effect = match (entry.value, part) {
             (ValueRef::String(value), EntryPart::Bytes(range)) if range.len() != value.len() => {
                 let total = value.len() as u64;
                 let offset = range.start as u64;
-                Effect::Part { database, slot, key, expires_at_ms, total, offset, bytes: &value[range] }
+                Effect::Part { database, slot, key, expires_at_ms, total, class, offset, bytes: &value[range] }
             }
-            (ValueRef::String(value), _) => Effect::Set { database, slot, key, value, expires_at_ms },
+            (ValueRef::String(value), _) => Effect::Set { database, slot, key, value, class, expires_at_ms },
             (ValueRef::Packed(block), _) => Effect::Block { database, slot, key, block, expires_at_ms },
             (value, EntryPart::Elements { ops, is_first, is_last }) => {
                 let kind = value.kind().number();

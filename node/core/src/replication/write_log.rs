@@ -340,7 +340,9 @@ impl Replicator<'_> {
         let logged = || view.namespaces().filter(|(_, spec)| metadata.is_logged(spec));
 
         log.has_strong.store(logged().any(|(id, _)| self.replication.kind(id) & SYNCED != 0), Relaxed);
-        log.streams.may_evict.store(logged().any(|(_, spec)| !spec.protects(true)), Relaxed);
+        log.streams
+            .may_evict
+            .store(logged().any(|(_, spec)| spec.eviction != dcache_protocol::Eviction::None), Relaxed);
 
         let is_on = logged().next().is_some();
         if is_on == log.is_on() {

@@ -129,7 +129,10 @@ impl Request<'_> {
             () if command.internal_flags.has(InternalFlags::NOT_QUEUED) => {
                 Err(WireError::Other("ERR Command not allowed inside a transaction".into()))
             }
-            () if is_full => routed.and(Err(WireError::OutOfMemory)),
+            () if is_full => {
+                let key = command.first_key(self.args).unwrap_or_default();
+                routed.and(Err(self.view.by_key().out_of_memory(state.context.database, key)))
+            }
             () => routed.and(on_disk),
         };
         if let Err(error) = routed.and_then(|()| transaction.queue(self.args)) {

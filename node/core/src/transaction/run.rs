@@ -147,7 +147,7 @@ impl LocalTransaction<'_> {
         run_one: &mut RunOne<'_>,
     ) -> Result<(), WireError> {
         if self.is_out_of_memory() {
-            return Err(discarded(&WireError::OutOfMemory));
+            return Err(discarded(&self.view.by_key().out_of_memory(self.database, b"")));
         }
 
         let begin = out.len();

@@ -10,10 +10,6 @@ impl Engine {
     pub fn unevictable_bytes(&self, writer: NamespaceId) -> u64 {
         let budget = &self.budget;
         let used = self.used_bytes();
-        if used > self.limit_bytes() {
-            // An overdraft starts only when nothing is left to evict.
-            return used;
-        }
 
         let mut evictable = budget.bytes(writer).saturating_sub(budget.unevictable(writer));
         for id in budget.ids() {
@@ -22,7 +18,10 @@ impl Engine {
             }
         }
 
-        used.saturating_sub(evictable)
+        // During an overdraft, a small remainder is unused space. A large one is evictable, and only its relocation has
+        // exceeded the limit.
+        let is_overdrawn = used > self.limit_bytes() && evictable < used / 4;
+        if is_overdrawn { used } else { used.saturating_sub(evictable) }
     }
 
     /// Returns the bytes by which a namespace's unevictable memory exceeds the part of its maximum that writes may use.

@@ -8,7 +8,7 @@ use crate::pages::Need;
 use crate::stripe::{Found, value_of};
 use crate::tags::Tags;
 use crate::value::{Edit, EditedCollection, JournalNote, Kind, Large, Value, ValueRef};
-use crate::{NamespaceId, OutOfMemory, Refused};
+use crate::{Class, NamespaceId, OutOfMemory, Refused};
 
 /// Heap bytes that an edit of a large collection may need beyond the added data: one leaf split, one bucket split and
 /// one directory chunk.
@@ -121,7 +121,8 @@ impl Guard<'_> {
         let is_journaled = self.stripe.begin_change(self.slot);
         if is_journaled {
             let value = ValueRef::Large(&large);
-            let change = EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace };
+            let class = self.engine.shared_class(Class::Data);
+            let change = EntryChange::Set { database, key, hash, value, class, expires_at_ms, tags, namespace };
             if !self.stripe.record(self.slot, change) {
                 return Err((Refused::Journal, large));
             }
@@ -138,6 +139,7 @@ impl Guard<'_> {
             key,
             value: &value,
             is_collection: true,
+            class: Class::Data,
             grows: false,
             expires_at_ms,
             used,
@@ -326,6 +328,7 @@ impl Guard<'_> {
                     key,
                     value: &block,
                     is_collection: true,
+                    class: Class::Data,
                     grows,
                     expires_at_ms,
                     used,
@@ -435,7 +438,8 @@ impl Guard<'_> {
                 let value = original.as_deref().map_or(entry.value, ValueRef::String);
                 let expires_at_ms = entry.expires_at_ms();
                 let tags = entry.tags();
-                EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace }
+                let class = self.engine.shared_class(entry.class());
+                EntryChange::Set { database, key, hash, value, class, expires_at_ms, tags, namespace }
             }
             None => EntryChange::Remove { database, key, hash, namespace, cause: Cause::Evicted },
         };

@@ -21,9 +21,9 @@ use crate::tags::{TagHash, Tags, encode};
 use crate::{NamespaceId, Refused};
 
 /// TTL of a value that may have been computed before an invalidation.
-const POSSIBLY_STALE_TTL_MS: u64 = 2_000;
+pub(super) const POSSIBLY_STALE_TTL_MS: u64 = 2_000;
 
-/// A client's read or write of a key in a namespace that has the fill guard enabled.
+/// A client's read or write of a key, and the stale-write protection of its namespace.
 #[derive(Clone, Copy, Debug)]
 pub struct Fill<'a> {
     /// The key's database.
@@ -34,7 +34,7 @@ pub struct Fill<'a> {
     pub namespace: NamespaceId,
     /// Hash of the client's address, without the port: the miss and the write may use different connections of a pool.
     pub host: u64,
-    /// Maximum time between a miss and its write, in milliseconds. 0 disables miss tracking.
+    /// Maximum time between a miss and its write, in milliseconds. 0 disables the fill guard.
     pub window_ms: u64,
     /// The source lag window: milliseconds after an invalidation during which the data source may still return the old
     /// value.
@@ -53,6 +53,8 @@ impl Guard<'_> {
         if fill.window_ms > 0 {
             let logical_time = self.stripe.invalidations().clock();
             self.stripe.fills.note_miss(hash, fill.host, logical_time, fill.window_ms, fill.now_ms);
+        } else {
+            self.note_open_miss(hash, fill.host, fill.now_ms);
         }
         None
     }
@@ -135,8 +137,8 @@ impl Guard<'_> {
     }
 
     /// Returns the latest time at which the key's current value must expire, regardless of any TTL that a client sets.
-    pub fn fill_deadline(&self, fill: &Fill<'_>) -> Option<u64> {
-        self.stripe.fills.deadline(self.hash(fill.database, fill.key), fill.now_ms)
+    pub fn fill_deadline(&self, database: u16, key: &[u8], now_ms: u64) -> Option<u64> {
+        self.stripe.fills.deadline(self.hash(database, key), now_ms)
     }
 
     /// Returns the earliest moment at which the client may have started to compute the value.

@@ -3,7 +3,7 @@
 use super::{Guard, Tagging};
 use crate::item::Draft;
 use crate::stripe::Found;
-use crate::{NamespaceId, Patch, Refused, ValueRef};
+use crate::{Class, NamespaceId, Patch, Refused, ValueRef};
 
 impl Guard<'_> {
     /// Applies a patch from another node or a file. Returns `false`, and changes nothing, if the key has a value other
@@ -17,11 +17,21 @@ impl Guard<'_> {
         Ok(true)
     }
 
-    /// Shortens a string to `length` bytes by copying them. Does nothing unless the key has a longer string.
-    pub fn truncate(&mut self, database: u16, key: &[u8], length: u64, now_ms: u64) -> Result<(), Refused> {
+    /// Shortens a string to `length` bytes by copying them, and gives it `class` if that is known. Does nothing unless
+    /// the key has a string that differs in either.
+    pub fn truncate(
+        &mut self,
+        (database, key): (u16, &[u8]),
+        length: u64,
+        class: Option<Class>,
+        now_ms: u64,
+    ) -> Result<(), Refused> {
         let Some(found) = self.stripe.find(self.slot, self.hash(database, key), database, key) else { return Ok(()) };
+        self.class = class.unwrap_or(found.layout.class());
+
         let value = self.entry(found).value;
-        if !matches!(value, ValueRef::String(_) | ValueRef::Compressed(_)) || value.bytes() <= length {
+        let is_same = value.bytes() <= length && self.class == found.layout.class();
+        if is_same || !matches!(value, ValueRef::String(_) | ValueRef::Compressed(_)) {
             return Ok(());
         }
 

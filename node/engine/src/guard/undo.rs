@@ -6,7 +6,7 @@ use super::Guard;
 use crate::journal::{Cause, EntryChange};
 use crate::stripe::Found;
 use crate::value::{Edit, ValueRef};
-use crate::{NamespaceId, Refused};
+use crate::{Class, NamespaceId, Refused};
 use std::cell::Cell;
 
 /// If an expiry is brought forward to within this time, the entry may be gone by the time of the undo, so all of it is
@@ -74,7 +74,8 @@ impl Guard<'_> {
         self.save(EntryChange::Expiry { database, key, hash, expires_at_ms, namespace })
     }
 
-    /// Saves the `length` bytes of a string that start at `at`. If it is about to grow, also saves its length.
+    /// Saves the `length` bytes of a string that start at `at`. Also saves its length and class, if either
+    /// is about to change.
     pub(super) fn save_range(
         &self,
         place @ (database, key, hash): HashedKey<'_>,
@@ -93,8 +94,9 @@ impl Guard<'_> {
             return self.save_entry(place, found);
         }
 
-        if grows {
-            self.save(EntryChange::Truncate { database, key, hash, length: text.len() as u64, namespace })?;
+        let class = self.engine.shared_class(found.layout.class());
+        if grows || class == Some(Class::Cached) {
+            self.save(EntryChange::Truncate { database, key, hash, length: text.len() as u64, class, namespace })?;
         }
         match &text[at..text.len().min(at + length)] {
             [] => Ok(()),
@@ -132,9 +134,10 @@ impl Guard<'_> {
         let value = original.as_deref().map_or(value, ValueRef::String);
         let expires_at_ms = entry.expires_at_ms();
         let tags = entry.tags();
+        let class = self.engine.shared_class(entry.class());
         let namespace = self.stripe.namespace_of(found.word);
 
-        self.save(EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace })
+        self.save(EntryChange::Set { database, key, hash, value, class, expires_at_ms, tags, namespace })
     }
 
     fn save(&self, undo: EntryChange<'_>) -> Result<(), Refused> {

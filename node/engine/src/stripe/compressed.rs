@@ -168,6 +168,7 @@ impl Stripe {
             key: &key,
             value: &frame,
             is_collection: true,
+            class: layout.class(),
             grows: false,
             expires_at_ms: layout.expires_at_ms(bytes),
             used: layout.used(bytes),

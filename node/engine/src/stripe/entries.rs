@@ -16,7 +16,7 @@ impl Stripe {
         need: Need,
         prepared: &mut Option<PageRun>,
     ) -> Option<Word> {
-        let queue = self.queue_for(namespace, target.0, draft.expires_at_ms != NEVER);
+        let queue = self.queue_for(namespace, target.0, Traits::of_draft(draft));
         let uses = target.1;
 
         let bytes = draft.len();
@@ -65,7 +65,8 @@ impl Stripe {
         self.space(namespace).run_bytes += run.len() as u64;
         self.debug_assert_charges(namespace);
 
-        let queue = self.queue_for(namespace, queue, Layout::read(&run.bytes()[gap..]).has_expiry());
+        let entry = &run.bytes()[gap..];
+        let queue = self.queue_for(namespace, queue, Traits::of_entry(entry, &Layout::read(entry)));
         let number = self.add_segment(run, namespace, queue)?;
         self.segment_mut(number).len = gap as u32;
 
@@ -487,7 +488,7 @@ impl Stripe {
         let new = draft.len();
         let number = found.word.segment();
         let segment = self.segment(number);
-        let becomes_evictable = segment.queue == PROTECTED && draft.expires_at_ms != NEVER;
+        let becomes_evictable = segment.queue == PROTECTED && !self.protects(namespace, Traits::of_draft(draft));
         if segment.namespace != namespace || segment.state == SegmentState::Walked || becomes_evictable {
             return false;
         }

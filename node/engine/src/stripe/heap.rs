@@ -147,7 +147,7 @@ impl Stripe {
     /// Takes ownership of the collection of an entry that is being removed, and frees its handle.
     pub fn take_large(&mut self, handle: u32, namespace: NamespaceId, slot: u16) -> Option<Box<Large>> {
         let large = self.larges[handle as usize].take()?;
-        self.free_larges.push(handle);
+        self.free_handle(handle);
         self.heap_changed(namespace, Some(slot), large.heap_bytes() as u64, 0);
         Some(large)
     }
@@ -165,8 +165,13 @@ impl Stripe {
         let namespace = self.namespace_of(word);
         let Some(large) = self.larges[handle as usize].take() else { return };
 
-        self.free_larges.push(handle);
+        self.free_handle(handle);
         self.discard(large, namespace, Some(slot));
+    }
+
+    fn free_handle(&mut self, handle: u32) {
+        self.free_larges.push(handle);
+        self.set_kept_heap(handle, KeptHeap::default());
     }
 
     /// Frees a collection immediately if it is small, or else queues it for incremental freeing.
@@ -255,6 +260,9 @@ impl Stripe {
         let layout = Layout::read(bytes);
         let soonest = self.soonest_field(bytes);
         self.count_frame(word, layout, 1);
+        if layout.is_collection() && layout.value_len() as usize == HANDLE_BYTES {
+            self.count_kept_heap(word);
+        }
 
         let segment = self.segment_mut(word.segment());
         segment.has_tags |= layout.has_tags();
@@ -292,24 +300,13 @@ impl Stripe {
             }
 
             let namespace = segment.namespace;
-            let mut at = 0;
-            let mut handles = Vec::new();
-            while at < segment.len as usize {
-                let bytes = &segment.run.bytes()[at..];
-                match item::read(bytes) {
-                    item::SegmentRecord::Filler(length) => at += length,
-                    item::SegmentRecord::Entry(layout) => {
-                        if !layout.is_dead() && layout.is_collection() {
-                            handles.extend(handle_of(&bytes[layout.value()]));
-                        }
-                        at += layout.len();
-                    }
-                }
-            }
+            let collections = segment.entries().filter(|(_, layout)| layout.is_collection());
+            let handles: Vec<u32> =
+                collections.filter_map(|(bytes, layout)| handle_of(&bytes[layout.value()])).collect();
 
             for handle in handles {
                 if let Some(large) = self.larges[handle as usize].take() {
-                    self.free_larges.push(handle);
+                    self.free_handle(handle);
                     self.discard(large, namespace, None);
                 }
             }

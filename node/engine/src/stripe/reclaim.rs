@@ -104,22 +104,26 @@ impl Stripe {
 
     fn next_walk(&mut self, namespace: NamespaceId, now_ms: u64, keeps_all: bool) -> Option<ReclaimWalk> {
         let sparse = self.space(namespace).sparse.pop_front();
+        let mut cutoff_ms = NEVER;
         let (number, compacts) = match sparse {
             Some(number) => {
                 self.segment_mut(number).is_sparse = false;
                 (number, true)
             }
             None if keeps_all => (self.most_dead(namespace)?, true),
-            None => match self.oldest(namespace, now_ms) {
-                Some(number) => (number, false),
-                None if self.protects(namespace, false) => (self.most_dead(namespace)?, true),
+            None => match self.victim(namespace, now_ms) {
+                Some(victim) => {
+                    cutoff_ms = victim.1;
+                    (victim.0, false)
+                }
+                None if self.protects_some(namespace) => (self.most_dead(namespace)?, true),
                 None => return None,
             },
         };
 
         self.unlink(number);
         self.segment_mut(number).state = SegmentState::Walked;
-        let walk = ReclaimWalk { segment: number, at: 0, compacts };
+        let walk = ReclaimWalk { segment: number, at: 0, compacts, cutoff_ms };
         self.space(namespace).walk = Some(walk);
         Some(walk)
     }
@@ -131,6 +135,17 @@ impl Stripe {
             Some((segment.compactable_bytes()?, number as u32))
         };
         self.segments.iter().enumerate().filter_map(of).max().map(|found| found.1)
+    }
+
+    /// Returns the segment to evict from, and the cutoff of its walk.
+    fn victim(&mut self, namespace: NamespaceId, now_ms: u64) -> Option<(u32, u64)> {
+        if self.evicts_by_deadline(namespace)
+            && let Some(victim) = self.soonest_to_expire(namespace, now_ms)
+        {
+            return Some(victim);
+        }
+
+        Some((self.oldest(namespace, now_ms)?, NEVER))
     }
 
     fn oldest(&mut self, namespace: NamespaceId, now_ms: u64) -> Option<u32> {
@@ -158,7 +173,7 @@ impl Stripe {
         let wanted = (wanted + rounds as usize) % QUEUES;
 
         // Entries that are no longer protected go to the policy first.
-        let released = (!self.protects(namespace, false)).then_some(usize::from(PROTECTED));
+        let released = (!self.protects_some(namespace)).then_some(usize::from(PROTECTED));
         for queue in released.into_iter().chain([wanted]).chain(0..QUEUES) {
             let space = self.space(namespace);
             let SegmentQueue { oldest, open, .. } = space.queues[queue];
@@ -323,7 +338,7 @@ impl Stripe {
             return true;
         }
 
-        let queue = self.queue_for(namespace, self.segment(number).queue, layout.has_expiry());
+        let queue = self.queue_for(namespace, self.segment(number).queue, Traits::of_entry(bytes, &layout));
         let is_skipped = keeps || queue == PROTECTED || self.passes(namespace, slot) || self.spares(namespace, slot);
         let (queue, uses) = if is_skipped {
             (queue, word.uses())
@@ -331,7 +346,12 @@ impl Stripe {
             let bytes = u32::try_from(length + heap).unwrap_or(u32::MAX);
             let meta = Meta { hash, bytes, used, uses: word.uses(), queue };
             let space = self.space(namespace);
-            match space.replacement.verdict(&meta, now) {
+            let verdict = match space.walk {
+                Some(walk) if expires_at_ms > walk.cutoff_ms => Verdict::Keep { queue, uses: meta.uses },
+                _ => space.replacement.verdict(&meta, now),
+            };
+
+            match verdict {
                 Verdict::Keep { queue, uses } if space.kept < space.kept_max => {
                     space.kept += 1;
                     (queue % QUEUES as u8, uses)
@@ -359,6 +379,10 @@ impl Stripe {
         let is_alone = self.segment(number).items == 1 && is_first && self.gets_own_segment(namespace, length);
         // A segment with much dead space must be compacted, or it would be selected again and again.
         if is_alone && !self.segment(number).has_much_dead() {
+            if self.evicts_by_deadline(namespace) {
+                // The bound may be that of a removed entry, and would select this segment again.
+                self.segment_mut(number).expires_at_ms = expires_at_ms;
+            }
             self.move_whole(number, queue);
             self.tables.set(place, word.with_uses(uses));
             return true;
@@ -452,19 +476,23 @@ impl Stripe {
         true
     }
 
-    /// Moves an entry to another namespace, or evicts it if there is no space and both namespaces allow that.
+    /// Moves an entry to its queue in `namespace`. If there is no space, evicts an entry that changes its namespace,
+    /// provided that both allow that.
     pub(super) fn move_to(&mut self, slot: u16, hash: u64, found: &Found, namespace: NamespaceId, now: u32) {
         let queue = self.target(namespace, hash, found.layout.len(), now).0;
-        let target = (self.queue_for(namespace, queue, found.layout.has_expiry()), found.word.uses());
+        let traits = self.traits_at(found.word);
+        let target = (self.queue_for(namespace, queue, traits), found.word.uses());
         let old = self.namespace_of(found.word);
         let heap = self.heap_of(self.bytes_at(found.word), &found.layout) as u64;
-        let must_keep = self.must_keep(namespace, found.layout.has_expiry()) || self.must_keep_entry(found.word);
+        let must_keep = old == namespace || self.must_keep(namespace, traits) || self.must_keep_entry(found.word);
 
         let mut forward = || self.forward(namespace, hash, slot, found, target);
         let is_moved = forward() || (must_keep && overdraft::force(forward));
 
         if is_moved {
             self.heap_moves(old, namespace, heap);
+            self.report_protected(old);
+            self.report_protected(namespace);
         } else if !must_keep && self.may_evict(slot, hash, found.word) {
             self.count_gone(slot, hash, found.word, Cause::Evicted);
             self.remove(slot, found);

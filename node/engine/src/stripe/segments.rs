@@ -5,6 +5,27 @@
 use super::*;
 
 impl Segment {
+    /// Returns the layout of each live entry, with the segment's bytes from that entry onwards.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&[u8], Layout)> {
+        let mut rest = &self.run.bytes()[..self.len as usize];
+
+        std::iter::from_fn(move || {
+            while !rest.is_empty() {
+                let bytes = rest;
+                match item::read(bytes) {
+                    SegmentRecord::Filler(length) => rest = &bytes[length..],
+                    SegmentRecord::Entry(layout) => {
+                        rest = &bytes[layout.len()..];
+                        if !layout.is_dead() {
+                            return Some((bytes, layout));
+                        }
+                    }
+                }
+            }
+            None
+        })
+    }
+
     /// Returns whether at least a quarter of the segment is dead space.
     pub(super) fn has_much_dead(&self) -> bool {
         (self.len - self.live) as usize * 4 >= self.run.len()
@@ -81,7 +102,7 @@ impl Stripe {
             let segment = self.segment(open);
             segment.run.len() - segment.len as usize >= bytes
         };
-        let used = QUEUES + usize::from(self.protects(namespace, false));
+        let used = QUEUES + usize::from(self.protects_some(namespace));
         if opens[..used].iter().all(|open| *open != NIL && has_capacity(*open)) {
             return none;
         }

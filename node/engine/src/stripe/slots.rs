@@ -100,12 +100,13 @@ impl Stripe {
         selector(layout.database(bytes), &bytes[layout.key()], self.namespace_of(word))
     }
 
-    /// Recomputes the namespace of every entry in a slot, and moves the entries whose namespace changed. Returns the
-    /// number visited.
+    /// Recomputes the namespace of every entry in a slot, and moves the entries whose namespace changed or whose
+    /// protection has ended. Returns the number visited.
     pub fn reclassify(&mut self, slot: u16, now: u32, classify: &dyn Fn(u16, &[u8]) -> NamespaceId) -> usize {
         let local = self.local(slot);
         let mut visited = 0;
         let mut moving = Vec::new();
+        let mut collections = Vec::new();
         self.tables.each(local, |word| {
             visited += 1;
             let bytes = self.bytes_at(word);
@@ -113,10 +114,16 @@ impl Stripe {
             let database = layout.database(bytes);
             let key = &bytes[layout.key()];
             let namespace = classify(database, key);
-            if namespace != self.namespace_of(word) {
+            if namespace != self.namespace_of(word) || self.has_lost_protection(word) {
                 moving.push((word, self.hasher.hash(database, key), namespace));
+            } else if layout.is_collection() {
+                collections.push(word);
             }
         });
+
+        for word in collections {
+            self.count_kept_heap(word);
+        }
 
         for (word, hash, namespace) in moving {
             if let Some((place, word)) = self.tables.find_at(local, hash, word.segment(), word.offset()) {

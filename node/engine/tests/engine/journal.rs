@@ -293,7 +293,7 @@ fn copy_visits_all_entries_in_bounded_steps() {
 fn entry_that_displaces_itself_stays_on_the_replica() {
     let persisted = (0, vec![0]);
     let (engine, replica) = new(1 << 20, Policy::Lru);
-    engine.configure(&[Some(NamespaceConfig { evicts_only_expiring: true, ..NamespaceConfig::default() })]);
+    engine.configure(&[Some(NamespaceConfig { scope: Scope::Expiring, ..NamespaceConfig::default() })]);
 
     // The last write that fits leaves no space for a second version of the entry.
     let value = vec![7; 200 << 10];

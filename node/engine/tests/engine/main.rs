@@ -3,6 +3,7 @@
 #![cfg_attr(not(feature = "volume"), allow(dead_code, unused_imports, reason = "the volume tests use the rest"))]
 #![allow(clippy::unwrap_used)]
 
+mod cached;
 mod collections;
 mod compression;
 mod curve;

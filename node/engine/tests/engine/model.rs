@@ -10,11 +10,11 @@ use proptest::test_runner::FileFailurePersistence;
 fn config() -> impl Strategy<Value = Option<NamespaceConfig>> {
     let max = prop::option::of((256u64 << 10)..(2 << 20));
     let min = prop_oneof![Just(0u64), 0u64..(512 << 10)];
-    let of = (prop::sample::select(Policy::ALL.to_vec()), any::<bool>(), max, min);
+    let of = (prop::sample::select(Policy::ALL.to_vec()), prop::sample::select(Scope::ALL.to_vec()), max, min);
     prop::option::weighted(
         0.9,
-        of.prop_map(|(policy, evicts_only_expiring, memory_max_bytes, memory_min_bytes)| NamespaceConfig {
-            evicts_only_expiring,
+        of.prop_map(|(policy, scope, memory_max_bytes, memory_min_bytes)| NamespaceConfig {
+            scope,
             policy,
             memory_max_bytes,
             memory_min_bytes,

@@ -13,7 +13,8 @@ fn engine(policy: Policy, evicts_only_expiring: bool) -> Engine {
 }
 
 fn configure(engine: &Engine, policy: Policy, evicts_only_expiring: bool) {
-    engine.configure(&[Some(NamespaceConfig { policy, evicts_only_expiring, ..NamespaceConfig::default() })]);
+    let scope = if evicts_only_expiring { Scope::Expiring } else { Scope::All };
+    engine.configure(&[Some(NamespaceConfig { policy, scope, ..NamespaceConfig::default() })]);
 }
 
 /// Writes 1 kB, or a value with a segment of its own for every 101st key.

@@ -14,6 +14,7 @@
 mod loaded;
 mod opened;
 
+pub use dcache_core::Class;
 pub use loaded::LoadedSnapshot;
 pub use opened::{Opened, SnapshotError, list};
 

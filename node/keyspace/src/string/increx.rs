@@ -1,6 +1,6 @@
 //! `INCREX`, which adds to a number within bounds and sets its expiry.
 
-use super::{Expiry, FLOAT_BYTES, put};
+use super::{Expiry, FLOAT_BYTES, put_computed};
 use crate::collection::{error, is};
 use crate::events::EventClass;
 use crate::number::{Extended, PRINTED_BYTES_MAX, parse_integer};
@@ -55,7 +55,7 @@ pub fn increx(context: &mut Context<'_>) -> Result<(), WireError> {
         }
 
         let event = if is_float { "incrbyfloat" } else { "incrby" };
-        put(context, &mut guard, key, sum.value.as_bytes(), expires_at_ms, namespace, event)?;
+        put_computed(context, &mut guard, key, sum.value.as_bytes(), expires_at_ms, namespace, event)?;
         if requested_ms.is_some() {
             context.notify(EventClass::GENERIC, "expire", key);
         } else if had_ttl && expires_at_ms.is_none() {

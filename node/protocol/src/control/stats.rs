@@ -322,7 +322,8 @@ pub struct NamespaceStats {
     pub memory_used_bytes: u64,
     /// Estimate of the memory of keys that are outside the namespace's scope of eviction.
     pub protected_bytes: u64,
-    /// Estimate of the memory of keys that the scope `cached` keeps, whichever scope the namespace has.
+    /// Estimate of the memory of keys that the scope `cached` would keep, if the namespace has the scope `all`.
+    /// Otherwise it equals the protected bytes.
     pub data_bytes: u64,
     /// The part of `memory_used_bytes` that deleted entries still take. Measured only if the namespace has keys that
     /// must not be evicted.

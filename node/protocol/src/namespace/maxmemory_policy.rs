@@ -73,8 +73,9 @@ impl Evictable {
     }
 }
 
-/// The values of Redis's `maxmemory-policy`, each with its equivalent.
-pub const POLICIES: [(&str, EvictionScope, Eviction); 8] = [
+/// The values of `maxmemory-policy`, each with its equivalent. All but `volatile-cached` are Redis's. Libraries such as
+/// Symfony take the prefix `volatile-` to mean that their collections without a TTL are kept, which holds for it too.
+pub const POLICIES: [(&str, EvictionScope, Eviction); 9] = [
     ("volatile-lru", EvictionScope::Expiring, Eviction::Lru),
     ("volatile-lfu", EvictionScope::Expiring, Eviction::Lfu),
     ("volatile-random", EvictionScope::Expiring, Eviction::Random),
@@ -83,15 +84,18 @@ pub const POLICIES: [(&str, EvictionScope, Eviction); 8] = [
     ("allkeys-lfu", EvictionScope::All, Eviction::Lfu),
     ("allkeys-random", EvictionScope::All, Eviction::Random),
     ("noeviction", EvictionScope::All, Eviction::None),
+    ("volatile-cached", EvictionScope::Cached, Eviction::Auto),
 ];
 
 impl NamespaceSpec {
     /// Returns the closest `maxmemory-policy`.
     pub fn maxmemory_policy(&self) -> &'static str {
         let closest = match self.eviction {
+            Eviction::None => Eviction::None,
+            _ if self.evict == EvictionScope::Cached => Eviction::Auto,
             Eviction::Lfu | Eviction::WTinyLfu => Eviction::Lfu,
             Eviction::Fifo if self.evict == EvictionScope::Expiring => Eviction::Fifo,
-            policy @ (Eviction::Random | Eviction::None) => policy,
+            Eviction::Random => Eviction::Random,
             _ => Eviction::Lru,
         };
         POLICIES.iter().find(|row| (row.1, row.2) == (self.evict, closest)).map_or("noeviction", |row| row.0)
@@ -102,7 +106,11 @@ impl NamespaceSpec {
         let Some((name, scope, policy)) = POLICIES.iter().find(|row| row.0.eq_ignore_ascii_case(name)) else {
             return Err(format!("argument(s) must be one of the following: {}", POLICIES.map(|row| row.0).join(", ")));
         };
-        self.evict = *scope;
+
+        // `noeviction` names no scope. If eviction is enabled again later, data must still be kept.
+        if *policy != Eviction::None || self.evict != EvictionScope::Cached {
+            self.evict = *scope;
+        }
         if self.maxmemory_policy() != *name {
             self.eviction = *policy;
         }
@@ -127,12 +135,12 @@ impl NamespaceSpec {
 
     /// Returns whether at least some keys must never be evicted.
     pub fn protects_keys(&self) -> bool {
-        self.protects(false)
+        self.eviction == Eviction::None || self.evict != EvictionScope::All
     }
 
     /// Returns whether the namespace can be full of keys that it must not evict.
     pub fn can_fill_up(&self) -> bool {
-        self.eviction == Eviction::None || self.evict == EvictionScope::Expiring
+        self.protects_keys()
     }
 
     /// Returns whether a write of an ordinary size can fail for lack of memory. Under a small limit, there may be too
@@ -153,8 +161,26 @@ mod tests {
                 let mut spec = NamespaceSpec { eviction, ..NamespaceSpec::default_namespace() };
                 spec.set_maxmemory_policy(&name.to_uppercase()).expect("known");
                 assert_eq!(spec.maxmemory_policy(), name);
-                assert_eq!(spec.eviction == Eviction::Auto, eviction == Eviction::Auto && name.ends_with("lru"));
+                if eviction == Eviction::Auto {
+                    assert_eq!(spec.eviction == Eviction::Auto, name.ends_with("lru") || name.ends_with("cached"));
+                }
             }
         }
+    }
+
+    #[test]
+    fn redis_policies_replace_the_cached_scope() {
+        let cached = NamespaceSpec { evict: EvictionScope::Cached, ..NamespaceSpec::default_namespace() };
+        let after = |name| {
+            let mut spec = cached.clone();
+            spec.set_maxmemory_policy(name).expect("known");
+            spec
+        };
+
+        assert_eq!(after("volatile-cached"), cached);
+        assert_eq!(after("allkeys-lru").evictable(None), Evictable::All);
+        assert_eq!(after("volatile-lru").evictable(None), Evictable::Expiring);
+        assert_eq!(after("noeviction").evictable(None), Evictable::Nothing);
+        assert_eq!(after("noeviction").evict, EvictionScope::Cached);
     }
 }

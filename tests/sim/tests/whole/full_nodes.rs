@@ -27,12 +27,13 @@ pub fn memory_bytes(seed: u64, node: usize) -> u64 {
     if seed % 5 == node as u64 { 1 << 20 } else { 2 << 20 }
 }
 
-/// Protects the keys of `spec` in one of the two ways, and sometimes limits the namespace.
+/// Protects the keys of `spec` in one of the three ways, and sometimes limits the namespace.
 pub fn protect(spec: NamespaceSpec, seed: u64) -> NamespaceSpec {
     let spec = NamespaceSpec { memory_max_bytes: seed.is_multiple_of(3).then_some(1 << 20), ..spec };
 
-    match seed % 2 {
+    match seed % 4 {
         0 => NamespaceSpec { evict: EvictionScope::Expiring, ..spec },
+        2 => NamespaceSpec { evict: EvictionScope::Cached, ..spec },
         _ => NamespaceSpec { eviction: Eviction::None, ..spec },
     }
 }
@@ -78,6 +79,12 @@ async fn episodes(world: &Rc<World>) -> Result<(), String> {
 
 /// Returns the keys that were acknowledged without a TTL, and the lengths of their values.
 async fn write_burst(world: &Rc<World>) -> Vec<(String, usize)> {
+    let evicts_strings = world
+        .metadata()
+        .namespaces
+        .values()
+        .any(|spec| spec.evict == EvictionScope::Cached && spec.eviction != Eviction::None);
+
     let mut acknowledged = Vec::new();
     for _ in 0..WRITES_PER_CLIENT {
         let key = format!("s:{}", world.next_value());
@@ -92,7 +99,12 @@ async fn write_burst(world: &Rc<World>) -> Vec<(String, usize)> {
             }
             _ => request(world, &["SET", &key, &value]).await == "+OK\r\n",
         };
-        if is_kept {
+        if is_kept && evicts_strings {
+            // This turns the string into data, even if a replica has just evicted it.
+            let reply = request(world, &["APPEND", &key, "v"]).await;
+            let length = reply.strip_prefix(':').and_then(|length| length.trim_end().parse().ok());
+            acknowledged.extend(length.map(|length| (key, length)));
+        } else if is_kept {
             acknowledged.push((key, value.len()));
         }
     }

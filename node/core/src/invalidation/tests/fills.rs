@@ -27,7 +27,9 @@ fn cluster(fills_ms: Option<u64>, settle_ms: Option<u64>) -> Cluster {
 fn fill_is_dropped_if_invalidated_after_its_miss() {
     let ends = ["INVALIDATE TAG t", "INVALIDATE TAG named", "INVALIDATE PREFIX key", "INVALIDATE KEY $", "DEL $"];
     for (fills_ms, left) in [(Some(30_000), "$-1|"), (None, "$3|old|")] {
-        for (owner, end) in (0..3).flat_map(|owner| ends.map(|end| (owner, end))) {
+        // Without the fill guard, only invalidations of tags and prefixes discard a fill.
+        let ends = if fills_ms.is_some() { &ends[..] } else { &ends[3..] };
+        for (owner, end) in (0..3).flat_map(|owner| ends.iter().map(move |end| (owner, end))) {
             let (cluster, key) = (cluster(fills_ms, None), key_of(owner, 3, 0));
             // Simulate a connection pool with each connection on a different node.
             let [mut reader, mut other, mut writer] = [0, 1, 2].map(|node| cluster.client(node, ListenerKind::Gateway));

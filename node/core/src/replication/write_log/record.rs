@@ -216,7 +216,10 @@ mod tests {
 
     #[test]
     fn records_round_trip_and_reject_truncation() {
-        let effect = (Tags::NONE, Effect::Set { database: 1, slot: 2, key: b"k", value: b"v", expires_at_ms: None });
+        let effect = (
+            Tags::NONE,
+            Effect::Set { database: 1, slot: 2, key: b"k", value: b"v", class: None, expires_at_ms: None },
+        );
         let mut bytes = Vec::new();
         put_clock(9, &mut bytes);
         put_effect(Some(7), effect, &mut bytes);

@@ -103,7 +103,8 @@ impl ScriptHost {
             && node.is_out_of_memory_for(execution.view, command, args, database)
         {
             count(CommandOutcome::Rejected);
-            return Ok(Some(WireError::OutOfMemory.to_string()));
+            let key = command.first_key(args).unwrap_or_default();
+            return Ok(Some(execution.view.by_key().out_of_memory(database, key).to_string()));
         }
 
         for namespace in execution.state.written.unlogged.note(execution.view, command, args, database) {

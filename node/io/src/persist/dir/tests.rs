@@ -180,7 +180,8 @@ fn write_two_keys(dir: &StoreDir, partition: u16) {
     let slots = PartitionId(partition).slots(16);
     let mut frame = Vec::new();
     for slot in [slots.first, slots.last] {
-        let effect = Effect::Set { database: 0, slot: slot.number(), key: b"k", value: b"v", expires_at_ms: None };
+        let effect =
+            Effect::Set { database: 0, slot: slot.number(), key: b"k", value: b"v", class: None, expires_at_ms: None };
         push_to_chunk((Default::default(), effect), &mut frame);
     }
 

@@ -79,6 +79,11 @@ impl LoadedSnapshot {
         self.node.replicator().tags_of(database, key)
     }
 
+    /// Returns whether a key's payload must be marked to keep its class of eviction.
+    pub fn needs_mark(&self, database: u16, key: &[u8]) -> bool {
+        self.node.replicator().needs_mark(database, key)
+    }
+
     /// Passes each key to `visit`, until that returns `false`.
     pub fn for_each_key(&self, visit: &mut dyn FnMut(WholeKey<'_>) -> bool) {
         dcache_core::files::for_each_key(&self.node, visit);

@@ -50,7 +50,7 @@ fn namespace(random: &mut Random, features: Features, prefix: &str, replicas: us
     let is_default = prefix.is_empty();
     let policies: Vec<_> = Eviction::ALL.into_iter().filter(|policy| *policy != Eviction::None).collect();
     let policy = *random.pick(&policies);
-    let scope = *random.pick(&[EvictionScope::All, EvictionScope::Expiring]);
+    let scope = *random.pick(&EvictionScope::ALL);
     let strong_read = *random.pick(&StrongRead::ALL);
     let persist = *random.pick(&[Persist::Stop, Persist::Every(1000), Persist::Every(1000)]);
     let persist = if features.has(Feature::WriteLog) { Persist::Log } else { persist };

@@ -1,0 +1,114 @@
+//! Tests that late fills of tagged values are discarded without a fill guard, and that no other write is.
+
+use super::leased;
+use crate::clients::listener_kind::ListenerKind;
+use crate::command::transcript::play;
+use crate::tests::fixture::{self, Cluster, key_of, pass};
+use dcache_protocol::{Eviction, EvictionScope, NamespaceSpec};
+use std::time::Duration;
+
+fn cluster(change: impl Fn(&mut NamespaceSpec)) -> Cluster {
+    let mut metadata = fixture::metadata(3);
+    metadata.pin_rules.insert("bull:*:".into());
+    for spec in metadata.namespaces.values_mut() {
+        spec.evict = EvictionScope::Cached;
+        spec.tags = vec!["named:{id}=t".into()];
+        change(spec);
+    }
+
+    let cluster = leased(3);
+    cluster.publish(&metadata);
+    cluster
+}
+
+/// Returns the `TTL` of `key` after a miss, an invalidation and `write`, each through another node.
+fn ttl_after_race(cluster: &Cluster, key: &str, write: &str) -> String {
+    let [mut reader, mut other, mut writer] = [0, 1, 2].map(|node| cluster.client(node, ListenerKind::Gateway));
+    assert_eq!(reader.request(&format!("MGET {key}")), "*1|$-1|");
+    assert_eq!(other.request("INVALIDATE TAG t"), "+OK|");
+
+    let reply = writer.request(&write.replace('$', key));
+    assert!(!reply.contains('-'), "{write}: {reply}");
+    reader.request(&format!("TTL {key}"))
+}
+
+#[test]
+fn late_fill_is_discarded_however_it_is_tagged() {
+    let writes = [
+        "SET $ old TAGS 2 other t",
+        "SET $ old NX EX 99 TAGS 1 t",
+        "MULTI\r\nSET $ old TAGS 1 t\r\nEXEC",
+        "EVAL \"redis.call('set', KEYS[1], 'old', 'tags', 1, 't') return 1\" 1 $",
+        "SET $ old\r\nTAG ADD $ t",
+        "HSET $ price old\r\nTAG ADD $ t",
+    ];
+    for (owner, write) in (0..3).flat_map(|owner| writes.map(|write| (owner, write))) {
+        let (cluster, key) = (cluster(|_| {}), key_of(owner, 3, 0));
+        assert_eq!(ttl_after_race(&cluster, &key, write), ":-2|", "{write} at {owner}");
+
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        play(&mut client, &format!("GET {key} => $-1\nSET {key} new TAGS 1 t => +OK\nTTL {key} => :-1"));
+    }
+}
+
+#[test]
+fn late_fill_under_tag_rule_is_discarded() {
+    let cluster = cluster(|_| {});
+    assert_eq!(ttl_after_race(&cluster, "named:1", "SETEX $ 99 old"), ":-2|");
+    assert_eq!(ttl_after_race(&cluster, "named:2", "HSET $ a old\r\nHSET $ b old\r\nEXPIRE $ 99"), ":2|");
+
+    let mut memcached = cluster.client(0, ListenerKind::Memcached);
+    assert_eq!(memcached.memcached("get named:3|"), "END|");
+    cluster.client(1, ListenerKind::Gateway).request("INVALIDATE TAG t");
+    assert_eq!(memcached.memcached("set named:3 5 0 1|v|get named:3|"), "STORED|END|");
+}
+
+#[test]
+fn other_writes_keep_their_whole_ttl() {
+    let writes = [
+        "SET $ v EX 99",
+        "SET $ v EX 99 TAGS 1 other",
+        "SET $ v\r\nSET $ v EX 99 TAGS 1 t",
+        "SET $ v TAGS 1 t\r\nSET $ v EX 99 TAGS 1 t",
+        "EXISTS $\r\nSET $ v EX 99 TAGS 1 t",
+    ];
+    for write in writes {
+        assert_eq!(ttl_after_race(&cluster(|_| {}), "k", write), ":99|", "{write}");
+    }
+}
+
+#[test]
+fn protected_keys_are_never_discarded() {
+    let write = "SET $ v TAGS 1 t";
+
+    assert_eq!(ttl_after_race(&cluster(|_| {}), "bull:mail:1", write), ":-1|");
+    assert_eq!(ttl_after_race(&cluster(|spec| spec.eviction = Eviction::None), "k", write), ":-1|");
+    assert_eq!(ttl_after_race(&cluster(|spec| spec.evict = EvictionScope::Expiring), "k", write), ":-1|");
+}
+
+#[test]
+fn write_answers_recent_miss_of_its_host() {
+    let cluster = cluster(|_| {});
+    let [mut slow, mut quick] =
+        ["192.0.2.1", "192.0.2.2"].map(|host| cluster.client_of_host(host, 0, ListenerKind::Gateway));
+
+    for key in (0..3).map(|owner| key_of(owner, 3, 0)) {
+        slow.request(&format!("GET {key}"));
+        quick.request("INVALIDATE TAG t");
+        play(&mut quick, &format!("SET {key} new TAGS 1 t => +OK\nTTL {key} => :-1"));
+        play(&mut slow, &format!("SET {key} old TAGS 1 t => +OK\nTTL {key} => :-2"));
+    }
+
+    slow.request("GET k\r\nINVALIDATE TAG t");
+    pass(Duration::from_secs(61));
+    play(&mut slow, "SET k v TAGS 1 t => +OK\nTTL k => :-1");
+}
+
+#[test]
+fn racing_fills_of_one_host_leave_nothing_stale() {
+    let cluster = cluster(|_| {});
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+
+    client.request("GET k\r\nINVALIDATE TAG t\r\nGET k");
+    play(&mut client, "SET k new TAGS 1 t => +OK\nSET k old TAGS 1 t => +OK\nTTL k => :-2");
+}
