@@ -23,7 +23,7 @@ pub const GENERAL: &[(&str, &str)] = &[
     (
         "Namespaces",
         "A namespace can set a default TTL, a maximum TTL and a memory limit. A write that exceeds the \
-             memory limit evicts keys, or fails with -OOM if the eviction policy is none.",
+             memory limit evicts cached values, or fails with -OOM if none may be evicted.",
     ),
     (
         "Errors",

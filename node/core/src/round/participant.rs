@@ -707,7 +707,8 @@ fn check_all(cx: &RoundContext<'_>, calls: &Calls) -> Result<(), WireError> {
     for call in calls.list.iter().filter(|call| !call.is_script()) {
         check(cx, calls, call)?;
         if is_any_full && cx.node.is_out_of_memory_for(cx.view, call.command, calls.args(call), call.database) {
-            return Err(WireError::OutOfMemory);
+            let key = call.command.first_key(calls.args(call)).unwrap_or_default();
+            return Err(cx.view.by_key().out_of_memory(call.database, key));
         }
     }
     Ok(())
