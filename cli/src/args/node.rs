@@ -256,7 +256,7 @@ pub struct NodeStart {
     #[arg(long, env = "DCACHE_OTLP_ENDPOINT", value_name = "URL", value_hint = ValueHint::Url)]
     pub otlp_endpoint: Option<String>,
 
-    /// Time limit for writing keys to disk at shutdown; 0 skips the write [default: 30s]
+    /// Time limit for writing keys to disk at shutdown; 0 skips the write [default: none]
     #[arg(
         long = "persist-timeout",
         visible_alias = "persist-within",

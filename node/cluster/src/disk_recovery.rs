@@ -6,9 +6,12 @@
 //! ```
 //!
 //! A file is *complete* if its process wrote it after it stopped serving and was in sync until then. Such a file
-//! contains every acknowledged write, so strong namespaces survive. Without a complete file, the leader waits for the
-//! nodes that were in sync and then picks the newest file of any node. It prefers the final file of a departed member
-//! ([`Configuration::departed`]), which is complete too, but may lack the last writes of eventual namespaces.
+//! contains every acknowledged write. It stays complete after it has been loaded, and so do its copies, until the
+//! partition accepts a write ([`Configuration::clean`]). The final file of a departed member
+//! ([`Configuration::departed`]) is complete too, but may lack the last writes of eventual namespaces.
+//!
+//! Without a complete file, the leader waits for every node that may have one, without a time limit. It then picks the
+//! newest file of any node, unless keys are saved only at shutdown: those are never loaded from an older file.
 //!
 //! A file into which a node has folded its write log is complete too, as far as the logged namespaces are concerned. Only
 //! the primary's has every write of an eventual namespace, so the leader waits for all up-to-date nodes before it chooses.
@@ -27,14 +30,14 @@ use crate::failover::{Configuration, DiskRecovery, Member, Registry};
 use crate::metadata::{Command, Metadata};
 use crate::mutant::{Rule, is_broken};
 use crate::replication::Position;
-use dcache_protocol::level::RECORDED_FLUSHES;
+use dcache_protocol::level::{RECORDED_FLUSHES, SAFE_DEFAULTS};
 use dcache_protocol::{Incarnation, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time to wait for a lost partition's other nodes before recovering it from a file that may lack writes.
+/// Time to wait for the nodes of a lost partition that may have a better file, but not its only complete one.
 pub const RECOVERY_DELAY: Duration = Duration::from_secs(60);
 
 /// Maximum number of partitions in one command.
@@ -75,12 +78,29 @@ pub struct StoredPartition {
     /// Whether the file is unreadable only until the node has added its write log to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_folding: bool,
+    /// The value of [`Configuration::clean`] when the file was started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<Member>,
 }
 
 impl StoredPartition {
     /// Returns whether this file of `node` has every acknowledged write, because it was written at shutdown.
     pub fn is_final_for(&self, node: NodeId, config: &Configuration) -> bool {
-        self.is_final && config.up_to_date().any(|member| *member == Member { node, incarnation: self.written_by })
+        config.up_to_date().any(|member| self.is_final_of(node, *member)) || self.is_clean_for(node, config)
+    }
+
+    /// Returns whether this file of `node` has the state that `member` saved at shutdown.
+    pub fn has_state_of(&self, node: NodeId, member: Member) -> bool {
+        self.is_final_of(node, member) || self.copy_of == Some(member)
+    }
+
+    fn is_final_of(&self, node: NodeId, member: Member) -> bool {
+        self.is_final && member == Member { node, incarnation: self.written_by }
+    }
+
+    /// Returns whether the partition is clean, and this file of `node` has its state.
+    fn is_clean_for(&self, node: NodeId, config: &Configuration) -> bool {
+        config.clean.is_some_and(|origin| self.has_state_of(node, origin))
     }
 
     /// Returns whether this file of `node` has every committed write of the logged namespaces.
@@ -134,6 +154,9 @@ pub struct RecoveryDecision {
     /// [`RECORDED_FLUSHES`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shortfall: Option<Shortfall>,
+    /// The new value of [`Configuration::clean`]. Always `None` below protocol level [`SAFE_DEFAULTS`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clean: Option<Member>,
 }
 
 /// The leader's record of when it first saw each partition as lost.
@@ -193,15 +216,22 @@ impl LostSince {
         self.since.retain(|number, _| lost.iter().any(|(lost, _)| lost == number));
 
         let has_flush_records = metadata.level >= RECORDED_FLUSHES && metadata.persists();
-        let has_log = metadata.has_write_log();
+        let tracks_writes = metadata.level >= SAFE_DEFAULTS && metadata.has_stop_namespace();
+        let modes = Modes {
+            has_log: metadata.has_write_log(),
+            is_all_logged: metadata.is_all_logged(),
+            saves_only_at_stop: metadata.saves_only_at_stop(),
+        };
+
         let mut recoveries = Vec::new();
         for (partition, config) in lost {
             let since = *self.since.entry(partition).or_insert(now);
             let is_over = now.saturating_sub(since) >= RECOVERY_DELAY;
             let found = found.get(&partition).map_or(&[][..], Vec::as_slice);
-            let evidence = Evidence { config, registry: &registry, found, responses: files, is_over, has_log };
+            let evidence = Evidence { config, registry: &registry, found, responses: files, is_over, modes };
             if let Some((from, shortfall)) = evidence.choose(has_flush_records) {
-                recoveries.push(RecoveryDecision { partition, version: config.version, from, shortfall });
+                let clean = from.filter(|_| tracks_writes).and_then(|(source, _)| evidence.origin_of(source));
+                recoveries.push(RecoveryDecision { partition, version: config.version, from, shortfall, clean });
             }
         }
 
@@ -216,6 +246,14 @@ type Found<'a> = (Member, &'a StoredPartition);
 /// The source of a recovery as in [`RecoveryDecision::from`], and the reason to report.
 type Choice = (Option<(DiskRecovery, u64)>, Option<Shortfall>);
 
+/// A summary of the namespaces' persistence modes. [`Metadata`] has a method for each field.
+#[derive(Clone, Copy)]
+struct Modes {
+    has_log: bool,
+    is_all_logged: bool,
+    saves_only_at_stop: bool,
+}
+
 /// Everything that the leader knows about one lost partition.
 struct Evidence<'a> {
     config: &'a Configuration,
@@ -224,7 +262,7 @@ struct Evidence<'a> {
     responses: &'a BTreeMap<Member, Vec<StoredPartition>>,
     /// Whether the partition has been lost for at least [`RECOVERY_DELAY`].
     is_over: bool,
-    has_log: bool,
+    modes: Modes,
 }
 
 impl Evidence<'_> {
@@ -248,17 +286,21 @@ impl Evidence<'_> {
             (file.term, file.seq, is_final, !file.is_empty, self.was_in_sync(member.node))
         };
         let complete = usable.iter().filter(|found| self.is_complete(**found)).min_by_key(|found| Reverse(rank(found)));
+        // A log is complete only for the logged namespaces. Another node may have saved the others at shutdown.
+        let has_every_key = complete
+            .is_some_and(|(member, file)| self.modes.is_all_logged || file.is_final_for(member.node, self.config));
         let complete = complete
             .map(|(member, file)| (Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)), None));
 
         let returned = self.config.in_sync.iter().filter(|member| self.has_responded(member.node)).count();
         let may_be_lossy = |file: &StoredPartition| file.seq == 0 && !file.is_empty;
-        let is_decisive = |found: &Found<'_>| {
-            is_final_of(&self.config.in_sync, *found)
-                && (!may_be_lossy(found.1) || returned == self.config.in_sync.len())
+        let is_decisive = |(from, file): &Found<'_>| {
+            let is_of_in_sync = self.config.in_sync.iter().any(|member| file.is_final_of(from.node, *member));
+            let is_current = is_of_in_sync || file.is_clean_for(from.node, self.config);
+            is_current && (!may_be_lossy(file) || returned == self.config.in_sync.len())
         };
         let is_first_enough = is_broken(Rule::AllLogsAreAwaited) || is_broken(Rule::LogsOfInSyncNodesDecide);
-        if (usable.iter().any(is_decisive) && !self.has_log) || (is_first_enough && complete.is_some()) {
+        if (usable.iter().any(is_decisive) && !self.modes.has_log) || (is_first_enough && complete.is_some()) {
             return complete;
         }
 
@@ -266,12 +308,19 @@ impl Evidence<'_> {
         let is_absent = |member: &Member| !self.has_responded(member.node);
         let is_early = self.config.up_to_date().any(is_absent) || self.config.replicas.iter().any(is_slow);
         let is_up_to_date = |node| self.config.up_to_date().any(|member| member.node == node);
-        let is_blocked = self.holders_of(FileState::Unreadable).any(is_up_to_date);
+        let is_blocked = self
+            .holders_of(FileState::Unreadable)
+            .any(|node| is_up_to_date(node) || self.config.may_be_complete_on(node));
         let is_folding = self.found.iter().any(|(member, file)| file.is_folding && is_up_to_date(member.node));
-        if self.has_log && self.is_over && complete.is_some() && !is_folding {
+        if self.modes.has_log && self.is_over && has_every_key && !is_folding {
             return complete;
         }
         if (is_early && !self.is_over) || (is_blocked && !is_broken(Rule::UnreadableFilesAreAwaited)) {
+            return None;
+        }
+
+        let is_awaited = |node: &NodeId| self.config.may_be_complete_on(*node) && !self.has_responded(*node);
+        if !has_every_key && self.config.replicas.iter().any(is_awaited) && !is_broken(Rule::CompleteCopiesAreAwaited) {
             return None;
         }
 
@@ -313,17 +362,34 @@ impl Evidence<'_> {
             return Some((Some((DiskRecovery { member, is_complete: false }, file.age_ms)), shortfall));
         }
 
-        if self.holders_of(FileState::Unreadable).next().is_some() && !is_broken(Rule::UnreadableFilesAreAwaited) {
+        let uses_older_files = !self.modes.saves_only_at_stop;
+        let has_unreadable_file = self.holders_of(FileState::Unreadable).next().is_some();
+        if uses_older_files && has_unreadable_file && !is_broken(Rule::UnreadableFilesAreAwaited) {
             return None;
         }
 
         let is_empty =
             newest.is_some_and(|(from, entry)| entry.state == FileState::Empty && self.was_in_sync(from.node));
-        let has_all_disks = self.config.replicas.iter().all(|node| self.has_responded(*node));
+        let has_all_disks = !uses_older_files || self.config.replicas.iter().all(|node| self.has_responded(*node));
         let may_give_up = has_all_disks || (is_empty && self.is_over) || is_broken(Rule::AllDisksAreAwaited);
         match has_flush_records {
             true => may_give_up.then_some((None, Some(if is_empty { Shortfall::Flushed } else { lacking }))),
             false => Some((None, None)),
+        }
+    }
+
+    /// Returns the process whose final state `source` is about to load. Returns `None` if the file may lack writes, or
+    /// if there are no keys to keep.
+    fn origin_of(&self, source: DiskRecovery) -> Option<Member> {
+        let node = source.member.node;
+        let is_loaded = |(from, file): &&Found<'_>| {
+            *from == source.member && self.is_usable((*from, file)) && file.is_final_for(node, self.config)
+        };
+        let (_, file) = self.found.iter().find(is_loaded).filter(|(_, file)| !file.is_empty)?;
+
+        match file.is_clean_for(node, self.config) {
+            true => self.config.clean,
+            false => Some(Member { node, incarnation: file.written_by }),
         }
     }
 
@@ -335,7 +401,8 @@ impl Evidence<'_> {
         let is_of_it = self.config.is_in_file_of(file.generation) && self.config.replicas.contains(&member.node);
         // A record that the partition was empty at shutdown counts only if its writer has every acknowledged write.
         // Otherwise the partition may have received writes later.
-        let is_loadable = file.state == FileState::Intact && (!file.is_empty || self.is_complete((member, file)));
+        let must_be_complete = file.is_empty || self.modes.saves_only_at_stop;
+        let is_loadable = file.state == FileState::Intact && (!must_be_complete || self.is_complete((member, file)));
         is_of_it && is_loadable && self.registry.is_alive(member)
     }
 
@@ -354,342 +421,5 @@ impl Evidence<'_> {
     }
 }
 
-/// Returns whether `file` was written at shutdown by one of `members`.
-fn is_final_of(members: &[Member], (from, file): Found<'_>) -> bool {
-    file.is_final && members.contains(&Member { node: from.node, incarnation: file.written_by })
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::metadata::tests::{cluster, node};
-    use dcache_protocol::namespace::DEFAULT;
-    use dcache_protocol::persist::Persist;
-    use dcache_protocol::{NamespaceSpec, NodeRecord};
-
-    /// Returns metadata in which all nodes were killed at once. Nodes 1 and 2 were in sync for partition 0, and node 3
-    /// was behind. The nodes in `back` have restarted, with their incarnation increased by 10.
-    fn killed(back: &[u64]) -> Metadata {
-        let mut metadata = cluster(3);
-        let mut spec = metadata.namespaces[DEFAULT].clone();
-        spec.persist = Some(Persist::Stop);
-        metadata.apply(&Command::SetNamespace { spec: Box::new(spec) }, 0).expect("the spec changed");
-        let members: Vec<Member> =
-            metadata.nodes.values().map(|node| Member { node: node.id, incarnation: node.incarnation }).collect();
-        let partition = &mut metadata.table[0];
-        partition.replicas = members.iter().map(|member| member.node).collect();
-        (partition.primary, partition.in_sync) = (Some(members[0]), members[..2].to_vec());
-        metadata.apply(&Command::ExpireAll { members }, 0).expect("the nodes were up");
-        for id in back {
-            let mut record = node(*id, 0);
-            record.incarnation = Incarnation(metadata.nodes[&NodeId(*id)].incarnation.0 + 10);
-            metadata.apply(&Command::Register { node: record }, 0).expect("the node restarted");
-        }
-        metadata
-    }
-
-    fn process(metadata: &Metadata, id: u64) -> Member {
-        Member { node: NodeId(id), incarnation: metadata.nodes[&NodeId(id)].incarnation }
-    }
-
-    /// Builds the nodes' responses. `of` gives each node's file as `(is_final, seq)`, written by its previous process,
-    /// or `None` if it has no file.
-    fn files(metadata: &Metadata, of: &[(u64, Option<(bool, u64)>)]) -> BTreeMap<Member, Vec<StoredPartition>> {
-        let file = |id: u64, (is_final, seq): (bool, u64)| StoredPartition {
-            partition: PartitionId(0),
-            generation: metadata.table[0].generation,
-            term: 1,
-            seq,
-            written_by: Incarnation(process(metadata, id).incarnation.0 - 10),
-            is_final,
-            is_empty: false,
-            age_ms: 5,
-            ..StoredPartition::default()
-        };
-        of.iter()
-            .map(|(id, one)| (process(metadata, *id), one.map(|one| file(*id, one)).into_iter().collect()))
-            .collect()
-    }
-
-    fn decided(metadata: &Metadata, after: u64, of: &[(u64, Option<(bool, u64)>)]) -> Option<Option<(NodeId, bool)>> {
-        let (mut waiting, files) = (LostSince::default(), files(metadata, of));
-        waiting.step(Duration::ZERO, metadata, &BTreeMap::new());
-        match waiting.step(Duration::from_secs(after), metadata, &files)? {
-            Command::RecoverFromDisk { recoveries } => {
-                recoveries.into_iter().find(|recovery| recovery.partition == PartitionId(0)).map(|recovery| {
-                    recovery.from.map(|(disk_recovery, _)| (disk_recovery.member.node, disk_recovery.is_complete))
-                })
-            }
-            other => panic!("{other:?}"),
-        }
-    }
-
-    /// Returns the command for partition 0, given each node's entry as `(state, seq)`.
-    fn command(metadata: &Metadata, after: u64, of: &[(u64, Option<(FileState, u64)>)]) -> Option<Command> {
-        let periodic: Vec<_> = of.iter().map(|(id, entry)| (*id, entry.map(|(_, seq)| (false, seq)))).collect();
-        let (mut waiting, mut stored) = (LostSince::default(), files(metadata, &periodic));
-        for (entries, (_, entry)) in stored.values_mut().zip(of) {
-            if let Some((state, _)) = *entry {
-                (entries[0].state, entries[0].is_empty) = (state, state != FileState::Intact);
-            }
-        }
-        waiting.step(Duration::ZERO, metadata, &BTreeMap::new());
-        let Command::RecoverFromDisk { mut recoveries } =
-            waiting.step(Duration::from_secs(after), metadata, &stored)?
-        else {
-            return None;
-        };
-        recoveries.retain(|recovery| recovery.partition == PartitionId(0));
-        (!recoveries.is_empty()).then_some(Command::RecoverFromDisk { recoveries })
-    }
-
-    /// Returns the node that loads partition 0, `Some(None)` if it restarts empty, or `None` if it waits.
-    fn source(metadata: &Metadata, after: u64, of: &[(u64, Option<(FileState, u64)>)]) -> Option<Option<NodeId>> {
-        let Command::RecoverFromDisk { recoveries } = command(metadata, after, of)? else { return None };
-        Some(recoveries[0].from.map(|(source, _)| source.member.node))
-    }
-
-    #[test]
-    fn slow_fold_is_awaited_unlike_a_damaged_log() {
-        let mut metadata = killed(&[1, 2, 3]);
-        let spec = NamespaceSpec { persist: Some(Persist::Log), ..metadata.namespaces[DEFAULT].clone() };
-        metadata.apply(&Command::SetNamespace { spec: Box::new(spec) }, 0).expect("the spec changed");
-
-        for is_folding in [true, false] {
-            let mut stored = files(&metadata, &[(1, Some((false, 0))), (2, Some((false, 5))), (3, None)]);
-            let mut entries = stored.values_mut().flatten();
-
-            let primary = entries.next().expect("node 1 has an entry");
-            *primary = StoredPartition { state: FileState::Unreadable, is_folding, ..StoredPartition::default() };
-            let replica = entries.next().expect("node 2 has an entry");
-            replica.logged_by = vec![replica.written_by];
-
-            let mut waiting = LostSince::default();
-            waiting.step(Duration::ZERO, &metadata, &BTreeMap::new());
-            let recoveries = match waiting.step(2 * RECOVERY_DELAY, &metadata, &stored) {
-                Some(Command::RecoverFromDisk { recoveries }) => recoveries,
-                _ => Vec::new(),
-            };
-
-            assert_eq!(recoveries.iter().any(|recovery| recovery.partition == PartitionId(0)), !is_folding);
-        }
-    }
-
-    #[test]
-    fn missing_or_damaged_files_do_not_hide_others() {
-        let (metadata, intact) = (killed(&[1, 2, 3]), Some((FileState::Intact, 5)));
-        for lost in [None, Some((FileState::Damaged, 0))] {
-            assert_eq!(source(&metadata, 1, &[(1, lost), (2, lost), (3, intact)]), Some(Some(NodeId(3))));
-        }
-    }
-
-    #[test]
-    fn lossy_file_is_the_last_complete_choice() {
-        let (lossy, full) = (Some((true, 0)), Some((true, 5)));
-        let from = |node| Some(Some((NodeId(node), true)));
-
-        let one_absent = killed(&[1, 3]);
-        assert_eq!(decided(&one_absent, 1, &[(1, lossy), (3, None)]), None);
-        assert_eq!(decided(&one_absent, 60, &[(1, lossy), (3, None)]), from(1));
-
-        let all = killed(&[1, 2, 3]);
-        assert_eq!(decided(&all, 1, &[(1, lossy), (2, full), (3, None)]), from(2));
-        assert_eq!(decided(&all, 1, &[(1, lossy), (2, None), (3, full)]), from(1));
-    }
-
-    #[test]
-    fn departed_member_is_awaited_and_complete() {
-        let departed = |back: &[u64]| {
-            let mut metadata = killed(back);
-            let partition = &mut metadata.table[0];
-            partition.departed = partition.in_sync.split_off(1);
-            metadata
-        };
-        let (periodic, last) = (Some((false, 9)), Some((true, 5)));
-        assert_eq!(decided(&departed(&[1, 3]), 1, &[(1, periodic), (3, None)]), None);
-        let all = departed(&[1, 2, 3]);
-        assert_eq!(decided(&all, 1, &[(1, periodic), (2, last), (3, None)]), Some(Some((NodeId(2), true))));
-        assert_eq!(decided(&all, 1, &[(1, last), (2, last), (3, None)]), Some(Some((NodeId(1), true))));
-
-        let later = Some((true, 6));
-        assert_eq!(decided(&all, 1, &[(1, last), (2, later), (3, None)]), Some(Some((NodeId(2), true))));
-    }
-
-    #[test]
-    fn unreadable_file_is_awaited_indefinitely() {
-        let metadata = killed(&[1, 2, 3]);
-        let (unreadable, intact) = (Some((FileState::Unreadable, 0)), Some((FileState::Intact, 5)));
-        assert_eq!(source(&metadata, 9999, &[(1, unreadable), (2, None), (3, intact)]), None);
-        assert_eq!(source(&metadata, 9999, &[(1, None), (2, None), (3, unreadable)]), None);
-        let behind = [(1, intact), (2, None), (3, unreadable)];
-        assert_eq!(source(&metadata, 1, &behind), Some(Some(NodeId(1))), "node 3 was not in sync");
-    }
-
-    #[test]
-    fn live_node_is_awaited_until_it_responds() {
-        let (metadata, of) = (killed(&[1, 2, 3]), [(1, Some((FileState::Intact, 5))), (2, None)]);
-        assert_eq!([59, 60].map(|after| source(&metadata, after, &of)), [None, Some(Some(NodeId(1)))]);
-    }
-
-    #[test]
-    fn empty_restart_waits_for_every_disk() {
-        let (some, all) = (killed(&[1, 2]), killed(&[1, 2, 3]));
-        assert_eq!(source(&some, 9999, &[(1, None), (2, None)]), None, "node 3 may have a file");
-        assert_eq!(source(&some, 9999, &[(1, Some((FileState::Refilled, 5))), (2, None)]), None);
-        let empty = [(1, Some((FileState::Empty, 5))), (2, None)];
-        assert_eq!([59, 60].map(|after| source(&some, after, &empty)), [None, Some(None)]);
-        assert_eq!(source(&all, 1, &[(1, None), (2, None), (3, None)]), Some(None));
-    }
-
-    #[test]
-    fn events_name_the_cause_of_an_empty_restart() {
-        for (entry, expected) in [
-            (None, "no node has them on disk"),
-            (Some((FileState::Damaged, 0)), "their files are damaged"),
-            (Some((FileState::Empty, 5)), "flushed or empty"),
-        ] {
-            let mut metadata = killed(&[1, 2, 3]);
-            let command = command(&metadata, 1, &[(1, entry), (2, None), (3, None)]).expect("all nodes are back");
-            metadata.apply(&command, 0).expect("the partition is lost");
-            let message = metadata.events.after(0).last().expect("an event").message();
-            assert!(message.contains(expected), "{message}");
-        }
-    }
-
-    #[test]
-    fn files_outlive_the_last_in_sync_node() {
-        let replace = Command::Register { node: NodeRecord { id: NodeId(9), ..node(2, 7) } };
-        for removal in [replace, Command::RemoveNode { node: NodeId(2), loses: true }] {
-            let mut metadata = killed(&[1, 3]);
-            metadata.table[0].in_sync.retain(|member| member.node == NodeId(2));
-            let generation = metadata.table[0].generation;
-            metadata.apply(&removal, 0).expect("node 2 is down");
-            assert_eq!((metadata.table[0].primary, metadata.table[0].generation), (None, generation));
-            metadata.table[0].check().expect("sound");
-            let of = [(1, Some((FileState::Intact, 5))), (3, None)];
-            assert_eq!(source(&metadata, 60, &of), Some(Some(NodeId(1))));
-        }
-    }
-
-    #[test]
-    fn newest_file_wins_once_in_sync_nodes_return() {
-        let (all, some) = (killed(&[1, 2, 3]), killed(&[1, 3]));
-        let of = [(1, Some((false, 7))), (2, Some((false, 9))), (3, Some((false, 5)))];
-        assert_eq!(decided(&all, 1, &of), Some(Some((NodeId(2), false))));
-        assert_eq!(decided(&all, 1, &[of[0], of[1], (3, Some((false, 10)))]), Some(Some((NodeId(3), false))));
-        let missing = [(1, Some((false, 7))), (3, None)];
-        assert_eq!(decided(&some, 59, &missing), None, "node 2 may have a newer file");
-        assert_eq!(decided(&some, 60, &missing), Some(Some((NodeId(1), false))));
-    }
-
-    #[test]
-    fn partition_is_unserved_until_its_file_is_loaded() {
-        let unserved = |metadata: &Metadata, id| {
-            let Unserved { reading, waiting } = Unserved::of(metadata, process(metadata, id));
-            (reading, waiting)
-        };
-        let mut metadata = killed(&[1, 2]);
-        metadata.table = std::iter::once(metadata.table[0].clone()).collect();
-        assert_eq!(
-            [1, 2, 3].map(|id| unserved(&metadata, id)),
-            [(0, 1), (0, 0), (0, 0)],
-            "no reader has been chosen yet"
-        );
-        let files = files(&metadata, &[(1, Some((false, 7))), (2, Some((false, 9)))]);
-        let command = LostSince::default().step(Duration::ZERO, &metadata, &files).expect("all in-sync nodes are back");
-        metadata.apply(&command, 0).expect("the partition is lost");
-        assert_eq!([1, 2, 3].map(|id| unserved(&metadata, id)), [(0, 1), (1, 0), (0, 0)], "node 2 reads");
-        let (reader, version) = (process(&metadata, 2), metadata.table[0].version);
-        let changes = vec![(PartitionId(0), version, crate::failover::Change::RecoverFromDisk)];
-        metadata.apply(&Command::Change { from: reader, changes }, 0).expect("the file was loaded");
-        assert_eq!([1, 2, 3].map(|id| unserved(&metadata, id)), [(0, 0); 3]);
-    }
-
-    #[test]
-    fn complete_file_is_used_without_waiting() {
-        let metadata = killed(&[2, 3]);
-        assert_eq!(decided(&metadata, 1, &[(2, Some((true, 3))), (3, None)]), Some(Some((NodeId(2), true))));
-        let behind = [(2, None), (3, Some((true, 99)))];
-        assert_eq!(decided(&metadata, 1, &behind), None, "node 3 may lack writes");
-    }
-
-    #[test]
-    fn flushed_data_is_not_recovered() {
-        let mut metadata = killed(&[1, 2, 3]);
-        for (flushed_at, expected) in [(100, None), (99, None), (98, Some(NodeId(3)))] {
-            let of = [(1, Some((FileState::Empty, flushed_at))), (2, None), (3, Some((FileState::Intact, 99)))];
-            assert_eq!(source(&metadata, 1, &of), Some(expected), "flushed at {flushed_at}");
-        }
-        // Nodes of older releases do not record flushes, so a missing file counts as a flush.
-        metadata.level = RECORDED_FLUSHES - 1;
-        assert_eq!(decided(&metadata, 1, &[(1, None), (2, None), (3, Some((true, 99)))]), Some(None));
-        let last = killed(&[3]);
-        assert_eq!(decided(&last, 59, &[(3, Some((true, 99)))]), None);
-        assert_eq!(decided(&last, 60, &[(3, Some((true, 99)))]), Some(Some((NodeId(3), false))));
-    }
-
-    #[test]
-    fn empty_marker_counts_only_if_complete() {
-        let metadata = killed(&[1, 2]);
-        let mut stored = files(&metadata, &[(1, Some((true, 7))), (2, Some((false, 5)))]);
-        let empty = stored.get_mut(&process(&metadata, 1)).expect("the node responded");
-        empty[0].is_empty = true;
-        let decided = |stored: &BTreeMap<Member, Vec<StoredPartition>>| {
-            let command = LostSince::default().step(Duration::ZERO, &metadata, stored);
-            let Some(Command::RecoverFromDisk { recoveries }) = command else { panic!("{command:?}") };
-            recoveries[0].from.map(|(disk_recovery, _)| (disk_recovery.member.node, disk_recovery.is_complete))
-        };
-        assert_eq!(decided(&stored), Some((NodeId(1), true)));
-        stored.get_mut(&process(&metadata, 1)).expect("the node responded")[0].written_by = Incarnation(99);
-        assert_eq!(decided(&stored), Some((NodeId(2), false)), "the partition received writes later");
-    }
-
-    #[test]
-    fn returning_in_sync_node_cancels_disk_recovery() {
-        let mut metadata = killed(&[3]);
-        let (mut waiting, files) = (LostSince::default(), files(&metadata, &[(3, Some((false, 5)))]));
-        waiting.step(Duration::ZERO, &metadata, &BTreeMap::new());
-        let command = waiting.step(RECOVERY_DELAY, &metadata, &files).expect("no other node returned");
-        metadata.apply(&command, 0).expect("the partition is lost");
-        let (reader, cut_off) = (process(&metadata, 3), process(&metadata, 1));
-        assert_eq!(metadata.table[0].disk_recovery, Some(DiskRecovery { member: reader, is_complete: false }));
-        let mut record = node(1, 0);
-        record.incarnation = cut_off.incarnation;
-        metadata.apply(&Command::Register { node: record }, 0).expect("the node was down");
-        let config = &metadata.table[0];
-        assert_eq!((config.primary, config.disk_recovery), (Some(cut_off), None));
-        let change = crate::failover::Change::RecoverFromDisk;
-        let ended = Command::Change { from: reader, changes: vec![(PartitionId(0), config.version, change)] };
-        assert!(metadata.apply(&ended, 0).is_err());
-    }
-
-    #[test]
-    fn reader_is_replaced_only_if_it_fails() {
-        let mut metadata = killed(&[1, 2]);
-        let of = [(1, Some((false, 7))), (2, Some((false, 9)))];
-        let command = LostSince::default().step(Duration::ZERO, &metadata, &files(&metadata, &of)).expect("decided");
-        metadata.apply(&command, 0).expect("the partition is lost");
-        assert_eq!(decided(&metadata, 1, &of), None, "node 2 reads");
-        assert_eq!(decided(&metadata, 1, &[of[0], (2, None)]), Some(Some((NodeId(1), false))));
-        let (reader, version) = (process(&metadata, 2), metadata.table[0].version);
-        let generation = metadata.table[0].generation;
-        let change = crate::failover::Change::RecoverFromDisk;
-        let ended = |from| Command::Change { from, changes: vec![(PartitionId(0), version, change)] };
-        assert!(metadata.apply(&ended(process(&metadata, 1)), 0).is_err(), "another node was chosen as the reader");
-        metadata.apply(&ended(reader), 0).expect("the file was loaded");
-        let config = &metadata.table[0];
-        assert_eq!((config.primary, config.generation, config.disk_recovery), (Some(reader), generation + 1, None));
-        assert_eq!(config.in_sync, [reader]);
-        // The node is killed again before it writes a new file, so the file that it loaded is still usable.
-        let older = files(&metadata, &[(2, Some((false, 9)))]).into_values().next().expect("the node responded");
-        metadata.apply(&Command::ExpireAll { members: vec![reader] }, 0).expect("the node was up");
-        let mut again = node(2, 0);
-        again.incarnation = Incarnation(reader.incarnation.0 + 10);
-        metadata.apply(&Command::Register { node: again }, 0).expect("the node restarted");
-        let file = StoredPartition { generation, ..older[0].clone() };
-        let stored = [(process(&metadata, 1), Vec::new()), (process(&metadata, 2), vec![file])].into();
-        let command = LostSince::default().step(Duration::ZERO, &metadata, &stored);
-        let Some(Command::RecoverFromDisk { recoveries }) = command else { panic!("{command:?}") };
-        assert!(recoveries[0].from.is_some());
-    }
-}
+mod tests;

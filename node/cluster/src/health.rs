@@ -31,6 +31,8 @@ pub struct ClusterSnapshot<'a> {
     pub unowned: &'a [SlotRange],
     /// The replication state of the partitions.
     pub replicas: ReplicaHealth,
+    /// The result of [`awaited_nodes`].
+    pub awaited: &'a [&'a str],
     /// The operation in progress, if any.
     pub operation: Option<&'a OperationBrief>,
     /// The findings of [`check_metadata`].
@@ -76,13 +78,20 @@ impl ReplicaHealth {
     }
 
     /// Returns the replication findings. `all_up` is true if every node is serving, which changes the hint.
-    fn findings(self, all_up: bool) -> impl Iterator<Item = Finding> {
+    fn findings(self, all_up: bool, awaited: &[&str]) -> impl Iterator<Item = Finding> {
         let finding = |check, message, hint: &str| finding(check, None, message, Some(hint.into()));
         let waiting = (self.waiting > 0).then(|| {
-            let message = format!(
-                "{} unavailable until an in-sync node returns",
-                counted_as(self.waiting, "partition is", "partitions are")
-            );
+            let partitions = counted_as(self.waiting, "partition is", "partitions are");
+            if let Some(first) = awaited.first() {
+                let message = format!("{partitions} unavailable, waiting for {}", awaited.join(", "));
+                let hint = format!(
+                    "restart the nodes that are down, using their existing data directories; to give up the keys \
+                     that only one of them has: dcache cluster forget {first}"
+                );
+                return finding("COPY-01", message, &hint);
+            }
+
+            let message = format!("{partitions} unavailable until an in-sync node returns");
             let hint = match all_up {
                 true => {
                     "all nodes are running; see whether they are loading or cannot read their files: dcache node show"
@@ -109,6 +118,14 @@ impl ReplicaHealth {
     }
 }
 
+/// Returns the sorted names of the nodes that are down, and for which unavailable partitions wait.
+pub fn awaited_nodes(metadata: &Metadata) -> Vec<&str> {
+    let awaited = metadata.table.iter().flat_map(|config| metadata.awaited_by(config));
+    let names: BTreeSet<&str> = awaited.map(|node| node.name.as_str()).collect();
+
+    names.into_iter().collect()
+}
+
 /// Runs the checks that need the metadata: zones, namespace settings, scheduled snapshots and sources.
 pub fn check_metadata(metadata: &Metadata, nodes: &[NodeStatus], unix_ms: u64) -> Vec<Finding> {
     let mut findings = layout::findings(metadata, nodes);
@@ -131,7 +148,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     if !snapshot.unowned.is_empty() {
         findings.push(finding("SLOT-01", None, format!("slots {} have no owner", list(snapshot.unowned)), None));
     }
-    findings.extend(snapshot.replicas.findings(snapshot.nodes.iter().all(NodeStatus::serves)));
+    findings.extend(snapshot.replicas.findings(snapshot.nodes.iter().all(NodeStatus::serves), snapshot.awaited));
     findings.extend(metadata(snapshot));
 
     // A running snapshot is not reported, because it changes nothing and may be scheduled every few hours.
@@ -366,6 +383,7 @@ pub(crate) mod tests {
             voters_gone: 0,
             unowned: &[],
             replicas: ReplicaHealth::default(),
+            awaited: &[],
             operation: None,
             metadata_findings: &[],
         }

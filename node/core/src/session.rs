@@ -428,6 +428,9 @@ impl Session {
                 if span.since.saturating_sub(since) < timeout {
                     cursor.consumed -= parsed.bytes();
                     self.batch.put_back();
+
+                    // A pipeline would otherwise pause once for each clean partition. The refusal is expected.
+                    let _ = self.node.replication().require_dirty_slots(common.view, self.batch.slots_to_write());
                     cursor.stalls = true;
                     return Some(Step::Pause);
                 }

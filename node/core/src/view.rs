@@ -30,7 +30,7 @@ use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins};
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{
-    Epoch, Incarnation, NamespaceSpec, NodeId, NodeState, PartitionId, SLOTS, Slot, SlotRange, slot_in,
+    Epoch, Incarnation, NamespaceSpec, NodeId, NodeRecord, NodeState, PartitionId, SLOTS, Slot, SlotRange, slot_in,
 };
 use failovers::Failovers;
 use log_changes::may_hide_unlogged_keys;
@@ -405,10 +405,8 @@ impl View {
     /// Returns the part of a client's context that other nodes need and can parse.
     #[inline]
     pub(crate) fn forwardable(&self, context: RequestContext) -> RequestContext {
-        // Only a fill guard uses the host, so other requests are shorter without it.
-        let host = if self.namespaces.has_fills() { context.host } else { 0 };
         let no_touch = context.no_touch && self.level >= FORWARDED_NO_TOUCH;
-        RequestContext { host, no_touch, ..context }
+        RequestContext { no_touch, ..context }
     }
 
     /// Returns this node, or `None` if it is not in the metadata.
@@ -464,8 +462,15 @@ impl View {
     pub(crate) fn why_unavailable(&self, node: &ViewNode) -> String {
         let name = &node.name;
 
+        let waiting = self.metadata.table.iter().filter(|it| it.primary.is_none() && it.holder() == Some(node.id));
+        let mut awaited = waiting.flat_map(|config| self.metadata.awaited_by(config));
+
         if node.id == self.me && self.has_unreadable_files.load(Acquire) {
             format!("node {name} cannot read its persisted files (run dcache doctor)")
+        } else if let Some(NodeRecord { name, .. }) = awaited.next() {
+            format!(
+                "node {name} is down (start it, or give up the keys that only it has: dcache cluster forget {name})"
+            )
         } else if node.is_up {
             format!("node {name} does not serve all its slots yet")
         } else {

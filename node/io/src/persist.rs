@@ -67,6 +67,7 @@ use journal::{Journal, StoreHook};
 use last::{Last, LastPartition};
 use parking_lot::Mutex;
 use rules::DiskRules;
+use standalone::UnservedList;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -121,6 +122,9 @@ pub struct Store {
     is_load_only: AtomicBool,
     /// Whether the last attempt to renumber the files after a split has failed.
     is_split_failing: AtomicBool,
+    /// Whether the last attempt to write the files that were due has failed.
+    is_save_failing: AtomicBool,
+    unserved: UnservedList,
     /// Held while a partition file is written.
     writing: Mutex<WrittenFiles>,
     /// The corrupt files whose keys may still turn out to be lost.
@@ -214,6 +218,8 @@ impl Store {
             was_standalone: AtomicBool::new(false),
             is_load_only: AtomicBool::new(false),
             is_split_failing: AtomicBool::new(false),
+            is_save_failing: AtomicBool::new(false),
+            unserved: UnservedList::default(),
             writing: Mutex::default(),
             damaged: Mutex::default(),
         });
@@ -261,6 +267,7 @@ impl Store {
                     state: FileState::Intact,
                     logged_by: known.head.log.map(|link| link.complete_for).unwrap_or_default(),
                     is_folding: false,
+                    copy_of: known.head.copy_of,
                 };
                 (file.partition, file)
             })
@@ -282,6 +289,7 @@ impl Store {
                     age_ms: now_ms.saturating_sub(last.written_unix_ms),
                     state: FileState::Intact,
                     is_partly_flushed: false,
+                    copy_of: stored.get(&partition).and_then(|file| file.copy_of),
                     logged_by: stored.remove(&partition).map(|file| file.logged_by).unwrap_or_default(),
                     is_folding: false,
                 };
@@ -295,6 +303,7 @@ impl Store {
     /// Returns a command to propose if partitions have been loaded and are ready to be served.
     pub fn step(&self, metadata: &Metadata) -> Option<Command> {
         self.retry_unreadable();
+        self.core.replication().disk_writes.set_optional(self.has_nothing_to_reload(metadata));
 
         let mut command = None;
         if self.is_registered(metadata) && self.follow_split(metadata).is_ok() && self.fold_log(metadata) {
@@ -311,6 +320,7 @@ impl Store {
                 // Writing files would delay the recovered partitions.
                 if command.is_none() {
                     self.write_due(metadata);
+                    self.dir.encrypt_kept();
                 }
             }
         }
@@ -343,6 +353,11 @@ impl Store {
             return None;
         }
         Some(Command::Change { from: me, changes })
+    }
+
+    /// Returns the number of bytes of keys that this process has saved.
+    pub fn bytes_written(&self) -> u64 {
+        self.counts.bytes_written.load(Relaxed)
     }
 
     /// Returns statistics on the partition files and on disk I/O.

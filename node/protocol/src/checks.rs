@@ -61,8 +61,8 @@ pub const CHECKS: &[Check] = &[
         level: Critical,
         finds: "partitions have no in-sync node that is up",
         why: "requests for their keys fail",
-        runbook: "Restart the nodes that are down, with their data directories. If they are lost permanently, \
-                  forget them and restore a snapshot.",
+        runbook: "Restart the nodes that the finding names, with their data directories. The wait has no time limit. \
+                  If a node is lost permanently, give it up with `dcache cluster forget` and restore a snapshot.",
     },
     Check {
         id: "COPY-02",

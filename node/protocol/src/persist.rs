@@ -12,7 +12,7 @@ pub enum Persist {
     /// Keys are never written to disk.
     #[default]
     Off,
-    /// Keys are written to disk on graceful shutdown.
+    /// Keys are written to disk on graceful shutdown. A file is valid until its partition accepts a write.
     Stop,
     /// Keys are written on graceful shutdown, and whenever the newest file is older than this many milliseconds.
     Every(u64),
@@ -25,7 +25,7 @@ const INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 24 * 60 * 
 
 impl Persist {
     /// The mode of a new node or cluster.
-    pub const INITIAL: Option<Persist> = None;
+    pub const INITIAL: Option<Persist> = Some(Persist::Stop);
 
     /// Returns the persistence interval in milliseconds, or `None` if keys are not written periodically.
     pub fn every_ms(self) -> Option<u64> {

@@ -177,7 +177,7 @@ pub struct Config {
     /// The OpenTelemetry collector that receives metrics and spans, if any.
     pub otlp: Option<OtlpEndpoint>,
     /// Timeout for writing keys to disk at shutdown.
-    pub persist_within: Duration,
+    pub persist_within: Option<Duration>,
     /// Sources of the keys for encryption at rest: the current key, then any previous keys.
     pub persist_keys: Vec<KeySource>,
     /// TLS settings of the client-facing listeners, or `None` if TLS is disabled on all of them.
@@ -185,9 +185,6 @@ pub struct Config {
     /// Problems that do not prevent the node from running. See `cluster/warnings.rs` for how they are reported.
     pub warnings: Vec<String>,
 }
-
-/// Default timeout for writing keys to disk at shutdown.
-const PERSIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Smallest memory limit that a node accepts.
 pub const MEMORY_BYTES_MIN: u64 = 1 << 20;
@@ -503,9 +500,9 @@ fn resolve_data_dir(given: Option<&PathBuf>, name: &str) -> Result<PathBuf, Conf
     Ok(base.join("dcache").join(name))
 }
 
-fn persist_timeout(given: Option<&str>) -> Result<Duration, ConfigError> {
-    let Some(text) = given else { return Ok(PERSIST_TIMEOUT) };
-    parse_duration_ms(text).map(Duration::from_millis).map_err(|why| {
+fn persist_timeout(given: Option<&str>) -> Result<Option<Duration>, ConfigError> {
+    let Some(text) = given else { return Ok(None) };
+    parse_duration_ms(text).map(Duration::from_millis).map(Some).map_err(|why| {
         ConfigError::usage(format!("invalid duration {text:?} for --persist-timeout"))
             .why(why)
             .hint("for example: --persist-timeout 30s")

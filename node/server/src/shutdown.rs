@@ -10,6 +10,7 @@ use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::state::StopPhase;
 use dcache_node_io::telemetry;
 use dcache_protocol::NodeId;
+use std::convert::Infallible;
 use std::io::IsTerminal;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -29,6 +30,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time allowed for the rest of a graceful shutdown: ending rounds, sending final replies, flushing logs and joining
 /// threads.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time for which systemd waits for a final save that makes no progress, unless `--persist-timeout` is set.
+const SAVE_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Interval between checks of the final save's progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The time limit of a final save that has none.
+const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// The node's signal handlers.
 ///
@@ -115,7 +125,7 @@ pub async fn wait_and_stop(
     cluster: &Arc<Cluster>,
     threads: Vec<JoinHandle<()>>,
     finish_dump: Option<impl FnOnce() -> std::io::Result<()> + Send + 'static>,
-    persist_within: Duration,
+    persist_within: Option<Duration>,
     begun: Instant,
 ) -> (Option<ShutdownReason>, std::io::Result<()>) {
     let mut parts = cluster.shutdown_reason.subscribe();
@@ -127,7 +137,7 @@ pub async fn wait_and_stop(
         never = cluster.log_readiness(begun) => match never {},
     };
 
-    let timeout = LEAVE_TIMEOUT + persist_within + SHUTDOWN_TIMEOUT;
+    let timeout = LEAVE_TIMEOUT + persist_within.unwrap_or(SAVE_STALL_TIMEOUT) + SHUTDOWN_TIMEOUT;
     match &shutdown_reason {
         Some(ShutdownReason::Restart) => systemd::restarting(timeout),
         _ => systemd::stopping(timeout),
@@ -173,18 +183,33 @@ pub async fn wait_and_stop(
         }
 
         let dumped = finish_dump.map_or(Ok(()), |finish| finish());
-        last.shared.store.write_last(&last.metadata(), persist_within).and(dumped)
+        last.shared.store.write_last(&last.metadata(), persist_within.unwrap_or(UNLIMITED)).and(dumped)
     });
 
     let saved = tokio::select! {
         joined = ended => joined.unwrap_or_else(|error| Err(error.into())),
         () = signals.until_forced() => force(),
+        never = report_progress(cluster) => match never {},
     };
     if let Err(error) = &saved {
         tracing::error!("cannot save all keys: {error}");
     }
 
     (shutdown_reason, saved)
+}
+
+/// Keeps systemd from killing the process while its final save makes progress.
+async fn report_progress(cluster: &Cluster) -> Infallible {
+    let mut reported = cluster.shared.store.bytes_written();
+
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+
+        let written = cluster.shared.store.bytes_written();
+        if std::mem::replace(&mut reported, written) != written {
+            systemd::extend(SAVE_STALL_TIMEOUT);
+        }
+    }
 }
 
 /// Waits for a stop signal. On a node with a Redis configuration, the signal acts like `SHUTDOWN` instead.

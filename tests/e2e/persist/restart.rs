@@ -1,6 +1,7 @@
 //! Persistence: which keys are restored after one node or all nodes are stopped or killed, and which must not come
 //! back.
 
+mod defaults;
 mod every_write;
 mod faulty_disks;
 mod retention;
@@ -96,6 +97,7 @@ fn keys_in(file: &Path, prefix: &str, value: &str) -> usize {
 fn restart_restores_only_persisted_namespaces() {
     let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "off", "--yes"]);
     node.ok(&home, &["namespace", "set", "carts", "--prefix", "cart:", "--persist", "stop"]);
     node.ok(&home, &["namespace", "set", "strong", "--prefix", "s:", "--consistency", "strong", "--persist", "stop"]);
     for prefix in ["cart:", "s:", "other:"] {
@@ -130,17 +132,14 @@ fn restart_restores_only_persisted_namespaces() {
     assert_eq!(client.request(&["SELECT", "3"]), "+OK\r\n");
     assert_eq!(client.request(&["LRANGE", "cart:list", "0", "-1"]), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
 
-    // The files date from the last shutdown. After a kill, a strong namespace must not serve those older values.
-    fill(&node.gateway, "s:", "newer");
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
-    assert_eq!((served(&node.gateway, "cart:"), served(&node.gateway, "s:")), (key_count(), 0));
+    assert_eq!(["cart:", "s:"].map(|prefix| served(&node.gateway, prefix)), [key_count(); 2]);
 
     assert_eq!(RespClient::connect(&node.gateway).request(&["FLUSHALL"]), "+OK\r\n");
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
     assert_eq!(served(&node.gateway, "cart:"), 0);
-    node.ok(&home, &["namespace", "set", "carts", "--persist", "off"]);
 }
 
 #[test]
@@ -169,6 +168,9 @@ fn periodic_persistence_runs_while_serving_clients() {
     node = node.again(&home, binary());
     assert_eq!((served(&node.gateway, "a:"), served(&node.gateway, NOT_PERSISTED)), (key_count(), 0));
     assert_eq!(RespClient::connect(&node.gateway).request(&["GET", "a:7"]), "$4\r\nlast\r\n");
+
+    let events = node.ok(&home, &["events"]);
+    assert!(events.text().contains("from disk, with data up to"), "{events:?}");
 }
 
 /// The keys of one partition are rewritten in order, round after round. The restored state must be a prefix of one
@@ -410,28 +412,26 @@ fn node_behind_the_log_receives_only_differences() {
 }
 
 #[test]
-fn cluster_crash_restores_eventual_but_not_strong_keys() {
+fn cluster_crash_returns_to_the_last_save() {
     const VALUE: &str = "of-a-client";
     let home = Home::for_failover();
     let mut nodes = trio(&home);
-    fill(&nodes[0].gateway, "s:", "v");
+    fill(&nodes[0].gateway, "s:", VALUE);
     fill(&nodes[0].gateway, "e:", VALUE);
     let written = || {
         let all = ["n1", "n2", "n3"].map(|name| files(&home, name)).concat();
         // Each key is written by its primary and by its replica.
-        (all.iter().map(|file| keys_in(file, "e:", VALUE)).sum::<usize>() >= 2 * key_count()).then_some(())
+        let saved = |prefix| all.iter().map(|file| keys_in(file, prefix, VALUE)).sum::<usize>();
+        (saved("e:").min(saved("s:")) >= 2 * key_count()).then_some(())
     };
     wait_until("all keys are on disk", written);
     kill(&mut nodes);
     start_all(&home, &mut nodes);
-    assert_eq!((served(&nodes[0].gateway, "e:"), served(&nodes[1].gateway, "s:")), (key_count(), 0));
+    assert_eq!((served(&nodes[0].gateway, "e:"), served(&nodes[1].gateway, "s:")), (key_count(), key_count()));
     let events = nodes[0].ok(&home, &["events"]);
     for expected in ["restarted; it may have keys on disk", "partitions from disk, with data up to"] {
         assert!(events.text().contains(expected), "{events:?}");
     }
-    wait_until("the strong keys are reported as lost", || {
-        nodes[0].ok(&home, &["events"]).text().contains("their partition's data was abandoned").then_some(())
-    });
 
     wait_until_healthy(&home, &nodes[0]);
     // Partitions that are failing back reject `FLUSHALL` briefly.

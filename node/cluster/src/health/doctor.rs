@@ -90,7 +90,6 @@ fn too_few_voters(nodes: &[NodeStatus]) -> Option<Finding> {
 pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
     let nodes = &evidence.status.nodes;
     let mut findings = evidence.status.findings.clone();
-    findings.extend(super::namespaces::strong_without_replicas(evidence.metadata));
     findings.extend(evidence.status.idle_nodes().into_iter().map(|(node, share)| {
         let message =
             format!("{} serves {} but should serve {share}", node.name, counted(node.partitions, "partition"));

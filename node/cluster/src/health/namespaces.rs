@@ -5,7 +5,7 @@ use dcache_protocol::checks::finding;
 use dcache_protocol::control::Finding;
 use dcache_protocol::namespace::{ClusterShape, MisfitKind};
 use dcache_protocol::size::format_size;
-use dcache_protocol::{Consistency, Persist, Share};
+use dcache_protocol::{Persist, Share};
 
 /// Returns the cluster's replica count, node count and smallest node memory, which limit namespace settings.
 pub fn shape(metadata: &Metadata) -> ClusterShape {
@@ -30,7 +30,7 @@ pub fn findings(metadata: &Metadata) -> Vec<Finding> {
             finding(check, None, format!("namespace {}: {}", spec.name, misfit.message), Some(hint))
         }));
 
-        let inherits_persistence = spec.persist.is_none() && metadata.persist_of(spec) != Persist::Off;
+        let inherits_persistence = spec.persist.is_none() && metadata.persist_of(spec).survives_crash();
         if inherits_persistence && spec.replicas == Some(0) && shape.replicas.is_some_and(|kept| kept > 0) {
             let name = &spec.name;
             let message =
@@ -52,24 +52,6 @@ pub fn findings(metadata: &Metadata) -> Vec<Finding> {
         let limit = format_size(limit);
         let message = format!("the namespaces reserve {reserved} per node, but the smallest node has only {limit}");
         findings.push(finding("NS-01", None, message, Some("lower their --memory-min".into())));
-    }
-    findings
-}
-
-/// Returns a finding for each persisted strong namespace that a single crash would empty.
-pub fn strong_without_replicas(metadata: &Metadata) -> Vec<Finding> {
-    if metadata.table.iter().all(|config| config.replicas.len() > 1) {
-        return Vec::new();
-    }
-
-    let mut findings = Vec::new();
-    for (name, spec) in &metadata.namespaces {
-        let is_saved = metadata.persist_of(spec) != Persist::Off;
-        if spec.consistency == Consistency::Strong && is_saved && !metadata.is_logged(spec) {
-            let message = format!("namespace {name} is strong and has no replicas, so it starts empty after a crash");
-            let hint = format!("add replicas, or log every write: dcache namespace set {name} --persist log");
-            findings.push(finding("NS-01", None, message, Some(hint)));
-        }
     }
     findings
 }
@@ -101,7 +83,11 @@ mod tests {
         let unreplicated = NamespaceSpec { name: "a".into(), replicas: Some(0), ..default.clone() };
         metadata.namespaces.insert("a".into(), unreplicated);
         assert_eq!(findings(&metadata), []);
-        metadata.namespaces.insert("default".into(), NamespaceSpec { persist: Some(Persist::Stop), ..default });
+
+        metadata.namespaces.insert("default".into(), NamespaceSpec { persist: Some(Persist::Stop), ..default.clone() });
+        assert_eq!(findings(&metadata), [], "the default raises no finding");
+
+        metadata.namespaces.insert("default".into(), NamespaceSpec { persist: Some(Persist::Every(1000)), ..default });
         assert!(findings(&metadata)[0].message.starts_with("namespace a inherits persistence"));
     }
 }

@@ -9,7 +9,7 @@ use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::level::{DEPARTURES, RECORDED_FLUSHES};
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::size::format_duration_ms;
-use dcache_protocol::{Consistency, NamespaceSpec, NodeId, Persist};
+use dcache_protocol::{Consistency, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist};
 use std::collections::BTreeMap;
 
 impl Metadata {
@@ -22,6 +22,36 @@ impl Metadata {
     /// Returns whether any namespace is persisted to disk.
     pub fn persists(&self) -> bool {
         self.namespaces.values().any(|spec| self.persist_of(spec) != Persist::Off)
+    }
+
+    /// Returns whether any namespace is saved only at shutdown. Its keys are loaded only from a complete file.
+    pub fn has_stop_namespace(&self) -> bool {
+        self.namespaces.values().any(|spec| self.persist_of(spec) == Persist::Stop)
+    }
+
+    /// Returns whether keys are saved, but only at shutdown. A file that lacks a write is then of no use for recovery.
+    pub fn saves_only_at_stop(&self) -> bool {
+        self.has_stop_namespace() && !self.namespaces.values().any(|spec| self.persist_of(spec).survives_crash())
+    }
+
+    /// Returns whether every persisted namespace has the write log.
+    pub fn is_all_logged(&self) -> bool {
+        self.namespaces.values().all(|spec| self.is_logged(spec) || self.persist_of(spec) == Persist::Off)
+    }
+
+    /// Returns the nodes that are down and for which a partition without a primary waits.
+    pub fn awaited_by(&self, config: &Configuration) -> Vec<&NodeRecord> {
+        if config.primary.is_some() || config.disk_recovery.is_some() {
+            return Vec::new();
+        }
+
+        let holders = config.replicas.iter().filter_map(|node| self.nodes.get(node));
+        let down = holders.filter(|node| node.state != NodeState::Up);
+        let (complete, others): (Vec<_>, Vec<_>) = down.partition(|node| config.may_be_complete_on(node.id));
+
+        // The older files of the others matter only if there is no complete one.
+        let may_use_older = self.persists() && !self.saves_only_at_stop();
+        if complete.is_empty() && may_use_older { others } else { complete }
     }
 
     /// Returns whether a namespace's changes go to the write log. In a cluster, an unreplicated namespace has no log.
@@ -49,13 +79,19 @@ impl Metadata {
     pub(super) fn recover_from_disk(&mut self, recoveries: &[RecoveryDecision]) -> Result<(), ChangeRefused> {
         let registry = self.registry();
         let mut changed = 0;
-        for RecoveryDecision { partition, version, from, .. } in recoveries {
+        for RecoveryDecision { partition, version, from, clean, .. } in recoveries {
             let Some(partition) = self.table.get_mut(partition.index()) else { continue };
-            changed += usize::from(match from {
+            let is_accepted = match from {
                 Some((disk_recovery, _)) => partition.begin_disk_recovery(*version, *disk_recovery, &registry).is_ok(),
                 None => partition.version == *version && partition.begin_empty(&registry),
-            });
+            };
+
+            if is_accepted {
+                partition.clean = *clean;
+                changed += 1;
+            }
         }
+
         if changed == 0 { Err(ChangeRefused::NoChange) } else { Ok(()) }
     }
 }
@@ -79,7 +115,14 @@ pub(super) fn recovery_events(
         *oldest_ms = (*oldest_ms).max(*age_ms);
     }
 
-    let has_strong = metadata.namespaces.values().any(|spec| spec.consistency == Consistency::Strong);
+    let is_strong_log = |spec: &NamespaceSpec| spec.consistency == Consistency::Strong && metadata.is_logged(spec);
+    let emptied = match (metadata.has_stop_namespace(), metadata.namespaces.values().any(is_strong_log)) {
+        (true, true) => "; namespaces with persist stop, and strong ones with a log, start empty",
+        (true, false) => "; namespaces with persist stop start empty",
+        (false, true) => "; strong namespaces with a log start empty",
+        (false, false) => "",
+    };
+
     let mut events = Vec::new();
     for ((node, is_complete, shortfall), (count, oldest_ms)) in loaded {
         let (level, detail) = match is_complete {
@@ -90,9 +133,8 @@ pub(super) fn recovery_events(
                     Some(Shortfall::Missing) => "; another node's files are missing",
                     Some(Shortfall::Flushed) | None => "",
                 };
-                let strong = if has_strong { "; strong namespaces start empty" } else { "" };
                 let age = format_duration_ms(oldest_ms);
-                (Severity::Warning, format!("with data up to {age} old{why}{strong}"))
+                (Severity::Warning, format!("with data up to {age} old{why}{emptied}"))
             }
         };
         events.push(NewEvent { level, count, detail, ..NewEvent::of_node(EventKind::RecoveredFromDisk, &name(&node)) });

@@ -5,7 +5,9 @@
 //!  committed: this process recovers ─► clear the slots ─► load chunks ─► propose to serve ─► committed: serving
 //! ```
 //!
-//! A strong namespace must never expose an old value, so its keys are dropped unless the file is complete.
+//! A file that is not complete returns a namespace to its last save. Two kinds of namespace never expose an old value,
+//! and lose their keys instead: those that are saved only at shutdown, and strong ones with a write log.
+//!
 //! Invalidations issued after the file was started must apply to its entries, so loading waits until this node has
 //! caught up on them. Keys that are dropped, or that cannot be verified, are counted as lost. A key that does not fit in
 //! memory is dropped only if its namespace could have evicted it.
@@ -21,7 +23,7 @@ use super::capacity::protected_namespace;
 use super::effect::{self, Effect};
 use super::invalidated::Loaded;
 use super::saving::Omissions;
-use super::{Partition, Replicator, SAVED, STRONG, round_records};
+use super::{LOGGED, Partition, Replicator, SAVED, SAVED_WHILE_RUNNING, round_records};
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, DiskRecovery, Member};
 use dcache_engine::{NamespaceId, Tags};
@@ -143,13 +145,12 @@ impl<'a> Loader<'a> {
         }
 
         let is_complete = self.is_complete(namespace);
-        let is_trusted = namespace == NamespaceId::DEFAULT && replication.trusts_incomplete_files.load(Acquire);
-        if !is_complete && !is_trusted && view.namespace(namespace).consistency == Consistency::Strong {
+        if !is_complete && let Some(omissions) = self.omissions_if_incomplete(namespace) {
             lost_keys.add(LossCause::Abandoned, u64::from(effect.ends_value()));
             if view.metadata.is_formed() {
                 replication.write_log.note_omission(kind);
             }
-            return Omissions::Unverified;
+            return omissions;
         }
 
         let (cause, omissions) =
@@ -173,11 +174,25 @@ impl<'a> Loader<'a> {
         if let Some((database, _, key)) = undo.and_then(|(_, effect)| effect.place()) {
             let namespace = view.namespace_of(database, key);
             let kind = self.replicator.replication.kind(namespace);
-            if kind & SAVED == 0 || (kind & STRONG != 0 && !self.is_complete(namespace)) {
+            let is_omitted = !self.is_complete(namespace) && self.omissions_if_incomplete(namespace).is_some();
+            if kind & SAVED == 0 || is_omitted {
                 return;
             }
         }
         partition.receive_record(record);
+    }
+
+    /// Returns the reason to leave a namespace's keys out of a file that may lack writes, if there is one.
+    fn omissions_if_incomplete(&self, namespace: NamespaceId) -> Option<Omissions> {
+        let replication = self.replicator.replication;
+        let kind = replication.kind(namespace);
+        if kind & (SAVED | SAVED_WHILE_RUNNING) == SAVED {
+            return Some(Omissions::Outdated);
+        }
+
+        let is_strong = self.applier.view.namespace(namespace).consistency == Consistency::Strong;
+        let is_trusted = namespace == NamespaceId::DEFAULT && replication.trusts_incomplete_files.load(Acquire);
+        (kind & LOGGED != 0 && is_strong && !is_trusted).then_some(Omissions::Unverified)
     }
 
     /// Returns whether the saved effects include every acknowledged write of a namespace.

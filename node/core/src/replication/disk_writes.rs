@@ -11,8 +11,8 @@ use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::PartitionId;
 use parking_lot::Mutex;
 use std::ops::Range;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 /// The partition ID in a wait for the disk. No real partition has it.
 pub(super) const DISK: PartitionId = PartitionId(u16::MAX);
@@ -37,6 +37,8 @@ pub struct DiskWrites {
     queued: AtomicU64,
     attempted: AtomicU64,
     completed: AtomicU64,
+    /// Set by [`DiskWrites::set_optional`].
+    is_optional: AtomicBool,
     /// LOCK: a leaf lock.
     waiters: Mutex<Vec<(u64, Wake)>>,
 }
@@ -66,14 +68,23 @@ impl DiskWrites {
         wake_committed(&mut waiters, number);
     }
 
-    /// Returns `true` if a write has failed and no retry has succeeded yet.
+    /// Sets whether replies ignore the writes, because the node has no file that a restart would load.
+    pub fn set_optional(&self, is_optional: bool) {
+        self.is_optional.store(is_optional, Release);
+    }
+
+    /// Returns `true` if a write that matters has failed, and no retry has succeeded yet.
     pub(crate) fn is_failing(&self) -> bool {
-        self.attempted.load(Acquire) > self.completed.load(Acquire)
+        !self.is_optional.load(Acquire) && self.attempted.load(Acquire) > self.completed.load(Acquire)
     }
 
     /// Returns a wait for all writes that are queued now, for the reply at `range`. Returns `None` if the reply can be
     /// sent.
     pub(crate) fn wait(&self, until: Until, Range { start, end }: Range<usize>) -> Option<CommitWait> {
+        if self.is_optional.load(Acquire) {
+            return None;
+        }
+
         let term = until as u64;
         let seq = self.queued.load(Acquire);
         let wait = CommitWait { partition: DISK, term, seq, start, end, is_read: false, hangs_up: false };

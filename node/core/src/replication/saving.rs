@@ -136,6 +136,8 @@ pub enum SavingStep {
 pub enum Omissions {
     /// Only keys that were invalidated, are no longer persisted, or may be evicted.
     None,
+    /// Keys that are saved only at shutdown, in a partition that has accepted a write since.
+    Outdated,
     /// Keys that must not be served, because they may be out of date.
     Unverified,
     /// A key that must not be evicted and does not fit in memory. The partition must not be served.
@@ -308,7 +310,7 @@ impl Replicator<'_> {
     pub fn begin_saving(&self, number: PartitionId, is_final: bool) -> Option<Saving> {
         // Without periodic saves, a running node only replaces files that were written at shutdown.
         let is_periodic = self.replication.kinds.iter().any(|kind| kind.load(Relaxed) & SAVED_WHILE_RUNNING != 0);
-        let wanted = if is_periodic && !is_final { SAVED_WHILE_RUNNING } else { SAVED };
+        let wanted = if is_periodic && !is_final { self.saved_while_running(number) } else { SAVED };
 
         let position_of = if is_final { Replica::final_position } else { applied_if_complete };
         self.begin_save(number, is_final, Some(wanted), position_of)
@@ -318,9 +320,19 @@ impl Replicator<'_> {
     pub fn begin_base(&self, number: PartitionId, logical_time: u64) -> Option<Saving> {
         let settled = self.engine.invalidations().settled_clock();
         let valid_at = if logical_time < settled { settled } else { 0 };
-        let saving = self.begin_save(number, false, Some(SAVED_WHILE_RUNNING), applied_even_if_lossy)?;
+        let saving = self.begin_save(number, false, Some(self.saved_while_running(number)), applied_even_if_lossy)?;
 
         Some(Saving { as_base: Some(BaseSave { logical_time, valid_at, pending: None }), ..saving })
+    }
+
+    /// Returns whether a partition has accepted no write since it was loaded from a complete file.
+    pub fn is_clean(&self, number: PartitionId) -> bool {
+        self.replication.of(number).is_some_and(|partition| self.replication.clean.contains(partition.slots.first))
+    }
+
+    /// Returns the flag of the namespaces that a running node saves. The file of a clean partition must stay complete.
+    fn saved_while_running(&self, number: PartitionId) -> u16 {
+        if self.is_clean(number) { SAVED } else { SAVED_WHILE_RUNNING }
     }
 
     /// Returns whether the partition's entries may have changed since the previous call.

@@ -199,6 +199,14 @@ impl Batch {
         self.requests.len() - self.position()
     }
 
+    /// Returns the slot of the first key of each write that has not run yet, if it can change only that key.
+    pub fn slots_to_write(&self) -> impl Iterator<Item = Slot> {
+        let is_write = |command: &Command| command.is_write() && command.is_plain();
+        let writes = self.requests[self.next..].iter().filter(move |request| request.command.is_some_and(is_write));
+
+        writes.filter_map(|request| Some(request.place?.slot))
+    }
+
     /// Returns whether the batch is a single write that splits by key, such as `MSET`.
     #[inline]
     pub fn is_one_split_write(&self) -> bool {

@@ -103,6 +103,7 @@ impl Session {
 
         client.command.store(u32::from(command.id) + 1, Relaxed);
         let version = state.context.version;
+        let clean = Some(&node.replication().clean).filter(|clean| !clean.is_empty() && command.is_write());
         let is_guarded = view.has_replicas() || node.hides_tagged() || node.replication().write_log.is_in_use();
 
         loop {
@@ -112,6 +113,10 @@ impl Session {
                 && !rules.surely_allow(args.get(1).unwrap_or_default())
                 && permissions.check(command, args, Scope::new(view.by_key(), database)).is_err()
             {
+                return false;
+            }
+
+            if clean.is_some_and(|clean| clean.contains(place.slot)) {
                 return false;
             }
 

@@ -62,6 +62,9 @@ impl LocalTransaction<'_> {
         if !self.is_all_served() {
             return Err(if self.node.hides_tagged() { WireError::NoLease } else { WireError::NotServing });
         }
+        if !self.node.replication().clean.is_empty() {
+            self.require_dirty()?;
+        }
 
         let is_unchanged =
             |(database, key, number): &(u16, &[u8], u64)| number_of(self.node, self.view, *database, key) == *number;
@@ -95,6 +98,24 @@ impl LocalTransaction<'_> {
 
         if let Some(group) = group {
             replication.close_group(group);
+        }
+        result
+    }
+
+    /// Fails if a request would write to a clean partition. All such partitions are then marked dirty together.
+    #[cold]
+    fn require_dirty(&self) -> Result<(), WireError> {
+        let view = self.view;
+        let mut database = self.database;
+        let mut result = Ok(());
+
+        for request in &self.requests {
+            let checked = with_request(request, |command, args| {
+                let checked = self.node.replication().require_dirty(view, command, args, database);
+                database = selected_by(view, command, args).unwrap_or(database);
+                checked
+            });
+            result = result.and(checked.unwrap_or(Ok(())));
         }
         result
     }

@@ -287,7 +287,7 @@ impl Store {
             let _ = self.dir.write_manifest(self.dir.epoch(), &Manifest { synced, ..manifest });
         } else {
             self.collect_changes(written, &self.core.replicator().savable());
-            if rules.needs_final_files || self.dir.has_log() || !written.changed.is_empty() {
+            if rules.has_stop || self.dir.has_log() || !written.changed.is_empty() {
                 self.checkpoint(metadata, rules, written, Occasion { is_final: true, deadline: Some(deadline) })?;
             }
         }
@@ -330,7 +330,7 @@ impl Checkpoint<'_> {
 
     /// Returns whether a partition needs a new file although its keys have not changed.
     fn is_outdated(&self, held: &Savable, file: Option<&FileSummary>) -> bool {
-        let needs_final = self.occasion.is_final && self.rules.needs_final_files;
+        let needs_final = self.occasion.is_final && self.rules.has_stop;
         let Some(FileSummary { head, .. }) = file else { return held.items > 0 };
 
         needs_final

@@ -12,6 +12,7 @@
 //! After a split of the partitions, the files are in a subdirectory that is named after their count; see `dir/split.rs`.
 
 pub(super) mod checkpoint;
+mod kept;
 pub(super) mod split;
 
 use super::disk::{Disk, LocalDisk, unless_missing};
@@ -22,6 +23,7 @@ use super::seal::{KEYS_FILE, SecretKey};
 use super::write_log::manifest::Manifest;
 use dcache_cluster::replication::Position;
 use dcache_protocol::{PartitionId, SlotRange};
+use kept::KeptState;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -40,7 +42,7 @@ pub const STORE_DIR: &str = "store";
 /// The name of that directory while a Redis dump is being restored in its place.
 pub const REPLACED_DIR: &str = "store.replaced";
 
-/// The directory, next to `store/`, for files with keys that were not loaded. A node never reads it.
+/// The directory, next to `store/`, for files with keys that were not loaded; see `dir/kept.rs`.
 pub const KEPT_DIR: &str = "kept";
 
 /// Returns whether `path` is a former [`STORE_DIR`] whose files have been discarded.
@@ -96,6 +98,7 @@ pub struct StoreDir {
     is_unsynced: AtomicBool,
     /// LOCK: held during a sweep, so that the one at shutdown waits for one in progress; taken before `names`.
     sweeping: Mutex<()>,
+    kept: KeptState,
 }
 
 #[derive(Debug, Default)]
@@ -157,6 +160,7 @@ impl StoreDir {
             names: Mutex::default(),
             is_unsynced: AtomicBool::new(false),
             sweeping: Mutex::default(),
+            kept: KeptState::default(),
         };
 
         store.delete_void(&void)?;
@@ -260,22 +264,6 @@ impl StoreDir {
             state.oversized.insert(partition);
             state.unreadable.insert(partition, why);
         }
-    }
-
-    /// Preserves the partition's file in [`KEPT_DIR`]. To bound the space, only the first and the latest such file of
-    /// each partition remain.
-    pub fn keep_copy(&self, partition: PartitionId) -> io::Result<()> {
-        let name = FlushedDatabases::default().file_name(partition);
-        let kept = self.dir.with_file_name(KEPT_DIR);
-        let has_first = unless_missing(self.disk.open(&kept.join("first").join(&name)))?.is_some();
-        let dir = kept.join(if has_first { "latest" } else { "first" });
-
-        self.disk.create_dir_all(&dir)?;
-        unless_missing(self.disk.remove_file(&dir.join(&name)))?;
-        self.with_file(partition, |path| self.disk.link_or_copy(path, &dir.join(&name)))?;
-
-        self.disk.sync_dir(&dir)?;
-        self.disk.sync_dir(&kept)
     }
 
     /// Lists the partition's file as missing, damaged or unreadable, depending on `error`.

@@ -12,6 +12,7 @@
 
 use super::disk::{Disk, FileWriter, LocalDisk};
 use super::seal::{SealedFrames, SecretKey};
+use dcache_cluster::failover::Member;
 use dcache_cluster::replication::Position;
 use dcache_protocol::{Incarnation, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -47,6 +48,9 @@ pub struct FileHead {
     pub written_unix_ms: u64,
     /// Whether the file was written at shutdown, after the process had stopped serving.
     pub is_final: bool,
+    /// Set if the partition was clean when the file was started, to the process whose final state it had.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<Member>,
     /// The invalidation time up to which all records have been applied to the entries in the file.
     #[serde(rename = "era")]
     pub logical_time: u64,
@@ -367,6 +371,7 @@ mod tests {
             chain: None,
             log: None,
             salt: None,
+            copy_of: None,
         }
     }
 

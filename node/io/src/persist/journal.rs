@@ -1,4 +1,4 @@
-//! The `journal` thread, which puts flushes and invalidations on disk.
+//! The `journal` thread, which puts flushes, invalidations and the first writes of clean partitions on record.
 //!
 //! ```text
 //! worker:  update the index in memory ─► queue the I/O ─► hold the reply ········► send it
@@ -13,13 +13,15 @@
 //! up with memory.
 
 use super::Store;
+use super::dir::KEPT_DIR;
 use super::empty::EMPTY_FILE;
 use super::write_log::manifest::MANIFEST_FILE;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_core::clients::Wake;
 use dcache_core::replication::persistence_hook::PersistenceHook;
-use dcache_protocol::SlotRange;
+use dcache_protocol::{PartitionId, SlotRange};
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
@@ -53,6 +55,8 @@ struct Queue {
     has_gap: bool,
     records: Vec<Vec<u8>>,
     bytes: usize,
+    /// The clean partitions for which a write is waiting. After a failure, the write asks again.
+    dirty: BTreeSet<PartitionId>,
 }
 
 impl Queue {
@@ -73,6 +77,10 @@ impl PersistenceHook for StoreHook {
     fn discard(&self, slots: Option<SlotRange>, database: Option<u16>) {
         let Some(store) = self.0.upgrade() else { return };
         let view = store.core.view();
+
+        if slots.is_none() && database.is_none() {
+            store.dir.flush_kept();
+        }
 
         if slots.is_none() && store.uses_checkpoints(&view.metadata) {
             let may_have_files = view.metadata.persists() || !store.dir.is_empty();
@@ -117,6 +125,12 @@ impl PersistenceHook for StoreHook {
         }
     }
 
+    fn mark_dirty(&self, partitions: &[PartitionId]) {
+        if let Some(store) = self.0.upgrade() {
+            store.enqueue(|queue| queue.dirty.extend(partitions));
+        }
+    }
+
     fn record_invalidation(&self, record: &[u8]) {
         match self.0.upgrade() {
             // A locked store cannot append to the log.
@@ -158,13 +172,16 @@ impl Store {
     /// Carries out the queued I/O and any that failed earlier, and releases the replies that wait for it.
     pub fn write_journal(&self) {
         let mut is_failing = self.journal.is_failing.lock();
-        let Queue { newest, has_gap, records, .. } = std::mem::take(&mut *self.journal.queue.lock());
+        let Queue { newest, has_gap, records, dirty, .. } = std::mem::take(&mut *self.journal.queue.lock());
         debug_assert!(!has_gap || records.is_empty(), "a queue with a gap keeps no records");
+
+        self.record_dirty(&dirty);
 
         let renamed = self.dir.rename_flushed().map_err(|error| format!("renaming partition files: {error}"));
         // The record of a flush that arrived just now would rule out the files that are not renamed yet.
         let recorded = self.empty.write(|| self.dir.rename_flushed()).map_err(|error| format!("{EMPTY_FILE}: {error}"));
         let removed = self.dir.remove_forgotten().map_err(|error| format!("removing partition files: {error}"));
+        let removed = removed.and(self.dir.remove_flushed_kept().map_err(|error| format!("{KEPT_DIR}/: {error}")));
         match (has_gap, &self.locked) {
             // `check` reports a failure.
             (true, Some(_)) => _ = self.invalidations.end(),

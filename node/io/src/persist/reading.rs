@@ -88,6 +88,9 @@ impl Store {
 
         match omissions {
             Omissions::None => {}
+            Omissions::Outdated => tracing::warn!(
+                "keys with persist stop were not loaded, because their partitions accepted writes that were never saved"
+            ),
             Omissions::Unverified => tracing::warn!(
                 "some saved keys may be out of date and were not loaded; their files stay in {} until you delete them",
                 self.data_dir.join(KEPT_DIR).display()
@@ -128,6 +131,8 @@ impl Store {
 
         match omissions {
             Omissions::None => {}
+            Omissions::Outdated if metadata.saves_only_at_stop() => self.dir.forget(Some(partition)),
+            Omissions::Outdated => {}
             Omissions::Unverified => self.keep_copy(partition),
             Omissions::NoMemory => {
                 self.dir.note_oversized(partition);

@@ -27,11 +27,18 @@ impl Store {
         let keeps_a_holder = moving.from.iter().any(|node| moving.to.contains(node));
         let is_periodic = self.rules(metadata).is_some_and(|rules| rules.every_ms.is_some());
 
-        is_periodic
-            && !keeps_a_holder
+        // A failing disk must not block a move for the sake of keys that the next write would leave unprotected anyway.
+        let is_clean = self.core.replicator().is_clean(partition) && !self.is_save_failing.load(Relaxed);
+
+        ((is_periodic && !keeps_a_holder) || (is_clean && self.locked.is_none()))
             && !self.core.replicator().is_based(partition)
             && !self.dir.has_durable_file(partition)
             && self.core.replicator().has_entries(partition)
+    }
+
+    /// Reports that the caller has added files to [`KEPT_DIR`], so that they are encrypted like the others.
+    pub fn note_kept_files(&self) {
+        self.dir.note_kept();
     }
 
     /// Deletes all partition files and stops writing. Called when the node has been removed from its cluster.

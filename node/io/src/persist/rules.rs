@@ -2,7 +2,7 @@
 
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::namespace::DEFAULT;
-use dcache_protocol::{Consistency, Match, NamespaceSpec, Persist};
+use dcache_protocol::{Match, NamespaceSpec, Persist};
 
 /// A summary of which keys are persisted, and when.
 #[derive(Debug)]
@@ -17,8 +17,6 @@ pub struct DiskRules {
     pub survives_crash: bool,
     /// Whether every persisted namespace has a write log.
     pub is_all_logged: bool,
-    /// Whether any namespace loses keys unless the files are written at shutdown, even if they are unchanged.
-    pub needs_final_files: bool,
     /// Whether any namespace is persisted only at shutdown.
     pub has_stop: bool,
     /// Whether any persisted namespace has no replicas, so that its writes are not in the replication log.
@@ -36,21 +34,15 @@ impl DiskRules {
         let saved = || all.iter().filter(|(_, persist, _)| *persist != Persist::Off);
         let specs = || metadata.namespaces.values();
         let every_ms = |spec: &NamespaceSpec| spec.persist?.every_ms();
-        let needs_final_files = |spec: &NamespaceSpec| match metadata.persist_of(spec) {
-            Persist::Stop => true,
-            Persist::Every(_) => spec.consistency == Consistency::Strong,
-            Persist::Off | Persist::Log => false,
-        };
 
         metadata.persists().then(|| DiskRules {
             default_every_ms: metadata.namespaces.get(DEFAULT).and_then(every_ms),
             other_every_ms: specs().filter(|spec| spec.name != DEFAULT).filter_map(every_ms).min(),
             survives_crash: saved().any(|(_, persist, _)| persist.survives_crash()),
-            is_all_logged: specs().all(|spec| metadata.is_logged(spec) || metadata.persist_of(spec) == Persist::Off),
-            needs_final_files: specs().any(needs_final_files),
+            is_all_logged: metadata.is_all_logged(),
             sum: crc32fast::hash(&serde_json::to_vec(&all).unwrap_or_default()),
             every_ms: saved().filter_map(|(_, persist, _)| persist.every_ms()).min(),
-            has_stop: saved().any(|(_, persist, _)| *persist == Persist::Stop),
+            has_stop: metadata.has_stop_namespace(),
             has_off: all.iter().any(|(_, persist, _)| *persist == Persist::Off),
             has_unlogged: saved().any(|(.., is_unlogged)| *is_unlogged),
         })

@@ -10,7 +10,7 @@ use crate::sys::{os, process};
 use dcache_cluster::metadata::Metadata;
 use dcache_core::{Clock, Config, Node, Session, Step};
 use dcache_protocol::compression::Compress;
-use dcache_protocol::{Eviction, Incarnation, NodeRecord};
+use dcache_protocol::{Consistency, Eviction, Incarnation, NodeRecord, Persist};
 use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -48,11 +48,15 @@ impl StoppedNode {
             spec.memory_max_bytes = None;
             spec.memory_min_bytes = None;
             spec.compress = Compress::Off;
+
+            // The last saved value is wanted, even if a crash has outdated it.
+            spec.consistency = Consistency::Eventual;
+            if spec.persist == Some(Persist::Stop) {
+                spec.persist = Some(Persist::Every(u64::MAX));
+            }
         }
 
         let core = Arc::new(Node::new(private_config(me), Arc::new(metadata.clone())));
-        // The last saved value is wanted even if the namespace is strong.
-        core.replicator().trust_incomplete_files();
 
         let disk = OverlayDisk::new(data_dir, STORE_DIR).map_err(|error| error.to_string())?;
         let store = Store::open_on(Arc::new(disk), core.clone(), data_dir, me.id, keys).map_err(|it| it.to_string())?;

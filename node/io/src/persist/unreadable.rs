@@ -15,6 +15,7 @@ use super::empty::{EMPTY_FILE, EmptyRecords};
 use super::invalidation_log::InvalidationLog;
 use super::key::KeySource;
 use super::seal::{self, KEYS_FILE, SecretKey};
+use super::standalone::UNSERVED_FILE;
 use dcache_cluster::disk_recovery::lost;
 use dcache_cluster::metadata::Metadata;
 use dcache_core::replication::saving::Savable;
@@ -49,6 +50,8 @@ pub(super) fn unlock(
     // Load both, because a locked store reports their partitions too.
     dir.load_last().and(empty.load())?;
     let manifest = dir.load_manifest()?;
+    disk.read(&data_dir.join(UNSERVED_FILE)).map_err(|error| format!("{UNSERVED_FILE}: {error}"))?;
+
     let masters = keys.iter().map(KeySource::read).collect::<Result<Vec<SecretKey>, String>>()?;
     let is_encrypted = dir.files().values().any(|known| known.head.salt.is_some())
         || manifest.is_some_and(|manifest| manifest.is_encrypted);
@@ -140,7 +143,7 @@ impl Store {
             self.dir.remove_forgotten()?;
             self.invalidations.end()?;
             let is_empty_unreadable = self.empty.load().is_err();
-            for name in [KEYS_FILE].into_iter().chain(is_empty_unreadable.then_some(EMPTY_FILE)) {
+            for name in [KEYS_FILE, UNSERVED_FILE].into_iter().chain(is_empty_unreadable.then_some(EMPTY_FILE)) {
                 unless_missing(self.disk.remove_file(&self.data_dir.join(name)))?;
             }
         } else {

@@ -10,6 +10,7 @@ use super::empty::EmptyRecord;
 use super::file::{FileHead, FileSummary};
 use super::last::{Last, LastPartition};
 use super::rules::DiskRules;
+use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Position;
@@ -122,6 +123,7 @@ impl Store {
             written_by: me.incarnation,
             written_unix_ms: self.unix_ms(),
             is_final,
+            copy_of: self.clean_origin(metadata, partition),
             logical_time: self.core.replicator().file_invalidation_time(partition),
             level: metadata.level.max(dcache_protocol::LEVEL_OLDEST),
             rules,
@@ -130,6 +132,15 @@ impl Store {
             log: None,
             salt: None,
         }
+    }
+
+    /// Returns the process whose final state a partition still has, if it is clean.
+    fn clean_origin(&self, metadata: &Metadata, partition: PartitionId) -> Option<Member> {
+        let origin = match metadata.is_formed() {
+            true => metadata.table[partition.index()].clean,
+            false => self.standalone_origin(partition),
+        };
+        origin.filter(|_| self.core.replicator().is_clean(partition))
     }
 
     /// Records that the files of this node's partitions are invalid up to their current positions, on all nodes.
@@ -241,6 +252,8 @@ impl Store {
         let result = self.keep_loaded_files(metadata).and_then(|()| self.drop_superseded(metadata));
         let result = result.and_then(|()| self.write_by_rules(metadata, &rules, &mut written));
         let was_failing = std::mem::replace(&mut written.is_failing, result.is_err());
+        self.is_save_failing.store(result.is_err(), Relaxed);
+
         if let Err(error) = result {
             self.counts.errors.fetch_add(1, Relaxed);
             if !was_failing && !self.is_ending.load(Relaxed) {
@@ -288,6 +301,8 @@ impl Store {
         self.record_empty(metadata, rules, &due, written);
         self.collect_changes(written, &due);
 
+        self.drop_outdated(rules, &due);
+
         let files = self.dir.files();
         due.retain(|held| self.is_due(held, files.get(&held.partition), rules, written));
         written.abandoned.retain(|partition, _| due.iter().any(|held| held.partition == *partition));
@@ -301,15 +316,34 @@ impl Store {
         result
     }
 
+    /// Forgets the files that would have to be rewritten, if no recovery could use the new ones.
+    fn drop_outdated(&self, rules: &DiskRules, all: &[Savable]) {
+        if rules.survives_crash {
+            return;
+        }
+
+        let files = self.dir.files();
+        for FileSummary { head, .. } in all.iter().filter_map(|held| files.get(&held.partition)) {
+            let is_unfit = head.rules != rules.sum || self.is_shared(head);
+            if is_unfit && !self.core.replicator().is_clean(head.partition) && !self.dir.has_log() {
+                self.dir.forget(Some(head.partition));
+            }
+        }
+    }
+
     fn is_due(&self, held: &Savable, file: Option<&FileSummary>, rules: &DiskRules, written: &WrittenFiles) -> bool {
+        // Every holder of a clean partition needs a file, because the node that loaded it may lose its own.
+        let is_clean = self.core.replicator().is_clean(held.partition);
         let Some(FileSummary { head, position, .. }) = file else {
-            return held.items > 0 && rules.every_ms.is_some();
+            return held.items > 0 && (rules.every_ms.is_some() || is_clean);
         };
         // The file may contain keys that must no longer be on disk.
         if head.rules != rules.sum || self.is_shared(head) {
             return true;
         }
-        let Some(every_ms) = rules.every_ms else { return false };
+
+        let is_expiring = self.core.replicator().is_file_expiring(held.partition, head.logical_time);
+        let Some(every_ms) = rules.every_ms else { return is_clean && is_expiring };
 
         // A clock that was set back must not suspend the saves.
         let is_old = self.unix_ms().checked_sub(head.written_unix_ms).is_none_or(|age_ms| age_ms >= every_ms);
@@ -317,7 +351,7 @@ impl Store {
             || *position != held.position
             || self.needs_new_date(written, head);
 
-        (is_old && is_outdated) || self.core.replicator().is_file_expiring(held.partition, head.logical_time)
+        (is_old && is_outdated) || is_expiring
     }
 
     fn write_while_serving(

@@ -7,7 +7,8 @@
 //!   other nodes (no quorum, or no cluster yet) also reports ready after a while. Otherwise systemd would kill it, and
 //!   a quorum could never form.
 //! - `WATCHDOG=1` is sent while `/healthz` succeeds, so systemd restarts a node that has a hung thread.
-//! - `STOPPING=1` is sent at shutdown, with the time allowed for the switchover and the final write to disk.
+//! - `STOPPING=1` is sent at shutdown, with the time allowed for the switchover and the final write to disk. That time
+//!   is extended while the write makes progress.
 //! - `RELOADING=1` is sent before the process re-executes itself. The new process has the same PID and sends `READY=1`.
 
 use crate::cluster::Cluster;
@@ -81,6 +82,13 @@ pub fn stopping(timeout: Duration) {
     if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
         let status = "STATUS=stopping: switching partitions over, then writing keys to disk".to_string();
         send(&socket, &["STOPPING=1".into(), extended_by(timeout), status]);
+    }
+}
+
+/// Asks systemd to wait for another `timeout` before it kills a process that is stopping.
+pub fn extend(timeout: Duration) {
+    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET") {
+        send(&socket, &[extended_by(timeout), "WATCHDOG=1".into()]);
     }
 }
 

@@ -69,7 +69,9 @@ impl Record {
     fn read(dir: &Path, metadata: &Metadata) -> anyhow::Result<Record> {
         match std::fs::read(dir.join(RECORD_FILE)) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                Ok(Record { is_imported: metadata.persists(), ..Record::default() })
+                // A new node saves at shutdown by default, but has no keys that could supersede a dump.
+                let is_new = metadata.saves_only_at_stop() && !source::has_own_files(dir);
+                Ok(Record { is_imported: metadata.persists() && !is_new, ..Record::default() })
             }
             read => {
                 let bytes = read.context("cannot read redis-conf.json")?;
@@ -368,6 +370,7 @@ impl PendingImport {
         // A crash in between repeats the restore, and moves the restored keys to the same place.
         if let Some(kept) = source::finish_restore(&self.data_dir)? {
             tracing::warn!("the keys from before the restore stay in {} until you delete them", kept.display());
+            cluster.shared.store.note_kept_files();
         }
 
         Record::update(&self.data_dir, |record| {

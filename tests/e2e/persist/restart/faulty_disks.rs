@@ -98,7 +98,7 @@ fn hung_disk_delays_only_the_flush() {
 fn flush_fails_until_its_files_are_removed() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);
-    node.ok(&home, &["namespace", "set", "default", "--persist", "stop"]);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "1h"]);
     fill(&node.gateway, "e:", VALUE);
     stop(&mut node);
     node = node.again(&home, binary());

@@ -60,7 +60,7 @@ fn check_flushdb_then_crash(home: &Home, nodes: &mut [Node]) {
 fn flushdb_spares_other_databases_of_a_node() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);
-    node.ok(&home, &["namespace", "set", "default", "--persist", "stop"]);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "1h"]);
     check_flushdb_then_crash(&home, std::slice::from_mut(&mut node));
 
     // The flush does not apply to later writes.
@@ -111,27 +111,6 @@ fn start_with_too_little_memory_loses_nothing() {
 }
 
 #[test]
-fn strong_keys_can_be_restored_after_a_crash() {
-    let home = Home::new();
-    let mut node = saved_node(&home, &["--consistency", "strong"], VALUE);
-    let store = files(&home, "n1")[0].parent().unwrap().to_owned();
-    restart(&home, &mut node);
-    let report = String::from_utf8(node.run(&home, &["doctor"]).stdout).unwrap();
-    assert!(report.contains("is strong and has no replicas"), "{report}");
-
-    crash(&home, &mut node);
-    assert_eq!(served(&node.gateway, "{k}:"), 0);
-
-    node.ok(&home, &["namespace", "set", "default", "--consistency", "eventual", "--yes"]);
-    stop(&mut node);
-    std::fs::remove_dir_all(&store).unwrap();
-    std::fs::rename(store.with_file_name("kept/first"), &store).unwrap();
-
-    restart(&home, &mut node);
-    assert_eq!(served(&node.gateway, "{k}:"), key_count());
-}
-
-#[test]
 fn joining_sets_standalone_files_aside() {
     let home = Home::new();
     saved_node(&home, &[], VALUE);
@@ -141,6 +120,52 @@ fn joining_sets_standalone_files_aside() {
     let is_kept = |file: &std::path::PathBuf| file.parent().unwrap().ends_with("kept/first");
     wait_until("the files have left the store", || files(&home, "n1").iter().all(is_kept).then_some(()));
     assert_eq!(saved_keys(&home, "n1", "{k}:"), key_count());
+}
+
+#[test]
+fn kept_files_are_encrypted_and_flushed() {
+    let home = Home::new();
+    let mut node = saved_node(&home, &[], VALUE);
+    let store = files(&home, "n1")[0].parent().unwrap().to_owned();
+    let kept = store.with_file_name("kept").join("first");
+
+    // The preserved files have one key only in the write log.
+    restart(&home, &mut node);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "log"]);
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["WAITAOF", "1", "0", "0"]), "*2\r\n:1\r\n:0\r\n");
+    assert_eq!(client.request(&["SET", "logged", VALUE]), "+OK\r\n");
+    stop(&mut node);
+    copy_files(&store, &kept);
+
+    let key = home.file("disk.key", "a".repeat(64));
+    std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
+    let start = || Node::start(&home, "n1", &["--persist-key", &format!("file:{}", key.display())]);
+    let has_value = |entry: std::fs::DirEntry| {
+        let bytes = std::fs::read(entry.path()).unwrap_or_else(|_| VALUE.into());
+        bytes.windows(VALUE.len()).any(|window| window == VALUE.as_bytes())
+    };
+
+    let mut node = start();
+    wait_until("all are encrypted", || (!std::fs::read_dir(&kept).unwrap().flatten().any(has_value)).then_some(()));
+    stop(&mut node);
+
+    std::fs::remove_dir_all(&store).unwrap();
+    copy_files(&kept, &store);
+    let node = start();
+    assert_eq!(served(&node.gateway, "{k}:"), key_count());
+
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["EXISTS", "logged"]), ":1\r\n");
+    assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+    wait_until("the preserved files are deleted", || (!kept.exists()).then_some(()));
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().flatten() {
+        std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+    }
 }
 
 #[test]

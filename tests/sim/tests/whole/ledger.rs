@@ -1,12 +1,12 @@
 //! The expected contents of the cluster in the restart scenario, checked in both directions: no flushed or invalidated
 //! value is read, and no value vanishes without a permitted cause.
 //!
-//! The only permitted causes are these, and both need an outage of all nodes:
+//! The only permitted causes are these, in either consistency:
 //!
-//! | namespace | may lose | if |
+//! | mode | may lose | if |
 //! |---|---|---|
-//! | eventual | the changes since its files were last written | all nodes crashed |
-//! | strong | any key, but never reverts to an older value | all nodes crashed, or one lost its files |
+//! | an interval | the changes since its files were last written | all nodes crashed, or one lost its files |
+//! | `stop` | a key, but never reverts to an older value | the same, unless its partition was still clean |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,13 +56,18 @@ impl Ledger {
         self.keys.values_mut().for_each(|key| key.earlier.clear());
     }
 
-    /// Permits the losses of an outage after which no file is known to be complete. `has_files` is `false` if the
-    /// nodes need not have written any files.
-    pub fn permit_incomplete_recovery(&mut self, has_files: bool) {
-        for (name, key) in &mut self.keys {
-            let is_strong = name.starts_with("s:");
-            key.permitted.extend((is_strong || !has_files).then_some(None));
-            key.permitted.extend(key.earlier.iter().filter(|_| !is_strong));
+    /// Permits the losses of an outage after which no file is known to be complete.
+    pub fn permit_incomplete_recovery(&mut self, is_periodic: bool) {
+        self.permit_incomplete_recovery_of(is_periodic, |_| true);
+    }
+
+    /// Like [`Ledger::permit_incomplete_recovery`], only for the keys that are `is_affected`.
+    pub fn permit_incomplete_recovery_of(&mut self, is_periodic: bool, is_affected: impl Fn(&str) -> bool) {
+        for (_, key) in self.keys.iter_mut().filter(|(name, _)| is_affected(name)) {
+            match is_periodic {
+                true => key.permitted.extend(&key.earlier),
+                false => _ = key.permitted.insert(None),
+            }
         }
     }
 
@@ -88,20 +93,23 @@ impl Ledger {
 
 #[test]
 fn ledger_rejects_lost_and_revoked_values() {
-    let crashed = || {
+    let crashed = |is_periodic| {
         let mut ledger = Ledger::default();
         ["e:1", "s:1"].into_iter().zip([1, 2]).for_each(|(key, value)| ledger.write(key, Some(value), Some("t")));
         ledger.save();
         ["e:1", "s:1"].into_iter().zip([3, 4]).for_each(|(key, value)| ledger.write(key, Some(value), None));
-        ledger.permit_incomplete_recovery(true);
+        ledger.permit_incomplete_recovery(is_periodic);
         ledger
     };
-    for (key, seen, is_right) in
-        [("e:1", Some(1), true), ("e:1", None, false), ("s:1", Some(2), false), ("s:1", None, true)]
-    {
-        assert_eq!(crashed().check(key, seen).is_ok(), is_right, "{key} {seen:?}");
+
+    for (key, saved) in [("e:1", Some(1)), ("s:1", Some(2))] {
+        for is_periodic in [true, false] {
+            assert_eq!(crashed(is_periodic).check(key, saved).is_ok(), is_periodic, "{key}");
+            assert_eq!(crashed(is_periodic).check(key, None).is_ok(), !is_periodic, "{key}");
+        }
     }
-    let mut ledger = crashed();
+
+    let mut ledger = crashed(true);
     ledger.revoke("INVALIDATE TAG t", |_, tag| tag == Some("t"));
     assert!(ledger.check("e:1", Some(1)).is_err() && ledger.check("e:1", Some(3)).is_ok());
 }

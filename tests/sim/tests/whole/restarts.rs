@@ -85,6 +85,7 @@ pub enum Episode {
     FailingDisks,
     KillAfterDatabaseFlush,
     FullDisks,
+    KillAfterRestart,
 }
 
 /// The course of one outage.
@@ -102,6 +103,8 @@ pub struct Plan {
     pub has_false_start: bool,
     /// Whether one node starts several seconds after the others.
     pub has_late_node: bool,
+    /// Whether that node is late by minutes instead, which outlasts every time limit of a recovery.
+    pub is_long: bool,
 }
 
 /// Returns the persistence policy for a seed.
@@ -149,6 +152,7 @@ impl Scenario<'_> {
                 0 | 1 => Episode::Absence,
                 2 if self.invalidations.keys => Episode::KillAfterInvalidation,
                 3 if self.invalidations.keys && self.chance(3) => Episode::FailingDisks,
+                4 if self.chance(2) => Episode::KillAfterRestart,
                 _ => Episode::Outage(self.random_plan()),
             };
             match self.world.setting.episode.unwrap_or_else(random) {
@@ -158,6 +162,7 @@ impl Scenario<'_> {
                 Episode::FailingDisks => self.failing_disks().await?,
                 Episode::KillAfterDatabaseFlush => self.kill_after_database_flush().await?,
                 Episode::FullDisks => self.full_disks().await?,
+                Episode::KillAfterRestart => self.kill_after_restart().await?,
             }
             self.until_healthy().await?;
             self.verify().await?;
@@ -286,6 +291,7 @@ impl Scenario<'_> {
             has_false_start: self.chance(3),
             // A stale file of an in-sync node looks like an ordinary old file, so other nodes are not waited for.
             has_late_node: fault != StaleFiles && self.chance(2),
+            is_long: self.chance(6),
         }
     }
 
@@ -324,7 +330,7 @@ impl Scenario<'_> {
             self.ledger.save();
         }
         if !is_graceful || destroys {
-            self.ledger.permit_incomplete_recovery(is_graceful || is_periodic);
+            self.ledger.permit_incomplete_recovery(is_periodic);
         }
         if plan.has_false_start {
             let alone = self.some_node();
@@ -395,12 +401,17 @@ impl Scenario<'_> {
     }
 
     /// Starts the nodes in random order, often one of them late, and then repairs what an operator would repair.
-    async fn start_all(&self, Plan { fault, has_late_node, .. }: Plan, victim: usize) -> Result<(), String> {
+    async fn start_all(&self, Plan { fault, has_late_node, is_long, .. }: Plan, victim: usize) -> Result<(), String> {
         let (world, mut order) = (self.world, self.shuffled_nodes());
         order.retain(|node| fault != DiskFault::Forgotten || *node != victim);
         for (turn, node) in order.iter().enumerate() {
             let is_late = has_late_node && turn + 1 == order.len();
-            sleep(MS * world.random(if is_late { 3000..8000 } else { 0..100 }) as u32).await;
+            let delays_ms = match (is_late, is_long) {
+                (true, true) => 90_000..360_000,
+                (true, false) => 3000..8000,
+                (false, _) => 0..100,
+            };
+            sleep(MS * world.random(delays_ms) as u32).await;
             world.start(*node).await;
         }
         if fault == DiskFault::Forgotten {

@@ -20,7 +20,11 @@ const STOP: Plan = Plan {
     deletes: false,
     has_false_start: false,
     has_late_node: false,
+    is_long: false,
 };
+
+/// The last node returns minutes after the others, one of which has missed the last changes.
+const LATE: Plan = Plan { is_victim_behind: true, has_late_node: true, is_long: true, ..STOP };
 
 /// One node keeps old files of partitions that are emptied before the other nodes are killed during their shutdown.
 const EMPTIED: Plan = Plan { outage: Outage::InterruptedStop, is_victim_behind: true, deletes: true, ..STOP };
@@ -221,6 +225,16 @@ fn full_disks_keep_their_files() {
 }
 
 #[test]
+fn files_are_valid_until_the_first_write() {
+    sweep_episode(Episode::KillAfterRestart, 12);
+}
+
+#[test]
+fn node_that_is_minutes_late_loses_nothing() {
+    sweep_episode(Episode::Outage(LATE), 4);
+}
+
+#[test]
 fn interrupted_shutdown_revives_no_deleted_key() {
     sweep_episode(Episode::Outage(EMPTIED), 5);
 }
@@ -379,6 +393,7 @@ mod mutants {
             (Rule::MissingFilesAreNotFlushes, Plan { fault: DiskFault::DamagedFiles, ..STOP }),
             (Rule::UnreadableFilesAreAwaited, Plan { fault: DiskFault::Unreadable, ..STOP }),
             (Rule::AllDisksAreAwaited, Plan { fault: DiskFault::MissingFiles, has_late_node: true, ..STOP }),
+            (Rule::CompleteCopiesAreAwaited, LATE),
             (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Replaced, ..STOP }),
             (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Forgotten, ..STOP }),
             (Rule::ShutdownRecordsAreKept, Plan { has_false_start: true, ..STOP }),
@@ -408,6 +423,7 @@ mod mutants {
             (Rule::RepliesAwaitTheDisk, kill, "came back"),
             (Rule::DiskErrorsAreReported, Some(Episode::FailingDisks), "came back"),
             (Rule::FlushesSpareOtherDatabases, Some(Episode::KillAfterDatabaseFlush), "lost its value"),
+            (Rule::WritesAwaitTheDirtyMark, Some(Episode::KillAfterRestart), "lost its value"),
             (Rule::KeyRecordsApplyToFiles, kill, "came back"),
             (Rule::DeletionsAreReplicated, kill, "came back"),
             (Rule::IsolatedNodesStopServing, absence, "at the isolated node"),

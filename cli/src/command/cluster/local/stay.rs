@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-/// Time that nodes have to switch their partitions over and write keys to disk before they are killed.
+/// Time after which nodes that need not save their keys are killed. A graceful stop waits until the user interrupts it.
 const STOP_DEADLINE: Duration = Duration::from_secs(45);
 
 /// Maximum time to wait for the ports of stopped nodes to be free. Another process may have taken one by then.
@@ -82,7 +82,7 @@ pub(super) async fn stop(nodes: &[LocalNode], mode: StopMode, signals: &mut CliS
 
         let must_kill = tokio::select! {
             _ = signals.next() => true,
-            () = tokio::time::sleep(POLL_INTERVAL) => Instant::now() >= until,
+            () = tokio::time::sleep(POLL_INTERVAL) => mode != StopMode::Graceful && Instant::now() >= until,
         };
         if must_kill {
             killed.extend(running());

@@ -323,24 +323,8 @@ impl StoreDir {
         self.sync()
     }
 
-    /// Preserves all files in [`KEPT_DIR`], because a file is of use only together with the log.
-    pub fn keep_all(&self) -> io::Result<()> {
-        let kept = self.dir.with_file_name(KEPT_DIR);
-        let has_first = unless_missing(self.disk.list(&kept.join("first")))?.is_some();
-        let dir = kept.join(if has_first { "latest" } else { "first" });
-
-        unless_missing(self.disk.remove_dir_all(&dir))?;
-        self.disk.create_dir_all(&dir)?;
-        for path in self.list()? {
-            self.disk.link_or_copy(&path, &dir.join(path.file_name().unwrap_or_default()))?;
-        }
-
-        self.disk.sync_dir(&dir)?;
-        self.disk.sync_dir(&kept)
-    }
-
     /// Lists the log and the partition files. After a split, the latter are in a subdirectory.
-    fn list(&self) -> io::Result<Vec<PathBuf>> {
+    pub(super) fn list(&self) -> io::Result<Vec<PathBuf>> {
         let mut paths = Vec::new();
         for dir in BTreeSet::from([self.dir.clone(), self.files_dir()]) {
             paths.extend(unless_missing(self.disk.list(&dir))?.unwrap_or_default());

@@ -29,6 +29,7 @@ fn head(partition: u16) -> FileHead {
         chain: None,
         log: None,
         salt: None,
+        copy_of: None,
     }
 }
 

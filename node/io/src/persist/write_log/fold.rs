@@ -275,7 +275,9 @@ impl Fold<'_> {
         let fresh = self.store.head_of(self.metadata, partition, self.manifest.rules, false);
         let head = match file {
             Some(FileSummary { head, .. }) => FileHead { partitions: fresh.partitions, ..head.clone() },
-            None => FileHead { written_by: self.writer, logical_time: tail.logical_time(), ..fresh.clone() },
+            None => {
+                FileHead { written_by: self.writer, logical_time: tail.logical_time(), copy_of: None, ..fresh.clone() }
+            }
         };
 
         // The previous process may have crashed before the cluster learned that it had recovered the file.

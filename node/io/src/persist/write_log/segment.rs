@@ -175,6 +175,10 @@ impl SegmentReader {
         Ok(SegmentReader { file, chain: id.chain, is_headless: head.is_none(), seals, position, body: Vec::new() })
     }
 
+    pub fn is_encrypted(&self) -> bool {
+        self.seals.is_some()
+    }
+
     /// Returns the records that start at `offset`, or `None` if the next frame is missing or bad.
     pub fn read_batch(&mut self, offset: u64) -> io::Result<Option<&[u8]>> {
         let mut bytes = [0; FRAME_HEAD_BYTES];

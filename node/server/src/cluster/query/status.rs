@@ -92,6 +92,7 @@ impl Cluster {
                 voters_gone,
                 unowned: &unowned,
                 replicas,
+                awaited: &health::awaited_nodes(&metadata),
                 operation,
                 metadata_findings: &health::check_metadata(&metadata, &nodes, process::unix_ms()),
             };

@@ -157,8 +157,11 @@ impl Causes {
         let spec = &self.specs[key];
 
         // A namespace that inherits the log but cannot use it is saved only by checkpoints.
-        let has_no_interval = matches!(self.newest.persist_of(spec), Persist::Stop | Persist::Log);
-        let may_be_old = self.has_failed_save || has_no_interval;
+        let may_be_old = match self.newest.persist_of(spec) {
+            Persist::Off | Persist::Stop => false,
+            Persist::Every(_) => self.has_failed_save,
+            Persist::Log => true,
+        };
 
         is_reloaded && self.has_fault() && may_be_old && !self.newest.is_logged(spec)
     }
@@ -175,7 +178,7 @@ impl Causes {
         let has_new_primary = self.has_new_primary(key);
         let is_durable = self.newest.is_logged(spec) && !(is_eventual && self.has_power_failures);
         let is_lost = after.generation > before.generation && (self.has_fault() || !is_persisted) && !is_durable;
-        let is_reloaded = is_lost && is_persisted && is_eventual;
+        let is_reloaded = is_lost && self.newest.persist_of(spec).survives_crash();
 
         // Only a move transfers unreplicated keys ("planned changes" in `guarantees.md`).
         let has_switchover = self.incidents.iter().any(|incident| matches!(incident, Incident::Switchover(_)));

@@ -2,6 +2,8 @@
 
 use super::{Outage, Scenario, keys, value_of};
 use crate::net::MS;
+use dcache_protocol::{PartitionId, slot_of};
+use std::collections::BTreeSet;
 use tokio::time::sleep;
 
 /// The database that is flushed. The ledger's keys are in database 0.
@@ -46,6 +48,56 @@ impl Scenario<'_> {
 
         set_space(None);
         self.crash_all().await;
+        Ok(())
+    }
+
+    /// Restarts all nodes gracefully, writes to a few partitions, and then kills all nodes. The others lose nothing.
+    pub(super) async fn kill_after_restart(&mut self) -> Result<(), String> {
+        self.change().await?;
+        self.go_down(self.pick(&[Outage::StopInTurn, Outage::StopTogether])).await;
+        self.ledger.save();
+        for node in self.shuffled_nodes() {
+            self.world.start(node).await;
+        }
+        self.until_healthy().await?;
+
+        let count = self.metadata().ok_or("no node is running")?.partitions;
+        let partition_of = |key: &str| PartitionId::of(slot_of(key.as_bytes()), count);
+        let all = keys();
+
+        // The files must also outlive a recovery from them.
+        for _ in 0..2 {
+            let mut written = BTreeSet::new();
+            for _ in 0..self.world.random(0..3) {
+                let key = &all[self.world.random(0..all.len() as u64) as usize];
+                self.set(key).await?;
+                written.insert(partition_of(key));
+            }
+
+            if self.chance(3) {
+                self.restart_one().await?;
+            }
+
+            self.go_down(self.pick(&[Outage::Kill, Outage::PowerLoss])).await;
+            self.ledger.permit_incomplete_recovery_of(self.is_periodic(), |key| written.contains(&partition_of(key)));
+            for node in self.shuffled_nodes() {
+                self.world.start(node).await;
+            }
+
+            self.until_healthy().await?;
+            self.verify().await?;
+        }
+        Ok(())
+    }
+
+    /// Kills one node, and waits until it has synced its replicas again and has had time to save them.
+    async fn restart_one(&self) -> Result<(), String> {
+        let node = self.some_node();
+        self.world.crash(node);
+        self.world.start(node).await;
+
+        self.until_healthy().await?;
+        sleep(MS * 1500).await;
         Ok(())
     }
 
