@@ -80,6 +80,22 @@ fn large_write_on_slow_link_keeps_its_replica() {
 }
 
 #[test]
+fn large_value_is_forwarded_over_a_slow_link() {
+    let lab = Lab::new(3);
+    let nodes = cluster(&lab, Path::Direct, 0);
+    let [key, _] = keys_of(&lab, &nodes[1]);
+    for node in &nodes[..2] {
+        lab.net(node).limit_rate("32mbit");
+    }
+
+    let value = "x".repeat(16 << 20);
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    client.be_patient_for(Duration::from_secs(60));
+    assert_eq!(client.request(&["SET", &key, &value]), "+OK\r\n");
+    assert!(client.request(&["GET", &key]).len() > value.len());
+}
+
+#[test]
 fn reads_end_behind_a_rejecting_firewall() {
     let lab = Lab::new(3);
     let nodes = cluster(&lab, Path::Direct, 1);

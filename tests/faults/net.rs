@@ -117,6 +117,16 @@ impl Net {
         ip(&format!("-n {} route add local {} dev lo", self.name, other.host(With::Peers)));
     }
 
+    /// Permanently limits the rate at which the node sends to its peers. `rate` is in the syntax of `tc`.
+    pub fn limit_rate(&self, rate: &str) {
+        let link = With::Peers.link();
+        ip(&format!("netns exec {} tc qdisc add dev {link} root handle 1: htb default 1", self.name));
+        ip(&format!(
+            "netns exec {} tc class add dev {link} parent 1: classid 1:1 htb rate {rate} burst 256k",
+            self.name
+        ));
+    }
+
     pub fn heal(&self, with: With, way: Way) {
         self.rule("del", with, way);
     }

@@ -185,7 +185,7 @@ impl Lease {
     /// Returns `true` if this node must refuse the requests that could meet tagged entries.
     #[inline]
     pub fn hides_tagged(&self, engine: &Engine, views: &Published) -> bool {
-        engine.invalidations().hides() && !self.may_serve_before_first(views)
+        engine.invalidations().hides() && (self.is_missing_invalidations() || !self.may_serve_before_first(views))
     }
 
     /// Returns `true` if this process has never had a lease, and its cluster is old enough to let it serve without one.

@@ -96,7 +96,8 @@ impl ReplicaProgress {
 
     /// Returns the time that the peer needs to store the entries in flight, once they have arrived.
     fn storing_time(&self, log: &log::Log) -> Duration {
-        let bytes = self.acked.map_or(0, |acked| log.bytes_between(acked, self.sent));
+        let bytes =
+            self.acked.filter(|acked| *acked < self.sent).map_or(0, |acked| log.bytes_between(acked, self.sent));
         Duration::from_millis(bytes / STORED_BYTES_PER_MS)
     }
 

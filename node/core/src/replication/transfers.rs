@@ -24,7 +24,7 @@ pub struct Transfers {
     progress_at: RwLock<BTreeMap<NodeId, Duration>>,
     /// The time until which any transfer is in progress, in microseconds.
     active_until: AtomicU64,
-    /// The same, for the transfer of a large write of which this node is the primary.
+    /// The time until which this node, as a primary, waits for the transfer of a large write, in microseconds.
     awaited_until: AtomicU64,
 }
 

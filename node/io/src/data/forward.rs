@@ -52,9 +52,11 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 const UNSENT_BYTES_MAX: usize = 1 << 30;
 const OPEN_MAX: usize = 256 << 10;
 
-/// Interval between deadline checks. Deadlines are extended by the same amount while a large request or reply is in
-/// transit, because it delays the requests behind it.
+/// Interval between deadline checks.
 const DEADLINE_STEP: Duration = Duration::from_millis(50);
+
+/// The most that a socket buffers. The progress of those bytes cannot be observed.
+const SOCKET_BYTES_MAX: usize = 4 << 20;
 
 /// Maximum time to hold new requests while a stream drains before being replaced, and the delay before the next
 /// attempt.
@@ -352,11 +354,10 @@ impl Link {
         sub_request.header(id).encode_frame(&sub_request.request, &mut unsent);
         self.end.set(self.end.get() + (unsent.len() - before) as u64);
 
-        // Allow about one extra second per 64 MiB for transferring a large request.
-        let deadline = Instant::now()
-            + self.forward_timeout
-            + Duration::from_millis((sub_request.request.len() >> 16) as u64)
-            + sub_request.extra_timeout;
+        // Allow about one second per MiB for the bytes that the socket buffers, and one per 64 MiB for copying.
+        let bytes = sub_request.request.len();
+        let transfer_time = Duration::from_millis(((bytes.min(SOCKET_BYTES_MAX) >> 10) + (bytes >> 16)) as u64);
+        let deadline = Instant::now() + self.forward_timeout + transfer_time + sub_request.extra_timeout;
         open.push_back(OpenSubRequest { id, deadline, ends_at: self.end.get(), sender });
         self.wake.notify_one();
     }
@@ -475,6 +476,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
 
     let mut has_read = false;
     let mut sent = 0;
+    let mut stalled_since = Instant::now();
     let traffic = worker.shared.zone_traffic.of(to);
     let mut retirement = StreamRetirement::default();
     loop {
@@ -528,10 +530,17 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                     return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the node was marked down"));
                 }
 
-                let has_sent = std::mem::replace(&mut sent, link.written.get()) != sent && !link.unsent.borrow().is_empty();
-                if has_sent || (std::mem::take(&mut has_read) && input.is_within_frame()) {
-                    link.put_off(DEADLINE_STEP);
+                // The time that a large request or reply spends in transit does not count, also for those behind it.
+                let is_sending = !link.unsent.borrow().is_empty();
+                let has_sent = std::mem::replace(&mut sent, link.written.get()) != sent && is_sending;
+                let has_received = std::mem::take(&mut has_read) && input.is_within_frame();
+                if has_sent || has_received {
+                    link.put_off(stalled_since.elapsed().min(link.forward_timeout));
                 }
+                if has_sent || has_received || !(is_sending || input.is_within_frame()) {
+                    stalled_since = Instant::now();
+                }
+
                 if is_overdue(link, to, worker) {
                     // An overdue reply blocks all replies behind it, so abandon this stream.
                     return Err(io::Error::from(io::ErrorKind::TimedOut));
