@@ -312,19 +312,19 @@ fn minority_rejects_writes_unless_the_namespace_allows_them() {
 }
 
 #[test]
-fn eventual_reads_continue_while_most_voters_are_stopped() {
+fn eventual_reads_end_although_the_voters_are_stopped() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
-    let key = key_of(&status(&home, &nodes[0]), "n1", "e:");
+    nodes[0].ok(&home, &["namespace", "set", "cache", "--prefix", "cache:", "--consistency", "eventual"]);
+    let key = key_of(&status(&home, &nodes[0]), "n1", "cache:");
     let mut client = RespClient::connect(&nodes[0].cluster);
     assert_eq!(client.request(&["SET", &key, "1"]), "+OK\r\n");
+
+    // Their hosts now refuse connections, which a firewall can do too.
     nodes.truncate(1);
-    // An isolated node would stop after 4.5 s.
-    let until = std::time::Instant::now() + std::time::Duration::from_secs(6);
-    wait_until("the time for isolated reads has passed", || {
-        assert_eq!(client.request(&["GET", &key]), "$1\r\n1\r\n");
-        (std::time::Instant::now() > until).then_some(())
-    });
+    let refusal =
+        wait_until("reads end", || Some(client.request(&["GET", &key])).filter(|reply| reply != "$1\r\n1\r\n"));
+    assert!(refusal.starts_with("-CLUSTERDOWN"), "{refusal}");
 }
 
 fn set_key(node: &Node, key: &str) -> String {
