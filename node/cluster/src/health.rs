@@ -5,6 +5,7 @@
 
 mod configuration;
 pub mod doctor;
+mod eviction;
 mod layout;
 pub mod namespaces;
 pub mod sources;
@@ -130,6 +131,7 @@ pub fn awaited_nodes(metadata: &Metadata) -> Vec<&str> {
 pub fn check_metadata(metadata: &Metadata, nodes: &[NodeStatus], unix_ms: u64) -> Vec<Finding> {
     let mut findings = layout::findings(metadata, nodes);
     findings.extend(namespaces::findings(metadata));
+    findings.extend(eviction::evictable_data(metadata, nodes));
     findings.extend(crate::snapshot::schedule::check(metadata, nodes, unix_ms));
     findings.extend(sources::statuses(metadata, nodes).iter().filter_map(sources::check));
     findings
@@ -321,14 +323,15 @@ fn replicas_out_of_memory(node: &NodeStatus) -> Option<Finding> {
     Some(finding("COPY-04", Some(&node.name), message, Some(hint.into())))
 }
 
-/// Reports a namespace whose keys without a TTL leave little memory that can be evicted.
+/// Reports a namespace whose protected keys leave little memory that can be evicted.
 fn mostly_protected(node: &NodeStatus) -> Option<Finding> {
     let report = node.report.as_ref()?;
     report.namespaces.iter().find_map(|namespace| {
         let limit = namespace.memory_max_bytes.unwrap_or(u64::MAX).min(report.memory_limit_bytes);
         let percent =
             namespace.protected_bytes.saturating_mul(100).checked_div(limit).filter(|percent| *percent >= 75)?;
-        let message = format!("keys without a TTL take {percent} % of namespace {} on {}", namespace.name, node.name);
+        let message =
+            format!("keys that must not be evicted take {percent} % of namespace {} on {}", namespace.name, node.name);
         Some(finding("MEM-05", Some(&node.name), message, Some("give keys a TTL, or raise the memory limit".into())))
     })
 }

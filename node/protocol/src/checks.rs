@@ -282,8 +282,8 @@ pub const CHECKS: &[Check] = &[
         level: Warning,
         finds: "a node is full and rejects writes",
         why: "clients get OOM errors",
-        runbook: "Raise the limit of the namespace or the node, or enable eviction with `dcache namespace set NAME \
-                  --eviction auto`.",
+        runbook: "Raise the limit of the namespace or the node, or let it evict any key with `dcache namespace set NAME \
+                  --eviction auto --evict all`.",
     },
     Check {
         id: "MEM-03",
@@ -302,9 +302,17 @@ pub const CHECKS: &[Check] = &[
     Check {
         id: "MEM-05",
         level: Warning,
-        finds: "keys without a TTL take 75 % of a namespace that evicts only expiring keys",
+        finds: "keys that must not be evicted take 75 % of a namespace that also caches",
         why: "little memory is left for caching, and writes fail once there is none",
         runbook: "Give the keys a TTL, delete them, or raise the limit. See [namespaces](namespaces.md).",
+    },
+    Check {
+        id: "MEM-06",
+        level: Info,
+        finds: "a namespace with `--evict all` holds data, on a node where data takes a quarter of the memory",
+        why: "a full node evicts its queues and counters like cached values",
+        runbook: "Unless those keys are a cache, run `dcache namespace set NAME --evict cached`. An upgrade does that only if \
+                  the data fills less than half of the memory.",
     },
     Check {
         id: "DISK-01",
@@ -449,7 +457,8 @@ pub const ERROR_REPLIES: &[(&str, &str)] = &[
     ),
     (
         "OOM",
-        "The write does not fit: eviction is off, the value is too large, or scripts have used up their memory. \
+        "The write does not fit: only keys that must not be evicted are left, the value is too large, or scripts have \
+         used up their memory. \
          Check the limits with `dcache namespace show NAME`.",
     ),
     ("MOVED", "A standalone client is connected to the cluster port. Use the gateway port, or a cluster-aware client."),

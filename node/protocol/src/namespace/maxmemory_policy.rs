@@ -36,7 +36,7 @@ pub enum Evictable {
 
 impl EvictionScope {
     /// The scope of a new node or cluster.
-    pub const INITIAL: EvictionScope = EvictionScope::All;
+    pub const INITIAL: EvictionScope = EvictionScope::Cached;
 
     /// All scopes.
     pub const ALL: [EvictionScope; 3] = [EvictionScope::All, EvictionScope::Expiring, EvictionScope::Cached];
