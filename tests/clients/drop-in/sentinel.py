@@ -54,7 +54,6 @@ def record(process, lines):
 
 def main(stack):
     nodes = start_cluster(stack)
-    assert Wire("127.0.0.1:6379")("CONFIG", "SET", "maxmemory-policy", "volatile-lru") == "OK"
     assert (values := subprocess.check_output(["php", HERE / "symfony.php", "6380"], text=True)) == "11122", values
     print("ok Symfony's RedisTagAwareAdapter")
     results = {name: [] for name in WRITERS}

@@ -259,7 +259,7 @@ fn keys_evicted_while_loading_are_reported() {
     node.ok(&home, &["export", "--rdb", file.to_str().unwrap()]);
     let snapshot = node.ok(&home, &["snapshot", "create", "--to", dir, "-o", "json"]).json();
     client.request(&["FLUSHALL"]);
-    node.ok(&home, &["namespace", "set", "default", "--memory-max", sized("2MiB", "8MiB"), "--yes"]);
+    node.ok(&home, &["namespace", "set", "default", "--memory-max", sized("2MiB", "8MiB"), "--evict", "all", "--yes"]);
     for args in
         [&["import", file.to_str().unwrap()][..], &["snapshot", "restore", snapshot["snapshot"].as_str().unwrap()]]
     {

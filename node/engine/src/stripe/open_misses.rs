@@ -4,15 +4,16 @@
 //! oldest one in its bucket. The table is not replicated.
 
 use crate::item::{TICK_MS, tick_of};
+use std::ops::RangeInclusive;
 
 /// Time after which a miss counts as abandoned, in milliseconds.
 const WINDOW_MS: u64 = 60_000;
 
 const WAYS: usize = 4;
 
-/// The table has one bucket for this many bytes of the stripe's memory, which is 0.2%, and at least `BUCKETS_MIN`.
+/// The table has one bucket for this many bytes of the stripe's memory, which is 0.2%, clamped to `BUCKETS`.
 const BYTES_PER_BUCKET: u64 = 32 << 10;
-const BUCKETS_MIN: u64 = 256;
+const BUCKETS: RangeInclusive<u64> = 256..=4096;
 
 /// The misses of one key by one client host at one invalidation time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,7 +60,7 @@ impl Record {
 
 impl OpenMisses {
     pub fn new(stripe_bytes: u64) -> OpenMisses {
-        let bucket_count = (stripe_bytes / BYTES_PER_BUCKET).max(BUCKETS_MIN) as usize;
+        let bucket_count = (stripe_bytes / BYTES_PER_BUCKET).clamp(*BUCKETS.start(), *BUCKETS.end()) as usize;
         OpenMisses { buckets: Vec::new(), bucket_count }
     }
 
