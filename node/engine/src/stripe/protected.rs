@@ -258,7 +258,8 @@ impl Stripe {
         let mut sampled_bytes = 0.0;
         let mut data_bytes = 0.0;
         for segment in segments().step_by(step) {
-            let (mut read, mut kept) = (0, 0);
+            let mut read = 0;
+            let mut kept = 0;
             for (bytes, layout) in segment.entries().take(SAMPLED_ENTRIES) {
                 read += layout.len();
                 kept += if self.is_data(namespace, Traits::of_entry(bytes, &layout)) { layout.len() } else { 0 };

@@ -101,7 +101,7 @@ fn tag_rule_makes_existing_data_evictable() {
 }
 
 #[test]
-fn large_collections_count_as_protected_at_once() {
+fn large_collections_count_as_protected_immediately() {
     let engine = engine(config(Scope::Cached));
     flood(&engine, None);
     let protected_kb = || engine.stats()[0].protected_bytes / 1000;
