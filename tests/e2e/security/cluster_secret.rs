@@ -43,8 +43,8 @@ fn accounts_cooperate_only_with_the_same_secret() {
     let shared = ["--cluster-secret-file", secret.to_str().unwrap()];
     let first = Node::start(&home, "n1", &shared);
 
-    let stranger = Node::start(&other, "stranger", &[]);
-    for refused in [init(&other, &[&stranger, &first], &[]), init(&home, &[&first, &stranger], &[])] {
+    let outsider = Node::start(&other, "outsider", &[]);
+    for refused in [init(&other, &[&outsider, &first], &[]), init(&home, &[&first, &outsider], &[])] {
         assert!(refused.code == 6 && refused.stderr.contains("different cluster secrets"), "{refused:?}");
     }
 

@@ -137,12 +137,13 @@ impl Cluster {
         self: &Arc<Cluster>,
         request: IntroductionRequest,
     ) -> Result<IntroductionReply, ApiError> {
+        if let IntroductionRequest::Adopt { node, .. } | IntroductionRequest::TakeKey { node, .. } = &request
+            && *node != self.shared.id
+        {
+            return Err(conflict(format!("the address now belongs to a different node, {}", self.me.read().name)));
+        }
+
         match request {
-            IntroductionRequest::Adopt { node, .. } | IntroductionRequest::TakeKey { node, .. }
-                if node != self.shared.id =>
-            {
-                Err(conflict(format!("the address now belongs to a different node, {}", self.me.read().name)))
-            }
             IntroductionRequest::Identify => Ok(IntroductionReply::Identity(Box::new(Introduced {
                 identity: self.identify_fully().await,
                 links: self.shared.links.mode(),

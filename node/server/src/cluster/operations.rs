@@ -183,7 +183,7 @@ impl Cluster {
         }
         if request.kind == OperationKind::Secure {
             self.require_same_secret(&metadata).await?;
-            return self.plan_secure(&metadata, request);
+            return self.plan_secure(&self.metadata(), request);
         }
         let (table, reports) = tokio::join!(self.partition_table(), self.reports());
         let load = load_from(&metadata, &table, &reports);

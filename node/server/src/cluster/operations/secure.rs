@@ -102,7 +102,10 @@ impl Cluster {
 
         let calls = metadata.nodes.values().filter(|node| node.state == NodeState::Up).map(|node| async move {
             let address = self.shared.book.peer_address(node.id)?;
-            let met = self.meet(&address, self.shared.failure_timeout()).await;
+            let timeout = self.shared.failure_timeout();
+
+            // A slow node must not delay the plan. The operation waits for it instead.
+            let met = tokio::time::timeout(timeout.status(), self.meet(&address, timeout)).await.ok()?;
             matches!(met, Err(CallError::Refused { .. })).then_some(node.name.as_str())
         });
         let others: Vec<&str> = join_all(calls).await.into_iter().flatten().collect();
