@@ -120,7 +120,7 @@ pub struct Configuration {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub departed: Vec<Member>,
     /// Set while the partition is *clean*: it was loaded from the file that this member wrote at shutdown, and has
-    /// accepted no write since. That file and its copies are then still complete.
+    /// accepted no write since. That file is then still complete, as is any that is written meanwhile.
     ///
     /// The primary accepts no write until a [`Change::MarkDirty`] is committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -84,7 +84,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Poll interval of the disk thread while clients get `-LOADING`.
 const LOADING_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Poll interval of the disk thread while the node is idle, persistence is off and no operation is in progress.
+/// Poll interval of the disk thread while the node is idle and no file is about to be loaded or written.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum number of threads that read or write partition files in parallel. Used only for partitions that this node is
@@ -335,6 +335,17 @@ impl Store {
         metadata.nodes.get(&me.node).is_some_and(|node| node.incarnation == me.incarnation)
     }
 
+    /// Returns whether the node has no file to load, and writes none periodically.
+    fn is_at_rest(&self, metadata: &Metadata) -> bool {
+        let is_settled =
+            |config: &Configuration| config.primary.is_some() && config.in_sync.len() == config.replicas.len();
+
+        match metadata.saves_only_at_stop() {
+            true => self.is_registered(metadata) && metadata.table.iter().all(is_settled),
+            false => !self.is_in_use(metadata),
+        }
+    }
+
     /// Returns the command that makes this process the primary of the partitions that it has loaded, if any.
     fn serve_recovered(&self, metadata: &Metadata) -> Option<Command> {
         let me = self.core.config().member();
@@ -465,7 +476,7 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         store.core.view().note_unreadable_files(store.unreadable().is_some());
 
         let metadata = cluster.metadata();
-        let is_unused = store.core.is_idle() && !store.is_in_use(&metadata) && metadata.operation().is_none();
+        let is_unused = store.core.is_idle() && store.is_at_rest(&metadata) && metadata.operation().is_none();
         std::thread::park_timeout(match is_unused {
             true => IDLE_POLL_INTERVAL,
             false if store.core.saves().is_loading() => LOADING_POLL_INTERVAL,

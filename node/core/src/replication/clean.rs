@@ -10,11 +10,10 @@
 
 use super::Replication;
 use crate::command::{Command, InternalFlags, written_keys};
-use crate::route::implied_slot;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::error::WireError;
-use dcache_protocol::namespace::DATABASES;
+use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, SLOTS, Slot, SlotRange};
 use std::sync::atomic::Ordering::{AcqRel, Acquire};
@@ -82,11 +81,12 @@ impl Replication {
         args: Args<'_>,
         database: u16,
     ) -> Result<(), WireError> {
-        if let Some(slot) = implied_slot(command, database) {
-            return self.require_dirty_slots(view, [slot]);
-        }
         if command.internal_flags.has(InternalFlags::FLUSHES) {
-            return self.require_all_dirty(view);
+            // A pinned database is in one slot.
+            return match database & PINNED != 0 && command.internal_flags.has(InternalFlags::OF_DATABASE) {
+                true => self.require_dirty_slots(view, [view.slot_in(database, b"")]),
+                false => self.require_all_dirty(view),
+            };
         }
 
         let slots_in = |database| written_keys(command, args).map(move |key| view.slot_in(database, key));

@@ -75,7 +75,8 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
 
     let member = store.core.config().member();
     let mut stored = store.stored();
-    stored.retain(|file| matches!(file.state, FileState::Intact | FileState::Unreadable));
+    // A partition that was empty at shutdown is served at once.
+    stored.retain(|file| (file.state == FileState::Intact && !file.is_empty) || file.state == FileState::Unreadable);
     let partitions: Vec<PartitionId> = match store.dir.has_log() {
         true => (0..metadata.partitions).map(PartitionId).collect(),
         false => stored.iter().map(|file| file.partition).collect(),
@@ -129,7 +130,7 @@ impl Store {
             return;
         }
 
-        let is_old = |file: &&StoredPartition| !file.is_empty && !is_complete(metadata, file);
+        let is_old = |file: &&StoredPartition| file.state == FileState::Intact && !is_complete(metadata, file);
         let ages_ms: Vec<u64> = stored.iter().filter(is_old).map(|file| file.age_ms).collect();
         let Some(oldest_ms) = ages_ms.iter().max() else { return };
 
