@@ -12,6 +12,7 @@ mod exec;
 mod exit_codes;
 mod guesses;
 mod local_nodes;
+mod namespace;
 mod operations;
 mod output;
 mod pin;

@@ -56,7 +56,7 @@ impl<'a> Driver<'a> {
         let mut workload = Workload::new(seed, features);
         workload.ttls_ms = TTLS_MS;
 
-        let rules = Rules::new(&cluster.layout, &workload.keys, cluster.has_previous_release());
+        let rules = Rules::new(&cluster.layout, &workload.keys);
         journal.note_episode(&format!("episode with {version:?}; {rules}"));
 
         let admin = Admin::of(&cluster.nodes);
@@ -165,16 +165,9 @@ impl<'a> Driver<'a> {
 
     /// Returns the first units from `next` that both the cluster and Valkey can run.
     fn generate(&mut self, mut next: impl FnMut(&mut Workload) -> Vec<Unit>) -> Vec<Unit> {
-        // In 0.2.0, `XREADGROUP` on several streams is not atomic (`clients.md`).
-        let reads_several_groups = |command: &Args| command.iter().filter(|arg| *arg == ">").count() > 1;
-        // In 0.2.0, a `SCAN` in a transaction runs after the transaction's later writes.
-        let scans_late = |unit: &Unit| unit.form == Form::Transaction && unit.commands.iter().any(|it| it[0] == "SCAN");
-        let needs_this_release = |unit: &Unit| scans_late(unit) || unit.commands.iter().any(reads_several_groups);
-
         loop {
             let units = next(&mut self.workload);
-            let is_too_new = self.rules.has_previous_release && units.iter().any(needs_this_release);
-            if self.reference.can_judge(&units) && !is_too_new {
+            if self.reference.can_judge(&units) {
                 return units;
             }
             self.journal.count("skipped");
@@ -210,10 +203,6 @@ impl<'a> Driver<'a> {
         self.run(units);
         let has_changed = keys.iter().any(|key| before[*key] != self.reference.state[*key]);
 
-        // In 0.2.0, a transaction that is undone after a conflict takes its own writes for changes when it restarts.
-        let may_write_watched = transaction.writes() && !transaction.keys.is_disjoint(&keys);
-        let may_abort_itself = self.rules.has_previous_release && may_write_watched;
-
         let mut exchange = self.exchange(&mut client, transaction);
         self.idle.push(client);
         match exchange.outcome {
@@ -221,7 +210,7 @@ impl<'a> Driver<'a> {
             Outcome::Unknown if has_changed => exchange.outcome = aborted(),
             Outcome::Unknown => {}
             Outcome::Refused(_) => assert!(
-                may_be_written || may_abort_itself || self.may_have_new_primaries(),
+                may_be_written || self.may_have_new_primaries(),
                 "{} was aborted, but no watched key had changed",
                 exchange.unit
             ),
@@ -268,11 +257,6 @@ impl<'a> Driver<'a> {
             let replies = client.call(&[args(&["WAIT", "1", "30000"])]);
             assert_eq!(replies, Some(vec![Value::Integer(1)]), "WAIT at {}", client.address);
         }
-
-        // In 0.2.0, `WAIT` misses the keys that a script has not declared.
-        if self.rules.has_previous_release {
-            sleep(LATE_ARRIVAL);
-        }
     }
 
     fn exchange(&mut self, client: &mut Connection, unit: Unit) -> Exchange {
@@ -310,8 +294,7 @@ impl<'a> Driver<'a> {
     fn outcome(&self, unit: &Unit, reply: Option<&Value>) -> Outcome {
         let outcome = Outcome::new(reply);
         let is_partial = match &outcome {
-            // In 0.2.0, a retry that fails is reported as a refusal, even if the first attempt has run.
-            Outcome::Refused(text) => text.contains("part of") || self.rules.has_previous_release,
+            Outcome::Refused(text) => text.contains("part of"),
             Outcome::Replied(Value::Array(parts)) if unit.form == Form::Transaction => {
                 parts.iter().any(|part| !matches!(Outcome::new(Some(part)), Outcome::Replied(_)))
             }

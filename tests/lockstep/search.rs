@@ -25,7 +25,6 @@ pub struct Exchange {
 
 /// The guarantees for the keys of an episode.
 pub struct Rules {
-    pub has_previous_release: bool,
     /// The namespace of each key.
     specs: Vec<NamespaceSpec>,
     /// The keys that share a partition and a consistency level, and therefore lose their writes in order.
@@ -58,7 +57,7 @@ struct Rollback {
 }
 
 impl Rules {
-    pub fn new(layout: &Layout, keys: &[Key], has_previous_release: bool) -> Rules {
+    pub fn new(layout: &Layout, keys: &[Key]) -> Rules {
         let specs: Vec<NamespaceSpec> = keys.iter().map(|key| layout.namespaces[key.namespace].clone()).collect();
         let pins = Pins::new(layout.namespaces.iter().filter_map(NamespaceSpec::pinned_prefix));
 
@@ -68,7 +67,7 @@ impl Rules {
             groups.entry((partition, spec.consistency == Consistency::Strong)).or_default().push(id);
         }
 
-        Rules { has_previous_release, specs, groups: groups.into_values().collect() }
+        Rules { specs, groups: groups.into_values().collect() }
     }
 
     /// Returns whether a failure may leave a part of `unit`.
@@ -76,9 +75,6 @@ impl Rules {
         // Such a request runs without undo data ("Limits" in `transactions.md`).
         if unit.flushes() {
             return true;
-        }
-        if self.has_previous_release {
-            return !unit.keys.iter().all(|key| self.is_strong(*key));
         }
 
         let has_whole_values = unit.commands.iter().all(|command| WHOLE_VALUES.split(' ').any(|it| it == command[0]));

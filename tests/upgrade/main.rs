@@ -5,12 +5,13 @@
 //! --workspace` skips them; run them with:
 //!
 //! ```sh
-//! DCACHE_PREVIOUS=$(tests/upgrade/build-previous) DCACHE_UNSUPPORTED=$(tests/upgrade/build-previous 0.1.0) \
+//! DCACHE_PREVIOUS=$(tests/upgrade/build-previous) DCACHE_UNSUPPORTED=$(tests/upgrade/build-previous 0.2.0) \
 //!   cargo test --workspace --test upgrade
 //! ```
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+mod defaults;
 mod unsupported;
 
 use dcache_harness::history::{History, wait_until_healthy};
@@ -27,10 +28,10 @@ use std::sync::atomic::Ordering::SeqCst;
 const NEW: &str = dcache_protocol::VERSION;
 
 /// The release that this build can run beside.
-const PREVIOUS: Release = Release { version: "0.2.0", level: 9, variable: "DCACHE_PREVIOUS" };
+const PREVIOUS: Release = Release { version: "0.3.0", level: 10, variable: "DCACHE_PREVIOUS" };
 
 /// A release whose data directories this build opens, but that it cannot run beside.
-const UNSUPPORTED: Release = Release { version: "0.1.0", level: 3, variable: "DCACHE_UNSUPPORTED" };
+const UNSUPPORTED: Release = Release { version: "0.2.0", level: 9, variable: "DCACHE_UNSUPPORTED" };
 
 /// An earlier release.
 struct Release {
@@ -160,8 +161,8 @@ impl Walk<'_> {
             wait_until("every node knows the namespace", || {
                 (node.run(self.home, &["namespace", "show", &name, "-q"]).code == 0).then_some(())
             });
-            let logged = node.run(self.home, &["namespace", "set", &name, "--persist", "log"]);
-            assert_ne!(logged.code, 0, "{} accepts a write log at stage {}", node.name, self.stages);
+            let too_early = node.run(self.home, &["namespace", "set", &name, "--evict", "cached"]);
+            assert_ne!(too_early.code, 0, "{} accepts a new setting at stage {}", node.name, self.stages);
 
             let status = status(self.home, node);
             assert_eq!(status["level"], PREVIOUS.level, "{} at stage {}: {status}", node.name, self.stages);
@@ -302,6 +303,10 @@ fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
     for node in nodes {
         wait_until("the level is known", || (status(home, node)["level"] == LEVEL).then_some(()));
     }
+    for node in nodes {
+        wait_until("the cluster is secured", || (status(home, node)["links"]["mode"] == "required").then_some(()));
+    }
+
     let again = nodes[0].ok(home, &["cluster", "upgrade", "start", "--to", NEW]);
     assert!(again.stderr.contains(&format!("all 4 nodes already run {NEW}")), "{again:?}");
     let shown = nodes[0].ok(home, &["op", "show", "0001"]);
@@ -327,24 +332,6 @@ fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
     let (code, error) = unsupported::failed_start(home, &PREVIOUS.binary(), &member.name, &[]);
     assert_ne!(code, 0, "{error}");
     assert!(error.contains(&format!("belongs to a cluster at protocol level {LEVEL}")), "{error}");
-}
-
-#[test]
-fn previous_release_refuses_a_directory_with_a_log() {
-    let home = Home::new();
-    let run_with = |persist: &str| {
-        let mut node = Node::start(&home, "n1", &[]);
-        node.wait_until_ready();
-        node.ok(&home, &["namespace", "set", "default", "--persist", persist]);
-        node.ok(&home, &["set", "key", persist]);
-        stop(&mut node);
-    };
-
-    for persist in ["log", "off"] {
-        run_with(persist);
-        let (code, error) = unsupported::failed_start(&home, &PREVIOUS.binary(), "n1", &[]);
-        assert!(code != 0 && error.contains("node.json"), "{error}");
-    }
 }
 
 #[test]
@@ -385,7 +372,7 @@ fn queue_keys_survive_an_upgrade_and_a_restore() {
     let created = nodes[0].ok(&home, &["snapshot", "create", "--to", dir.to_str().unwrap(), "-o", "json"]).json();
 
     for index in 0..nodes.len() {
-        let early = nodes[0].run(&home, &["pin", "add", "bull:*:"]);
+        let early = nodes[0].run(&home, &["pin", "add", "jobs:*:"]);
         assert!(early.stderr.contains("until all nodes are upgraded"), "{early:?}");
 
         stop(&mut nodes[index]);
@@ -393,7 +380,7 @@ fn queue_keys_survive_an_upgrade_and_a_restore() {
         wait_until_whole(&home, &nodes);
     }
     wait_until("the level rises", || (status(&home, &nodes[0])["level"] == LEVEL).then_some(()));
-    assert_eq!(nodes[0].ok(&home, &["pin", "list", "-o", "name"]).text(), "");
+    assert_eq!(nodes[0].ok(&home, &["pin", "list", "-o", "name"]).text(), "bq:*:\nbull:*:\n");
 
     let fresh = history::formed_of(&home, vec![Node::start(&home, "fresh", &[])], "copies: 0\n");
     fresh[0].ok(&home, &["snapshot", "restore", created["snapshot"].as_str().unwrap()]);

@@ -16,7 +16,7 @@ const EXIT_VERSION: i32 = 13;
 /// Enough keys to cover partitions of every pair of nodes.
 const KEYS: usize = 32;
 
-const ADVICE: &str = "upgrade every node to 0.2.0 first";
+const ADVICE: &str = "upgrade every node to 0.3.0 first";
 
 #[test]
 fn member_refuses_to_start_and_changes_no_file() {
@@ -29,7 +29,7 @@ fn member_refuses_to_start_and_changes_no_file() {
         stop(&mut nodes[2]);
 
         let error = refused_start(&home, "n3", &[]);
-        assert!(error.contains("which runs 0.1.0"), "{error}");
+        assert!(error.contains("which runs 0.2.0"), "{error}");
 
         nodes[2] = nodes[2].again(&home, &UNSUPPORTED.binary());
         wait_until_healthy(&home, &nodes[2]);
@@ -48,7 +48,7 @@ fn rolling_upgrade_is_refused_before_it_starts() {
         assert_eq!(refused.code, 7, "{}", refused.stderr);
         assert!(refused.stderr.contains(ADVICE), "{}", refused.stderr);
     }
-    nodes[0].ok(&home, &["cluster", "upgrade", "plan", "--to", "0.2.0"]);
+    nodes[0].ok(&home, &["cluster", "upgrade", "plan", "--to", "0.3.0"]);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn joining_node_refuses_and_changes_no_file() {
     stop(&mut used);
     for name in ["fresh", "used"] {
         let error = refused_start(&home, name, &["--join", peers]);
-        assert!(error.contains("which runs 0.1.0"), "{error}");
+        assert!(error.contains("which runs 0.2.0"), "{error}");
     }
 
     secure(&home, &nodes[0]);
@@ -71,7 +71,7 @@ fn joining_node_refuses_and_changes_no_file() {
     });
     let token = home.file("token", token);
     let error = refused_start(&home, "fresh", &["--join", peers, "--token-file", token.to_str().unwrap()]);
-    assert!(error.contains("which runs 0.1.0"), "{error}");
+    assert!(error.contains("which runs 0.2.0"), "{error}");
 
     assert!(!data_dir(&home, "fresh").exists());
     assert_eq!(status(&home, &nodes[0])["nodes"].as_array().unwrap().len(), 3);
@@ -90,7 +90,7 @@ fn node_refuses_beside_an_unfinished_upgrade() {
     let joining = refused_start(&home, "n4", &["--join", &nodes[0].peers]);
 
     for error in [member, joining] {
-        assert!(error.contains("which runs 0.2.0") && error.contains("protocol level 3"), "{error}");
+        assert!(error.contains("which runs 0.3.0") && error.contains("protocol level 9"), "{error}");
     }
 }
 
@@ -136,7 +136,7 @@ fn unregistered_node_stops_when_old_peers_start() {
 
     // This build has used the directory, which now needs at least the previous release.
     let (code, error) = failed_start(&home, &UNSUPPORTED.binary(), "n1", &[]);
-    assert!(code != 0 && error.contains("is of a cluster at level 9"), "{error}");
+    assert!(code != 0 && error.contains("cluster at protocol level 10"), "{error}");
 
     nodes[0] = nodes[0].again(&home, &PREVIOUS.binary());
     wait_until_serving(&home, &nodes[0]);
@@ -165,7 +165,7 @@ fn cluster_init_refuses_an_unsupported_node() {
     let refused = nodes[0].run(&home, &["cluster", "init", "--yes", "-f", &cluster_file(&home, &nodes)]);
 
     assert_eq!(refused.code, 7, "{refused:?}");
-    assert!(refused.stderr.contains("runs 0.1.0") && refused.stderr.contains(ADVICE), "{refused:?}");
+    assert!(refused.stderr.contains("runs 0.2.0") && refused.stderr.contains(ADVICE), "{refused:?}");
     for node in &nodes {
         assert_eq!(status(&home, node)["formed"], false, "{}", node.name);
     }

@@ -11,6 +11,7 @@ use dcache_client::{Control, Error};
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::control::ErrorCode;
 use dcache_protocol::log::{LogLevel, LogQuery};
+use dcache_protocol::namespace::NamespaceDeclaration;
 use dcache_protocol::operation::{OperationKind, OperationStatus, Pace, PlanRequest, StartRequest};
 use dcache_protocol::usage::{SlowLogReason, SlowRequests};
 use std::time::Duration;
@@ -118,7 +119,8 @@ async fn apply(cluster: &Cluster, change: &ClusterChange) -> Result<Accepted, Ve
         ClusterChange::Limit { namespace, bytes } => {
             // Read the other settings again, so that a change since the last poll is not undone.
             let spec = control.namespace(namespace).await.map_err(|error| error_lines(&error))?.spec;
-            let changed = control.set_namespace(&NamespaceSpec { memory_max_bytes: *bytes, ..spec }).await;
+            let declaration = NamespaceDeclaration::from_spec(&NamespaceSpec { memory_max_bytes: *bytes, ..spec });
+            let changed = control.set_namespace(&declaration, &[]).await;
             changed.map(|status| Accepted::Limit(status.spec.memory_max_bytes))
         }
         _ => {

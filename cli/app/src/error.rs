@@ -225,7 +225,7 @@ impl From<ApiError> for CliError {
         let exit = match error.code {
             ErrorCode::Invalid => Exit::Usage,
             ErrorCode::NotFound => Exit::NotFound,
-            ErrorCode::Conflict => Exit::Conflict,
+            ErrorCode::Conflict | ErrorCode::LossNotAccepted => Exit::Conflict,
             ErrorCode::Unavailable => Exit::Unreachable,
             ErrorCode::Timeout => Exit::Timeout,
             ErrorCode::Limit => Exit::Limit,

@@ -5,11 +5,12 @@ use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use dcache_app::candidates;
 use dcache_app::flags::value::{
-    Maybe, PersistOr, maybe_duration, maybe_percent, maybe_replicas, maybe_size, persist, tag_rule, words,
+    INHERIT, Maybe, OrInherit, maybe_duration, maybe_percent, maybe_replicas, maybe_size, persist, tag_rule, words,
+    words_or_inherit,
 };
 use dcache_protocol::compression::Compress;
 use dcache_protocol::namespace::{MAXMEMORY_POLICIES, Reads, StrongRead};
-use dcache_protocol::{Consistency, Eviction, EvictionScope, Placement};
+use dcache_protocol::{Consistency, Eviction, EvictionScope, Persist, Placement};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
@@ -21,6 +22,8 @@ pub enum NamespaceVerb {
     #[command(aliases = ["get", "describe"])]
     Show(NamespaceName),
     /// Create a namespace, or update the properties that the flags specify
+    ///
+    /// Consistency, eviction, persistence and tag rules are inherited from the enclosing namespace unless they are set.
     #[command(aliases = ["create", "add", "update"])]
     Set(Box<NamespaceSet>),
     /// Edit a namespace in your editor
@@ -52,13 +55,14 @@ pub struct NamespaceSet {
     pub database: Option<u16>,
 
     /// Eviction policy; `auto` selects one automatically, and `none` rejects writes when memory is full; Redis's
-    /// names, such as allkeys-lru, also set --evict
+    /// names, such as allkeys-lru, also set --evict; `default` inherits it
     #[arg(long, value_name = "POLICY", value_parser = policies())]
     pub eviction: Option<String>,
 
-    /// Keys that may be evicted; `expiring` keeps keys without a TTL, as Redis's volatile policies do
-    #[arg(long, value_name = "KEYS", value_parser = words(EvictionScope::ALL, EvictionScope::name))]
-    pub evict: Option<EvictionScope>,
+    /// Keys that may be evicted: `cached` values but no data, only `expiring` keys as with Redis's volatile policies, or
+    /// `all`; `default` inherits it
+    #[arg(long, value_name = "KEYS", value_parser = words_or_inherit(EvictionScope::ALL, EvictionScope::name))]
+    pub evict: Option<OrInherit<EvictionScope>>,
 
     /// Compress strings in memory with trained dictionaries; `dcache advise` predicts the gain
     #[arg(long, value_name = "MODE", value_parser = words(Compress::ALL, Compress::name))]
@@ -109,14 +113,14 @@ pub struct NamespaceSet {
     pub settle: Option<Maybe>,
 
     /// Rule that derives a tag from a key's name, such as 'page:{id}:*=product:{id}'; may be repeated; `none` removes
-    /// all rules
+    /// all rules, and `default` inherits them
     #[arg(long = "tags", value_name = "RULE", value_parser = tag_rule)]
     pub tags: Vec<String>,
 
     /// Consistency level: with `strong`, reads are never stale and acknowledged writes survive as long as one in-sync
-    /// node does; `eventual` is faster
-    #[arg(long, value_name = "WORD", value_parser = words(Consistency::ALL, Consistency::name))]
-    pub consistency: Option<Consistency>,
+    /// node does; `eventual` is faster; `default` inherits it
+    #[arg(long, value_name = "WORD", value_parser = words_or_inherit(Consistency::ALL, Consistency::name))]
+    pub consistency: Option<OrInherit<Consistency>>,
 
     /// Number of replicas, not counting the primary: 0 to disable replication, or `none` for the cluster's replica
     /// count, which is also the maximum
@@ -152,9 +156,9 @@ pub struct NamespaceSet {
     pub placement: Option<Placement>,
 
     /// When to write keys to disk: with every write (`log`), at an interval such as 15m, only on
-    /// a graceful `stop`, or `off`; `default` inherits from the default namespace
+    /// a graceful `stop`, or `off`; `default` inherits it
     #[arg(long, value_name = "WHEN", value_parser = persist)]
-    pub persist: Option<PersistOr>,
+    pub persist: Option<OrInherit<Persist>>,
 
     /// Read the complete namespace definition from a file
     #[arg(
@@ -188,5 +192,7 @@ pub struct NamespaceDelete {
 
 fn policies() -> PossibleValuesParser {
     let redis = MAXMEMORY_POLICIES.map(|(name, ..)| PossibleValue::new(name).hide(true));
-    PossibleValuesParser::new(Eviction::ALL.map(|policy| PossibleValue::new(policy.name())).into_iter().chain(redis))
+    let names = Eviction::ALL.map(Eviction::name).into_iter().chain([INHERIT]);
+
+    PossibleValuesParser::new(names.map(PossibleValue::new).chain(redis))
 }

@@ -9,10 +9,10 @@ pub enum PinVerb {
     /// List the pin rules
     #[command(visible_alias = "ls", alias = "get")]
     List,
-    /// Add a pin rule; asks first if existing keys would be lost
+    /// Add a pin rule; refused while keys exist whose slot would change
     #[command(aliases = ["create", "set"])]
     Add(PinAdd),
-    /// Delete a pin rule; asks first if existing keys would be lost
+    /// Delete a pin rule; refused while keys exist whose slot would change
     #[command(aliases = ["remove", "rm"])]
     Delete(PinDelete),
 }

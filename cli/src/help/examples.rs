@@ -589,14 +589,14 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         "pin add",
         &[
             ("dcache pin add 'jobs:*:'", "keep jobs:mail:1 with jobs:mail:wait, and jobs:video:1 with jobs:video:wait"),
-            ("dcache pin add 'jobs:*:' --dry-run", "count the existing keys that would be lost"),
+            ("dcache pin add 'jobs:*:' --dry-run", "check that no existing key would change its slot"),
         ],
     ),
     (
         "pin delete",
         &[
             ("dcache pin delete 'bull:*:'", "spread the keys of each BullMQ queue over all nodes"),
-            ("dcache pin delete 'bull:*:' --dry-run", "count the existing keys that would be lost"),
+            ("dcache pin delete 'bull:*:' --dry-run", "check that no existing key would change its slot"),
         ],
     ),
     (

@@ -21,6 +21,7 @@ mod namespaces;
 mod nodes;
 mod operations;
 mod partitions;
+mod pin_fence;
 mod pin_rules;
 mod placement_inputs;
 pub mod settings;
@@ -35,6 +36,7 @@ pub use error::ChangeRefused;
 pub use invalidation_clock::InvalidationClock;
 pub use lost_partitions::LostPartitions;
 pub use operations::{OPERATIONS_MAX, OperationStep, Start};
+pub use pin_fence::PinFence;
 pub use pin_rules::{PinRuleChange, PinRules, initial_pin_rules};
 pub use sources::{SourceChange, Sources};
 pub use split::{PendingSplit, SplitHistory};
@@ -86,6 +88,9 @@ pub struct Metadata {
     /// The patterns of the pin rules.
     #[serde(default, skip_serializing_if = "PinRules::is_empty")]
     pub pin_rules: PinRules,
+    /// The change of the pins that is being checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pin_fence: Option<PinFence>,
     /// The function libraries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub libraries: Libraries,
@@ -157,6 +162,7 @@ impl Metadata {
             nodes: BTreeMap::from([(node.id, node)]),
             namespaces: BTreeMap::from([(namespace::DEFAULT.to_string(), NamespaceSpec::default_namespace())]),
             pin_rules: PinRules::new(),
+            pin_fence: None,
             libraries: Libraries::new(),
             users: Users::new(),
             authority: None,
@@ -190,6 +196,7 @@ impl Metadata {
             table: Configurations::from_iter([Configuration::default()]),
             namespaces: BTreeMap::from([(namespace::DEFAULT.to_string(), NamespaceSpec::default_namespace())]),
             pin_rules: PinRules::new(),
+            pin_fence: None,
             libraries: Libraries::new(),
             users: Users::new(),
             authority: None,

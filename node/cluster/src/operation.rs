@@ -511,7 +511,7 @@ mod tests {
     #[test]
     fn pause_overtakes_a_proposed_move() {
         // Older nodes start the move, and all nodes must apply the log alike.
-        for (level, is_started) in [(level::STRICT_PAUSES, false), (level::LEVEL_OLDEST, true)] {
+        for (level, is_started) in [(level::STRICT_PAUSES, false), (level::STRICT_PAUSES - 1, true)] {
             let mut metadata = Metadata { level, ..growing(Pace::default()) };
             metadata.nodes.entry(NodeId(1)).and_modify(|record| record.level = level);
 

@@ -16,6 +16,7 @@ use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::{KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::EVENTUAL_ANCHORS;
+use dcache_protocol::namespace::{DATABASES, Relocated};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
 
@@ -47,8 +48,43 @@ impl From<Denial> for WireError {
 pub(crate) fn is_refusal(error: &WireError) -> bool {
     matches!(
         error,
-        WireError::OutOfMemory | WireError::OnlyDataLeft | WireError::TooFewReplicas | WireError::LogUnavailable { .. }
+        WireError::OutOfMemory
+            | WireError::OnlyDataLeft
+            | WireError::TooFewReplicas
+            | WireError::PinsChanging
+            | WireError::LogUnavailable { .. }
     )
+}
+
+/// Fails if the command may write a key that a change of the pins is about to relocate.
+#[inline(always)]
+pub(crate) fn check_pin_fence(
+    view: &View,
+    command: &'static Command,
+    args: Args<'_>,
+    database: u16,
+) -> Result<(), WireError> {
+    match view.fenced() {
+        Some(fenced) if writes_fenced_key(view, fenced, command, args, database) => Err(WireError::PinsChanging),
+        _ => Ok(()),
+    }
+}
+
+#[cold]
+fn writes_fenced_key(
+    view: &View,
+    fenced: &Relocated,
+    command: &'static Command,
+    args: Args<'_>,
+    database: u16,
+) -> bool {
+    let may_write_other_database = matches!(command.name, "move" | "copy");
+    let is_fenced = |key| match may_write_other_database {
+        true => (0..DATABASES).any(|number| fenced.contains(view.database(number), key)),
+        false => fenced.contains(database, key),
+    };
+
+    command.is_write() && crate::command::keys_of(command, args).any(is_fenced)
 }
 
 /// Returns whether a node could refuse a command of `bytes` for lack of memory.

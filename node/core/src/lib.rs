@@ -65,7 +65,7 @@ pub use monitoring::audited::Audited;
 pub use monitoring::held::HeldRequest;
 pub use monitoring::spans::RequestSpan;
 pub use monitoring::stages::Stages;
-pub use node::{BUSY_TIMEOUT, BusyNodes, Node, PartitionStats, files, maxmemory, saving, settings, tuning};
+pub use node::{BUSY_TIMEOUT, BusyNodes, Node, PartitionStats, files, key_moves, maxmemory, saving, settings, tuning};
 pub use replication::Replicator;
 pub use round::RemoteCall;
 pub use session::{Advance, Session, Step};

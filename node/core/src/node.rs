@@ -5,8 +5,8 @@ mod clocks;
 mod compression;
 mod delayed_flush;
 pub mod files;
+pub mod key_moves;
 pub mod maxmemory;
-mod misplaced;
 mod observe;
 pub(crate) mod pause;
 mod policies;
@@ -112,7 +112,6 @@ pub struct Node {
     pub(crate) expires: AtomicBool,
     process: ProcessUsage,
     stats: Stats,
-    has_pins: AtomicBool,
     pub(crate) sampler: Sampler,
     pub(crate) errors: ErrorTables,
     history: Mutex<History>,
@@ -199,7 +198,6 @@ impl Node {
             time,
             keyspace,
             replication,
-            has_pins: AtomicBool::new(!view.pins().is_empty()),
             in_force: AtomicU64::new(view.epoch().0),
             view: Published::new(view, threads),
             namespace_ids: Mutex::new(namespace_ids),
@@ -285,7 +283,6 @@ impl Node {
         self.rounds.about_to_publish(&before, &next, now);
         self.blocking.about_to_publish(self.unix_ms());
         self.replicator().configure_replication(&next);
-        self.has_pins.fetch_or(!next.pins().is_empty(), Release);
         self.clients.set_tag(next.client_tag());
 
         let next = Arc::new(next);
@@ -328,12 +325,6 @@ impl Node {
     /// Returns the current view. Load it once per batch of work.
     pub fn view(&self) -> Arc<View> {
         self.view.newest()
-    }
-
-    /// Returns whether any view so far has had a pinned prefix or a pin rule.
-    #[inline]
-    pub(crate) fn has_pins(&self) -> bool {
-        self.has_pins.load(Relaxed)
     }
 
     /// Returns the current view without writing to memory that workers share. Hold the guard for one batch, and do not

@@ -26,7 +26,7 @@ use dcache_engine::NamespaceId;
 use dcache_keyspace::Slots;
 use dcache_keyspace::namespaces::Namespaces;
 use dcache_protocol::level::FORWARDED_NO_TOUCH;
-use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins};
+use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins, Relocated};
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{
@@ -90,6 +90,8 @@ pub struct View {
     slot_shift: u32,
     owns_everything: bool,
     namespaces: Namespaces,
+    /// The keys that must not be written, because a change of the pins is being checked.
+    fenced: Option<Box<Relocated>>,
     pub(crate) users: Arc<UserPermissions>,
     /// A copy of the metadata's protocol level, stored next to the other fields that every request reads.
     level: u16,
@@ -202,10 +204,8 @@ impl View {
             is_guarded: replicated.contains(&true) || (metadata.is_formed() && metadata.has_write_log()),
             is_partly_logged: metadata.has_write_log()
                 && !metadata.namespaces.values().all(|spec| metadata.is_logged(spec)),
-            may_refuse_writes: metadata
-                .namespaces
-                .values()
-                .any(|spec| spec.may_refuse_for_memory() || spec.min_in_sync.is_some()),
+            may_refuse_writes: metadata.pin_fence.is_some()
+                || metadata.namespaces.values().any(|spec| spec.may_refuse_for_memory() || spec.min_in_sync.is_some()),
             handed_over: BTreeMap::new(),
             last_change,
             failovers,
@@ -222,6 +222,7 @@ impl View {
             owners,
             slot_shift,
             namespaces: Namespaces::new(&metadata.namespaces, ids).with_pin_rules(&metadata.pin_rules),
+            fenced: metadata.pin_fence.as_ref().map(|fence| Relocated::new(&metadata.pinning(), &fence.pinning).into()),
             users,
             level: metadata.level,
             metadata,
@@ -301,6 +302,12 @@ impl View {
     #[inline]
     pub(crate) fn may_refuse_writes(&self) -> bool {
         self.may_refuse_writes
+    }
+
+    /// Returns the keys that must not be written, while a change of the pins is being checked.
+    #[inline]
+    pub(crate) fn fenced(&self) -> Option<&Relocated> {
+        self.fenced.as_deref()
     }
 
     /// Returns `true` if any namespace accepts writes on a node that has no lease.
@@ -617,6 +624,13 @@ impl Published {
         let mut held = self.workers[worker.min(self.workers.len() - 1)].0.lock();
         self.refresh(&mut held);
         MutexGuard::map(held, |held| &mut held.view)
+    }
+
+    /// Waits until every worker has ended the batch that it may have started with an earlier view.
+    pub fn await_workers(&self) {
+        for worker in 0..self.workers.len() {
+            drop(self.of_worker(worker));
+        }
     }
 
     /// Returns a reference that one thread can keep, and pass to [`Published::refresh`] before each use.

@@ -756,11 +756,6 @@ impl Engine {
         self.clear_slot_step_where(slot, from, &|_, _, _| true)
     }
 
-    /// Like [`Engine::clear_slot_step`], but only for the entries of one database.
-    pub fn clear_slot_step_of(&self, slot: u16, from: u8, database: u16) -> Option<u8> {
-        self.clear_slot_step_where(slot, from, &|of, _, _| of == database)
-    }
-
     /// Like [`Engine::clear_slot_step`], but only for the entries selected by `goes`.
     pub fn clear_slot_step_where(&self, slot: u16, from: u8, goes: &Selector<'_>) -> Option<u8> {
         self.stripes[self.stripe_of(slot)].lock().clear_slot(slot, from, goes, CLEAR_STEP).1

@@ -216,13 +216,6 @@ impl<'a> Context<'a> {
         self.namespaces.pins.slot_in(self.database, key)
     }
 
-    /// Returns whether `slot` is the slot of `key`. After a change of the pins, other slots can have an unreachable entry
-    /// of that key, which listings must leave out.
-    #[inline]
-    pub fn belongs_in(&self, slot: u16, key: &[u8]) -> bool {
-        self.slot_of(key).number() == slot
-    }
-
     /// Returns the slot and hash of `key`. Reuses the precomputed values if `key` is the same slice as the request's
     /// first key.
     #[inline(always)]

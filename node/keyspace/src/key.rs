@@ -255,7 +255,7 @@ pub(crate) fn walk(
     while left > 0 {
         let step = left.min(VISITS_PER_LOCK);
         cursor = engine.scan_slots(&is_served, Some(context.database), cursor, step, context.now_ms, &mut |entry| {
-            if shown.has(entry.key) && context.belongs_in(entry.slot, entry.key) {
+            if shown.has(entry.key) {
                 visit(entry.key, entry.value);
             }
         });
@@ -270,9 +270,7 @@ pub(crate) fn walk(
 /// Visits the keys of the selected database that match `pattern`, if this node serves them and the client may see them.
 fn each_shown(context: &Context<'_>, pattern: &[u8], visit: &mut dyn FnMut(&[u8])) {
     let shown = context.shown();
-    let is_match = |slot, key: &[u8]| {
-        glob::matches(pattern, key, Case::Sensitive) && shown.has(key) && context.belongs_in(slot, key)
-    };
+    let is_match = |_, key: &[u8]| glob::matches(pattern, key, Case::Sensitive) && shown.has(key);
 
     context.keyspace.engine.list(|slot| context.is_mine(slot), is_match, context.database, context.now_ms, visit);
 }

@@ -1,8 +1,9 @@
 //! The bodies of `POST /v1/apply`, which makes namespaces, pin rules, users and settings match a declaration in one
 //! commit.
 
+use crate::Role;
+use crate::namespace::{NamespaceDeclaration, Protection, ProtectionLoss};
 use crate::user::check_hash;
-use crate::{NamespaceSpec, Role};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ pub struct ApplyRequest {
     pub owner: String,
     /// The declared namespaces.
     #[serde(default)]
-    pub namespaces: Vec<NamespaceSpec>,
+    pub namespaces: Vec<NamespaceDeclaration>,
     /// The patterns of all pin rules. Other rules are removed, even without `prune`. If omitted, the rules are kept.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pin_rules: Option<Vec<String>>,
@@ -27,6 +28,9 @@ pub struct ApplyRequest {
     /// Whether to delete the objects that `owner` created and no longer declares.
     #[serde(default)]
     pub prune: bool,
+    /// The protections that keys may lose although no declaration sets the weaker value. A dry run lists them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_loss: Vec<Protection>,
     /// Whether to return the changes without making them.
     #[serde(default)]
     pub dry_run: bool,
@@ -78,6 +82,9 @@ pub struct ApplyResult {
     pub changes: Vec<ObjectChange>,
     /// Consequences that an operator should confirm, such as turning authentication off.
     pub risks: Vec<String>,
+    /// The protections that keys lose although no declaration sets the weaker value. They must be in `acceptLoss`.
+    #[serde(default)]
+    pub losses: Vec<ProtectionLoss>,
     /// Other warnings.
     pub remarks: Vec<String>,
 }

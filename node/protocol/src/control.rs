@@ -91,6 +91,8 @@ pub enum ErrorCode {
     /// A precondition failed, for example because a name is in use or the cluster was initialised with another spec.
     /// HTTP 409.
     Conflict,
+    /// Keys would lose a protection that the request neither sets nor lists in `acceptLoss`. HTTP 409.
+    LossNotAccepted,
     /// The cluster has no quorum or no leader, or a required node does not respond. HTTP 503.
     Unavailable,
     /// A deadline expired. The message says so if the outcome is unknown. HTTP 504.

@@ -77,6 +77,8 @@ pub enum WireError {
     },
     /// Fewer nodes are in sync than the namespace requires. The request did not run.
     TooFewReplicas,
+    /// A change of the pins that would relocate the key is being checked. The request did not run.
+    PinsChanging,
     /// The write log of a cluster member cannot be written. The request did not run.
     LogUnavailable {
         /// The error of the disk.
@@ -143,6 +145,7 @@ impl fmt::Display for WireError {
             Moved { slot, address } => write!(f, "MOVED {slot} {address}"),
             ClusterDown { reason } => write!(f, "CLUSTERDOWN {reason}"),
             TryAgain { reason } => write!(f, "TRYAGAIN {reason}"),
+            PinsChanging => f.write_str("TRYAGAIN The pinning of this key is being changed: the request did not run"),
             TooFewReplicas => f.write_str("NOREPLICAS Not enough good replicas to write."),
             LogUnavailable { reason } => write!(f, "MISCONF Errors writing to the write log: {reason}"),
             NotServing => f.write_str("TRYAGAIN Hash slot is changing hands: this node did not run the request"),

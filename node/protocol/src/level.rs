@@ -15,8 +15,8 @@
 /// The highest protocol level that this build supports.
 pub const LEVEL: u16 = 11;
 
-/// The lowest protocol level of a node that may run beside this build: that of the previous release, 0.2.0.
-pub const LEVEL_OLDEST: u16 = 9;
+/// The lowest protocol level of a node that may run beside this build: that of the previous release, 0.3.0.
+pub const LEVEL_OLDEST: u16 = 10;
 
 /// The first level at which a namespace can be pinned.
 pub const PLACEMENT: u16 = 2;

@@ -3,22 +3,35 @@
 //! [`Match`] determines a key's namespace. The longest matching prefix wins, then a matching database. All other keys
 //! belong to `default`.
 
+mod declaration;
 mod fit;
+mod inheritance;
+mod key_moves;
 mod maxmemory_policy;
 mod memory;
 mod pin_rules;
+mod pinning;
 mod pins;
+mod protection;
 
+pub use declaration::{NamespaceDeclaration, merge};
 pub use fit::{ClusterShape, Misfit, MisfitKind};
+pub use inheritance::{Inheritable, NamespaceSpecs, adopt_defaults, is_explicitly_strong, resolve, source_of};
+pub use key_moves::{KeyMove, KeyMoves};
 pub use maxmemory_policy::{Evictable, EvictionScope, POLICIES as MAXMEMORY_POLICIES};
 pub use pin_rules::{DEFAULT_PIN_RULES, InvalidPinPattern, PIN_RULES_MAX, PinPattern, PinRule};
+pub use pinning::{Pinning, Relocated};
 pub use pins::Pins;
+pub use protection::{NamespaceChange, Protection, ProtectionLoss, Transition};
 
 use crate::compression::Compress;
-use crate::level::{COMPRESSION, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, WRITE_LOG, ZONE_READS, level_first};
+use crate::level::{
+    COMPRESSION, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, SAFE_DEFAULTS, TAGS, WRITE_LOG, ZONE_READS, level_first,
+};
 use crate::persist::Persist;
 use crate::tag_rule::{TAG_RULES_MAX, TagRule};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
@@ -94,6 +107,7 @@ impl fmt::Display for Eviction {
 #[serde(rename_all = "kebab-case")]
 pub enum Consistency {
     /// Writes are acknowledged immediately and replicated asynchronously. A failover may lose the most recent writes.
+    // Only stored namespaces default to this. New ones get the value of `NamespaceSpec::initial`.
     #[default]
     Eventual,
     /// A write is acknowledged once all in-sync replicas have it, and survives as long as one of them does. A read
@@ -235,8 +249,8 @@ impl fmt::Display for Match {
     }
 }
 
-/// The configuration of a namespace. The same struct is used in requests, responses, the metadata log and a worker's
-/// view.
+/// The settings in effect for a namespace. In a request, `consistency`, `eviction`, `evict`, `persist` and `tags` are
+/// inherited from the enclosing namespace if they are omitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NamespaceSpec {
@@ -249,7 +263,7 @@ pub struct NamespaceSpec {
     #[serde(default)]
     pub eviction: Eviction,
     /// The keys that the policy may evict.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default)]
     pub evict: EvictionScope,
     /// The compression of strings in memory.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -290,7 +304,7 @@ pub struct NamespaceSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settle_ms: Option<u64>,
     /// Rules that derive tags from key names. See [`crate::tag_rule`].
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(default)]
     pub tags: Vec<String>,
     /// The consistency guarantee.
     #[serde(default)]
@@ -323,6 +337,10 @@ pub struct NamespaceSpec {
     /// The persistence mode. If `None`, the mode of the `default` namespace applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub persist: Option<Persist>,
+    /// The settings whose values come from the enclosing namespace, and follow it. `None` until every node supports
+    /// inheritance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<BTreeSet<Inheritable>>,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -371,9 +389,16 @@ pub const NOTES_DATABASE: u16 = DATABASES;
 pub const PINNED: u16 = 0x100;
 
 impl NamespaceSpec {
-    /// Returns the `default` namespace of a new node or cluster.
+    /// Returns the `default` namespace of a new node or cluster. Metadata logs replay with these values, so changing one
+    /// needs a new protocol level.
     pub fn initial() -> NamespaceSpec {
-        NamespaceSpec { evict: EvictionScope::INITIAL, persist: Persist::INITIAL, ..NamespaceSpec::default_namespace() }
+        NamespaceSpec {
+            consistency: Consistency::Strong,
+            evict: EvictionScope::INITIAL,
+            persist: Persist::INITIAL,
+            inherited: Some(Inheritable::ALL.into()),
+            ..NamespaceSpec::default_namespace()
+        }
     }
 
     /// Returns the `default` namespace of an empty metadata log. Stored logs replay on top of it, so it never changes.
@@ -404,6 +429,7 @@ impl NamespaceSpec {
             minority_writes: false,
             placement: Placement::default(),
             persist: None,
+            inherited: None,
         }
     }
 
@@ -580,6 +606,7 @@ impl NamespaceSpec {
     /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].
     pub fn level(&self) -> u16 {
         let others = match self {
+            _ if self.inherited.is_some() => SAFE_DEFAULTS,
             _ if self.persist == Some(Persist::Log) => WRITE_LOG,
             _ if self.compress != Compress::default() => COMPRESSION,
             _ if self.reads == Reads::Zone => ZONE_READS,

@@ -22,6 +22,7 @@ mod introduction;
 mod join;
 mod join_failures;
 pub mod listener;
+pub mod namespaces;
 pub mod node_file;
 pub mod older_releases;
 pub mod operations;
@@ -86,6 +87,8 @@ pub struct Cluster {
     pub heartbeats: tokio::runtime::Handle,
     /// Held during `cluster init` and `cluster recover`, so that only one of them runs at a time.
     pub(crate) forming: tokio::sync::Mutex<()>,
+    /// Held while this node has a pin fence raised for a request.
+    changing_pins: tokio::sync::Mutex<()>,
     /// Handle to the control thread's runtime.
     pub(crate) runtime: tokio::runtime::Handle,
     /// The leader as reported by other nodes. Used while this node's own metadata log is stopped.
@@ -166,6 +169,7 @@ impl Cluster {
             applied: Arc::default(),
             inputs,
             forming: tokio::sync::Mutex::new(()),
+            changing_pins: tokio::sync::Mutex::new(()),
             runtime,
             leader_hint: Mutex::default(),
             address_hints: Mutex::default(),
@@ -456,6 +460,9 @@ impl Cluster {
             | Call::CompressionForecasts
             | Call::Errors
             | Call::Trace { .. }) => self.handle_usage_call(call).await,
+            Call::KeyMoves { epoch, namespaces, pinning } => {
+                Response::KeyMoves(self.count_key_moves(epoch, namespaces, pinning).await)
+            }
             Call::Log(query) => Response::Log(telemetry::recent::lines(&query)),
             Call::LogFilter { change } => logs::change_filter(change),
             Call::HandOver => Response::HandedOver(self.hand_over().await),

@@ -16,6 +16,7 @@ mod invalidate;
 mod links;
 mod logs;
 pub mod metrics;
+mod namespaces;
 mod origin;
 pub mod otlp;
 mod pins;
@@ -42,14 +43,13 @@ use dcache_node_io::sys::tasks::{self, join_all};
 use dcache_protocol::checks::Checkup;
 use dcache_protocol::control::{
     ApiError, CallerStatus, ClusterEvent, ClusterStatus, Envelope, ErrorCode, FailoverResult, InitRequest, InitResult,
-    List, Location, MaintenanceRequest, NamespaceStatus, NodeIdentity, NodeName, NodeReport, PartitionTable,
-    RecoverResult, Reloads,
+    List, Location, MaintenanceRequest, NodeIdentity, NodeName, NodeReport, PartitionTable, RecoverResult, Reloads,
 };
 use dcache_protocol::encoding::from_base64;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::operation::{OperationStatus, Pace, Plan, PlanRequest, StartRequest};
 use dcache_protocol::snapshot::SnapshotRequest;
-use dcache_protocol::{NamespaceSpec, Role};
+use dcache_protocol::{Epoch, Role};
 use error::{Failure, Json, Path, Query};
 use flate2::read::DeflateDecoder;
 use futures_util::future::BoxFuture;
@@ -69,8 +69,6 @@ fn routes() -> Routes {
         .get(Role::None, "/v1/openapi.json", openapi)
         .get(Role::None, "/v1/node", node)
         .get(Role::None, "/v1/locate", locate)
-        .get(Role::None, "/v1/namespaces", namespace_list)
-        .get(Role::None, "/v1/namespaces/{name}", namespace_show)
         .get(Role::View, "/v1/cluster", cluster_status)
         .get(Role::View, "/v1/report", report)
         .get(Role::View, "/v1/partitions", partitions)
@@ -88,8 +86,6 @@ fn routes() -> Routes {
         .post(Role::Operate, "/v1/nodes/{name}/undrain", "node.undrain", node_undrain)
         .post(Role::Operate, "/v1/reload", "node.reload", reload)
         .put(Role::Operate, "/v1/nodes/{name}/maintenance", "node.maintenance", node_maintenance)
-        .put(Role::Operate, "/v1/namespaces/{name}", "namespace.set", namespace_set)
-        .delete(Role::Operate, "/v1/namespaces/{name}", "namespace.delete", namespace_delete)
         // These routes can lose data, so they require the admin role.
         .delete(Role::Admin, "/v1/nodes/{name}", "node.forget", node_forget)
         .post(Role::Admin, "/v1/nodes/{name}/discard-files", "node.discard-files", node_discard_files)
@@ -97,6 +93,7 @@ fn routes() -> Routes {
         .post(Role::Admin, "/v1/cluster/recover", "cluster.recover", cluster_recover)
         .merge(users::routes())
         .merge(apply::routes())
+        .merge(namespaces::routes())
         .merge(pins::routes())
         .merge(tokens::routes())
         .merge(links::routes())
@@ -343,16 +340,6 @@ async fn events(State(cluster): ClusterState, Query(query): Query<EventsQuery>) 
     wrap("EventList", List { items: cluster.metadata().events.after(query.after).cloned().collect() })
 }
 
-/// Lists the namespaces.
-async fn namespace_list(State(cluster): ClusterState) -> ApiResult<List<NamespaceStatus>> {
-    wrap("NamespaceList", List { items: cluster.namespaces().await })
-}
-
-/// Returns a namespace's settings and usage.
-async fn namespace_show(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NamespaceStatus> {
-    wrap("Namespace", cluster.namespace(&name).await?)
-}
-
 #[derive(Deserialize)]
 struct ReloadQuery {
     /// The name of one node. Defaults to all nodes.
@@ -364,76 +351,23 @@ async fn reload(State(cluster): ClusterState, Query(query): Query<ReloadQuery>) 
     wrap("ReloadList", cluster.reload(query.node.as_deref()).await?)
 }
 
-/// Creates or replaces a namespace. The names in the path and the body must match.
-async fn namespace_set(
-    State(cluster): ClusterState,
-    Path(name): Path<String>,
-    Json(spec): Json<NamespaceSpec>,
-) -> ApiResult<NamespaceStatus> {
-    if spec.name != name {
-        return Err(Failure::invalid(format!(
-            "the namespace is {name:?} in the path, but {:?} in the body",
-            spec.name
-        )));
-    }
-    spec.check().map_err(Failure::invalid)?;
-    let metadata = cluster.metadata();
-    let shape = dcache_cluster::health::namespaces::shape(&metadata);
-    spec.check_fit(metadata.namespaces.get(&name), shape).map_err(Failure::invalid)?;
-    cluster.check_namespaces_fit(std::slice::from_ref(&spec)).await?;
-
-    let warnings = spec.warnings(metadata.namespaces.get(&name), shape);
-    commit_namespace(&cluster, Command::SetNamespace { spec: Box::new(spec) }).await?;
-    Ok(axum::Json(Envelope { warnings, ..Envelope::new("Namespace", cluster.namespace(&name).await?) }))
-}
-
-/// Deletes a namespace.
-async fn namespace_delete(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NamespaceStatus> {
-    let before = cluster.namespace(&name).await?;
-    commit_namespace(&cluster, Command::DeleteNamespace { name }).await?;
-    wrap("Namespace", before)
-}
-
-/// Like [`commit`], but also waits for the other nodes if the placement of keys changes. A write that one of them
-/// accepted under the old placement would be lost.
-async fn commit_namespace(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure> {
-    let pinned = || {
-        let metadata = cluster.metadata();
-        let specs = metadata.namespaces.values().filter(|spec| spec.placement == dcache_protocol::Placement::Pinned);
-        (specs.map(|spec| spec.matches.clone()).collect::<Vec<_>>(), metadata.pin_rules.clone())
-    };
-    let before = pinned();
-    commit(cluster, command).await?;
-    if pinned() != before {
-        let applied = cluster.until_others_apply(cluster.metadata().epoch);
-        // A node that takes longer is cut off, and is about to lose its lease.
-        let _ = tokio::time::timeout(cluster.shared.failure_timeout().apply(), applied).await;
-    }
-    Ok(())
-}
-
 /// Commits `command` and waits for this node to apply it.
 async fn commit(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure> {
-    match cluster.propose(command).await? {
-        Ok(epoch) => {
-            let mut acting = cluster.watch_metadata();
-            let caught_up = acting.wait_for(|metadata| metadata.epoch >= epoch);
-            // A timeout is harmless: the change is committed, and this node will apply it later.
-            let _ = tokio::time::timeout(cluster.shared.failure_timeout().apply(), caught_up).await;
-            Ok(())
-        }
-        Err(ChangeRefused::NoChange) => Ok(()),
-        Err(refusal @ ChangeRefused::NoSuchNamespace(_)) => Err(Failure::new(ErrorCode::NotFound, refusal.to_string())),
-        Err(refusal @ (ChangeRefused::AlreadyFormed | ChangeRefused::NameInUse(_) | ChangeRefused::TooEarly(_))) => {
-            Err(Failure::new(ErrorCode::Conflict, refusal.to_string()))
-        }
-        Err(refusal @ ChangeRefused::StaleSettings { .. }) => {
-            Err(Failure::new(ErrorCode::Conflict, refusal.to_string())
-                .hint("review the recent changes: dcache config history".into()))
-        }
-        Err(ChangeRefused::Invalid(why)) => Err(Failure::invalid(why)),
-        Err(refusal) => Err(Failure::new(ErrorCode::Conflict, refusal.to_string())),
-    }
+    until_applied(cluster, cluster.propose(command).await?).await
+}
+
+/// Waits for this node to apply a proposal with this `outcome`, unless it was refused.
+async fn until_applied(cluster: &Arc<Cluster>, outcome: Result<Epoch, ChangeRefused>) -> Result<(), Failure> {
+    let epoch = match outcome {
+        Err(ChangeRefused::NoChange) => return Ok(()),
+        outcome => outcome?,
+    };
+
+    let mut acting = cluster.watch_metadata();
+    let caught_up = acting.wait_for(|metadata| metadata.epoch >= epoch);
+    // A timeout is harmless: the change is committed, and this node will apply it later.
+    let _ = tokio::time::timeout(cluster.shared.failure_timeout().apply(), caught_up).await;
+    Ok(())
 }
 
 #[derive(Deserialize)]

@@ -1,9 +1,11 @@
-//! `dcache pin`: the default rules, changes that lose keys, `dcache apply`, and snapshots across different rules.
+//! `dcache pin`: the default rules, refused changes, `dcache apply`, and snapshots across different rules.
 
 use dcache_harness::history::{cluster, formed_of};
 use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, wait_until};
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 
 const DEFAULT_RULES: &str = "bq:*:\nbull:*:\n";
 
@@ -60,7 +62,7 @@ fn new_cluster_keeps_each_queue_on_one_node() {
 }
 
 #[test]
-fn change_that_loses_keys_needs_confirmation() {
+fn change_is_refused_while_its_keys_exist() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     assert_eq!(rules(&home, &node), "", "a standalone node has no remote calls to avoid");
@@ -68,25 +70,90 @@ fn change_that_loses_keys_needs_confirmation() {
     let mut client = RespClient::connect(&node.gateway);
     client.request(&["MSET", "q/a/1", "1", "q/b/1", "1", "q/{tag}/1", "1", "q/unmatched", "1"]);
 
-    let refused = node.run(&home, &["pin", "add", "q/*/", "--yes"]);
-    assert!(refused.code != 0 && refused.stderr.contains("2 keys would be LOST"), "{refused:?}");
-    let dry_run = node.ok(&home, &["pin", "add", "q/*/", "--dry-run"]);
-    assert!(dry_run.stderr.contains("2 keys would be LOST"), "{dry_run:?}");
-    assert_eq!(rules(&home, &node), "");
+    for flags in [&["--dry-run"][..], &["--yes", "--confirm", "q/*/"]] {
+        let refused = node.run(&home, &[&["pin", "add", "q/*/"], flags].concat());
+        assert!(refused.code == 7 && refused.stderr.contains("2 keys would be lost"), "{refused:?}");
+    }
+    assert_eq!((rules(&home, &node), client.request(&["DBSIZE"])), ("".into(), ":4\r\n".into()));
 
-    node.ok(&home, &["pin", "add", "q/*/", "--yes", "--confirm", "q/*/"]);
+    client.request(&["DEL", "q/a/1", "q/b/1"]);
     node.ok(&home, &["pin", "add", "q/*/"]);
-    assert_eq!(client.request(&["EXISTS", "q/a/1", "q/b/1", "q/{tag}/1", "q/unmatched"]), ":2\r\n");
-    wait_until("the lost keys are dropped", || (client.request(&["DBSIZE"]) == ":2\r\n").then_some(()));
+    node.ok(&home, &["pin", "add", "q/*/"]);
+    assert_eq!(client.request(&["EXISTS", "q/{tag}/1", "q/unmatched"]), ":2\r\n");
 
     client.request(&["SET", "q/a/2", "1"]);
     let refused = node.run(&home, &["pin", "delete", "q/*/"]);
-    assert!(refused.code != 0 && refused.stderr.contains("1 key would be LOST"), "{refused:?}");
+    assert!(refused.code == 7 && refused.stderr.contains("1 key would be lost"), "{refused:?}");
 
     client.request(&["DEL", "q/a/2"]);
     node.ok(&home, &["pin", "delete", "q/*/"]);
     assert_eq!(rules(&home, &node), "");
     assert!(node.ok(&home, &["events"]).text().contains("pin rule q/*/ removed"));
+}
+
+#[test]
+fn pinning_a_namespace_is_refused_while_it_has_keys() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let mut client = RespClient::connect(&node.gateway);
+    client.request(&["SELECT", "3"]);
+
+    for (name, matches) in [("mail", ["--prefix", "mail:"]), ("three", ["--database", "3"])] {
+        let pin = [&["namespace", "set", name, "--placement", "pinned"][..], &matches].concat();
+        let unpin = ["namespace", "set", name, "--placement", "sharded"];
+
+        for change in [&pin[..], &unpin, &pin, &["namespace", "delete", name, "--yes"]] {
+            client.request(&["SET", "mail:1", "kept"]);
+            assert_eq!(node.run(&home, change).code, 7, "{change:?}");
+            assert_eq!(client.request(&["GETDEL", "mail:1"]), "$4\r\nkept\r\n");
+
+            node.ok(&home, change);
+        }
+    }
+}
+
+#[test]
+fn write_during_a_change_is_never_lost() {
+    let home = Home::busy();
+    let nodes = cluster(&home);
+    let is_done = AtomicBool::new(false);
+
+    // Each key exists only briefly, so a change often finds none and commits beside the next write.
+    let churn = |writer: usize| {
+        let mut client = RespClient::connect(&nodes[writer].gateway);
+        for number in (0..).take_while(|_| !is_done.load(SeqCst)) {
+            let key = format!("q/{writer}/{number}");
+            match client.request(&["RPUSH", &key, "job"]).as_str() {
+                ":1\r\n" => {}
+                reply if reply.starts_with("-TRYAGAIN") => continue,
+                reply => panic!("RPUSH {key}: {reply}"),
+            }
+
+            let popped = wait_until("the key can be written", || {
+                Some(client.request(&["LPOP", &key])).filter(|reply| !reply.starts_with("-TRYAGAIN"))
+            });
+            assert_eq!(popped, "$3\r\njob\r\n", "{key}");
+            client.request(&["BLPOP", "pause", "0.05"]);
+        }
+    };
+
+    std::thread::scope(|scope| {
+        for writer in 0..2 {
+            scope.spawn(move || churn(writer));
+        }
+
+        let changes = scope.spawn(|| {
+            for verb in ["add", "delete", "add", "delete"] {
+                wait_until("the change is made", || {
+                    (nodes[2].run(&home, &["pin", verb, "q/*/"]).code == 0).then_some(())
+                });
+            }
+        });
+        let result = changes.join();
+        is_done.store(true, SeqCst);
+        result.unwrap();
+    });
+    assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["DBSIZE"]), ":0\r\n");
 }
 
 #[test]
@@ -125,10 +192,11 @@ fn apply_replaces_the_list_of_rules() {
     fill(&node);
     let changed = exported.replace("bull:", "jobs:");
     let refused = apply(&changed, &["--yes"]);
-    assert!(refused.code != 0 && refused.stderr.contains("60 keys would be LOST"), "{refused:?}");
+    assert!(refused.code != 0 && refused.stderr.contains("60 keys would be lost"), "{refused:?}");
     assert_filled(&node);
 
-    assert_eq!(apply(&changed, &["--yes", "--confirm", "pins"]).text(), "pin/bull:*:\npin/jobs:*:\n");
+    RespClient::connect(&node.gateway).request(&["FLUSHALL"]);
+    assert_eq!(apply(&changed, &["--yes"]).text(), "pin/bull:*:\npin/jobs:*:\n");
     assert_eq!(rules(&home, &node), "bq:*:\njobs:*:\n");
 }
 

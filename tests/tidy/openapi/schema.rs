@@ -93,6 +93,7 @@ impl<'a> Schemas<'a> {
             "f32" | "f64" => json!({"type": "number"}),
             // These types implement `Serialize` by hand.
             "NodeId" | "Incarnation" | "OperationId" => json!({"type": "string", "pattern": "^[0-9a-f]{1,16}$"}),
+            "NamespaceDeclaration" => self.of(&syn::parse_quote!(NamespaceSpec), direction),
             "Box" | "Arc" => self.of(arguments[0], direction),
             "Option" => json!({"anyOf": [self.of(arguments[0], direction), {"type": "null"}]}),
             "Vec" | "BTreeSet" => json!({"type": "array", "items": self.of(arguments[0], direction)}),

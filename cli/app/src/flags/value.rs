@@ -11,13 +11,16 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Maybe(pub Option<u64>);
 
-/// The value of `--persist`. `None` inherits the setting of the `default` namespace.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PersistOr(pub Option<Persist>);
+/// The flag value that makes a namespace inherit a setting again.
+pub const INHERIT: &str = "default";
 
-/// Parses a persistence schedule, or `default`.
-pub fn persist(text: &str) -> Result<PersistOr, String> {
-    if text == "default" { Ok(PersistOr(None)) } else { text.parse().map(|persist| PersistOr(Some(persist))) }
+/// The value of a flag for an inheritable setting, or `None` for [`INHERIT`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OrInherit<T>(pub Option<T>);
+
+/// Parses a persistence schedule, or [`INHERIT`].
+pub fn persist(text: &str) -> Result<OrInherit<Persist>, String> {
+    if text == INHERIT { Ok(OrInherit(None)) } else { text.parse().map(|persist| OrInherit(Some(persist))) }
 }
 
 /// Parses a non-zero duration, such as `500ms` or `1h30m`.
@@ -86,9 +89,9 @@ pub fn maybe_percent(text: &str) -> Result<Maybe, String> {
     }
 }
 
-/// Validates a rule that derives a tag from a key's name, or `none`, and returns it unchanged.
+/// Validates a rule that derives a tag from a key's name, `none` or [`INHERIT`], and returns it unchanged.
 pub fn tag_rule(text: &str) -> Result<String, String> {
-    if text != "none" {
+    if text != "none" && text != INHERIT {
         text.parse::<TagRule>()?;
     }
     Ok(text.to_owned())
@@ -104,6 +107,15 @@ pub fn maybe_replicas(text: &str) -> Result<Maybe, String> {
         Some(number) => Ok(Maybe(Some(number))),
         None => Err(format!("expected a number up to {}, or none", REPLICAS_MAX + 1)),
     }
+}
+
+/// Like [`words`], and also accepts [`INHERIT`].
+pub fn words_or_inherit<T: Copy + Send + Sync + 'static, const N: usize>(
+    all: [T; N],
+    name: fn(T) -> &'static str,
+) -> impl TypedValueParser<Value = OrInherit<T>> {
+    let of = move |word: String| OrInherit(all.into_iter().find(|value| name(*value) == word));
+    PossibleValuesParser::new(all.map(name).into_iter().chain([INHERIT])).map(of)
 }
 
 /// Returns a parser that accepts the `name` of any value in `all`.

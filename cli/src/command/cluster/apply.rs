@@ -6,22 +6,21 @@
 mod documents;
 
 use super::layout::require_level;
-use super::namespace::placement::{keys_lost_to_rules, lost_keys};
-use super::pin;
 use crate::args::apply::Apply;
 use dcache_app::confirm::Danger;
-use dcache_app::error::{CliError, Result};
+use dcache_app::error::Result;
 use dcache_app::exit::Exit;
 use dcache_app::flags::Format;
 use dcache_app::output::{Style, clean, paint};
 use dcache_app::{App, is_describing};
-use dcache_client::Control;
 use dcache_protocol::apply::{ApplyRequest, ApplyResult, ObjectAction, ObjectChange, ObjectKind};
-use dcache_protocol::level::{APPLY, PIN_RULES};
+use dcache_protocol::level::SAFE_DEFAULTS;
+use std::collections::BTreeSet;
 
 pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
     if is_describing(app) {
-        let fields = ["plan", "applied", "risks", "remarks", "changes", "each with object, name, action, fields"];
+        let fields =
+            ["plan", "applied", "risks", "losses", "remarks", "changes", "each with object, name, action, fields"];
         app.out.describe(&[], "ApplyResult", &fields)?;
         return Ok(Exit::Ok);
     }
@@ -30,18 +29,11 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
     let request = ApplyRequest { owner: args.owner.clone(), prune: args.prune, dry_run: true, ..declared };
     let control = app.control()?;
 
-    let planned = control.apply(&request).await.map_err(CliError::from);
-    if planned.as_ref().is_err_and(|error| error.exit == Exit::NotFound) {
-        require_level(&control.cluster().await?, APPLY)?;
+    let mut result = control.apply(&request).await?;
+    if result.changes.iter().any(changes_pins) {
+        require_level(&control.cluster().await?, SAFE_DEFAULTS)?;
     }
-    if planned.is_err()
-        && request.pin_rules.is_some()
-        && let Ok(status) = control.cluster().await
-    {
-        require_level(&status, PIN_RULES)?;
-    }
-    let mut result = planned?;
-    let losing = find_lost_keys(app, &control, &request, &mut result).await?;
+    result.risks.extend(result.losses.iter().map(ToString::to_string));
 
     result.changes.iter().try_for_each(|change| print_change(app, change))?;
     let warn = |text: &String| app.out.status(&format!("{} {}", paint(Style::Yellow, "▲"), clean(text)));
@@ -59,11 +51,14 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
     } else {
         let target = app.target()?;
         if deleted > 0 || !result.risks.is_empty() || target.protected {
+            let losing = losing_namespaces(&result);
             let danger = if losing.is_empty() { Danger::Moderate } else { Danger::Severe(&losing) };
             app.confirm(&format!("Apply these changes ({summary})?"), danger, &target)?;
         }
 
-        let done = control.apply(&ApplyRequest { dry_run: false, plan: Some(result.plan), ..request }).await?;
+        let accept_loss = result.losses.iter().map(|loss| loss.protection).collect();
+        let confirmed = ApplyRequest { dry_run: false, plan: Some(result.plan), accept_loss, ..request };
+        let done = control.apply(&confirmed).await?;
         for remark in &done.remarks {
             if !result.remarks.contains(remark) {
                 warn(remark);
@@ -80,35 +75,16 @@ pub async fn run(app: &App, args: &Apply) -> Result<Exit> {
     Ok(if args.trial.exit_code && !result.changes.is_empty() { Exit::Changes } else { Exit::Ok })
 }
 
-/// Adds a risk for each change that would lose keys. Returns the names of those namespaces, and `pins` for the pin
-/// rules, separated by commas.
-async fn find_lost_keys(
-    app: &App,
-    control: &Control,
-    request: &ApplyRequest,
-    result: &mut ApplyResult,
-) -> Result<String> {
-    let current = control.namespaces().await?;
-    let mut names = Vec::new();
+/// Returns whether a change may affect where keys are stored.
+fn changes_pins(change: &ObjectChange) -> bool {
+    change.object == ObjectKind::Pin || change.fields.iter().any(|field| field.name == "placement")
+}
 
-    for ObjectChange { name, .. } in result.changes.iter().filter(|change| change.object == ObjectKind::Namespace) {
-        let before = current.iter().map(|namespace| &namespace.spec).find(|spec| spec.name == *name);
-        let after = request.namespaces.iter().find(|spec| spec.name == *name);
-        if let Some(lost) = lost_keys(app, before, after).await? {
-            result.risks.push(format!("namespace {name}: {lost}"));
-            names.push(name.as_str());
-        }
-    }
+/// Returns the names of the namespaces whose keys would lose a protection, separated by commas.
+fn losing_namespaces(result: &ApplyResult) -> String {
+    let names: BTreeSet<&str> = result.losses.iter().map(|loss| loss.from.as_str()).collect();
 
-    if let Some(after) = &request.pin_rules
-        && result.changes.iter().any(|change| change.object == ObjectKind::Pin)
-        && let Some(lost) = keys_lost_to_rules(app, control, &pin::patterns(control).await?, after).await?
-    {
-        result.risks.push(format!("pin rules: {lost}"));
-        names.push("pins");
-    }
-
-    Ok(names.join(","))
+    Vec::from_iter(names).join(",")
 }
 
 fn print_change(app: &App, change: &ObjectChange) -> Result<()> {

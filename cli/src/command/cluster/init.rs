@@ -134,12 +134,25 @@ fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitRe
     if !spec.failure_timeout.is_default() {
         app.out.status(&format!("failure-timeout: {}", spec.failure_timeout));
     }
+    note_two_nodes(app, spec.nodes.len());
+
     match args.dry_run {
         true => app.out.table(&table),
         false => {
             app.out.status(app.out.table_text(&table)?.trim_end());
             Ok(())
         }
+    }
+}
+
+/// Says that a cluster of two nodes has no quorum after one failure.
+pub(super) fn note_two_nodes(app: &App, nodes: usize) {
+    if nodes == 2 {
+        app.out.status(&format!(
+            "  {} a cluster of two nodes serves nothing while one is down, because the other has no quorum; three \
+             nodes tolerate a failure",
+            paint(Style::Yellow, "▲")
+        ));
     }
 }
 

@@ -271,6 +271,8 @@ fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) 
     if is_new {
         let plural = if nodes == 1 { "" } else { "s" };
         app.out.status(&format!("Starting a local cluster {name:?} ({nodes} node{plural}, {} each)", cluster.memory));
+        super::init::note_two_nodes(app, nodes);
+
         if let Some(expected) = expected_gateway()
             && let Some(first) = cluster.nodes.first()
             && first.ports.gateway != expected

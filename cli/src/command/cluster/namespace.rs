@@ -1,23 +1,22 @@
 //! `dcache namespace`: manages groups of keys that have their own policy. Changes apply to all nodes.
 
-pub(super) mod placement;
+pub(super) mod change;
+mod flags;
 
-use super::spec_files;
-use crate::args::namespace::{NamespaceSet, NamespaceVerb};
-use dcache_app::confirm::Danger;
+use crate::args::namespace::NamespaceVerb;
+use change::{delete, edit, set};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::flags::Format;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
-use dcache_protocol::control::{ClusterStatus, KeyCounts, NamespaceStatus, PolicyChoice};
-use dcache_protocol::namespace::{ClusterShape, DEFAULT, Match, Reads};
+use dcache_protocol::control::{KeyCounts, NamespaceStatus, PolicyChoice};
+use dcache_protocol::namespace::{Inheritable, NamespaceSpecs, Reads, source_of};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
-use dcache_protocol::text::{counted, counted_as};
+use dcache_protocol::text::counted_as;
 use dcache_protocol::time::rfc3339;
-use dcache_protocol::{Consistency, NamespaceSpec, Placement};
-use placement::lost_keys;
+use dcache_protocol::{Consistency, EvictionScope, NamespaceSpec, Placement};
 
 pub async fn run(app: &App, verb: NamespaceVerb) -> Result<Exit> {
     if is_describing(app) {
@@ -164,15 +163,16 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
         app.out.line(&clean(name))?;
     } else {
         app.out.line(&paint(Style::Bold, &clean(name)))?;
-        let keys = count_keys(control, name).await?;
+        let (status, all) = tokio::try_join!(control.cluster(), control.namespaces())?;
+        let keys = KeyCounts::new(&status, &all).get(name);
+        let specs: NamespaceSpecs = all.into_iter().map(|known| (known.spec.name.clone(), known.spec)).collect();
+        let origin = |label: &str| origin(&specs, &namespace.spec, label);
+
         for (column, value) in COLUMNS.iter().zip(cells(&namespace, keys)).skip(1) {
-            app.out.line(&format!("  {:11}  {value}", column.name.to_lowercase()))?;
+            let label = column.name.to_lowercase();
+            app.out.line(&format!("  {label:11}  {value}{}", origin(&label)))?;
         }
-        if namespace.spec.evict == dcache_protocol::EvictionScope::Expiring {
-            let policy = namespace.spec.maxmemory_policy();
-            let bytes = format_size(namespace.stats.protected_bytes);
-            app.out.line(&format!("  {:11}  expiring ({policy}); keys without a TTL take about {bytes}", "evict"))?;
-        }
+        app.out.line(&format!("  {:11}  {}{}", "evict", eviction_scope(&namespace), origin("evict")))?;
         if namespace.spec.placement != Placement::default() {
             app.out.line(&format!("  {:11}  {}", "placement", namespace.spec.placement))?;
         }
@@ -182,6 +182,33 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
     }
 
     Ok(warn_missing_nodes(app, &namespace))
+}
+
+/// Says where the setting named `label` comes from, unless it is the namespace's own.
+fn origin(specs: &NamespaceSpecs, spec: &NamespaceSpec, label: &str) -> String {
+    let setting = Inheritable::ALL.into_iter().find(|setting| setting.name() == label);
+    let Some(setting) = setting.filter(|setting| spec.inherits(*setting)) else { return String::new() };
+
+    let initial = NamespaceSpec::initial();
+    match source_of(specs, spec, setting) {
+        _ if spec.inherited.is_none() => String::new(),
+        source if !setting.is_same(spec, source.unwrap_or(&initial)) => " (needed by another setting)".into(),
+        Some(source) => format!(" (inherited from {})", clean(&source.name)),
+        None => String::new(),
+    }
+}
+
+/// Describes the keys that may be evicted, and the size of the others.
+fn eviction_scope(namespace: &NamespaceStatus) -> String {
+    let spec = &namespace.spec;
+    let scope = format!("{} ({})", spec.evict.name(), spec.maxmemory_policy());
+    let bytes = format_size(namespace.stats.protected_bytes);
+
+    match spec.evict {
+        EvictionScope::All => scope,
+        EvictionScope::Expiring => format!("{scope}; keys without a TTL take about {bytes}"),
+        EvictionScope::Cached => format!("{scope}; data takes about {bytes}"),
+    }
 }
 
 /// Describes the compression mode, and its effect and cost on all nodes.
@@ -229,383 +256,15 @@ async fn find(control: &Control, name: &str) -> Result<NamespaceStatus> {
     }
 }
 
-async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> {
-    let given = match &args.file {
-        Some(path) => Some(spec_files::load_namespace(path)?),
-        None => None,
-    };
-    let name = match (&args.name, &given) {
-        (Some(name), Some(spec)) if *name != spec.name => {
-            return Err(CliError::usage(format!(
-                "the namespace is named {:?} in the file but {name:?} on the command line",
-                spec.name
-            )));
-        }
-        (Some(name), _) => name.clone(),
-        (None, Some(spec)) => spec.name.clone(),
-        (None, None) => return Err(CliError::usage("no namespace specified").hint("pass a name, or a file with -f")),
-    };
-
-    let before = control.namespaces().await?.into_iter().map(|n| n.spec).find(|spec| spec.name == name);
-    let after = match given {
-        Some(spec) => spec,
-        None => changed(before.as_ref(), &name, args)?,
-    };
-    check(app, control, before.as_ref(), &after).await?;
-
-    if args.dry_run {
-        let differences = differences(before.as_ref(), &after);
-        match differences.is_empty() {
-            true => app.out.status("nothing would change"),
-            false => app.out.status(&format!("would {}: {}", verb(&before), differences.join("; "))),
-        }
-        let is_change = !differences.is_empty();
-        return Ok(if args.exit_code && is_change { Exit::Changes } else { Exit::Ok });
-    }
-
-    carry_out(app, control, before, after).await
-}
-
-/// Validates the change from `before` to `spec`, and prints its warnings.
-async fn check(app: &App, control: &Control, before: Option<&NamespaceSpec>, spec: &NamespaceSpec) -> Result<()> {
-    spec.check().map_err(|why| CliError::usage(format!("invalid settings for namespace {}", spec.name)).why(why))?;
-    // The node repeats this check, so it can be skipped if the caller may not read the status.
-    let Ok(status) = control.cluster().await else { return Ok(()) };
-    let shape = ClusterShape::of(&status);
-    spec.check_fit(before, shape).map_err(CliError::usage)?;
-
-    if let Some(before) = before {
-        for report in status.nodes.iter().filter_map(|node| node.report.as_ref()) {
-            spec.check_memory(before, status.replicas, report).map_err(|why| {
-                CliError::new(Exit::Conflict, why)
-                    .hint("first raise the limit, delete keys, or add a node: dcache cluster add")
-            })?;
-        }
-    }
-
-    for warning in spec.warnings(before, shape) {
-        app.out.status(&format!("{} {}", paint(Style::Yellow, "▲"), clean(&warning)));
-    }
-
-    let moves_keys = before.is_none_or(|before| before.matches != spec.matches);
-    if moves_keys && shape.replicas.is_some_and(|count| count > 0) {
-        for other in control.namespaces().await? {
-            if other.stats.items > 0 && may_gain_replicas(&other.spec, spec) {
-                warn_of_rebuild(app, &other.spec.name);
-                warn_if_replicas_may_not_fit(app, &status, &other.spec, spec);
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether unreplicated keys of `source` may move to a replicated namespace when `changed` gets its new match.
-fn may_gain_replicas(source: &NamespaceSpec, changed: &NamespaceSpec) -> bool {
-    if source.replicas != Some(0) {
-        return false;
-    }
-    if source.name == changed.name {
-        return changed.replicas == Some(0);
-    }
-
-    let may_overlap = match (&source.matches, &changed.matches) {
-        (Some(Match::Prefix(source)), Some(Match::Prefix(changed))) => changed.starts_with(source),
-        _ => true,
-    };
-    may_overlap && changed.replicas != Some(0)
-}
-
-fn warn_of_rebuild(app: &App, unreplicated: &str) {
-    app.out.status(&format!(
-        "{} if keys of {} move to a replicated namespace, all replicas are rebuilt; stop no node until they are in sync",
-        paint(Style::Yellow, "▲"),
-        clean(unreplicated)
-    ));
-}
-
-/// Warns if the nodes could not hold the replicas, should all keys of `source` move to `changed`.
-///
-/// This is not a refusal, because the nodes do not know how many keys will move.
-fn warn_if_replicas_may_not_fit(app: &App, status: &ClusterStatus, source: &NamespaceSpec, changed: &NamespaceSpec) {
-    let with_all_keys = NamespaceSpec { name: source.name.clone(), ..changed.clone() };
-    let mut reports = status.nodes.iter().filter_map(|node| node.report.as_ref());
-    let fits = reports.all(|report| with_all_keys.check_memory(source, status.replicas, report).is_ok());
-    if fits {
-        return;
-    }
-
-    app.out.status(&format!(
-        "{} the replicas of these keys may not fit, which would leave other namespaces without replicas too; if \
-         dcache doctor then reports COPY-04, run: dcache namespace set {} --replicas 0",
-        paint(Style::Yellow, "▲"),
-        clean(&changed.name)
-    ));
-}
-
-/// Opens the namespace in the user's editor, in the format of `namespace set -f`, then applies the changes.
-async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
-    let before = find(control, name).await?.spec;
-    let text = dcache_app::output::to_yaml(&before).map_err(|error| CliError::failed(error.to_string()))?;
-    let text = format!("# Namespace {name}. For the available fields, see dcache help config\n{text}");
-    let Some(edited) = crate::edit::edit(&text, app.global.no_input)? else {
-        app.out.status("nothing was changed");
-        return Ok(Exit::Ok);
-    };
-
-    let changed = async {
-        let after = spec_files::load_namespace(edited.path())?;
-        if after.name != name {
-            return Err(CliError::usage(format!(
-                "cannot rename the namespace to {:?}: namespace names cannot be changed",
-                after.name
-            )));
-        }
-        check(app, control, Some(&before), &after).await?;
-        carry_out(app, control, Some(before), after).await
-    };
-
-    match changed.await {
-        Ok(exit) => Ok(exit),
-        Err(error) => Err(error.hint(format!("your edits are saved in {}", edited.keep()?.display()))),
-    }
-}
-
-async fn carry_out(app: &App, control: &Control, before: Option<NamespaceSpec>, after: NamespaceSpec) -> Result<Exit> {
-    let name = after.name.clone();
-    let differences = differences(before.as_ref(), &after);
-    let lost = lost_keys(app, before.as_ref(), Some(&after)).await?;
-
-    if differences.is_empty() {
-        app.out.status(&format!("{name} is already up to date; nothing to do"));
-    } else if let Some(lost) = lost {
-        app.confirm(
-            &format!("{} {name} ({})? {lost}", verb(&before), differences.join("; ")),
-            Danger::Severe(&name),
-            &app.target()?,
-        )?;
-    } else {
-        let target = app.target()?;
-        if target.protected {
-            let question = format!("{} {name} ({})?", verb(&before), differences.join("; "));
-            app.confirm(&question, Danger::Moderate, &target)?;
-        }
-    }
-
-    let status = control.set_namespace(&after).await?;
-    if !differences.is_empty() {
-        app.out.status(&format!("{} {name}: {}", paint(Style::Green, "✔"), differences.join("; ")));
-    }
-    if app.out.is_machine() {
-        app.out.object("Namespace", &status)?;
-    }
-    Ok(Exit::Ok)
-}
-
 fn format_percent(percent: u64) -> String {
     format!("{percent}%")
-}
-
-fn verb(before: &Option<NamespaceSpec>) -> &'static str {
-    if before.is_some() { "change" } else { "create" }
-}
-
-/// Applies the flags to the existing namespace `before`, or to a new one, and returns the result.
-fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> Result<NamespaceSpec> {
-    let mut spec = match before {
-        Some(spec) => spec.clone(),
-        None => NamespaceSpec { name: name.into(), ..NamespaceSpec::default_namespace() },
-    };
-
-    if let Some(prefix) = &args.prefix {
-        spec.matches = Some(Match::Prefix(prefix.clone()));
-    }
-    if let Some(number) = args.database {
-        spec.matches = Some(Match::Database(number));
-    }
-    if spec.matches.is_none() && name != DEFAULT {
-        return Err(CliError::usage(format!("the new namespace {name} needs a rule that selects its keys"))
-            .hint("pass --prefix TEXT or --database N"));
-    }
-
-    if let Some(name) = &args.eviction {
-        match dcache_protocol::Eviction::ALL.into_iter().find(|policy| policy.name() == name) {
-            Some(policy) => spec.eviction = policy,
-            None => spec.set_maxmemory_policy(name).map_err(CliError::usage)?,
-        }
-    }
-
-    spec.evict = args.evict.unwrap_or(spec.evict);
-    spec.compress = args.compress.unwrap_or(spec.compress);
-    spec.consistency = args.consistency.unwrap_or(spec.consistency);
-    spec.strong_read = args.strong_read.unwrap_or(spec.strong_read);
-    spec.reads = args.reads.unwrap_or(spec.reads);
-    spec.minority_writes = args.minority_writes.unwrap_or(spec.minority_writes);
-    spec.placement = args.placement.unwrap_or(spec.placement);
-    spec.persist = args.persist.map_or(spec.persist, |persist| persist.0);
-    if !args.tags.is_empty() {
-        spec.tags = args.tags.iter().filter(|rule| *rule != "none").cloned().collect();
-    }
-
-    for (replicas, given) in [(&mut spec.replicas, args.replicas), (&mut spec.min_in_sync, args.min_in_sync)] {
-        if let Some(given) = given {
-            // The flag's parser guarantees that the number fits in a `u8`.
-            *replicas = given.0.and_then(|number| u8::try_from(number).ok());
-        }
-    }
-
-    let limits = [
-        (&mut spec.memory_max_bytes, args.memory_max),
-        (&mut spec.memory_min_bytes, args.memory_min),
-        (&mut spec.default_ttl_ms, args.default_ttl),
-        (&mut spec.max_ttl_ms, args.max_ttl),
-        (&mut spec.ttl_jitter_percent, args.ttl_jitter),
-        (&mut spec.max_staleness_ms, args.max_staleness),
-        (&mut spec.grace_ms, args.grace),
-        (&mut spec.lease_ms, args.lease),
-        (&mut spec.ahead_ms, args.ahead),
-        (&mut spec.fills_ms, args.fills),
-        (&mut spec.settle_ms, args.settle),
-    ];
-    for (limit, given) in limits {
-        if let Some(given) = given {
-            *limit = given.0;
-        }
-    }
-
-    if args.grace.is_some_and(|grace| grace.0.is_none()) {
-        // Disabling stale-while-revalidate also clears the lease and refresh-ahead times, unless their flags are given.
-        spec.lease_ms = args.lease.and_then(|lease| lease.0);
-        spec.ahead_ms = args.ahead.and_then(|ahead| ahead.0);
-    }
-
-    Ok(spec)
-}
-
-/// Describes each field that differs between `before` and `after`.
-fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<String> {
-    let described = |spec: &NamespaceSpec| {
-        let maybe = |value: Option<u64>, format: fn(u64) -> String| value.map_or_else(|| "none".into(), format);
-        [
-            ("match", spec.matches.as_ref().map_or_else(|| "everything else".into(), ToString::to_string)),
-            ("eviction", spec.eviction.to_string()),
-            ("evict", spec.evict.name().into()),
-            ("compress", spec.compress.name().into()),
-            ("memory maximum", maybe(spec.memory_max_bytes, format_size)),
-            ("memory minimum", maybe(spec.memory_min_bytes, format_size)),
-            ("default TTL", maybe(spec.default_ttl_ms, format_duration_ms)),
-            ("maximum TTL", maybe(spec.max_ttl_ms, format_duration_ms)),
-            ("TTL jitter", maybe(spec.ttl_jitter_percent, format_percent)),
-            ("stale-while-revalidate", maybe(spec.grace_ms, format_duration_ms)),
-            ("lease", maybe(spec.lease_ms, format_duration_ms)),
-            ("refresh-ahead", maybe(spec.ahead_ms, format_duration_ms)),
-            ("fill guard", maybe(spec.fills_ms, format_duration_ms)),
-            ("source lag", maybe(spec.settle_ms, format_duration_ms)),
-            ("tags", if spec.tags.is_empty() { "none".into() } else { spec.tags.join(" ") }),
-            ("consistency", spec.consistency.to_string()),
-            ("replicas", spec.replicas.map_or_else(|| "cluster default".into(), |replicas| replicas.to_string())),
-            ("minimum in sync", maybe(spec.min_in_sync.map(u64::from), |least| least.to_string())),
-            ("strong read mode", spec.strong_read.to_string()),
-            ("read mode", spec.reads.to_string()),
-            ("maximum staleness", maybe(spec.max_staleness_ms, format_duration_ms)),
-            ("minority writes", if spec.minority_writes { "yes" } else { "no" }.into()),
-            ("placement", spec.placement.to_string()),
-            ("persistence", spec.persist.map_or_else(|| "inherited".into(), |persist| persist.to_string())),
-        ]
-    };
-
-    let after = described(after);
-    let Some(before) = before.map(described) else {
-        // For a new namespace, list the main fields and any others that differ from their defaults.
-        let usual = described(&NamespaceSpec::default_namespace());
-        let is_shown = |what: &str| ["match", "eviction", "consistency"].contains(&what);
-        let changed = after.iter().zip(&usual).filter(|((what, value), (_, usual))| is_shown(what) || value != usual);
-        return changed.map(|((what, value), _)| format!("{what} {}", clean(value))).collect();
-    };
-
-    let changed = before.iter().zip(&after).filter(|(old, new)| old != new);
-    changed.map(|((what, old), (_, new))| format!("{what} {} -> {}", clean(old), clean(new))).collect()
-}
-
-async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> Result<Exit> {
-    let namespace = find(control, name).await?;
-    let keys = count_keys(control, name).await?;
-    let size = format_size(namespace.stats.memory_used_bytes);
-    let what = format!("namespace {} with {} ({size})", clean(name), counted(keys, "key"));
-
-    if name == DEFAULT {
-        return Err(CliError::usage("namespace `default` cannot be deleted")
-            .why("every key must belong to a namespace, and this one holds the keys that match no other"));
-    }
-
-    let lost = lost_keys(app, Some(&namespace.spec), None).await?;
-    if namespace.spec.replicas == Some(0) && keys > 0 && lost.is_none() {
-        warn_of_rebuild(app, name);
-    }
-
-    if is_dry_run {
-        let keys = lost.unwrap_or_else(|| "its keys would move to the next matching namespace".into());
-        app.out.status(&format!("would delete {what}; {keys}"));
-        app.out.status("no changes made");
-        return Ok(Exit::Ok);
-    }
-
-    match lost {
-        Some(lost) => app.confirm(&format!("Delete {what}? {lost}"), Danger::Severe(name), &app.target()?)?,
-        None => {
-            let question = format!("Delete {what}? Its keys will move to the next matching namespace.");
-            app.confirm(&question, Danger::Moderate, &app.target()?)?;
-        }
-    }
-
-    let status = control.delete_namespace(name).await?;
-    app.out.status(&format!("{} namespace {} deleted", paint(Style::Green, "✔"), clean(name)));
-    if app.out.is_machine() {
-        app.out.object("Namespace", &status)?;
-    }
-    Ok(Exit::Ok)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::{Cli, Verb};
-    use clap::{CommandFactory, FromArgMatches};
     use dcache_protocol::Eviction;
 
-    fn args(words: &[&str]) -> NamespaceSet {
-        let command = dcache_app::flags::without_environment(Cli::command());
-        let matches = command.try_get_matches_from([&["dcache", "namespace", "set"], words].concat()).expect("valid");
-        let cli = Cli::from_arg_matches(&matches).expect("valid");
-        match cli.verb {
-            Some(Verb::Namespace(NamespaceVerb::Set(args))) => *args,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn omitted_flags_leave_fields_unchanged() {
-        let given = args(&["s", "--prefix", "s:", "--eviction", "lfu", "--memory-max", "1MiB", "--default-ttl", "1m"]);
-        let first = changed(None, "s", &given).expect("valid");
-        assert_eq!(first.matches, Some(Match::Prefix("s:".into())));
-        assert_eq!((first.eviction, first.memory_max_bytes), (Eviction::Lfu, Some(1 << 20)));
-        let second = changed(Some(&first), "s", &args(&["s", "--memory-max", "none"])).expect("valid");
-        assert_eq!(second, NamespaceSpec { memory_max_bytes: None, ..first.clone() });
-        assert_eq!(differences(Some(&first), &second), ["memory maximum 1.00 MiB -> none"]);
-        assert!(differences(Some(&first), &first).is_empty());
-        let third =
-            changed(Some(&first), "s", &args(&["s", "--eviction", "s3-fifo", "--ttl-jitter", "10%"])).expect("valid");
-        assert_eq!((third.eviction, third.ttl_jitter_percent), (Eviction::S3Fifo, Some(10)));
-        assert_eq!(differences(Some(&first), &third), ["eviction lfu -> s3-fifo", "TTL jitter none -> 10%"]);
-        let fourth = args(&["s", "--grace", "5m", "--lease", "5s", "--ahead", "2s"]);
-        let fourth = changed(Some(&third), "s", &fourth).expect("valid");
-        assert_eq!(
-            differences(Some(&third), &fourth),
-            ["stale-while-revalidate none -> 5m", "lease none -> 5s", "refresh-ahead none -> 2s"]
-        );
-        assert_eq!(changed(Some(&fourth), "s", &args(&["s", "--grace", "none"])).expect("valid"), third);
-        assert_eq!(changed(None, "s", &args(&["s"])).expect_err("no match").exit, Exit::Usage);
-        assert_eq!(changed(None, DEFAULT, &args(&["default"])).expect("no match needed").matches, None);
-    }
     #[test]
     fn auto_eviction_choice_is_reported_per_node() {
         let choice = |node: &str, since_ms| PolicyChoice {

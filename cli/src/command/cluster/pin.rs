@@ -1,15 +1,15 @@
 //! `dcache pin`: manages the rules that keep each group of related keys, such as a queue, in one partition.
 
 use super::layout::require_level;
-use super::namespace::placement::keys_lost_to_rules;
+use super::namespace::change::try_on_server;
 use crate::args::pin::PinVerb;
-use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
-use dcache_protocol::level::PIN_RULES;
+use dcache_protocol::apply::ApplyRequest;
+use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::namespace::{DEFAULT_PIN_RULES, PinPattern, PinRule};
 
 const COLUMNS: &[Column] = &[
@@ -33,13 +33,8 @@ pub async fn run(app: &App, verb: PinVerb) -> Result<Exit> {
 }
 
 /// Returns the patterns of the cluster's pin rules.
-pub(super) async fn patterns(control: &Control) -> Result<Vec<String>> {
-    let rules = control.pin_rules().await.map_err(CliError::from);
-    if rules.as_ref().is_err_and(|error| error.exit == Exit::NotFound) {
-        require_level(&control.cluster().await?, PIN_RULES)?;
-    }
-
-    Ok(rules?.into_iter().map(|rule| rule.pattern).collect())
+async fn patterns(control: &Control) -> Result<Vec<String>> {
+    Ok(control.pin_rules().await?.into_iter().map(|rule| rule.pattern).collect())
 }
 
 async fn list(app: &App, control: &Control) -> Result<()> {
@@ -66,22 +61,20 @@ async fn add(app: &App, control: &Control, pattern: &str, is_dry_run: bool) -> R
         app.out.status(&format!("pin rule {} already exists; nothing to do", clean(pattern)));
         return print_rule(app, pattern);
     }
-    require_level(&control.cluster().await?, PIN_RULES)?;
 
-    // The cluster checks this too, but neither for a dry run nor before the confirmation.
+    // The cluster checks this too, but not before the confirmation.
     let start = format!("{}*", parsed.prefix());
     if let Some(other) = before.iter().find(|known| known.starts_with(&start)) {
         return Err(invalid().why(format!("the rule {other:?} has the same text before `*`; keep only one")));
     }
 
     let after = [&before[..], &[pattern.to_owned()]].concat();
-    let lost = keys_lost_to_rules(app, control, &before, &after).await?;
+    require_level(&control.cluster().await?, SAFE_DEFAULTS)?;
     if is_dry_run {
-        print_dry_run(app, "add", pattern, lost);
-        return Ok(());
+        return dry_run(app, control, "add", pattern, after).await;
     }
 
-    confirm(app, "Add", pattern, lost)?;
+    app.confirm_if_protected(&format!("Add pin rule {}?", clean(pattern)))?;
     control.add_pin_rule(pattern).await?;
     app.out.status(&format!("{} pin rule {} added", paint(Style::Green, "✔"), clean(pattern)));
     print_rule(app, pattern)
@@ -94,32 +87,24 @@ async fn delete(app: &App, control: &Control, pattern: &str, is_dry_run: bool) -
         return Err(CliError::no_such("pin rule", pattern, before.iter().map(String::as_str)));
     }
 
-    let lost = keys_lost_to_rules(app, control, &before, &after).await?;
+    require_level(&control.cluster().await?, SAFE_DEFAULTS)?;
     if is_dry_run {
-        print_dry_run(app, "delete", pattern, lost);
-        return Ok(());
+        return dry_run(app, control, "delete", pattern, after).await;
     }
 
-    confirm(app, "Delete", pattern, lost)?;
+    app.confirm_if_protected(&format!("Delete pin rule {}?", clean(pattern)))?;
     control.delete_pin_rule(pattern).await?;
     app.out.status(&format!("{} pin rule {} deleted", paint(Style::Green, "✔"), clean(pattern)));
     print_rule(app, pattern)
 }
 
-/// Asks for confirmation if keys would be `lost`, or if the context is protected.
-fn confirm(app: &App, verb: &str, pattern: &str, lost: Option<String>) -> Result<()> {
-    let question = format!("{verb} pin rule {}?", clean(pattern));
-    match lost {
-        Some(lost) => app.confirm(&format!("{question} {lost}"), Danger::Severe(pattern), &app.target()?),
-        None => app.confirm_if_protected(&question),
-    }
-}
+/// Fails if the change to the `rules` would be refused.
+async fn dry_run(app: &App, control: &Control, verb: &str, pattern: &str, rules: Vec<String>) -> Result<()> {
+    try_on_server(control, ApplyRequest { pin_rules: Some(rules), ..ApplyRequest::default() }).await?;
 
-fn print_dry_run(app: &App, verb: &str, pattern: &str, lost: Option<String>) {
-    let lost = lost.unwrap_or_else(|| "no keys would be lost".into());
-
-    app.out.status(&format!("would {verb} pin rule {}; {lost}", clean(pattern)));
+    app.out.status(&format!("would {verb} pin rule {}", clean(pattern)));
     app.out.status("no changes made");
+    Ok(())
 }
 
 fn print_rule(app: &App, pattern: &str) -> Result<()> {

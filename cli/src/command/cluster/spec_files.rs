@@ -9,12 +9,13 @@ use dcache_protocol::compression::Compress;
 use dcache_protocol::control::{
     API_VERSION, ClusterSpec, ClusterSpecNode, default_replicas, partitions_for, rebuild_after_default,
 };
-use dcache_protocol::namespace::{Reads, StrongRead};
+use dcache_protocol::namespace::{Inheritable, NamespaceDeclaration, Reads, StrongRead};
 use dcache_protocol::size::{parse_duration_ms, parse_size};
 use dcache_protocol::{Consistency, Eviction, EvictionScope, FailureTimeout, Match, NamespaceSpec, Persist, Placement};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
@@ -56,9 +57,9 @@ pub(super) struct NamespaceFile {
     #[serde(default, rename = "match")]
     matches: Option<Match>,
     #[serde(default)]
-    eviction: Eviction,
+    eviction: Option<Eviction>,
     #[serde(default)]
-    evict: EvictionScope,
+    evict: Option<EvictionScope>,
     #[serde(default)]
     compress: Compress,
     #[serde(default, alias = "memoryMax", alias = "memory-max-bytes", alias = "memoryMaxBytes")]
@@ -76,7 +77,7 @@ pub(super) struct NamespaceFile {
     #[serde(default, alias = "ttlJitter", alias = "ttl-jitter-percent", alias = "ttlJitterPercent")]
     ttl_jitter: Percent,
     #[serde(default)]
-    tags: Vec<String>,
+    tags: Option<Vec<String>>,
     #[serde(default, alias = "stale-while-revalidate")]
     grace: DurationMs,
     #[serde(default, alias = "graceMs")]
@@ -98,7 +99,7 @@ pub(super) struct NamespaceFile {
     #[serde(default, alias = "settleMs")]
     settle_ms: Milliseconds,
     #[serde(default)]
-    consistency: Consistency,
+    consistency: Option<Consistency>,
     #[serde(default)]
     replicas: Option<u8>,
     #[serde(default, alias = "minInSync")]
@@ -117,6 +118,8 @@ pub(super) struct NamespaceFile {
     placement: Placement,
     #[serde(default)]
     persist: Option<Persist>,
+    #[serde(default)]
+    inherited: Option<BTreeSet<Inheritable>>,
 }
 
 /// The contents of a `cluster.yaml`.
@@ -144,15 +147,15 @@ pub fn load_cluster(path: &Path) -> Result<LoadedCluster> {
         failure_timeout,
         auto_rebalance: file.auto_rebalance,
         nodes: file.nodes.into_iter().map(|NodeItem(node)| node).collect(),
-        namespaces: file.namespaces.into_iter().map(|namespace| namespace.spec(path)).collect::<Result<_>>()?,
+        namespaces: file.namespaces.into_iter().map(|namespace| namespace.declaration(path)).collect::<Result<_>>()?,
     };
     Ok(LoadedCluster { spec, names_partitions })
 }
 
-pub fn load_namespace(path: &Path) -> Result<NamespaceSpec> {
+pub fn load_namespace(path: &Path) -> Result<NamespaceDeclaration> {
     let file: NamespaceFile = dcache_node::load_yaml(path)?;
     check_header(path, &file.api_version, &file.kind, "Namespace")?;
-    file.spec(path)
+    file.declaration(path)
 }
 
 fn check_header(path: &Path, api_version: &Option<String>, kind: &Option<String>, wanted: &str) -> Result<()> {
@@ -165,25 +168,34 @@ fn check_header(path: &Path, api_version: &Option<String>, kind: &Option<String>
 }
 
 impl NamespaceFile {
-    pub(super) fn spec(self, path: &Path) -> Result<NamespaceSpec> {
-        Ok(NamespaceSpec {
+    pub(super) fn declaration(self, path: &Path) -> Result<NamespaceDeclaration> {
+        let is_omitted = |setting: &Inheritable| match setting {
+            Inheritable::Consistency => self.consistency.is_none(),
+            Inheritable::Eviction => self.eviction.is_none(),
+            Inheritable::Evict => self.evict.is_none(),
+            Inheritable::Persist => self.persist.is_none(),
+            Inheritable::Tags => self.tags.is_none(),
+        };
+        let omitted = Inheritable::ALL.into_iter().filter(is_omitted).collect();
+
+        let spec = NamespaceSpec {
             name: self.name,
             matches: self.matches,
-            eviction: self.eviction,
-            evict: self.evict,
+            eviction: self.eviction.unwrap_or_default(),
+            evict: self.evict.unwrap_or_default(),
             compress: self.compress,
             memory_max_bytes: self.memory_max.0,
             memory_min_bytes: self.memory_min.0,
             default_ttl_ms: either(path, "default-ttl", self.default_ttl, self.default_ttl_ms)?,
             max_ttl_ms: either(path, "max-ttl", self.max_ttl, self.max_ttl_ms)?,
             ttl_jitter_percent: self.ttl_jitter.0,
-            tags: self.tags,
+            tags: self.tags.unwrap_or_default(),
             grace_ms: either(path, "grace", self.grace, self.grace_ms)?,
             lease_ms: either(path, "lease", self.lease, self.lease_ms)?,
             ahead_ms: either(path, "ahead", self.ahead, self.ahead_ms)?,
             fills_ms: either(path, "fills", self.fills, self.fills_ms)?,
             settle_ms: either(path, "settle", self.settle, self.settle_ms)?,
-            consistency: self.consistency,
+            consistency: self.consistency.unwrap_or_default(),
             replicas: self.replicas,
             min_in_sync: self.min_in_sync,
             strong_read: self.strong_read,
@@ -192,7 +204,9 @@ impl NamespaceFile {
             minority_writes: self.minority_writes,
             placement: self.placement,
             persist: self.persist,
-        })
+            inherited: self.inherited,
+        };
+        Ok(NamespaceDeclaration { spec, omitted })
     }
 }
 
@@ -312,7 +326,7 @@ mod tests {
         assert_eq!(spec, cluster(api).unwrap());
         assert_eq!((spec.rebuild_after_ms, spec.partitions, spec.replicas), (600_000, 64, 1));
         assert_eq!(spec.nodes.iter().map(|node| node.peers.as_str()).collect::<Vec<_>>(), ["a:7402", "[::1]:7402"]);
-        let namespace = &spec.namespaces[0];
+        let namespace = &spec.namespaces[0].spec;
         assert_eq!((namespace.memory_max_bytes, namespace.default_ttl_ms), (Some(256 << 20), Some(5_400_000)));
         assert_eq!(namespace.check(), Ok(()));
     }
@@ -322,7 +336,7 @@ mod tests {
         let spec =
             cluster("name: c\nrebuild-after: 60\nnodes: [a]\nnamespaces: [{name: default, defaultTtlMs: 1500}]\n");
         let spec = spec.unwrap();
-        assert_eq!((spec.rebuild_after_ms, spec.namespaces[0].default_ttl_ms), (60_000, Some(1500)));
+        assert_eq!((spec.rebuild_after_ms, spec.namespaces[0].spec.default_ttl_ms), (60_000, Some(1500)));
         assert_eq!(spec.nodes[0].peers, "a:7402");
     }
 
@@ -349,7 +363,7 @@ mod tests {
         };
         let standard = file(["replicas", "stale-while-revalidate", "refresh-ahead", "fill-guard", "source-lag"]);
         assert_eq!(standard, file(["copies", "grace", "ahead", "fills", "settle"]));
-        assert_eq!((standard.replicas, standard.namespaces[0].settle_ms), (2, Some(3000)));
+        assert_eq!((standard.replicas, standard.namespaces[0].spec.settle_ms), (2, Some(3000)));
         assert!(cluster("name: c\nnodes: [a]\nreplicas: 1\ncopies: 2\n").is_err());
     }
 

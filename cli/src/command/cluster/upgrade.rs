@@ -74,7 +74,7 @@ fn require_supported(status: &ClusterStatus, to: &str) -> Result<()> {
 
     let error = CliError::new(Exit::Conflict, format!("this cluster cannot be upgraded to {to} one node at a time"));
     let why = format!("it is at protocol level {}, and {to} needs level {LEVEL_OLDEST}", status.level);
-    Err(error.why(why).hint("upgrade every node to 0.2.0 first; see dcache help upgrade-notes"))
+    Err(error.why(why).hint("upgrade every node to 0.3.0 first; see dcache help upgrade-notes"))
 }
 
 /// Handles `upgrade plan`: prints the plan without starting the upgrade.

@@ -3,7 +3,6 @@
 use super::{Control, LEARNED_MAX};
 use crate::Error;
 use crate::endpoint::{base_url, short};
-use dcache_protocol::NamespaceSpec;
 use dcache_protocol::advice::Advice;
 use dcache_protocol::apply::{ApplyRequest, ApplyResult};
 use dcache_protocol::checks::Checkup;
@@ -17,7 +16,7 @@ use dcache_protocol::encoding::to_base64_url;
 use dcache_protocol::history::ClusterHistory;
 use dcache_protocol::log::{LogFilterChange, LogFilters, LogLines, LogQuery};
 use dcache_protocol::misses::Misses;
-use dcache_protocol::namespace::{PinRule, is_name};
+use dcache_protocol::namespace::{NamespaceDeclaration, PinRule, Protection, is_name};
 use dcache_protocol::operation::{OperationId, OperationStatus, Pace, Plan, PlanRequest, StartRequest};
 use dcache_protocol::settings::{Settings, SettingsRequest, SettingsRevision};
 use dcache_protocol::snapshot::SnapshotRequest;
@@ -257,14 +256,20 @@ impl Control {
         self.read(&namespace_path(name)?).await
     }
 
-    /// Creates or replaces a namespace.
-    pub async fn set_namespace(&self, spec: &NamespaceSpec) -> Result<NamespaceStatus, Error> {
-        self.change(Method::PUT, &namespace_path(&spec.name)?, Some(spec)).await
+    /// Creates or replaces a namespace. Keys may lose the `accepted` protections even if the declaration does not set them.
+    pub async fn set_namespace(
+        &self,
+        declaration: &NamespaceDeclaration,
+        accepted: &[Protection],
+    ) -> Result<NamespaceStatus, Error> {
+        let path = namespace_path(&declaration.spec.name)? + &accept_loss_query(accepted);
+        self.change(Method::PUT, &path, Some(declaration)).await
     }
 
-    /// Deletes a namespace and returns its last status.
-    pub async fn delete_namespace(&self, name: &str) -> Result<NamespaceStatus, Error> {
-        self.change(Method::DELETE, &namespace_path(name)?, None::<&()>).await
+    /// Deletes a namespace and returns its last status. Its keys may lose the `accepted` protections.
+    pub async fn delete_namespace(&self, name: &str, accepted: &[Protection]) -> Result<NamespaceStatus, Error> {
+        let path = namespace_path(name)? + &accept_loss_query(accepted);
+        self.change(Method::DELETE, &path, None::<&()>).await
     }
 
     /// Returns the pin rules.
@@ -392,4 +397,10 @@ fn namespace_path(name: &str) -> Result<String, Error> {
         }));
     }
     Ok(format!("/v1/namespaces/{name}"))
+}
+
+fn accept_loss_query(accepted: &[Protection]) -> String {
+    let names: Vec<&str> = accepted.iter().map(|protection| protection.name()).collect();
+
+    if names.is_empty() { String::new() } else { format!("?acceptLoss={}", names.join(",")) }
 }

@@ -72,7 +72,7 @@ async fn timed_out_change_has_unknown_outcome() {
     let address = listener.local_addr().unwrap().to_string();
     let control = Control::new(&[address], Duration::from_millis(100)).unwrap();
     assert!(matches!(control.node().await, Err(Error::Timeout { outcome_unknown: false, .. })));
-    let change = control.delete_namespace("x").await;
+    let change = control.delete_namespace("x", &[]).await;
     assert!(matches!(change, Err(Error::Timeout { outcome_unknown: true, .. })), "{change:?}");
 }
 
@@ -98,7 +98,7 @@ async fn change_uses_responsive_endpoint() {
     let (_hangs, silent) = silent_listener().await;
     const GONE: &str = r#"{"error":{"code":"NOT_FOUND","message":"no namespace named \"x\""}}"#;
     let alive = mock_listener(vec![(200, "ok"), (404, GONE)]).await;
-    let changed = control(&[silent, alive]).delete_namespace("x").await;
+    let changed = control(&[silent, alive]).delete_namespace("x", &[]).await;
     assert!(matches!(changed, Err(Error::Api(ApiError { code: ErrorCode::NotFound, .. }))), "{changed:?}");
 }
 
@@ -106,7 +106,7 @@ async fn change_uses_responsive_endpoint() {
 async fn undelivered_change_has_known_outcome() {
     let ((_first, first), (_second, second)) = (silent_listener().await, silent_listener().await);
     let control = Control::new(&[first, second], Duration::from_millis(100)).unwrap();
-    let change = control.delete_namespace("x").await;
+    let change = control.delete_namespace("x", &[]).await;
     assert!(matches!(change, Err(Error::Timeout { outcome_unknown: false, .. })), "{change:?}");
 }
 

@@ -43,9 +43,13 @@ impl Metadata {
             Command::Change { from, changes } => self.change(*from, changes)?,
             Command::Place { replicas } => self.place(replicas)?,
             Command::RecoverFromDisk { recoveries } => self.recover_from_disk(recoveries)?,
-            Command::SetNamespace { spec } => self.set_namespace(spec)?,
-            Command::DeleteNamespace { name } => self.delete_namespace(name)?,
-            Command::ChangePinRules { change } => self.change_pin_rules(change)?,
+            Command::SetNamespace { .. }
+            | Command::DeleteNamespace { .. }
+            | Command::ChangePinRules { .. }
+            | Command::Apply { .. } => self.change_behind_fence(command, at_unix_ms)?,
+            Command::AdoptDefaults { keep_data } => self.adopt_defaults(keep_data)?,
+            Command::RaisePinFence { fence } => self.raise_pin_fence(fence)?,
+            Command::LowerPinFence { node } => self.lower_pin_fence(*node)?,
             Command::SetLibrary { name, library, replaces } => self.set_library(name, library, *replaces)?,
             Command::DeleteLibrary { name } => self.delete_library(name)?,
             Command::RestoreLibraries { libraries, policy } => self.restore_libraries(libraries, *policy)?,
@@ -70,7 +74,6 @@ impl Metadata {
             Command::RemoveNode { node, loses } => self.remove_node(*node, *loses)?,
             Command::ExtendInvalidationClock { end } => self.extend_invalidation_clock(*end)?,
             Command::ReleaseZone { node, zone } => self.release_zone(*node, zone)?,
-            Command::Apply { set } => self.apply_set(set, at_unix_ms)?,
             Command::ChangeSource { name, change } => self.change_source(name, change)?,
             Command::ReadyToSplit { from, attempt } => self.note_ready_to_split(*from, *attempt, at_unix_ms)?,
         }
@@ -81,6 +84,7 @@ impl Metadata {
         }
 
         self.drop_owners_of_deleted();
+        self.drop_abandoned_pin_fence();
         self.epoch = Epoch(self.epoch.0 + 1);
         let lowest = self.nodes.values().map(|node| node.level).min().unwrap_or(self.level);
         self.level = self.level.max(lowest);

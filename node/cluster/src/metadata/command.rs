@@ -4,7 +4,7 @@ use super::authority::{Authority, AuthorityChange};
 use super::join_tokens::JoinTokenChange;
 use super::libraries::{Libraries, Library, Restore};
 use super::users::{UserRoles, UserRules, Users};
-use super::{ChangeSet, OperationStep, PinRuleChange, PinRules, SourceChange, Start};
+use super::{ChangeSet, OperationStep, PinFence, PinRuleChange, PinRules, SourceChange, Start};
 use crate::disk_recovery::RecoveryDecision;
 use crate::events::Incident;
 use crate::failover::{Change, Member};
@@ -19,7 +19,7 @@ use dcache_protocol::settings::SettingValues;
 use dcache_protocol::token::Token;
 use dcache_protocol::{Epoch, Incarnation, NamespaceSpec, NodeId, NodeRecord, PartitionId, Share};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A change to the metadata, replicated through the metadata log.
@@ -104,6 +104,21 @@ pub enum Command {
     ChangePinRules {
         /// The change to apply.
         change: PinRuleChange,
+    },
+    /// Gives the namespaces that an earlier release stored the defaults of this one.
+    AdoptDefaults {
+        /// The namespaces that have the memory to stop evicting data.
+        keep_data: BTreeSet<String>,
+    },
+    /// Stops the writes to the keys that a change of the pins would relocate.
+    RaisePinFence {
+        /// The change, and the node that checks it.
+        fence: PinFence,
+    },
+    /// Lowers a node's pin fence without changing the pins.
+    LowerPinFence {
+        /// The node that raised the fence.
+        node: NodeId,
     },
     /// Loads a function library.
     SetLibrary {
@@ -282,6 +297,12 @@ impl Command {
             Command::SetUsers { .. } | Command::DeleteUsers { .. } => USERS,
             Command::AddToken { .. } | Command::DeleteToken { .. } => USERS,
             Command::ChangePinRules { .. } => PIN_RULES,
+            Command::AdoptDefaults { .. } | Command::RaisePinFence { .. } | Command::LowerPinFence { .. } => {
+                SAFE_DEFAULTS
+            }
+            Command::Form { namespaces, .. } if namespaces.iter().any(|spec| spec.level() >= SAFE_DEFAULTS) => {
+                SAFE_DEFAULTS
+            }
             Command::Form { authority: Some(_), .. } => SAFE_DEFAULTS,
             Command::Form { pin_rules, .. } if !pin_rules.is_empty() => PIN_RULES,
             Command::Form { spec, .. } if !spec.failure_timeout.is_default() => FAILURE_TIMEOUT,

@@ -56,14 +56,16 @@ impl Metadata {
         let mut next = self.clone();
         // A proposal may be repeated after a timeout, so a namespace may already be deleted.
         for name in set.deleted_namespaces.iter().filter(|name| self.namespaces.contains_key(*name)) {
-            next.delete_namespace(name)?;
+            next.remove_namespace(name)?;
         }
         // Remove the old definitions first, so that namespaces can exchange their prefixes.
         next.namespaces.retain(|name, _| set.namespaces.iter().all(|spec| spec.name != *name));
         for spec in &set.namespaces {
-            next.set_namespace(spec)
+            next.insert_namespace(spec)
                 .map_err(|why| ChangeRefused::Invalid(format!("namespace {}: {why}", spec.name)))?;
         }
+        next.resolve_namespaces(&set.namespaces)?;
+
         changed_or_so(next.change_pin_rules(&set.pin_rules))?;
         changed_or_so(next.delete_users(&set.deleted_users))?;
         changed_or_so(next.set_users(&set.rules, &set.roles))?;

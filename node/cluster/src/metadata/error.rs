@@ -46,6 +46,9 @@ pub enum ChangeRefused {
         /// The current revision.
         now: u64,
     },
+    /// Another change of the pins is being checked, or the check of this one was interrupted.
+    #[error("the pins were not changed, because another change or a failure interrupted the check; try again")]
+    PinsChanging,
     /// No operation has this ID.
     #[error("operation {0} does not exist")]
     NoSuchOperation(OperationId),

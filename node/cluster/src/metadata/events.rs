@@ -132,6 +132,10 @@ impl Before {
             Command::RecoverFromDisk { recoveries } => recovery_events(metadata, recoveries, name),
             Command::SetNamespace { spec } => vec![of_cluster(EventKind::NamespaceSet, &spec.name)],
             Command::DeleteNamespace { name } => vec![of_cluster(EventKind::NamespaceDeleted, name)],
+            Command::AdoptDefaults { .. } => {
+                metadata.namespaces.keys().map(|name| of_cluster(EventKind::NamespaceSet, name)).collect()
+            }
+            Command::RaisePinFence { .. } | Command::LowerPinFence { .. } => Vec::new(),
             Command::Apply { set } => {
                 let deleted = set.deleted_namespaces.iter().map(|name| of_cluster(EventKind::NamespaceDeleted, name));
                 let changed = set.namespaces.iter().map(|spec| of_cluster(EventKind::NamespaceSet, &spec.name));

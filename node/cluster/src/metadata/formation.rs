@@ -50,8 +50,10 @@ impl Metadata {
         }
 
         for namespace in namespaces {
-            changed_or_so(formed.set_namespace(namespace))?;
+            changed_or_so(formed.insert_namespace(namespace))?;
         }
+        formed.resolve_namespaces(namespaces)?;
+
         changed_or_so(formed.change_pin_rules(&PinRuleChange::between(&PinRules::new(), pin_rules)))?;
 
         *self = formed;

@@ -127,7 +127,7 @@ mod tests {
     #[test]
     fn invalid_or_ambiguous_rules_change_nothing() {
         let mut metadata = cluster(3);
-        metadata.apply(&add(&["q:*:"]), 0).expect("valid");
+        metadata.pin_rules = rules(&["q:*:"]);
         assert_eq!(metadata.apply(&add(&["q:*:"]), 0), Err(ChangeRefused::NoChange));
 
         let many: Vec<String> = (0..PIN_RULES_MAX).map(|number| format!("{number}:*:")).collect();

@@ -233,7 +233,7 @@ fn keys_shown(context: &mut CommandContext<'_>, slot: Slot, most: usize) -> Vec<
     let shown = keys.shown();
     let visited = if shown.is_everything() { most } else { KEYS_MAX };
     let mut found = keys.keyspace.engine.keys_in_slot(slot.number(), 0, visited, keys.now_ms);
-    found.retain(|key| shown.has(key) && keys.belongs_in(slot.number(), key));
+    found.retain(|key| shown.has(key));
     found.truncate(most);
     found
 }

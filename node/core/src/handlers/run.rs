@@ -12,7 +12,7 @@ use super::{CommandContext, dispatch};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Gateway, InternalFlags, Run, keys_of, written_keys};
 use crate::handlers::ClientState;
-use crate::isolation::is_refusal;
+use crate::isolation::{check_pin_fence, is_refusal};
 use crate::node::Node;
 use crate::replication::disk_writes::Until;
 use crate::replication::guard::StrongKeys;
@@ -72,6 +72,8 @@ pub(crate) struct Invocation<'a> {
     place: Option<KeyPlace>,
     mode: RunMode,
     defers_events: bool,
+    /// Whether the command was checked against the pin fence when its round was prepared.
+    is_prepared: bool,
 }
 
 /// Runs a command of a transaction that cannot be undone, and whose reply has reached its limit. A read is refused.
@@ -126,12 +128,17 @@ impl<'a> Invocation<'a> {
         place: Option<KeyPlace>,
         mode: RunMode,
     ) -> Invocation<'a> {
-        Invocation { site, command, args, database, place, mode, defers_events: false }
+        Invocation { site, command, args, database, place, mode, defers_events: false, is_prepared: false }
     }
 
     /// Holds the command's key events back, to be delivered together with those of later commands.
     pub fn deferring_events(self) -> Invocation<'a> {
         Invocation { defers_events: true, ..self }
+    }
+
+    /// Marks the command as a deferred call of a committed round, which a pin fence raised since then must not refuse.
+    pub fn prepared(self) -> Invocation<'a> {
+        Invocation { is_prepared: true, ..self }
     }
 
     /// Runs the command and appends its reply to `out`. On error, no bytes are appended and the caller must send the
@@ -142,6 +149,10 @@ impl<'a> Invocation<'a> {
     pub fn run(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
         let CallSite { node, view, worker, .. } = self.site;
 
+        if view.fenced().is_some() && !self.is_prepared {
+            check_pin_fence(view, self.command, self.args, self.database)?;
+        }
+        node.replication().require_dirty(view, self.command, self.args, self.database)?;
         if self.mode == RunMode::Standalone {
             node.replication().check_replica_memory(node.engine(), view, self.command, self.args, self.database)?;
         }
@@ -286,7 +297,8 @@ impl<'a> Invocation<'a> {
         let ended = guarded.end(&begun, result, reply.clone(), &mut out.commit_waits);
         if ended.is_err() {
             out.truncate(start);
-        } else if self.flushes() {
+        } else if self.flushes() && !view.metadata.saves_only_at_stop() {
+            // With `stop` alone, the flush has already outdated the files, like any other write.
             out.commit_waits.extend(node.replication().disk_writes.wait(Until::Written, reply));
         }
         ended

@@ -66,7 +66,7 @@ impl Dump {
         let is_served = |slot| Slot::new(slot).is_some_and(|slot| view.is_mine(slot));
         self.cursor = node.engine().scan_slots(&is_served, None, self.cursor, STEP, now_ms, &mut |entry| {
             let is_item = entry.database == 0 && entry.value.kind() == dcache_engine::Kind::String;
-            if is_item && view.slot_in(0, entry.key).number() == entry.slot {
+            if is_item {
                 let key = entry.key.to_vec();
                 let value_bytes = entry.value.bytes() as usize;
                 found.push(DumpedEntry { key, slot: entry.slot, value_bytes, expires_at_ms: entry.expires_at_ms });

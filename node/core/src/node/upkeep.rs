@@ -1,8 +1,7 @@
 //! A node's background work, in steps short enough to run between requests.
 //!
 //! The work consists of expiring entries, dropping the entries of lost slots, reclassifying entries after the
-//! namespaces change, dropping those that a change of the pins has misplaced (`misplaced.rs`), and evicting entries after
-//! a memory limit is lowered.
+//! namespaces change, and evicting entries after a memory limit is lowered.
 //!
 //! A session may keep using the previous view until its batch ends. It can therefore write to a lost slot that has
 //! already been dropped, or write with an old namespace id to a slot that has already been reclassified. For this
@@ -13,9 +12,7 @@
 //! concentrates more keys in it. Dropping can pause and resume within a slot.
 
 use super::Node;
-use super::misplaced::Misplaced;
 use crate::view::View;
-use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{SLOTS, Slot};
 use parking_lot::Mutex;
 use std::cell::{Cell, OnceCell};
@@ -54,19 +51,8 @@ pub(crate) struct Upkeep {
     /// Slots that this node no longer holds, each with the position at which dropping its entries resumes.
     lost: Mutex<BTreeMap<u16, u8>>,
     sorting: Mutex<Option<Sorting>>,
-    /// Progress in dropping the entries that a database left behind when it was pinned or unpinned.
-    outlived: Mutex<Option<Outlived>>,
-    misplaced: Misplaced,
     /// Set at shutdown, so that the entries of lost slots are kept and saved to disk.
     keeps_lost: AtomicBool,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Outlived {
-    /// The internal database id.
-    database: u16,
-    slot: u16,
-    from: u8,
 }
 
 /// The state of a pass over all slots that reclassifies their entries into namespaces.
@@ -85,8 +71,6 @@ impl Upkeep {
             *self.sorting.lock() = Some(Sorting { next: 0, not_before: Duration::MAX });
         }
 
-        self.misplaced.about_to_publish(node, before, next);
-
         let mut lost = self.lost.lock();
         lost.retain(|slot, _| Slot::new(*slot).is_some_and(|slot| !next.holds(slot)));
 
@@ -101,7 +85,6 @@ impl Upkeep {
     pub fn published(&self, before: &View, next: &View, now: Duration) {
         let is_lost = |slot| before.holds(slot) && !next.holds(slot);
         self.lost.lock().extend(next.slots_where(before, is_lost).map(|slot| (slot.number(), 0)));
-        self.misplaced.published(before, next);
 
         if needs_sorting(before, next) {
             *self.sorting.lock() = Some(Sorting { next: 0, not_before: now + GRACE });
@@ -127,7 +110,6 @@ impl Upkeep {
         is_done &= self.free(node, worker, workers.max(1), &is_over);
 
         self.drop_lost(node, &is_over);
-        self.drop_outlived(node, &is_over);
         self.sort(node, begun, &is_over);
 
         if worker == 0 {
@@ -207,26 +189,6 @@ impl Upkeep {
         }
     }
 
-    fn drop_outlived(&self, node: &Node, is_over: &dyn Fn() -> bool) {
-        let mut outlived = self.outlived.lock();
-        while let Some(Outlived { database, slot, from }) = *outlived {
-            let is_outlived = node.view().database(database % DATABASES) != database;
-            if !is_outlived || slot == SLOTS {
-                *outlived = None;
-                return;
-            }
-            let next = match node.engine().count_in_slot(slot, database) {
-                0 => None,
-                _ => node.engine().clear_slot_step_of(slot, from, database),
-            };
-            let (slot, from) = next.map_or((slot + 1, 0), |from| (slot, from));
-            *outlived = Some(Outlived { database, slot, from });
-            if is_over() {
-                return;
-            }
-        }
-    }
-
     fn sort(&self, node: &Node, now: Duration, is_over: &dyn Fn() -> bool) {
         let mut sorted = 0;
         for _ in 0..SLOTS_A_STEP {
@@ -234,9 +196,6 @@ impl Upkeep {
             let view = node.view();
             sorted +=
                 node.engine().reclassify_slot(slot, node.unix_ms(), &|database, key| view.namespace_of(database, key));
-            if node.has_pins() {
-                self.misplaced.check(node, slot);
-            }
             if slot == SLOTS - 1 {
                 self.sorted_last(node);
             }
@@ -266,19 +225,9 @@ impl Upkeep {
         }
     }
 
-    /// Finds entries that sessions with an older view wrote to lost slots, and entries left behind by a change of the
-    /// pins.
+    /// Finds entries that sessions with an older view wrote to lost slots.
     pub fn find_strays(&self, node: &Node) {
-        if self.sorting.lock().is_none() {
-            self.misplaced.retry(node);
-        }
-
         let view = node.view();
-        let other = |number: u16| view.database(number) ^ PINNED;
-        let outlived = (1..DATABASES).map(other).find(|database| node.engine().count(*database) > 0);
-        if let Some(database) = outlived {
-            self.outlived.lock().get_or_insert(Outlived { database, slot: 0, from: 0 });
-        }
         let foreign = view.slots_where(&view, |slot| !view.holds(slot)).map(Slot::number);
         let strays: Vec<u16> = foreign.filter(|slot| node.engine().count_in_slot_of_all(*slot) > 0).collect();
         self.lost.lock().extend(strays.into_iter().map(|slot| (slot, 0)));
@@ -287,7 +236,7 @@ impl Upkeep {
     /// Returns `true` if nothing is left to drop or reclassify.
     pub fn is_idle(&self) -> bool {
         let keeps_lost = self.keeps_lost.load(Relaxed);
-        (keeps_lost || self.lost.lock().is_empty()) && self.sorting.lock().is_none() && self.outlived.lock().is_none()
+        (keeps_lost || self.lost.lock().is_empty()) && self.sorting.lock().is_none()
     }
 }
 

@@ -28,6 +28,7 @@ use crate::view::View;
 use dcache_cluster::failover::{Configuration, DiskRecovery, Member};
 use dcache_engine::{NamespaceId, Tags};
 use dcache_protocol::control::LossCause;
+use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{Consistency, PartitionId};
 use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -129,6 +130,12 @@ impl<'a> Loader<'a> {
             self.applier.apply((tags, effect));
             return Omissions::None;
         };
+
+        // A file can be older than a change of the pins, and have keys that were deleted before that change.
+        let number = database & !PINNED;
+        if number < DATABASES && (view.database(number) != database || view.slot_in(database, key).number() != slot) {
+            return Omissions::None;
+        }
 
         // Like Redis, a standalone node loads its files even if it saves nothing.
         let namespace = view.namespace_of(database, key);

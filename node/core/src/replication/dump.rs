@@ -13,7 +13,7 @@ use super::barrier::{Barrier, BarrierState};
 use super::{Replication, Replicator};
 use crate::view::View;
 use dcache_engine::{Engine, Visit};
-use dcache_protocol::namespace::{DATABASES, DEFAULT, PINNED};
+use dcache_protocol::namespace::{DATABASES, DEFAULT, Inheritable, PINNED, source_of};
 use dcache_protocol::{Persist, REDIS_VERSION, SLOTS, VERSION};
 use dcache_rdb::RdbVersion;
 use dcache_rdb::write::FileWriter;
@@ -105,10 +105,14 @@ impl FrozenKeys {
 }
 
 impl Frozen {
-    /// Returns whether a key belongs in the file. A namespace with `--persist off` of its own never reaches the disk.
+    /// Returns whether a key belongs in the file. Only the `--persist off` of `default` lets keys reach the disk.
     fn includes(&self, entry: &Visit<'_>) -> bool {
         let spec = self.view.namespace(self.view.namespace_of(entry.database, entry.key));
-        let is_private = spec.persist == Some(Persist::Off) && spec.name != DEFAULT;
+        let is_set_below_default = || {
+            let source = source_of(&self.view.metadata.namespaces, spec, Inheritable::Persist);
+            source.is_some_and(|source| source.name != DEFAULT)
+        };
+        let is_private = spec.persist == Some(Persist::Off) && spec.name != DEFAULT && is_set_below_default();
 
         entry.database & !PINNED < DATABASES && !is_private && entry.expires_at_ms.is_none_or(|at| at > self.now_ms)
     }

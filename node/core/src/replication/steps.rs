@@ -24,7 +24,7 @@ use dcache_cluster::replication::{Body, OnDisk, Replica, ReplicaOutput, SyncStat
 use dcache_engine::{NamespaceId, SlotRole, Tags};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
-use dcache_protocol::namespace::{Reads, StrongRead};
+use dcache_protocol::namespace::{Reads, StrongRead, is_explicitly_strong};
 use dcache_protocol::{Consistency, NodeId, PartitionId, Persist, Share, Slot};
 use std::sync::atomic::AtomicU16;
 use std::sync::atomic::Ordering::{Relaxed, Release};
@@ -83,7 +83,7 @@ impl Replicator<'_> {
                 (SAVED, persist != Persist::Off),
                 (SAVED_WHILE_RUNNING, persist.survives_crash()),
                 (LOGGED, is_logged),
-                (SYNCED, is_logged && strong != 0),
+                (SYNCED, is_logged && is_explicitly_strong(&metadata.namespaces, spec)),
             ];
             let also: u16 = also.iter().filter(|(_, is_so)| *is_so).map(|(bit, _)| bit).sum();
             // A failover drops unreplicated keys, so they are only saved if the cluster has no replicas at all.

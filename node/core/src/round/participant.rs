@@ -11,7 +11,7 @@ use crate::commit::{Anchor, Cut, RoundId};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode, run_beyond_reply_limit};
 use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
-use crate::isolation::{after_partial_run, is_refusal};
+use crate::isolation::{after_partial_run, check_pin_fence, is_refusal};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::replication::groups::Group;
@@ -616,7 +616,7 @@ fn run_committed(
     // The lease was checked when the intents were taken. Losing it since must not split the round.
     let is_guarded = call.place.is_none() || node.spread_of(view, command, args, database).strong.is_some();
     let mode = if is_guarded { RunMode::Admitted } else { RunMode::Committed };
-    let invocation = calls.invocation(site, call, mode);
+    let invocation = calls.invocation(site, call, mode).prepared();
 
     let run = |state: &mut ClientState, out: &mut ReplyBuffer| match out.len() <= node.reply_bytes_max() {
         true => invocation.run(state, out),
@@ -723,5 +723,6 @@ fn check(cx: &RoundContext<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), 
 
     node.replication().check_replica_memory(node.engine(), view, command, args, database)?;
     node.replication().check_disk(view, command, args, database)?;
+    check_pin_fence(view, command, args, database)?;
     node.replicator().guard(view, now, command, args, database, place).begin(&mut StrongKeys::default())
 }

@@ -104,7 +104,10 @@ impl Session {
         client.command.store(u32::from(command.id) + 1, Relaxed);
         let version = state.context.version;
         let clean = Some(&node.replication().clean).filter(|clean| !clean.is_empty() && command.is_write());
-        let is_guarded = view.has_replicas() || node.hides_tagged() || node.replication().write_log.is_in_use();
+        let is_guarded = view.fenced().is_some()
+            || view.has_replicas()
+            || node.hides_tagged()
+            || node.replication().write_log.is_in_use();
 
         loop {
             let (parsed, args) = self.batch.request(&input[*consumed..]);

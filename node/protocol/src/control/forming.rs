@@ -1,6 +1,7 @@
 //! Control API bodies for forming a cluster. [`ClusterSpec`] is also the format of `cluster.yaml`.
 
 use super::*;
+use crate::namespace::NamespaceDeclaration;
 
 /// The specification of a new cluster, as sent to `POST /v1/cluster/init` and stored in `cluster.yaml` (kind
 /// `Cluster`).
@@ -30,7 +31,7 @@ pub struct ClusterSpec {
     pub nodes: Vec<ClusterSpecNode>,
     /// Namespaces to create with the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub namespaces: Vec<NamespaceSpec>,
+    pub namespaces: Vec<NamespaceDeclaration>,
 }
 
 fn is_false(is_so: &bool) -> bool {

@@ -3,7 +3,7 @@
 //! [`NamespaceSpec::check`] is part of applying a Raft command, so every release must reach the same verdict. The
 //! checks here run only before a change is proposed, and as health checks of the namespaces that already exist.
 
-use super::{Match, NamespaceSpec, Reads};
+use super::{Consistency, Inheritable, Match, NamespaceSpec, Reads};
 use crate::Share;
 use crate::compression::Compress;
 use crate::control::ClusterStatus;
@@ -96,12 +96,13 @@ impl NamespaceSpec {
             _ => {}
         }
 
-        if self.persist == Some(Persist::Log) && self.replicas == Some(0) && shape.replicas == Some(0) {
+        if self.own_persist() == Some(Persist::Log) && self.replicas == Some(0) && shape.replicas == Some(0) {
             add(Impossible, "persist log cannot be combined with replicas 0 in a cluster; omit replicas".into());
         }
 
         let has_replicas = shape.replicas.is_some_and(|kept| kept > 0);
-        if self.replicas == Some(0) && has_replicas && self.persist.is_some_and(|persist| persist != Persist::Off) {
+        if self.replicas == Some(0) && has_replicas && self.own_persist().is_some_and(|persist| persist != Persist::Off)
+        {
             let why = "in a cluster with replicas, a switchover or restart drops unreplicated keys";
             add(Impossible, format!("persist cannot be combined with replicas 0: {why}"));
         }
@@ -143,8 +144,8 @@ impl NamespaceSpec {
     /// restore a namespace from another cluster.
     pub fn adapted_to(&self, shape: ClusterShape) -> NamespaceSpec {
         let Some(kept) = shape.replicas else { return self.clone() };
-        let persists = self.persist.is_some_and(|persist| persist != Persist::Off);
-        let needs_replication = (kept > 0 && persists) || self.persist == Some(Persist::Log);
+        let persists = self.own_persist().is_some_and(|persist| persist != Persist::Off);
+        let needs_replication = (kept > 0 && persists) || self.own_persist() == Some(Persist::Log);
 
         NamespaceSpec {
             replicas: self.replicas.filter(|wanted| *wanted <= kept && !(*wanted == 0 && needs_replication)),
@@ -156,16 +157,21 @@ impl NamespaceSpec {
     /// Returns the warnings for a change from `before` to this spec.
     pub fn warnings(&self, before: Option<&NamespaceSpec>, shape: ClusterShape) -> Vec<String> {
         let mut warnings: Vec<_> = self.misfits(shape).into_iter().map(|misfit| misfit.message).collect();
+
+        let needs_eventual = |spec: &NamespaceSpec| spec.required_consistency() == Some(Consistency::Eventual);
+        if self.inherits(Inheritable::Consistency) && needs_eventual(self) && !before.is_some_and(needs_eventual) {
+            warnings.push(
+                "these settings need eventual consistency, which now applies to this namespace alone; a failover can \
+                 lose its latest writes"
+                    .into(),
+            );
+        }
+
         let Some(before) = before else { return warnings };
 
         if self.compress == Compress::Off && before.compress != Compress::Off && !self.protects(true) {
             warnings
                 .push("without compression, a node that restarts or joins loses the keys that no longer fit".into());
-        }
-        if before.replicas == Some(0) && self.replicas != Some(0) && shape.replicas.is_some_and(|count| count > 0) {
-            warnings.push(
-                "all replicas are rebuilt to include the existing keys; stop no node until they are in sync".into(),
-            );
         }
 
         warnings

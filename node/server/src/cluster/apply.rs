@@ -6,34 +6,34 @@
 mod diff;
 mod users;
 
-use dcache_cluster::health::namespaces::shape;
+use crate::cluster::namespaces::preview;
 use dcache_cluster::metadata::{ChangeRefused, ChangeSet, Command, Metadata, PinRuleChange};
 use dcache_core::Node;
 use dcache_protocol::apply::{ApplyRequest, ApplyResult, ObjectKind};
 use dcache_protocol::encoding::to_hex;
-use dcache_protocol::namespace::is_name;
+use dcache_protocol::namespace::{is_name, merge};
 use dcache_protocol::settings::Setting;
 use dcache_protocol::sort::ColdCollect;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// Returns the command that makes `metadata` match `request`, and a description of its effect. `by` is the caller.
-pub fn plan(
-    core: &Node,
-    metadata: &Metadata,
-    request: &ApplyRequest,
-    by: &str,
-) -> Result<(Command, ApplyResult), ChangeRefused> {
+/// A command that makes the metadata match a declaration.
+pub struct Plan {
+    pub command: Command,
+    /// The metadata after the command.
+    pub after: Metadata,
+    /// A description of the command's effect.
+    pub result: ApplyResult,
+}
+
+/// Plans the change that makes `metadata` match `request`. `by` is the caller.
+pub fn plan(core: &Node, metadata: &Metadata, request: &ApplyRequest, by: &str) -> Result<Plan, ChangeRefused> {
     let settings = core.settings().items;
     let mut remarks = Vec::new();
     let set = change_set(core, metadata, request, &settings, &mut remarks).map_err(ChangeRefused::Invalid)?;
     let command = Command::Apply { set: Box::new(ChangeSet { by: by.into(), ..set }) };
 
-    let mut after = metadata.clone();
-    match after.apply(&command, 0) {
-        Ok(_) | Err(ChangeRefused::NoChange) => {}
-        Err(refusal) => return Err(refusal),
-    }
+    let after = preview(metadata, &command, core.config().id)?;
     let changes = diff::between(metadata, &after, &settings);
 
     // Plan IDs are compared only between a dry run and the request that follows it, so the hash need not be stable.
@@ -41,7 +41,8 @@ pub fn plan(
     format!("{changes:?}").hash(&mut hasher);
     let plan = to_hex(&hasher.finish().to_be_bytes());
     let risks = users::risks(metadata, &after);
-    Ok((command, ApplyResult { plan, applied: false, changes, risks, remarks }))
+    let result = ApplyResult { plan, changes, risks, remarks, ..ApplyResult::default() };
+    Ok(Plan { command, after, result })
 }
 
 /// Returns a warning for each stored number that the node has clamped to its setting's range.
@@ -67,18 +68,10 @@ fn change_set(
 
     let mut set = ChangeSet { owner: request.owner.clone(), ..ChangeSet::default() };
     let mut declared = BTreeSet::new();
-    let shape = shape(metadata);
-    for spec in &request.namespaces {
-        let name = &spec.name;
-        let before = metadata.namespaces.get(&spec.name);
+    for declaration in &request.namespaces {
+        let name = &declaration.spec.name;
         if !declared.insert((ObjectKind::Namespace, name)) {
             return Err(format!("namespace {name} is declared twice"));
-        }
-
-        spec.check_fit(before, shape)?;
-        remarks.extend(spec.warnings(before, shape).iter().map(|warning| format!("namespace {name}: {warning}")));
-        if before != Some(spec) {
-            set.namespaces.push(spec.clone());
         }
     }
 
@@ -117,6 +110,10 @@ fn change_set(
             }
         }
     }
+
+    let merged = merge(&metadata.namespaces, &request.namespaces, &set.deleted_namespaces, metadata.level);
+    let specs = request.namespaces.iter().map(|declaration| &merged[&declaration.spec.name]);
+    set.namespaces = specs.filter(|spec| metadata.namespaces.get(&spec.name) != Some(spec)).cloned().collect();
 
     Ok(set)
 }

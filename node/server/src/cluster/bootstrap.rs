@@ -24,11 +24,12 @@ use dcache_node_io::sys::process::random_u64;
 use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, InitRequest, InitResult, InitShare};
 use dcache_protocol::namespace::{ClusterShape, REPLICAS_MAX, is_name};
+use dcache_protocol::namespace::{NamespaceDeclaration, NamespaceSpecs, merge};
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::tls::TlsMode;
 use dcache_protocol::{
-    Addresses, FailureTimeout, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist, SLOTS, VERSION,
+    Addresses, FailureTimeout, LEVEL, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist, SLOTS, VERSION,
 };
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +77,11 @@ impl Cluster {
             memory_bytes: None,
             has_zones: true,
         };
-        spec.namespaces.iter().try_for_each(|namespace| namespace.check_fit(None, shape)).map_err(invalid)?;
+        let namespaces = self.first_namespaces(&spec);
+        for declaration in &spec.namespaces {
+            let namespace = &namespaces[&declaration.spec.name];
+            namespace.check().and_then(|()| namespace.check_fit(None, shape)).map_err(invalid)?;
+        }
 
         let nodes = self.identify_all(&spec, drop_keys).await?;
         let records = records(&spec, &nodes);
@@ -106,33 +111,18 @@ impl Cluster {
         let voters: Vec<NodeId> = records.iter().take(voters_of(records.len())).map(|node| node.id).collect();
         self.elect(&voters, &records).await?;
 
-        let mut namespaces = spec.namespaces.clone();
         let mine = self.identity.lock().state.standalone.clone();
         // Carry over the users from when this node was standalone.
         let users = self.identity.lock().state.own_users();
         let inherited = mine.as_ref().map(|metadata| metadata.pin_rules.clone());
         let pin_rules = initial_pin_rules(&records, inherited.unwrap_or_default());
-        for mut namespace in mine.into_iter().flat_map(|metadata| metadata.namespaces.into_values()) {
-            if namespaces.iter().any(|n| n.name == namespace.name) {
-                continue;
-            }
-
-            if namespace.persist == Some(Persist::Log) && namespace.replicas.take_if(|count| *count == 0).is_some() {
-                tracing::warn!("namespace {} is replicated from now on, because it has a write log", namespace.name);
-            }
-            namespaces.push(namespace);
-        }
-
-        if !namespaces.iter().any(|namespace| namespace.matches.is_none()) {
-            namespaces.push(NamespaceSpec::initial());
-        }
 
         let form = Command::Form {
             cluster_id,
             spec: spec.clone(),
             nodes: records.clone(),
             table,
-            namespaces,
+            namespaces: namespaces.into_values().collect(),
             users,
             pin_rules,
             authority,
@@ -145,6 +135,20 @@ impl Cluster {
         self.await_formed(&spec).await?;
         self.await_spread_voters().await;
         Ok(InitResult { outcome: InitOutcome::Formed, cluster_id: cluster_id.to_string(), plan })
+    }
+
+    /// Returns the namespaces of a new cluster: those that this node had as a standalone node, and those of `spec`.
+    fn first_namespaces(&self, spec: &ClusterSpec) -> NamespaceSpecs {
+        let standalone = self.identity.lock().state.standalone.as_ref().map(|metadata| metadata.namespaces.clone());
+        let initial = NamespaceSpec::initial();
+        let mut namespaces = standalone.unwrap_or_else(|| [(initial.name.clone(), initial)].into());
+
+        for namespace in namespaces.values_mut().filter(|namespace| namespace.own_persist() == Some(Persist::Log)) {
+            if namespace.replicas.take_if(|count| *count == 0).is_some() {
+                tracing::warn!("namespace {} is replicated in a cluster, because it has a write log", namespace.name);
+            }
+        }
+        merge(&namespaces, &spec.namespaces, &[], LEVEL)
     }
 
     /// Identifies all nodes concurrently and checks that each can join. Returns their identities in `spec` order.
@@ -444,8 +448,7 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
     }
 
     let mut names = BTreeSet::new();
-    for namespace in &spec.namespaces {
-        namespace.check().map_err(invalid)?;
+    for NamespaceDeclaration { spec: namespace, .. } in &spec.namespaces {
         if !names.insert(&namespace.name) {
             return Err(invalid(format!("namespace {} is listed twice", namespace.name)));
         }

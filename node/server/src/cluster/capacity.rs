@@ -1,4 +1,4 @@
-//! Refuses the operations and namespace changes after which keys that must not be evicted would not fit.
+//! Refuses the operations after which keys that must not be evicted would not fit.
 //!
 //! This module collects the nodes' reports. The estimates are in `dcache_cluster::capacity`.
 
@@ -48,31 +48,9 @@ impl Cluster {
         capacity::check_moves(&metadata, &load, &reports, &moves).map_err(refusal)
     }
 
-    /// Checks the new settings of namespaces against the keys that they hold.
-    pub(crate) async fn check_namespaces_fit(self: &Arc<Cluster>, specs: &[NamespaceSpec]) -> Result<(), ApiError> {
-        let metadata = self.metadata();
-        let mut changes = Vec::new();
-        for spec in specs.iter().filter(|spec| spec.protects_keys()) {
-            if let Some(before) = metadata.namespaces.get(&spec.name).filter(|before| *before != spec) {
-                changes.push((before, spec));
-            }
-        }
-        if changes.is_empty() {
-            return Ok(());
-        }
-
-        let (_, reports) = self.memory_usage().await?;
-        for report in reports {
-            for (before, spec) in &changes {
-                spec.check_memory(before, metadata.replica_count(), &report).map_err(refusal)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Returns the partitions' sizes and the nodes' reports. Fails if a node that is up does not reply, because it
     /// would otherwise count as empty.
-    async fn memory_usage(self: &Arc<Cluster>) -> Result<(PartitionTable, Vec<NodeReport>), ApiError> {
+    pub(super) async fn memory_usage(self: &Arc<Cluster>) -> Result<(PartitionTable, Vec<NodeReport>), ApiError> {
         let mut silent = String::new();
         for _ in 0..QUERY_ATTEMPTS {
             let metadata = self.metadata();
@@ -106,7 +84,7 @@ fn silent_node<'m>(metadata: &'m Metadata, table: &PartitionTable, reports: &[No
     Some(&silent.name)
 }
 
-fn refusal(reason: impl ToString) -> ApiError {
+pub(super) fn refusal(reason: impl ToString) -> ApiError {
     ApiError {
         code: ErrorCode::Conflict,
         message: reason.to_string(),

@@ -5,6 +5,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::event_log::{EventLogger, log_event};
+use crate::cluster::namespaces::{defaults, pin_fence};
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::control::{ControlEvent, ControlMachine, ControlOutput};
 use dcache_cluster::disk_recovery::LostSince;
@@ -78,6 +79,8 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
             _ = repairing.tick() => {
                 filter::go_back_when_due();
                 extend_invalidation_clock(&cluster);
+                tasks::spawn(defaults::adopt_if_due(cluster.clone()));
+                tasks::spawn(pin_fence::lower_if_abandoned(cluster.clone()));
                 tasks::spawn(run_repair(cluster.clone(), repair.clone()));
                 continue;
             }

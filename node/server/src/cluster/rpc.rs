@@ -48,7 +48,7 @@ pub enum CallError {
 
 /// Instructions for an operator whose nodes run releases that cannot share a cluster.
 pub const UPGRADE_HINTS: [&str; 2] = [
-    "upgrade every node to 0.2.0 first, or stop all nodes and start them all with this release",
+    "upgrade every node to 0.3.0 first, or stop all nodes and start them all with this release",
     "remove members that will not return, because they hold back the upgrade: dcache cluster forget NODE",
 ];
 

@@ -130,9 +130,8 @@ impl IdentityFile {
     /// Replaces the metadata of a standalone node, and returns the previous one.
     pub fn set_standalone(&mut self, metadata: Metadata) -> Option<Metadata> {
         // An older release would ignore the write log, even after it has been turned off.
-        if metadata.namespaces.values().any(|spec| spec.persist == Some(dcache_protocol::Persist::Log)) {
-            self.level = self.level.max(dcache_protocol::level::WRITE_LOG);
-        }
+        self.level = metadata.namespaces.values().map(NamespaceSpec::level).fold(self.level, u16::max);
+
         self.standalone.replace(metadata)
     }
 

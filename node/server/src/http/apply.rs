@@ -2,11 +2,11 @@
 
 use super::access::{AccessSubject, Operator};
 use super::error::{Failure, Json};
+use super::namespaces::commit_reviewed;
 use super::routes::Routes;
-use super::{ApiResult, ClusterState, body, commit_namespace, wrap};
-use crate::cluster::apply::{clamped_settings, plan};
+use super::{ApiResult, ClusterState, body, wrap};
+use crate::cluster::apply::{Plan, clamped_settings, plan};
 use axum::extract::{Extension, State};
-use dcache_cluster::metadata::ChangeRefused;
 use dcache_protocol::Role;
 use dcache_protocol::apply::{ApplyRequest, ApplyResult, ObjectKind};
 use dcache_protocol::control::ErrorCode;
@@ -34,20 +34,22 @@ async fn apply(
     }
 
     let by = operator.user.as_deref().unwrap_or_default();
-    let (command, mut result) = plan(core, &metadata, &request, by).map_err(|refusal| match refusal {
-        ChangeRefused::Invalid(why) => Failure::invalid(why),
-        refusal => Failure::new(ErrorCode::Conflict, refusal.to_string()),
-    })?;
-    cluster.check_namespaces_fit(&request.namespaces).await?;
+    let Plan { command, after, mut result } = plan(core, &metadata, &request, by)?;
+
+    let review = cluster.review_namespaces(&metadata, &after).await?;
+    result.remarks.extend(review.warnings.iter().cloned());
+    result.losses.clone_from(&review.losses);
 
     if !request.dry_run && !result.changes.is_empty() {
         if request.plan.is_some_and(|plan| plan != result.plan) {
             let message = "the cluster has changed since the diff was computed; nothing was applied".to_string();
             return Err(Failure::new(ErrorCode::Conflict, message).hint("run the command again".into()));
         }
+        review.require_accepted(&request.accept_loss)?;
+
         let objects = result.changes.iter().map(|change| format!("{}/{}", change.object.name(), change.name));
         subject.is(objects.collect::<Vec<_>>().join(" "));
-        commit_namespace(&cluster, command).await?;
+        commit_reviewed(&cluster, command, after).await?;
         result.applied = true;
     }
     result.remarks.extend(clamped_settings(core, &cluster.metadata()));

@@ -6,6 +6,7 @@ use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
+use dcache_cluster::metadata::ChangeRefused;
 use dcache_node_io::data::tls_acceptor::TLS_ONLY;
 use dcache_protocol::control::{ApiError, ErrorBody, ErrorCode};
 use serde::de::DeserializeOwned;
@@ -39,12 +40,30 @@ impl From<ApiError> for Failure {
     }
 }
 
+impl From<ChangeRefused> for Failure {
+    fn from(refusal: ChangeRefused) -> Failure {
+        let code = match refusal {
+            ChangeRefused::NoSuchNamespace(_) => ErrorCode::NotFound,
+            ChangeRefused::Invalid(_) => ErrorCode::Invalid,
+            _ => ErrorCode::Conflict,
+        };
+        let failure = Failure::new(code, refusal.to_string());
+
+        match refusal {
+            ChangeRefused::StaleSettings { .. } => {
+                failure.hint("review the recent changes: dcache config history".into())
+            }
+            _ => failure,
+        }
+    }
+}
+
 impl IntoResponse for Failure {
     fn into_response(self) -> Response {
         let status = match self.0.code {
             ErrorCode::Invalid => StatusCode::BAD_REQUEST,
             ErrorCode::NotFound => StatusCode::NOT_FOUND,
-            ErrorCode::Conflict => StatusCode::CONFLICT,
+            ErrorCode::Conflict | ErrorCode::LossNotAccepted => StatusCode::CONFLICT,
             ErrorCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             ErrorCode::Timeout => StatusCode::GATEWAY_TIMEOUT,
             ErrorCode::Limit => StatusCode::INSUFFICIENT_STORAGE,

@@ -2,7 +2,7 @@
 
 use super::error::{Failure, Path};
 use super::routes::Routes;
-use super::{ApiResult, ClusterState, commit_namespace, wrap};
+use super::{ApiResult, ClusterState, namespaces, wrap};
 use axum::extract::State;
 use dcache_cluster::metadata::{Command, PinRuleChange};
 use dcache_protocol::Role;
@@ -23,22 +23,22 @@ async fn pin_list(State(cluster): ClusterState) -> ApiResult<List<PinRule>> {
     wrap("PinRuleList", List { items })
 }
 
-/// Adds a pin rule. Existing keys whose slot it changes are lost.
+/// Adds a pin rule. Fails while a key exists whose slot it would change.
 async fn pin_add(State(cluster): ClusterState, Path(pattern): Path<String>) -> ApiResult<PinRule> {
     let change = PinRuleChange { added: [pattern.clone()].into(), ..PinRuleChange::default() };
-    commit_namespace(&cluster, Command::ChangePinRules { change }).await?;
+    namespaces::change(&cluster, &cluster.metadata(), Command::ChangePinRules { change }, &[]).await?;
 
     wrap("PinRule", PinRule { pattern })
 }
 
-/// Deletes a pin rule. The keys that it has pinned are lost.
+/// Deletes a pin rule. Fails while a key exists that it has pinned.
 async fn pin_delete(State(cluster): ClusterState, Path(pattern): Path<String>) -> ApiResult<PinRule> {
     if !cluster.metadata().pin_rules.contains(&pattern) {
         return Err(Failure::new(ErrorCode::NotFound, format!("no pin rule has the pattern {pattern:?}")));
     }
 
     let change = PinRuleChange { removed: [pattern.clone()].into(), ..PinRuleChange::default() };
-    commit_namespace(&cluster, Command::ChangePinRules { change }).await?;
+    namespaces::change(&cluster, &cluster.metadata(), Command::ChangePinRules { change }, &[]).await?;
 
     wrap("PinRule", PinRule { pattern })
 }

@@ -22,11 +22,10 @@ use dcache_node_io::data::worker::{Arrival, WorkerPool};
 use dcache_node_io::net::stream::Incoming;
 use dcache_node_io::sys::{process, threads};
 use dcache_node_io::telemetry;
-use dcache_protocol::level::WRITE_LOG;
-use dcache_protocol::namespace::DEFAULT;
+use dcache_protocol::namespace::{DEFAULT, Inheritable, adopt_defaults, source_of};
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::user::{DEFAULT_USER, any_command};
-use dcache_protocol::{Consistency, NamespaceSpec, Persist};
+use dcache_protocol::{NamespaceSpec, Persist};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use source::{Fingerprint, NewerDump, RedisFiles};
@@ -184,9 +183,6 @@ pub fn apply(
     let settings = [&before.settings[..], &record.settings].concat();
     Record { users, settings, ..record.clone() }.save(&config.data_dir)?;
 
-    if redis.persist() == Persist::Log && identity.state.level < WRITE_LOG {
-        tracing::warn!("with appendonly yes, {} can no longer be opened by dcache 0.2.0", config.data_dir.display());
-    }
     identity.state.set_standalone(metadata.clone());
     identity.save().context("cannot write node.json")?;
 
@@ -199,7 +195,7 @@ pub fn apply(
     }
 
     // The files of other namespaces stay, unless they also have the keys that are being replaced.
-    let has_others = metadata.namespaces.values().any(|spec| spec.name != DEFAULT && is_on(spec.persist));
+    let has_others = metadata.namespaces.values().any(|spec| spec.name != DEFAULT && is_on(spec.own_persist()));
     let replaces_files = match &replaced {
         Some(_) => is_on(metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist)) || !has_others,
         None => !is_imported && dump.is_some() && !has_others && source::has_own_files(&config.data_dir),
@@ -250,15 +246,7 @@ fn is_default_saved(metadata: &Metadata) -> bool {
 }
 
 fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<Vec<Command>, String> {
-    let mut spec = metadata.namespaces.get(DEFAULT).cloned().unwrap_or_else(NamespaceSpec::default_namespace);
-    spec.set_maxmemory_policy(redis.value("maxmemory-policy"))?;
-    spec.memory_max_bytes = redis.maxmemory();
-    if redis.is_always_synced() {
-        spec.consistency = Consistency::Strong;
-    } else if spec.persist == Some(Persist::Log) {
-        spec.consistency = Consistency::Eventual;
-    }
-    spec.persist = default_persistence(redis, spec.persist, metadata);
+    let spec = default_namespace(redis, metadata)?;
 
     let mut values: BTreeMap<_, _> = before.settings.iter().map(|name| (name.clone(), None)).cold_collect();
     values.extend(redis.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
@@ -275,6 +263,29 @@ fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<
         (!rules.is_empty()).then(|| Command::SetUsers { rules, roles: BTreeMap::new() }),
     ];
     Ok(commands.into_iter().flatten().collect())
+}
+
+/// Returns the default namespace with the settings that the configuration states or implies.
+fn default_namespace(redis: &RedisConfig, metadata: &Metadata) -> Result<NamespaceSpec, String> {
+    let stored = metadata.namespaces.get(DEFAULT).cloned().unwrap_or_else(NamespaceSpec::initial);
+    let was_persisted = stored.own_persist();
+
+    // An upgrade must not replace Redis's defaults for eviction and saves with those of dcache.
+    let mut upgraded = [(DEFAULT.to_string(), stored)].into();
+    adopt_defaults(&mut upgraded, &BTreeSet::new());
+    let mut spec = upgraded[DEFAULT].clone();
+
+    spec.set_maxmemory_policy(redis.value("maxmemory-policy"))?;
+    spec.memory_max_bytes = redis.maxmemory();
+    if redis.is_always_synced() || was_persisted == Some(Persist::Log) {
+        spec.set_always_synced(redis.is_always_synced());
+    }
+    spec.persist = default_persistence(redis, was_persisted, metadata);
+
+    for setting in [Inheritable::Eviction, Inheritable::Evict, Inheritable::Persist] {
+        spec.make_own(setting);
+    }
+    Ok(spec)
 }
 
 /// Returns those of the configured `rules` that change `users`. `recorded` names the users that were configured before.
@@ -309,7 +320,7 @@ fn default_persistence(redis: &RedisConfig, before: Option<Persist>, metadata: &
     }
 
     // All namespaces share the files, so saving another one would delete the saved keys of this one.
-    let other = metadata.namespaces.values().find(|spec| spec.name != DEFAULT && is_on(spec.persist))?;
+    let other = metadata.namespaces.values().find(|spec| spec.name != DEFAULT && is_on(spec.own_persist()))?;
     if is_on(before) {
         tracing::warn!(
             "save is empty, but the default namespace is still saved because it shares its files with namespace {}; \
@@ -390,6 +401,7 @@ fn keys_of_persisted_namespaces(cluster: &Cluster) -> KeyFilter {
 
     KeyFilter(Arc::new(move |database, key| {
         let spec = view.namespace(view.namespace_of(view.database(database), key));
-        spec.name != DEFAULT && is_on(spec.persist)
+        let source = source_of(&view.metadata.namespaces, spec, Inheritable::Persist);
+        source.is_some_and(|source| source.name != DEFAULT) && is_on(spec.persist)
     }))
 }

@@ -183,10 +183,10 @@ impl Loader {
         }
         match header.kind {
             DocumentKind::Namespace => {
-                let spec = document.parse::<NamespaceFile>()?.spec(document.path)?;
-                spec.check().map_err(|why| document.error(why))?;
-                self.declare(document, format!("namespace {}", spec.name))?;
-                self.request.namespaces.push(spec);
+                let declaration = document.parse::<NamespaceFile>()?.declaration(document.path)?;
+                declaration.check().map_err(|why| document.error(why))?;
+                self.declare(document, format!("namespace {}", declaration.spec.name))?;
+                self.request.namespaces.push(declaration);
                 Ok(())
             }
             DocumentKind::PinRuleList => self.add_pin_rules(document),

@@ -10,7 +10,7 @@ use dcache_bulk::args::OnConflict;
 use dcache_bulk::import::{self, ImportFilter, SnapshotSource};
 use dcache_node::snapshot::Opened;
 use dcache_protocol::NamespaceSpec;
-use dcache_protocol::namespace::{ClusterShape, DEFAULT};
+use dcache_protocol::namespace::{ClusterShape, DEFAULT, Inheritable, NamespaceDeclaration};
 
 pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
     if is_describing(app) {
@@ -50,7 +50,11 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
         Err(error) => return Err(error.into()),
     };
 
-    for spec in snapshot.manifest.namespaces.iter().filter(is_wanted) {
+    // An enclosing namespace comes first, so that the others inherit from it again.
+    let mut wanted: Vec<&NamespaceSpec> = snapshot.manifest.namespaces.iter().filter(is_wanted).collect();
+    wanted.sort_by_key(|spec| spec.depth());
+
+    for spec in wanted {
         let name = clean(&spec.name);
         if there.iter().any(|known| known.spec.name == spec.name) {
             continue;
@@ -67,7 +71,11 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
             continue;
         }
 
-        control.set_namespace(&adapted).await.map_err(|error| {
+        // The saved values apply, even if this cluster would pass other ones down.
+        let omitted = adapted.persist.is_none().then_some(Inheritable::Persist).into_iter().collect();
+        let declaration = NamespaceDeclaration { spec: adapted.clone(), omitted };
+
+        control.set_namespace(&declaration, &[]).await.map_err(|error| {
             CliError::from(error)
                 .hint(format!("namespace {name} does not exist and could not be created with its saved settings"))
                 .hint(format!("create it manually first: dcache namespace set {name}"))

@@ -156,7 +156,7 @@ fn planner_rejects_impossible_counts() {
         assert!(planned(count).is_err(), "{count}");
     }
 
-    let older = Metadata { level: dcache_protocol::LEVEL_OLDEST, ..metadata.clone() };
+    let older = Metadata { level: dcache_protocol::level::PARTITION_SPLITS - 1, ..metadata.clone() };
     assert!(plan(&older, &Load::default(), &request(16384)).is_err());
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::tests::fixture::{self, Caller, Cluster, held_by, id, key_of};
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::level::LEVEL_OLDEST;
+use dcache_protocol::level::INTERNAL_COMMANDS;
 use dcache_protocol::{Epoch, NodeState};
 use std::sync::Arc;
 
@@ -610,7 +610,7 @@ fn fragments_keep_command_and_options() {
 
 #[test]
 fn xreadgroup_beside_older_nodes_returns_partial_result() {
-    let metadata = Metadata { level: LEVEL_OLDEST, ..fixture::metadata(2) };
+    let metadata = Metadata { level: INTERNAL_COMMANDS - 1, ..fixture::metadata(2) };
     let cluster = Cluster::of((0..2).map(|number| fixture::node(number, &metadata)).collect());
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);

@@ -58,7 +58,7 @@ fn script_on_a_queue_needs_no_remote_call() {
         let reply = gateway(&cluster).call(&["EVAL", script, "1", &format!("{queue}wait"), &queue]);
 
         assert_eq!(reply, ":1\r\n");
-        assert_eq!(cluster.carried.get() - before, usize::from(number != 0) as _, "only the script is forwarded");
+        assert_eq!(cluster.carried.get() - before, usize::from(number != 0), "only the script is forwarded");
         assert_eq!(cluster.nodes[number].items(), 20);
     }
 }

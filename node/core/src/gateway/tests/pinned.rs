@@ -1,6 +1,9 @@
 //! Tests of pinned databases and prefixes, which live on one partition and are reachable through every gateway.
 
 use super::*;
+use crate::key_moves;
+use dcache_cluster::metadata::PinFence;
+use dcache_protocol::namespace::Pinning;
 
 /// Returns metadata in which databases 3 and 9 are pinned.
 pub(crate) fn pinning() -> dcache_cluster::metadata::Metadata {
@@ -220,85 +223,52 @@ fn pinned_prefix_is_on_one_node_through_every_port() {
 }
 
 #[test]
-fn pinned_keys_expire_and_misplaced_keys_are_dropped() {
+fn pinned_keys_expire() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    let settle = || {
-        fixture::pass(std::time::Duration::from_secs(5));
-        (0..2000).for_each(|_| cluster.nodes.iter().for_each(|node| _ = node.maintain(0, 1)));
-        cluster.nodes.iter().map(|node| node.items()).sum::<u64>()
-    };
-    client.run("MSET q:old 1 other 1");
     pin(&cluster, Some("q:"));
     client.run("SET q:new 1\r\nSET q:brief 1 PX 100");
-    assert_eq!((settle(), client.request("EXISTS q:new other")), (2, ":2|".into()));
-    pin(&cluster, Some("r:"));
-    assert_eq!((settle(), client.request("KEYS *")), (1, "*1|$5|other|".into()));
-}
 
-#[test]
-fn unpinning_a_database_revives_no_value() {
-    let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.run("SELECT 3\r\nSET key old");
-
-    let pinned = pinning();
-    cluster.publish(&pinned);
-    client.run("SET key new");
-
-    let mut unpinned = fixture::metadata(3);
-    unpinned.epoch = Epoch(pinned.epoch.0 + 1);
-    cluster.publish(&unpinned);
-    assert_eq!(client.request("GET key"), "$-1|");
-}
-
-#[test]
-fn listings_leave_out_misplaced_keys() {
-    let cluster = Cluster::new(3);
-    let mut client = cluster.client(0, ListenerKind::Gateway);
-    client.run("MSET q:lost 1 q:rewritten 1");
-    pin(&cluster, Some("q:"));
-    client.run("SET q:rewritten 2");
-
-    assert_eq!(client.request("KEYS *"), "*1|$11|q:rewritten|");
-
-    let mut scanned = String::new();
-    let mut cursor = "0".to_string();
-    loop {
-        let page = client.request(&format!("SCAN {cursor} COUNT 100"));
-        cursor = page.split('|').nth(2).expect("a cursor").into();
-        scanned += &page;
-        if cursor == "0" {
-            break;
-        }
-    }
-    assert_eq!(scanned.matches("q:").count(), 1, "{scanned}");
-}
-
-#[test]
-fn misplaced_entry_that_arrives_late_is_dropped() {
-    let cluster = Cluster::new(3);
-    pin(&cluster, Some("q:"));
-
-    // The pass finds the slot empty, as it does on a node that has yet to load its files.
-    let view = cluster.nodes[0].view();
-    let slot = dcache_protocol::slot_of(b"q:old");
-    let node = cluster.nodes.iter().find(|node| !node.view().is_mine(slot)).expect("another node");
     fixture::pass(std::time::Duration::from_secs(5));
     for _ in 0..2000 {
-        node.maintain(0, 1);
+        cluster.nodes.iter().for_each(|node| _ = node.maintain(0, 1));
+    }
+    assert_eq!(cluster.nodes.iter().map(|node| node.items()).sum::<u64>(), 1);
+}
+
+#[test]
+fn fence_refuses_every_write_to_a_relocated_key() {
+    let cluster = Cluster::new(3);
+    let pinning = Pinning { prefixes: ["q:".into()].into(), databases: [3].into(), ..Pinning::default() };
+    let mut fenced = fixture::metadata(3);
+    fenced.pin_fence = Some(PinFence { node: cluster.nodes[0].config().id, pinning: pinning.clone() });
+    fenced.epoch = Epoch(fenced.epoch.0 + 1);
+    cluster.publish(&fenced);
+
+    for gateway in 0..3 {
+        let mut client = cluster.client(gateway, ListenerKind::Gateway);
+        assert_eq!(client.request("SET other 1\r\nGET q:a"), "+OK|$-1|");
+
+        for request in [
+            "SET q:a 1",
+            "MSET other 2 q:a 1",
+            "RENAME other q:a",
+            "MOVE other 3",
+            "COPY other other DB 3",
+            "MULTI\r\nINCR other\r\nRPUSH q:a 1\r\nEXEC",
+        ] {
+            let reply = client.request(request);
+            assert!(reply.contains("TRYAGAIN"), "{request}: {reply}");
+        }
+
+        let reply = client.call(&["EVAL", "redis.call('incr', KEYS[1]) redis.call('set', 'q:a', 1)", "1", "other"]);
+        assert!(reply.contains("TRYAGAIN"), "{reply}");
+        assert_eq!(client.request("GET other"), "$1|1|");
+
+        let reply = cluster.client(gateway, ListenerKind::Gateway).memcached("set q:a 0 0 1|1|");
+        assert!(reply.starts_with("SERVER_ERROR"), "{reply}");
     }
 
-    let mut metadata = dcache_cluster::metadata::Metadata::clone(&view.metadata);
-    let owned = metadata.table.iter().find(|config| config.holder() == Some(node.config().id)).expect("a partition");
-    metadata.table[view.partition_of(slot).index()] = owned.clone();
-    metadata.epoch = Epoch(view.epoch().0 + 1);
-    cluster.publish(&metadata);
-
-    let value = dcache_engine::ValueRef::String(b"stale");
-    let namespace = view.namespace_of(0, b"q:old");
-    node.engine().lock(slot.number()).set(0, b"q:old", value, None, namespace, node.unix_ms()).expect("it fits");
-
-    node.sample();
-    assert_eq!(node.items(), 0);
+    let counts = cluster.nodes.iter().map(|node| key_moves::count(node, &fenced.namespaces, &pinning));
+    assert_eq!(counts.map(|moves| moves.relocated).sum::<u64>(), 0);
 }

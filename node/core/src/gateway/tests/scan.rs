@@ -2,7 +2,7 @@
 
 use super::*;
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::level::LEVEL_OLDEST;
+use dcache_protocol::level::SLOT_CURSORS;
 
 /// Returns a cluster of three nodes in which node `owner_of(number)` owns each partition, and which stores `keys`.
 ///
@@ -52,7 +52,7 @@ fn set_of(keys: &[String]) -> BTreeSet<String> {
 
 /// Returns the metadata of three nodes at protocol level 9.
 fn old_metadata() -> Metadata {
-    Metadata { level: LEVEL_OLDEST, epoch: Epoch(4), ..fixture::metadata(3) }
+    Metadata { level: SLOT_CURSORS - 1, epoch: Epoch(4), ..fixture::metadata(3) }
 }
 
 fn old_cluster(keys: &BTreeSet<String>) -> Cluster {

@@ -5,7 +5,7 @@
 use crate::handlers::CommandContext;
 use crate::saves::{SavePoint, SaveSettings};
 use dcache_engine::NamespaceId;
-use dcache_protocol::{Consistency, NamespaceSpec, Persist};
+use dcache_protocol::{NamespaceSpec, Persist};
 
 pub(super) const NAMES: [&str; 4] = ["appendfsync", "appendonly", "save", "stop-writes-on-bgsave-error"];
 
@@ -74,10 +74,9 @@ impl SaveParameters {
             false => spec.persist,
         };
 
-        if self.is_append_only && self.settings.fsync == "always" {
-            spec.consistency = Consistency::Strong;
-        } else if spec.persist == Some(Persist::Log) {
-            spec.consistency = Consistency::Eventual;
+        let is_always_synced = self.is_append_only && self.settings.fsync == "always";
+        if is_always_synced || spec.persist == Some(Persist::Log) {
+            spec.set_always_synced(is_always_synced);
         }
         spec.persist = persist;
     }

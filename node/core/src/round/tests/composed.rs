@@ -4,7 +4,7 @@ use super::keys;
 use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::tests::fixture::{Caller, Cluster};
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::level::LEVEL_OLDEST;
+use dcache_protocol::level::INTERNAL_COMMANDS;
 use std::collections::BTreeMap;
 
 /// Requests that run one after the other. `@a`, `@b` and `@c` stand for keys of different nodes.
@@ -208,7 +208,7 @@ fn older_nodes_get_no_internal_commands() {
     let mut subscriber = subscribe(&cluster);
 
     let metadata = (*cluster.nodes[0].view().metadata).clone();
-    cluster.publish(&Metadata { level: LEVEL_OLDEST, ..metadata });
+    cluster.publish(&Metadata { level: INTERNAL_COMMANDS - 1, ..metadata });
     effects_of(&mut subscriber, "SET @b 1");
 
     let mut events: Vec<String> = effects_of(&mut subscriber, "RENAME @b @c").events.into_values().flatten().collect();

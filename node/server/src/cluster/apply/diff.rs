@@ -5,6 +5,7 @@ use dcache_cluster::metadata::Metadata;
 use dcache_cluster::metadata::users::{Account, find};
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::apply::{FieldChange, ObjectAction, ObjectChange, ObjectKind};
+use dcache_protocol::namespace::NamespaceDeclaration;
 use dcache_protocol::settings::Setting;
 use dcache_protocol::size::{format_duration_ms, format_size, parse_duration_ms, parse_size};
 use serde_json::Value;
@@ -78,9 +79,12 @@ fn user_fields(account: &Account, known: &[String]) -> Fields {
     ])
 }
 
-/// Formats a namespace with the field names of its file format. Uses the serialized form, so that no field is missed.
+/// Formats a namespace's own settings with the field names of its file format. Uses the serialized form, so that no
+/// field is missed.
 fn namespace_fields(spec: &NamespaceSpec) -> Fields {
-    let Ok(Value::Object(fields)) = serde_json::to_value(spec) else { return Fields::new() };
+    let Ok(Value::Object(fields)) = serde_json::to_value(NamespaceDeclaration::from_spec(spec)) else {
+        return Fields::new();
+    };
     let field = |(name, value): (&String, &Value)| {
         // Rounding could hide a change, so a larger unit is used only if it is exact.
         let (name, text) = match (value.as_u64(), name.strip_suffix("Bytes"), name.strip_suffix("Ms")) {

@@ -15,6 +15,7 @@ use dcache_protocol::control::{ApiError, FailoverResult, NodeReport};
 use dcache_protocol::history::HistorySample;
 use dcache_protocol::log::{LogFilter, LogFilterChange, LogLine, LogQuery};
 use dcache_protocol::misses::NodeMisses;
+use dcache_protocol::namespace::{KeyMoves, NamespaceSpecs, Pinning};
 use dcache_protocol::tls::NodeCertificate;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{LargestKeys, SampledKeys, SampledUsage, SlowLogReason, SlowRequests, UsageBy};
@@ -107,6 +108,12 @@ pub enum Call {
         which: SlowLogReason,
         count: usize,
     },
+    /// Asks the receiver to count its keys by the effect of a change, once it has applied `epoch`.
+    KeyMoves {
+        epoch: Epoch,
+        namespaces: NamespaceSpecs,
+        pinning: Pinning,
+    },
     /// Requests the causes of the receiver's cache misses.
     Misses,
     /// Requests the receiver's recent metrics.
@@ -183,6 +190,7 @@ pub enum Response {
     LargestKeys(LargestKeys),
     SampledKeys(SampledKeys),
     SlowLog(SlowRequests),
+    KeyMoves(KeyMoves),
     Misses(NodeMisses),
     History(Vec<HistorySample>),
     CompressionForecasts(Vec<CompressionForecast>),

@@ -117,7 +117,7 @@ impl Saver {
         let saves = self.core().saves();
         let metadata = self.cluster.metadata();
         let at_save_points = saves.interval_ms().map(Persist::Every);
-        let mut persisted = metadata.namespaces.values().filter(|spec| is_on(spec.persist));
+        let mut persisted = metadata.namespaces.values().filter(|spec| is_on(spec.own_persist()));
 
         !saves.has_points()
             && !metadata.is_formed()

@@ -95,5 +95,6 @@ fn namespace(random: &mut Random, features: Features, prefix: &str, replicas: us
         settle_ms: None,
         tags: Vec::new(),
         minority_writes: false,
+        inherited: None,
     }
 }
