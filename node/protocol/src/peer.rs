@@ -503,10 +503,10 @@ mod tests {
         }
         let plain = Hello { kind: LinkKind::Control, is_addressed: false };
         assert_eq!(Hello::decode(*b"GET / HT"), Err(HelloError::Magic));
-        assert_eq!(Hello::decode(*b"DCPEER\x08\x01"), Err(HelloError::Version(8)), "too old");
-        assert_eq!(Hello::decode(*b"DCPEER\x09\x01"), Ok(plain), "the previous release is accepted");
+        assert_eq!(Hello::decode(*b"DCPEER\x09\x01"), Err(HelloError::Version(9)), "too old");
+        assert_eq!(Hello::decode(*b"DCPEER\x0a\x01"), Ok(plain), "the previous release is accepted");
         assert_eq!(Hello::decode(*b"DCPEER\xff\x01"), Ok(plain), "newer versions are accepted");
-        assert_eq!(Hello::decode(*b"DCPEER\x09\x09"), Err(HelloError::Kind(9)));
+        assert_eq!(Hello::decode(*b"DCPEER\x0a\x09"), Err(HelloError::Kind(9)));
     }
 
     #[test]
