@@ -474,7 +474,7 @@ impl View {
 
         if node.id == self.me && self.has_unreadable_files.load(Acquire) {
             format!("node {name} cannot read its persisted files (run dcache doctor)")
-        } else if let Some(NodeRecord { name, .. }) = awaited.next() {
+        } else if let Some(NodeRecord { name, .. }) = awaited.next().filter(|_| self.metadata.persists()) {
             format!(
                 "node {name} is down (start it, or give up the keys that only it has: dcache cluster forget {name})"
             )

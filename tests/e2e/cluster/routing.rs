@@ -105,7 +105,11 @@ fn lost_node_is_reported_and_regains_its_slots() {
     assert_eq!((finding["check"].as_str(), finding["node"].as_str()), (Some("NODE-01"), Some("n3")));
     assert!(!lost.json()["slotsUnserved"].as_array().unwrap().is_empty());
     assert_eq!(client.request(&["SET", &here, "v"]), "+OK\r\n", "the others are served");
-    assert_eq!(client.request(&["GET", &there]), "-CLUSTERDOWN Hash slot not served: node n3 is down\r\n");
+    assert_eq!(
+        client.request(&["GET", &there]),
+        "-CLUSTERDOWN Hash slot not served: node n3 is down (start it, or give up the keys that only it has: dcache \
+         cluster forget n3)\r\n"
+    );
 
     // The node restarts on new ports. Only its data directory is the same.
     nodes.push(Node::start(&home, "n3", &[]));
