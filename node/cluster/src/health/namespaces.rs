@@ -30,7 +30,7 @@ pub fn findings(metadata: &Metadata) -> Vec<Finding> {
             finding(check, None, format!("namespace {}: {}", spec.name, misfit.message), Some(hint))
         }));
 
-        let inherits_persistence = spec.persist.is_none() && metadata.persist_of(spec).survives_crash();
+        let inherits_persistence = spec.own_persist().is_none() && metadata.persist_of(spec).survives_crash();
         if inherits_persistence && spec.replicas == Some(0) && shape.replicas.is_some_and(|kept| kept > 0) {
             let name = &spec.name;
             let message =
