@@ -169,7 +169,8 @@ impl NamespaceSpec {
 
         let Some(before) = before else { return warnings };
 
-        if self.compress == Compress::Off && before.compress != Compress::Off && !self.protects(true) {
+        if self.compress == Compress::Off && before.compress != Compress::Off && self.eviction != super::Eviction::None
+        {
             warnings
                 .push("without compression, a node that restarts or joins loses the keys that no longer fit".into());
         }

@@ -128,11 +128,6 @@ impl NamespaceSpec {
         }
     }
 
-    /// Returns whether a key with or without a TTL must never be evicted.
-    pub fn protects(&self, has_ttl: bool) -> bool {
-        self.eviction == Eviction::None || (self.evict == EvictionScope::Expiring && !has_ttl)
-    }
-
     /// Returns whether at least some keys must never be evicted.
     pub fn protects_keys(&self) -> bool {
         self.eviction == Eviction::None || self.evict != EvictionScope::All
