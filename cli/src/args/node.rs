@@ -207,7 +207,7 @@ pub struct NodeStart {
     #[arg(long, env = "DCACHE_WORKERS", value_name = "N")]
     pub workers: Option<usize>,
 
-    /// Join a cluster through the peer address of one of its nodes; may be repeated
+    /// Join a cluster through a node's peer address; may be repeated
     #[arg(long, env = "DCACHE_JOIN", value_name = "HOST:PORT", value_delimiter = ',')]
     pub join: Vec<String>,
 

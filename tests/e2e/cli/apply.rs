@@ -126,14 +126,17 @@ fn only_admins_can_declare_or_prune_users() {
 }
 
 #[test]
-fn pinning_existing_keys_needs_the_namespace_name() {
+fn pinning_existing_keys_is_refused() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["set", "a:1", "v"]);
+
     let pinned = format!("{NAMESPACE}\nplacement: pinned");
-    assert!(apply(&home, &node, &[&pinned], &["--yes"], 2).stderr.contains("would be LOST"));
+    assert!(apply(&home, &node, &[&pinned], &["--yes", "--confirm", "a"], 7).stderr.contains("would be lost"));
     node.ok(&home, &["get", "a:1"]);
-    apply(&home, &node, &[&pinned], &["--yes", "--confirm", "a"], 0);
+
+    node.ok(&home, &["del", "a:1"]);
+    apply(&home, &node, &[&pinned], &[], 0);
 }
 
 #[test]

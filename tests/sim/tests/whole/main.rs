@@ -23,6 +23,8 @@ mod requests;
 mod restarts;
 mod runs;
 mod script_threads;
+#[cfg(feature = "sweeps")]
+mod settings;
 mod single_server;
 mod staleness;
 mod steps;

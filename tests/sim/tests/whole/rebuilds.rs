@@ -19,7 +19,7 @@ const EPISODES: usize = 2;
 const KEYS: usize = 24;
 
 /// Time after which the metadata reflects a fault.
-const SETTLING_TIME: Duration = Duration::from_secs(4);
+pub const SETTLING_TIME: Duration = Duration::from_secs(4);
 
 /// An acknowledged write, and the state of its partition at that time.
 struct Written {
@@ -29,7 +29,7 @@ struct Written {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Fault {
+pub enum Fault {
     None,
     Switchover,
     Join,
@@ -161,7 +161,7 @@ async fn check_replicas(world: &Rc<World>, kept: &[String], deleted: &[String]) 
     Ok(())
 }
 
-async fn inject(world: &Rc<World>, fault: Fault) {
+pub async fn inject(world: &Rc<World>, fault: Fault) {
     let longest_delay = if world.random(0..2) == 0 { 60 } else { 400 };
     let delay = MS * world.random(0..longest_delay) as u32;
     let node = world.random(0..world.layout.founders as u64) as usize;

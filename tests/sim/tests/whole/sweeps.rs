@@ -174,6 +174,23 @@ fn replica_rebuilds_neither_lose_nor_revive_keys() {
 }
 
 #[test]
+fn changing_settings_loses_no_write() {
+    let first = number("DCACHE_SIM_FIRST", 1);
+    let seeds = number("DCACHE_SIM_SEEDS", 40);
+    let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
+
+    let mut outcomes = std::collections::BTreeSet::new();
+    for seed in first..first + seeds {
+        let outcome = world::run(seed, Setting { changes_settings: true, is_traced, ..Setting::default() });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        outcomes.extend(outcome.successes.into_keys());
+    }
+
+    let has_both = outcomes.contains("pin change made") && outcomes.contains("pin change refused");
+    assert!(has_both || seeds < 10, "{outcomes:?}");
+}
+
+#[test]
 fn zone_reads_are_fresh_under_faults() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(4));
     (first..first + seeds).for_each(crate::zone_reads::check_seed);

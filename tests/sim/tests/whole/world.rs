@@ -16,7 +16,7 @@ use crate::zone_reads;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::placement::{Candidate, place, place_replicas};
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode};
-use dcache_protocol::namespace::{Reads, StrongRead};
+use dcache_protocol::namespace::{NamespaceDeclaration, Reads, StrongRead};
 use dcache_protocol::operation::OperationState;
 use dcache_protocol::{
     Addresses, Consistency, FailureTimeout, Incarnation, Match, NamespaceSpec, NodeId, NodeRecord, PartitionId,
@@ -84,6 +84,8 @@ pub struct Setting {
     pub fills_nodes: bool,
     /// Whether to run only the scenario of `rebuilds.rs`. `fills_nodes` then gives it small nodes.
     pub rebuilds: bool,
+    /// Whether to run only the scenario of `settings.rs`.
+    pub changes_settings: bool,
     /// If set, runs only the scenario of `mixed.rs`, with these features.
     pub mixed: Option<Features>,
 }
@@ -91,7 +93,7 @@ pub struct Setting {
 impl Setting {
     /// Returns whether clients send scripts and transactions.
     pub fn runs_rounds(&self) -> bool {
-        self.transfers.is_some() || self.mixed.is_some()
+        self.transfers.is_some() || self.mixed.is_some() || self.changes_settings
     }
 }
 
@@ -159,7 +161,7 @@ impl Layout {
             None => (vec![strong, any, uncopied, filled], 3000),
         };
 
-        let has_disks = setting.restarts.is_some();
+        let has_disks = setting.restarts.is_some() || setting.changes_settings;
         Layout {
             nodes: NODES,
             founders: if setting.rebuilds { NODES - 1 } else { NODES },
@@ -515,7 +517,7 @@ impl World {
             failure_timeout: self.setting.failure_timeout,
             auto_rebalance: false,
             nodes: nodes.iter().map(at).collect(),
-            namespaces: namespaces.clone(),
+            namespaces: namespaces.iter().map(NamespaceDeclaration::from_spec).collect(),
         };
         let pin_rules = self.setting.mixed.map(mixed::pin_rules).unwrap_or_default();
         let users = Default::default();
@@ -569,6 +571,10 @@ impl World {
         #[cfg(feature = "sweeps")]
         if self.setting.rebuilds {
             return crate::rebuilds::run(self).await;
+        }
+        #[cfg(feature = "sweeps")]
+        if self.setting.changes_settings {
+            return crate::settings::run(self).await;
         }
         if self.setting.fills_nodes {
             return crate::full_nodes::run(self).await;
