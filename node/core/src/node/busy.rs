@@ -15,9 +15,6 @@ use std::time::Duration;
 /// The longest pause that a command can explain. An endless loop looks the same, and must cause a failover in the end.
 pub const BUSY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Interval at which an overdue reply checks whether a transfer is still in progress.
-const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(500);
-
 /// The nodes that have announced that they are busy.
 #[derive(Debug)]
 pub struct BusyNodes {
@@ -49,16 +46,6 @@ impl BusyNodes {
 }
 
 impl Node {
-    /// Returns how long a reply that has been held for `waited` may wait for the replicas. The result grows while a
-    /// large write is in transit, so check again when it has passed.
-    pub fn confirmation_timeout(&self, waited: Duration) -> Duration {
-        let timeout = self.failure_timeout().write_confirmation();
-        let is_extended =
-            waited < timeout + BUSY_TIMEOUT && self.replication().transfers.is_write_in_transit(self.now());
-
-        if is_extended { timeout.max(waited + TRANSFER_POLL_INTERVAL) } else { timeout }
-    }
-
     /// Records that `node` is busy now. It then has the usual time to answer the requests that have queued up.
     pub fn note_busy(&self, node: NodeId) {
         let now = self.now();

@@ -4,6 +4,7 @@
 //! acknowledgements for other partitions. The I/O layer reports progress in either direction. A primary counts it as a
 //! sign of life of that node's replicas.
 
+use super::Replicator;
 use dcache_cluster::replication::Replica;
 use dcache_protocol::NodeId;
 use parking_lot::RwLock;
@@ -16,6 +17,9 @@ pub const PROGRESS_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Time after its last progress for which a transfer counts as being in progress.
 const RETENTION: Duration = Duration::from_millis(500);
+
+/// Maximum time by which a transfer in progress delays the timeout of a reply.
+const EXTENSION_MAX: Duration = Duration::from_secs(30);
 
 /// The last progress of the transfers to and from each node.
 #[derive(Debug, Default)]
@@ -56,6 +60,18 @@ impl Transfers {
         if replica.is_primary() && replica.large_writes().next().is_some() {
             self.awaited_until.fetch_max(active_until, Relaxed);
         }
+    }
+}
+
+impl Replicator<'_> {
+    /// Returns how long a reply that has been held for `waited` may wait for the replicas. The result grows while a
+    /// large write is in transit, so check again when it has passed.
+    pub fn confirmation_timeout(&self, waited: Duration) -> Duration {
+        let timeout = self.lease.failure_timeout().write_confirmation();
+        let is_extended =
+            waited < timeout + EXTENSION_MAX && self.replication.transfers.is_write_in_transit(self.now());
+
+        if is_extended { timeout.max(waited + RETENTION) } else { timeout }
     }
 }
 

@@ -144,7 +144,7 @@ impl Outbox {
     /// Returns the time at which the oldest held replies time out and are reported as unconfirmed.
     pub fn unconfirmed_until(&self, core: &Node) -> Option<Instant> {
         self.queue.iter().find_map(|entry| match entry {
-            OutboxEntry::Held(_, since) => Some(*since + core.confirmation_timeout(since.elapsed())),
+            OutboxEntry::Held(_, since) => Some(*since + core.replicator().confirmation_timeout(since.elapsed())),
             _ => None,
         })
     }
@@ -153,7 +153,7 @@ impl Outbox {
         let mut has_changed = false;
         for entry in &mut self.queue {
             if let OutboxEntry::Held(held, since) = entry
-                && since.elapsed() >= core.confirmation_timeout(since.elapsed())
+                && since.elapsed() >= core.replicator().confirmation_timeout(since.elapsed())
             {
                 held.give_up();
                 has_changed = true;

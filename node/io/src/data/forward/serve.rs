@@ -376,6 +376,6 @@ struct HeldReply {
 impl HeldReply {
     /// Returns the time at which the reply is reported as unconfirmed, unless a transfer has made progress by then.
     fn deadline(&self, core: &dcache_core::Node) -> Instant {
-        self.since + core.confirmation_timeout(self.since.elapsed())
+        self.since + core.replicator().confirmation_timeout(self.since.elapsed())
     }
 }
