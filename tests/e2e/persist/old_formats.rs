@@ -58,7 +58,13 @@ fn every_data_directory_format_opens_intact() {
             assert_eq!(client.request(&["GET", "orders:1"]), "$-1\r\n");
             assert!(client.request(&["GET", "others:1"]).starts_with("-NOPERM"));
         }
-        if has("disk") || has("disk-sealed") || has("level-5") || has("key-counts") || has("pinned") || is_split {
+        let is_clean = format.ends_with("format-1-clean");
+        if is_clean {
+            let found = RespClient::connect(&node.gateway).request(&["EXISTS", "disk:dirty0"]);
+            assert_eq!(found, ":0\r\n", "its partition accepted a write before the crash");
+        }
+        let has_keys = ["disk", "disk-sealed", "level-5", "key-counts", "pinned"].into_iter().any(has);
+        if has_keys || is_split || is_clean {
             let mut client = RespClient::connect(&node.gateway);
             for key in ["disk:1", "s:1"] {
                 assert_eq!(client.request(&["GET", key]), "$4\r\nkept\r\n", "{key}");

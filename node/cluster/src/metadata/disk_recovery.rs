@@ -7,9 +7,9 @@ use crate::failover::{Configuration, Registry};
 use crate::mutant::{Rule, is_broken};
 use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::level::{DEPARTURES, RECORDED_FLUSHES};
-use dcache_protocol::namespace::DEFAULT;
+use dcache_protocol::namespace::{DEFAULT, is_explicitly_strong};
 use dcache_protocol::size::format_duration_ms;
-use dcache_protocol::{Consistency, NamespaceSpec, NodeId, NodeRecord, NodeState, Persist};
+use dcache_protocol::{NamespaceSpec, NodeId, NodeRecord, NodeState, Persist};
 use std::collections::BTreeMap;
 
 impl Metadata {
@@ -115,11 +115,12 @@ pub(super) fn recovery_events(
         *oldest_ms = (*oldest_ms).max(*age_ms);
     }
 
-    let is_strong_log = |spec: &NamespaceSpec| spec.consistency == Consistency::Strong && metadata.is_logged(spec);
+    let is_strong_log =
+        |spec: &NamespaceSpec| is_explicitly_strong(&metadata.namespaces, spec) && metadata.is_logged(spec);
     let emptied = match (metadata.has_stop_namespace(), metadata.namespaces.values().any(is_strong_log)) {
-        (true, true) => "; namespaces with persist stop, and strong ones with a log, start empty",
+        (true, true) => "; namespaces with persist stop, or with a log that is always synced, start empty",
         (true, false) => "; namespaces with persist stop start empty",
-        (false, true) => "; strong namespaces with a log start empty",
+        (false, true) => "; namespaces with a log that is always synced start empty",
         (false, false) => "",
     };
 

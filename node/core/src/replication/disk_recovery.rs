@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A file that is not complete returns a namespace to its last save. Two kinds of namespace never expose an old value,
-//! and lose their keys instead: those that are saved only at shutdown, and strong ones with a write log.
+//! and lose their keys instead: those that are saved only at shutdown, and those whose log is synced for every write.
 //!
 //! Invalidations issued after the file was started must apply to its entries, so loading waits until this node has
 //! caught up on them. Keys that are dropped, or that cannot be verified, are counted as lost. A key that does not fit in
@@ -23,13 +23,13 @@ use super::capacity::protected_namespace;
 use super::effect::{self, Effect};
 use super::invalidated::Loaded;
 use super::saving::Omissions;
-use super::{LOGGED, Partition, Replicator, SAVED, SAVED_WHILE_RUNNING, round_records};
+use super::{Partition, Replicator, SAVED, SAVED_WHILE_RUNNING, SYNCED, round_records};
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, DiskRecovery, Member};
 use dcache_engine::{NamespaceId, Tags};
+use dcache_protocol::PartitionId;
 use dcache_protocol::control::LossCause;
 use dcache_protocol::namespace::{DATABASES, PINNED};
-use dcache_protocol::{Consistency, PartitionId};
 use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -197,9 +197,8 @@ impl<'a> Loader<'a> {
             return Some(Omissions::Outdated);
         }
 
-        let is_strong = self.applier.view.namespace(namespace).consistency == Consistency::Strong;
         let is_trusted = namespace == NamespaceId::DEFAULT && replication.trusts_incomplete_files.load(Acquire);
-        (kind & LOGGED != 0 && is_strong && !is_trusted).then_some(Omissions::Unverified)
+        (kind & SYNCED != 0 && !is_trusted).then_some(Omissions::Unverified)
     }
 
     /// Returns whether the saved effects include every acknowledged write of a namespace.
