@@ -78,7 +78,7 @@ fn pinned_prefix_stays_together_through_a_switchover() {
     let pin = ["namespace", "set", "mail", "--prefix", "mail:", "--placement", "pinned"];
     client.request(&["MSET", "mail:old", "1", "mail:older", "1", "other", "1"]);
     let refused = nodes[0].run(&home, &pin);
-    assert!(refused.code != 0 && refused.stderr.contains("2 keys with the prefix"), "{refused:?}");
+    assert!(refused.code != 0 && refused.stderr.contains("2 keys would be lost"), "{refused:?}");
     client.request(&["FLUSHALL"]);
     nodes[0].ok(&home, &pin);
     (0..20).for_each(|n| assert_eq!(client.request(&["SET", &format!("mail:{n}"), "1"]), "+OK\r\n"));

@@ -274,23 +274,24 @@ fn enabling_replication_copies_existing_keys() {
     let mut cluster = FullCluster::start(&home, ["16MiB"; 3], "--eviction none --replicas 0");
     cluster.fill(&["SET"], 200);
 
-    assert_eq!(cluster.run("namespace set jobs --replicas 1").code, 0);
+    assert_eq!(cluster.run("namespace set jobs --replicas 1").code, 2, "the rebuild must be confirmed");
+    assert_eq!(cluster.run("namespace set jobs --replicas 1 --confirm jobs").code, 0);
     cluster.take(&Step::Succeeds("failover n1"));
     cluster.take(&Step::Kill("n2"));
 }
 
 #[test]
-fn longer_prefix_warns_if_replicas_may_not_fit() {
+fn longer_prefix_is_refused_if_replicas_do_not_fit() {
     let home = Home::new();
     let mut cluster = FullCluster::start(&home, ["16MiB"; 3], "--eviction none --replicas 0");
     let change = "namespace set some --prefix job:1 --eviction none --dry-run";
 
     cluster.fill(&["SET"], 10);
-    assert!(!cluster.run(change).stderr.contains("may not fit"));
+    assert_eq!(cluster.run(change).code, 0);
 
     cluster.fill(&["SET"], usize::MAX);
     let outcome = cluster.run(change);
-    assert!(outcome.code == 0 && outcome.stderr.contains("may not fit"), "{outcome:?}");
+    assert!(outcome.code == 7 && outcome.stderr.contains("the node has room for"), "{outcome:?}");
 }
 
 #[test]

@@ -96,7 +96,10 @@ fn existing_keys_are_replicated_with_their_namespace() {
     }
 
     for change in [["a", "--prefix", "u:a:"], ["u", "--replicas", "none"]] {
-        let outcome = nodes[0].ok(&home, &[&["namespace", "set"][..], &change].concat());
+        let set = [&["namespace", "set", "--yes"][..], &change].concat();
+        let refused = nodes[0].run(&home, &set);
+        assert!(refused.code == 2 && refused.stderr.contains("rebuilds all replicas"), "{refused:?}");
+        nodes[0].ok(&home, &[&set[..], &["--confirm", change[0]]].concat());
 
         wait_until("both nodes have the namespace's keys", || {
             let status = admin.status();
@@ -105,6 +108,5 @@ fn existing_keys_are_replicated_with_their_namespace() {
             let complete = namespaces.filter(|stats| stats.name == change[0] && stats.items == 2);
             (complete.count() == 2).then_some(())
         });
-        assert!(outcome.stderr.contains("all replicas are rebuilt"), "{outcome:?}");
     }
 }

@@ -336,7 +336,7 @@ fn confirmed_reads_are_current_and_wait_for_replicas() {
     // The lease must outlast the pausing of two nodes. The read's timeout grows with it, so 15 s would be too slow.
     let home = Home::for_failover();
     let nodes = (1..=3).map(|n| Node::start(&home, &format!("n{n}"), &[])).collect();
-    let nodes = formed_of(&home, nodes, &format!("copies: 1\nfailure-timeout: 5s\n{STRONG_NAMESPACE}"));
+    let nodes = formed_of(&home, nodes, &format!("copies: 1\nfailure-timeout: 5s\n{NAMESPACES}"));
     nodes[0].ok(
         &home,
         &["namespace", "set", "sure", "--prefix", "c:", "--consistency", "strong", "--strong-read", "confirm"],
@@ -421,10 +421,7 @@ fn replicas_serve_reads_only_within_max_staleness() {
     assert_eq!(readonly.request(&["READONLY"]), "+OK\r\n");
     assert_eq!(readonly.request(&["GET", &other]), "$-1\r\n", "forwarded, or served by the local replica");
     assert!(readonly.request(&["SET", &other, "v"]).starts_with("-MOVED"), "writes are still redirected");
-    assert!(
-        readonly.request(&["GET", &key_of(&now, "n3", "s:")]).starts_with("-MOVED"),
-        "strong reads are still redirected"
-    );
+    assert_eq!(readonly.request(&["GET", &key_of(&now, "n3", "s:")]), "$-1\r\n", "strong reads are forwarded");
     assert_eq!(readonly.request(&["READWRITE"]), "+OK\r\n");
     assert!(readonly.request(&["GET", &other]).starts_with("-MOVED"));
 }

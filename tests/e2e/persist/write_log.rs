@@ -89,7 +89,7 @@ fn waitaof_notices_namespace_changes_after_a_write() {
         ("job:tmp:1", "set tmp --prefix job:tmp: --persist off", false),
         ("job:tmp:1", "set tmp --persist log", true),
         ("job:tmp:1", "set tmp --persist off", false),
-        ("job:1", "delete jobs --yes", false),
+        ("job:1", "delete jobs --yes --confirm jobs", false),
     ];
 
     for node in [&standalone, &members[0]] {

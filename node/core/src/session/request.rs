@@ -183,15 +183,19 @@ impl Request<'_> {
                     return ControlFlow::Break(Executed::Replied { command, outcome: CommandOutcome::Replied });
                 }
                 // Forward instead of redirecting on the cluster port, because the client chose this replica
-                // deliberately.
-                Some(partition) if matches!(error, WireError::Moved { .. }) => {
-                    let slot = partition.slots(self.view.metadata.partitions).first;
-                    match self.view.owner(slot) {
-                        Owner::Other(owner) => Route::Remote(owner),
+                // deliberately. That includes strong reads, which only the primary serves.
+                partition => {
+                    let has_chosen_replica = partition.is_some() || (state.reads_replicas && command.is_read());
+                    let owner = match error {
+                        WireError::Moved { slot, .. } if has_chosen_replica => Some(self.view.owner(slot)),
+                        _ => None,
+                    };
+
+                    match owner {
+                        Some(Owner::Other(owner)) => Route::Remote(owner),
                         _ => return ControlFlow::Break(self.reject(command, &error, state, out)),
                     }
                 }
-                _ => return ControlFlow::Break(self.reject(command, &error, state, out)),
             },
         };
 

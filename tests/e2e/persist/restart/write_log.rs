@@ -89,7 +89,7 @@ fn log_protects_writes_right_after_it_is_set() {
 
 #[test]
 fn log_protects_keys_that_were_unreplicated() {
-    let in_one_step: &[&[&str]] = &[&["delete", "u", "--yes"]];
+    let in_one_step: &[&[&str]] = &[&["delete", "u"]];
     let in_two_steps: &[&[&str]] = &[&["set", "u", "--replicas", "none"], &["set", "u", "--persist", "log"]];
 
     for changes in [in_one_step, in_two_steps] {
@@ -99,7 +99,7 @@ fn log_protects_keys_that_were_unreplicated() {
         fill(&nodes[0].gateway, "u:", VALUE);
 
         for change in changes {
-            nodes[0].ok(&home, &[&["namespace"], *change].concat());
+            nodes[0].ok(&home, &[&["namespace"], *change, &["--yes", "--confirm", "u"]].concat());
         }
         let reply = RespClient::connect(&nodes[0].gateway).request(&["WAITAOF", "1", "0", "0"]);
         assert!(reply.starts_with("*2\r\n:1\r\n"), "{reply}");

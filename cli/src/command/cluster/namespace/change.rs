@@ -215,7 +215,8 @@ impl Preview {
         self.after = merge(&self.before, std::slice::from_ref(declaration), &[], self.level());
 
         let name = &declaration.spec.name;
-        let (before, spec) = (self.before.get(name), &self.after[name]);
+        let before = self.before.get(name);
+        let spec = &self.after[name];
         spec.check().map_err(|why| CliError::usage(format!("invalid settings for namespace {name}")).why(why))?;
 
         if let Some(shape) = self.status.as_ref().map(ClusterShape::of) {

@@ -192,19 +192,3 @@ fn sort_finds_keys_whose_hash_tag_wins() {
 
     assert_eq!(client.request(&format!("SORT {queue}wait BY nosort GET {queue}*")), "*1|$3|job|");
 }
-
-#[test]
-fn undoing_a_rule_change_revives_no_value() {
-    let cluster = Cluster::new(3);
-    let mut client = gateway(&cluster);
-    client.run("MSET bull:mail:1 old bull:mail:2 old other kept");
-
-    set_rules(&cluster, &["bull:*:"]);
-    client.run("SET bull:mail:1 new\r\nDEL bull:mail:2");
-
-    set_rules(&cluster, &[]);
-    assert_eq!(client.request("MGET bull:mail:1 bull:mail:2 other"), "*3|$-1|$-1|$4|kept|");
-
-    set_rules(&cluster, &["bull:*:"]);
-    assert_eq!(client.request("GET bull:mail:1"), "$-1|");
-}

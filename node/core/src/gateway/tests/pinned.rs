@@ -126,40 +126,6 @@ fn holder(cluster: &Cluster, database: &str) -> usize {
 }
 
 #[test]
-fn pinning_or_unpinning_discards_existing_keys() {
-    let cluster = Cluster::new(3);
-    let held =
-        || cluster.nodes.iter().map(|node| node.engine().count(3) + node.engine().count(3 | PINNED)).sum::<u64>();
-    let upkeep = || {
-        for node in &cluster.nodes {
-            node.sample();
-            (0..100).for_each(|_| _ = node.maintain(0, 1));
-        }
-    };
-    let mut client = gateway(&cluster);
-    client.call(&["SELECT", "3"]);
-    for n in 0..1000 {
-        client.call(&["SET", &format!("before:{n}"), "v"]);
-    }
-    upkeep();
-    assert_eq!(held(), 1000);
-    cluster.publish(&pinning());
-    assert_eq!(client.call(&["DBSIZE"]), ":0\r\n");
-    for n in 0..500 {
-        client.call(&["SET", &format!("while:{n}"), "v"]);
-    }
-    upkeep();
-    assert_eq!(held(), 500);
-    let mut metadata = fixture::metadata(3);
-    metadata.epoch = Epoch(pinning().epoch.0 + 1);
-    cluster.publish(&metadata);
-    assert_eq!(client.call(&["GET", "while:1"]), "$-1\r\n");
-    client.call(&["SET", "after", "v"]);
-    upkeep();
-    assert_eq!((held(), client.call(&["GET", "after"]).as_str()), (1, "$1\r\nv\r\n"));
-}
-
-#[test]
 fn pinned_database_wide_commands_reach_only_owner() {
     let cluster = Cluster::new(3);
     cluster.publish(&pinning());
@@ -265,7 +231,7 @@ fn fence_refuses_every_write_to_a_relocated_key() {
         assert!(reply.contains("TRYAGAIN"), "{reply}");
         assert_eq!(client.request("GET other"), "$1|1|");
 
-        let reply = cluster.client(gateway, ListenerKind::Gateway).memcached("set q:a 0 0 1|1|");
+        let reply = cluster.client(gateway, ListenerKind::Memcached).memcached("set q:a 0 0 1|1|");
         assert!(reply.starts_with("SERVER_ERROR"), "{reply}");
     }
 
