@@ -429,7 +429,7 @@ pub const CHECKS: &[Check] = &[
         level: Info,
         finds: "nodes were started with --insecure",
         why: "anyone who can reach them can read and change all keys",
-        runbook: "Set a password, run `dcache cluster secure`, and restart the nodes without the flag. See \
+        runbook: "Set a password, and restart the nodes with the same `--cluster-secret-file` instead of the flag. See \
                   [security](security.md).",
     },
 ];

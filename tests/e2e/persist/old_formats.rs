@@ -87,9 +87,11 @@ fn every_data_directory_format_opens_intact() {
             let found = RespClient::connect(&node.gateway).request(&["EXISTS", "queue:1", "queue:2"]);
             assert_eq!(found, ":2\r\n");
         }
+        let has_default_rules = format.ends_with("format-1-born-secure");
         let has_rules = format.ends_with("format-1-pin-rules");
         let rules = node.ok(&home, &["pin", "list", "-o", "name"]);
-        assert_eq!(rules.text(), if has_rules { "bull:*:\njobs/*/\n" } else { "" }, "{format:?}");
+        let default_rules = if has_default_rules { "bq:*:\nbull:*:\n" } else { "" };
+        assert_eq!(rules.text(), if has_rules { "bull:*:\njobs/*/\n" } else { default_rules }, "{format:?}");
         if has_rules {
             let keys = ["EXISTS", "bull:mail:1", "bull:{mail}:1", "bq:mail:1", "jobs/mail/1"];
             assert_eq!(RespClient::connect(&node.gateway).request(&keys), ":4\r\n");
@@ -115,7 +117,7 @@ fn every_data_directory_format_opens_intact() {
             assert_eq!(node.ok(&home, &["config", "get", "timeout"]).text(), "300\n");
             assert_eq!(node.ok(&home, &["config", "get", "rebuild-after"]).text(), "30m\n");
         }
-        if has("links") {
+        if has("links") || format.ends_with("format-1-born-secure") {
             assert_eq!(status["links"]["mode"], "required");
             assert!(node.ok(&home, &["cluster", "token", "create"]).text().starts_with("dcj1-"));
             // Rotation proves that the node's key can decrypt the cluster CA.

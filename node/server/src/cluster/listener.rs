@@ -155,7 +155,9 @@ impl Unidentified {
 fn handshake_thread() -> io::Result<Handle> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
-    threads::spawn_beside("link-tls", move || runtime.block_on(std::future::pending()))?;
+
+    // A node's first lease waits for a handshake, so a busy machine must not starve this thread.
+    threads::spawn("link-tls", move || runtime.block_on(std::future::pending()))?;
     Ok(handle)
 }
 
