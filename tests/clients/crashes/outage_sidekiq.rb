@@ -5,6 +5,7 @@ require "sidekiq"
 ENV["REDIS_URL"] ||= "redis://#{ARGV[0]}"
 $stdout.sync = true
 Sidekiq.logger = nil
+Redis.silence_deprecations = true
 
 class Send
   include Sidekiq::Worker

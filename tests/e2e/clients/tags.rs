@@ -201,9 +201,9 @@ fn fill_guard_discards_stale_writes() {
     wait_until("all nodes know the namespace", || {
         nodes.iter().all(|node| node.run(&home, &["namespace", "show", "pages"]).code == 0).then_some(())
     });
-    for (number, (prefix, left)) in
-        [("page:", "$-1\r\n"), ("other:", "$3\r\nold\r\n")].repeat(10).into_iter().enumerate()
-    {
+    for (number, prefix) in ["page:", "other:"].repeat(10).into_iter().enumerate() {
+        // Without the guard, only the invalidation of a tag discards a fill.
+        let left = if prefix == "other:" && number >= 10 { "$3\r\nold\r\n" } else { "$-1\r\n" };
         let key = format!("{prefix}{number}");
         assert_eq!(clients[0].request(&["GET", &key]), "$-1\r\n");
         clients[1].request(&if number < 10 { vec!["INVALIDATE", "TAG", "t"] } else { vec!["DEL", &key] });

@@ -70,7 +70,7 @@ fn other_writes_keep_their_whole_ttl() {
         "SET $ v EX 99 TAGS 1 other",
         "SET $ v\r\nSET $ v EX 99 TAGS 1 t",
         "SET $ v TAGS 1 t\r\nSET $ v EX 99 TAGS 1 t",
-        "EXISTS $\r\nSET $ v EX 99 TAGS 1 t",
+        "STRLEN $\r\nSET $ v EX 99 TAGS 1 t",
     ];
     for write in writes {
         assert_eq!(ttl_after_race(&cluster(|_| {}), "k", write), ":99|", "{write}");
