@@ -195,7 +195,7 @@ mod tests {
             "Replication, consistency",
             "\n\nConsistency\n\n",
             "\n  event: a write is acknowledged\n",
-            "`strong`: once",
+            "`strong` (default): once",
         ] {
             assert!(page.contains(part), "{part}: {page}");
         }

@@ -124,6 +124,7 @@ pub struct LeadingTerm {
 
 /// An action requested by the [`Heartbeats`] state machine.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "proposals are rare and short-lived")]
 pub enum HeartbeatOutput {
     /// Sends a heartbeat with this node's record.
     Send {

@@ -51,6 +51,7 @@ pub struct Members {
 
 /// An action for the leader to perform. A task that fails is returned again by a later step.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::large_enum_variant, reason = "proposals are rare and short-lived")]
 pub enum Task {
     /// Adds the nodes to the metadata log as non-voters. They share one change, because each change lists every member
     /// and is sent to every member.

@@ -306,11 +306,8 @@ fn serve(
     let cluster = Cluster::new(shared.clone(), identity, me.clone(), metadata, inputs, beats, handles);
     acl_store::install(&config, &cluster);
     start_configured_users(users, &cluster, !config.join.is_empty());
-    *cluster.warnings.lock() = ConfigWarnings::of(&config);
-    advertise_sentinel(&config, &me, &cluster, &bound);
-    advertise_socket(&config, &cluster);
+    announce(&config, &me, &cluster, &bound);
 
-    banner(&config, &me, &cluster, &bound);
     let main_runtime = runtime().context("cannot create the signal runtime")?;
     // Listen before the node reports that it is ready: from then on it may receive SIGTERM.
     let signals = main_runtime.block_on(async { StopSignals::listen(tls, &config.redis) })?;
@@ -431,6 +428,15 @@ fn connect_audit(shared: &Shared, is_insecure: bool) {
             ..audit::AuditEvent::default()
         });
     }
+}
+
+/// Publishes the node's warnings and further addresses, and prints its banner.
+fn announce(config: &Config, me: &NodeRecord, cluster: &Arc<Cluster>, bound: &BoundAddresses) {
+    *cluster.warnings.lock() = ConfigWarnings::of(config);
+    advertise_sentinel(config, me, cluster, bound);
+    advertise_socket(config, cluster);
+
+    banner(config, me, cluster, bound);
 }
 
 /// Sets the advertised address of the Sentinel port, if it is enabled.

@@ -1,7 +1,7 @@
 //! Clusters with a single partition, and splitting the partitions of a running cluster.
 
 use dcache_harness::admin::Admin;
-use dcache_harness::history::{NAMESPACES, formed_of, time_to_write, wait_until_healthy};
+use dcache_harness::history::{BOTH_CONSISTENCIES, formed_of, time_to_write, wait_until_healthy};
 use dcache_harness::load::{Load, NAMESPACES};
 use dcache_harness::resp::RespClient;
 use dcache_harness::*;
@@ -63,7 +63,7 @@ fn splits_are_invisible_to_clients() {
 #[test]
 fn persisted_keys_survive_a_split_and_a_full_stop() {
     let home = Home::new();
-    let mut nodes = three(&home, &format!("partitions: 2\n{NAMESPACES}"));
+    let mut nodes = three(&home, &format!("partitions: 2\n{BOTH_CONSISTENCIES}"));
     nodes[0].ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
     write_keys(&nodes[0]);
 

@@ -16,7 +16,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
 /// The lines of `cluster.yaml` that make keys with the prefix `s:` strong, and those with `e:` eventual.
-pub const NAMESPACES: &str = "namespaces:\n  - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n  \
+pub const BOTH_CONSISTENCIES: &str = "namespaces:\n  - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n  \
      - {name: eventual, match: {prefix: \"e:\"}, consistency: eventual}\n";
 
 /// The number of writer threads, and also of reader threads.
@@ -323,7 +323,7 @@ pub fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
 
-/// Starts a healthy three-node cluster with one replica per partition and the namespaces of [`NAMESPACES`].
+/// Starts a healthy three-node cluster with one replica per partition and the namespaces of [`BOTH_CONSISTENCIES`].
 pub fn cluster(home: &Home) -> Vec<Node> {
     let nodes = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
     formed(home, nodes, 1)
@@ -331,7 +331,7 @@ pub fn cluster(home: &Home) -> Vec<Node> {
 
 /// Forms a cluster from running nodes, with `replicas` replicas per partition and a strong namespace.
 pub fn formed(home: &Home, nodes: Vec<Node>, replicas: usize) -> Vec<Node> {
-    formed_of(home, nodes, &format!("copies: {replicas}\n{NAMESPACES}"))
+    formed_of(home, nodes, &format!("copies: {replicas}\n{BOTH_CONSISTENCIES}"))
 }
 
 /// Forms a cluster from running nodes and waits until it is healthy. `spec` holds additional lines for `cluster.yaml`.

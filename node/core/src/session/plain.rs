@@ -57,6 +57,12 @@ fn is_local_call(parsed: &ParsedRequest, command: &Command, view: &View, databas
     }
 }
 
+/// Returns whether a plain request must run as an `Invocation`, with its checks.
+#[inline(always)]
+fn needs_checks(node: &Node, view: &View) -> bool {
+    view.fenced().is_some() || view.has_replicas() || node.hides_tagged() || node.replication().write_log.is_in_use()
+}
+
 impl Session {
     /// Returns whether the client is logged in, in no special mode, and has no request in progress.
     #[inline(always)]
@@ -85,7 +91,6 @@ impl Session {
         let Common { node, view, stats, sampler, bounds } = *common;
         let database = self.state.context.database;
         let client = &*self.client;
-        let intents = &*node.intents;
         let announcement = node.intents.announcement(self.worker);
 
         let (first, _) = self.batch.request(&input[*consumed..]);
@@ -104,10 +109,7 @@ impl Session {
         client.command.store(u32::from(command.id) + 1, Relaxed);
         let version = state.context.version;
         let clean = Some(&node.replication().clean).filter(|clean| !clean.is_empty() && command.is_write());
-        let is_guarded = view.fenced().is_some()
-            || view.has_replicas()
-            || node.hides_tagged()
-            || node.replication().write_log.is_in_use();
+        let is_guarded = needs_checks(node, view);
 
         loop {
             let (parsed, args) = self.batch.request(&input[*consumed..]);
@@ -119,11 +121,9 @@ impl Session {
                 return false;
             }
 
-            if clean.is_some_and(|clean| clean.contains(place.slot)) {
-                return false;
-            }
-
-            if !intents.enter_free(announcement, place.slot.number()) {
+            if clean.is_some_and(|clean| clean.contains(place.slot))
+                || !node.intents.enter_free(announcement, place.slot.number())
+            {
                 announcement.leave();
                 return false;
             }

@@ -175,7 +175,7 @@ impl Cluster {
         let users = self.identity.lock().state.own_users();
         let default = find(&users, DEFAULT_USER).filter(|_| needs_login(&users))?;
 
-        Some(default.rules.passwords.iter().cloned().collect())
+        Some(default.rules.passwords.to_vec())
     }
 }
 
