@@ -77,7 +77,7 @@ use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, NodeId};
 use retry::CompletedFanout;
-use std::num::NonZeroU64;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -152,8 +152,8 @@ pub(crate) struct Origin {
     pub queue: Duration,
     /// Epoch of the view that the request was planned with.
     pub epoch: Epoch,
-    /// The hash of the request's key, if it is known to use no other.
-    pub only_key: Option<NonZeroU64>,
+    /// 32 bits of the hash of the request's key, if it is known to use no other.
+    pub only_key: Option<NonZeroU32>,
     /// Whether some node may have run its part of this write, which is not atomic. See [`partial`].
     pub is_partial: bool,
     /// Whether an attempt got no reply, so that no later error may claim that the request did not run.

@@ -100,9 +100,8 @@ impl Fanout {
             _ => OrderedTarget::Several,
         };
 
-        let underway = order
-            .as_ref()
-            .map(|order| order.begin(place, self.origin.command.is_read(), self.origin.only_key.map(u64::from)));
+        let underway =
+            order.as_ref().map(|order| order.begin(place, self.origin.command.is_read(), self.origin.only_key));
         let behind = underway.as_ref().and_then(|underway| underway.behind);
         let is_follower = match &self.plan {
             FanoutPlan::Whole | FanoutPlan::Blocking(_) => {

@@ -80,6 +80,7 @@ impl Session {
     /// Runs the current request and those after it for as long as they qualify for the fast path. Returns `false` if
     /// the request that is then current must take the general path.
     #[inline]
+    #[expect(clippy::too_many_lines, reason = "the loop of the fast path keeps its state in registers")]
     pub(super) fn run_plain(
         &mut self,
         common: &Common<'_>,
