@@ -493,6 +493,13 @@ impl Scenario<'_> {
         let mut args = vec!["SET", key, &text];
         args.extend(tag.into_iter().flat_map(|tag| ["TAGS", "1", tag]));
         self.request(&args).await?;
+
+        // An invalidation since an earlier read makes this a late fill. The next one answers the miss that shows it.
+        if tag.is_some() && value_of(&self.request(&["GET", key]).await?).is_none() {
+            self.ledger.write(key, None, None);
+            self.request(&args).await?;
+        }
+
         self.ledger.write(key, Some(value), tag);
         Ok(())
     }
