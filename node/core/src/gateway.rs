@@ -77,7 +77,6 @@ use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, NodeId};
 use retry::CompletedFanout;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -124,6 +123,7 @@ pub struct Fanout {
 
 /// The result of [`Fanout::finish`].
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost every forwarded request an allocation")]
 pub enum FanoutOutcome {
     /// The reply has been written. It may be sent once the listed log entries are committed, and the latency of the
     /// held requests is recorded at that point.
@@ -152,8 +152,8 @@ pub(crate) struct Origin {
     pub queue: Duration,
     /// Epoch of the view that the request was planned with.
     pub epoch: Epoch,
-    /// 32 bits of the hash of the request's key, if it is known to use no other.
-    pub only_key: Option<NonZeroU32>,
+    /// The hash of the request's key, if it is known to use no other.
+    pub only_key: Option<u64>,
     /// Whether some node may have run its part of this write, which is not atomic. See [`partial`].
     pub is_partial: bool,
     /// Whether an attempt got no reply, so that no later error may claim that the request did not run.

@@ -4,7 +4,6 @@
 use dcache_protocol::{Epoch, NodeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeSet, VecDeque};
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -42,7 +41,7 @@ struct OpenRequests {
     /// Number of outstanding requests that may write.
     writes: usize,
     /// The last writes that were sent while a read was outstanding, each with the hash of its key if it has only one.
-    later_writes: VecDeque<Option<NonZeroU32>>,
+    later_writes: VecDeque<Option<u64>>,
     /// Number of writes that have ever been added to `later_writes`.
     later_count: u64,
     /// The destination shared by all outstanding requests.
@@ -52,7 +51,7 @@ struct OpenRequests {
 }
 
 impl OpenRequests {
-    fn note_later_write(&mut self, only_key: Option<NonZeroU32>) {
+    fn note_later_write(&mut self, only_key: Option<u64>) {
         if self.later_writes.len() == LATER_WRITES_MAX {
             self.later_writes.pop_front();
         }
@@ -82,12 +81,12 @@ impl InProgress {
 
     /// Returns whether the client has sent a request since this read that may write one of the keys with these hashes.
     #[cold]
-    pub fn is_overtaken(&self, keys: &BTreeSet<u32>) -> bool {
+    pub fn is_overtaken(&self, keys: &BTreeSet<u64>) -> bool {
         let requests = self.order.requests.lock();
         let count = (requests.later_count - self.later_count) as usize;
         let mut later = requests.later_writes.iter().rev().take(count);
 
-        count > requests.later_writes.len() || later.any(|key| key.is_none_or(|key| keys.contains(&key.get())))
+        count > requests.later_writes.len() || later.any(|key| key.is_none_or(|key| keys.contains(&key)))
     }
 
     /// See [`RequestOrder::note_script`].
@@ -132,12 +131,7 @@ impl RequestOrder {
     }
 
     /// Registers a request. `only_key` is the hash of its key, if it is known to use no other.
-    pub fn begin(
-        self: &Arc<RequestOrder>,
-        place: OrderedTarget,
-        is_read: bool,
-        only_key: Option<NonZeroU32>,
-    ) -> InProgress {
+    pub fn begin(self: &Arc<RequestOrder>, place: OrderedTarget, is_read: bool, only_key: Option<u64>) -> InProgress {
         let mut requests = self.requests.lock();
         if !is_read && requests.open > requests.writes {
             requests.note_later_write(only_key);

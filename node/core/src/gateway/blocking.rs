@@ -95,6 +95,7 @@ struct WaitingFragment {
 
 /// The next step of a blocking command.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a box would cost every forwarded request an allocation")]
 pub(crate) enum NextAttempt {
     Forward(Fanout),
     Wait(Blocked),

@@ -241,7 +241,7 @@ impl Fanout {
         let mut keys = BTreeSet::new();
         for sub_request in &self.sub_requests {
             with_args(&sub_request.request, |args| {
-                keys.extend(keys_of(command, args).map(|key| node.engine().hash(context.database, key) as u32));
+                keys.extend(keys_of(command, args).map(|key| node.engine().hash(context.database, key)));
             });
         }
         underway.is_overtaken(&keys)

@@ -26,7 +26,6 @@ use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use std::num::NonZeroU32;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -483,7 +482,7 @@ impl Request<'_> {
             started: self.started,
             queue: self.queue,
             epoch: self.view.epoch(),
-            only_key: self.only_key(command, state).and_then(|hash| NonZeroU32::new(hash as u32)),
+            only_key: self.only_key(command, state),
             is_partial: false,
             may_have_run: self.parsed.may_have_run,
             is_own: state.is_own,
