@@ -2,7 +2,7 @@
 
 use dcache_harness::history::{cluster, formed_of};
 use dcache_harness::resp::RespClient;
-use dcache_harness::{Home, Node, wait_until};
+use dcache_harness::{Home, Node, send, wait_until};
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -110,6 +110,26 @@ fn pinning_a_namespace_is_refused_while_it_has_keys() {
             node.ok(&home, change);
         }
     }
+}
+
+#[test]
+fn old_file_revives_no_key_in_its_former_slot() {
+    let home = Home::new();
+    let mut node = Node::start(&home, "n1", &[]);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "1d"]);
+    RespClient::connect(&node.gateway).request(&["MSET", "q/a/1", "old", "other", "kept"]);
+    send("TERM", node.process.id());
+    assert_eq!(node.process.wait(), 0);
+
+    let node = Node::start(&home, "n1", &[]);
+    node.wait_until_ready();
+    assert_eq!(RespClient::connect(&node.gateway).request(&["DEL", "q/a/1"]), ":1\r\n");
+    node.ok(&home, &["pin", "add", "q/*/"]);
+    drop(node);
+
+    let node = Node::start(&home, "n1", &[]);
+    node.wait_until_ready();
+    assert_eq!(RespClient::connect(&node.gateway).request(&["KEYS", "*"]), "*1\r\n$5\r\nother\r\n");
 }
 
 #[test]

@@ -58,6 +58,10 @@ fn every_data_directory_format_opens_intact() {
             assert_eq!(client.request(&["GET", "orders:1"]), "$-1\r\n");
             assert!(client.request(&["GET", "others:1"]).starts_with("-NOPERM"));
         }
+        if format.ends_with("format-1-inheritance") {
+            let cart = node.ok(&home, &["namespace", "show", "cart"]);
+            assert!(cart.text().contains("none (inherited from shop)"), "{cart:?}");
+        }
         let is_clean = format.ends_with("format-1-clean");
         if is_clean {
             let found = RespClient::connect(&node.gateway).request(&["EXISTS", "disk:dirty0"]);

@@ -133,6 +133,26 @@ fn waitaof_notices_namespace_changes_after_a_write() {
     }
 }
 
+#[test]
+fn only_explicit_strong_syncs_every_write() {
+    let home = Home::new();
+    let (node, mut client) = with_log(&home, &[]);
+    node.ok(&home, &["namespace", "set", "mail", "--prefix", "job:mail:"]);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "log"]);
+    assert_eq!(client.request(&["WAITAOF", "1", "0", "0"]), "*2\r\n:1\r\n:0\r\n");
+
+    // In a transaction, `WAITAOF` reports the state of the log without waiting.
+    let mut is_synced_at_reply = |key: &str| {
+        for request in [&["INCR", key][..], &["MULTI"], &["WAITAOF", "1", "0", "0"]] {
+            client.request(request);
+        }
+        client.request(&["EXEC"]).starts_with("*1\r\n*2\r\n:1")
+    };
+
+    assert!((0..20).all(|_| is_synced_at_reply("job:1") && is_synced_at_reply("job:mail:1")));
+    wait_until("a reply precedes its sync", || (!is_synced_at_reply("plain")).then_some(()));
+}
+
 fn segments(home: &Home) -> Vec<PathBuf> {
     let paths = std::fs::read_dir(home.path().join("data/store")).unwrap().map(|entry| entry.unwrap().path());
     paths.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect()

@@ -173,7 +173,9 @@ pub fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec
 
 /// Formats the value of `setting`, and says if it is inherited.
 fn marked(spec: &NamespaceSpec, setting: Inheritable, value: impl Display) -> String {
-    if spec.inherits(setting) { format!("{value} (inherited)") } else { value.to_string() }
+    let is_required = setting == Inheritable::Consistency && spec.required_consistency().is_some();
+
+    if spec.inherits(setting) && !is_required { format!("{value} (inherited)") } else { value.to_string() }
 }
 
 #[cfg(test)]
@@ -225,7 +227,7 @@ mod tests {
                 "stale-while-revalidate none -> 5m",
                 "lease none -> 5s",
                 "refresh-ahead none -> 2s",
-                "consistency strong (inherited) -> eventual (inherited)"
+                "consistency strong (inherited) -> eventual"
             ]
         );
         assert_eq!(changed(Some(&fourth), "s", &args(&["s", "--grace", "none"])).expect("valid"), third);
