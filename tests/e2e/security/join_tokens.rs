@@ -89,6 +89,7 @@ fn join_token_admits_only_its_number_of_uses() {
         (nodes.len() == 3 && nodes.iter().all(|node| node["reachable"] == true && node["restarted"] == false))
             .then_some(())
     });
+    nodes[0].wait_until_ready();
     assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "a", "2"]), "+OK\r\n");
 
     // The peer port requires a credential, so it may listen on all interfaces without `--insecure`.
