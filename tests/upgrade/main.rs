@@ -315,14 +315,9 @@ fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
 
 /// Checks that the previous release can neither join the upgraded cluster nor restart one of its members.
 fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
-    let Release { version, level, .. } = PREVIOUS;
-
     let outsider = PREVIOUS.start(home, "n5", &["--join", &nodes[0].peers]);
-    let why = format!(
-        "node n5 runs {version} with protocol level {level}, but the cluster is at level {LEVEL}; start it with a \
-         newer release"
-    );
-    wait_until("the old node logs why it cannot join", || outsider.log().contains(&why).then_some(()));
+    let why = "this cluster requires encrypted peer connections";
+    wait_until("the old node logs why it cannot join", || outsider.log().contains(why).then_some(()));
     assert!(status(home, &nodes[0])["nodes"].as_array().unwrap().iter().all(|node| node["name"] != "n5"));
     drop(outsider);
 

@@ -81,6 +81,9 @@ pub struct StoredPartition {
     /// The value of [`Configuration::clean`] when the file was started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<Member>,
+    /// Whether the file is older than level [`SAFE_DEFAULTS`], when a crash returned `stop` to the last shutdown.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_of_earlier_release: bool,
 }
 
 impl StoredPartition {
@@ -221,6 +224,7 @@ impl LostSince {
             has_log: metadata.has_write_log(),
             is_all_logged: metadata.is_all_logged(),
             saves_only_at_stop: metadata.saves_only_at_stop(),
+            has_outdated_defaults: metadata.has_outdated_defaults(),
         };
 
         let mut recoveries = Vec::new();
@@ -252,6 +256,7 @@ struct Modes {
     has_log: bool,
     is_all_logged: bool,
     saves_only_at_stop: bool,
+    has_outdated_defaults: bool,
 }
 
 /// Everything that the leader knows about one lost partition.
@@ -401,7 +406,8 @@ impl Evidence<'_> {
         let is_of_it = self.config.is_in_file_of(file.generation) && self.config.replicas.contains(&member.node);
         // A record that the partition was empty at shutdown counts only if its writer has every acknowledged write.
         // Otherwise the partition may have received writes later.
-        let must_be_complete = file.is_empty || self.modes.saves_only_at_stop;
+        let follows_old_rule = file.is_of_earlier_release && self.modes.has_outdated_defaults;
+        let must_be_complete = file.is_empty || (self.modes.saves_only_at_stop && !follows_old_rule);
         let is_loadable = file.state == FileState::Intact && (!must_be_complete || self.is_complete((member, file)));
         is_of_it && is_loadable && self.registry.is_alive(member)
     }

@@ -56,6 +56,7 @@ use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::Node;
 use dcache_core::replication::FoundFile;
 use dcache_protocol::control::DiskStats;
+use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use dir::StoreDir;
@@ -268,6 +269,7 @@ impl Store {
                     logged_by: known.head.log.map(|link| link.complete_for).unwrap_or_default(),
                     is_folding: false,
                     copy_of: known.head.copy_of,
+                    is_of_earlier_release: known.head.level < SAFE_DEFAULTS,
                 };
                 (file.partition, file)
             })
@@ -290,6 +292,7 @@ impl Store {
                     state: FileState::Intact,
                     is_partly_flushed: false,
                     copy_of: stored.get(&partition).and_then(|file| file.copy_of),
+                    is_of_earlier_release: stored.get(&partition).is_some_and(|file| file.is_of_earlier_release),
                     logged_by: stored.remove(&partition).map(|file| file.logged_by).unwrap_or_default(),
                     is_folding: false,
                 };

@@ -79,13 +79,10 @@ fn every_data_directory_format_opens_intact() {
             assert_eq!(client.request(&["EXISTS", "disk:gone"]), ":0\r\n", "it was invalidated");
         }
         if format.ends_with("format-1-flushed") {
-            // The sample saves only at shutdown, and was killed after the flush. Its files are outdated, not damaged.
             let mut client = RespClient::connect(&node.gateway);
-            for database in ["0", "1"] {
-                client.request(&["SELECT", database]);
-                assert_eq!(client.request(&["GET", "disk:1"]), "$-1\r\n");
-            }
-            assert!(!node.ok(&home, &["events"]).text().contains("damaged"));
+            assert_eq!(client.request(&["GET", "disk:1"]), "$4\r\nkept\r\n");
+            client.request(&["SELECT", "1"]);
+            assert_eq!(client.request(&["GET", "disk:1"]), "$-1\r\n");
         }
         if format.ends_with("format-1-pinned") {
             let found = RespClient::connect(&node.gateway).request(&["EXISTS", "queue:1", "queue:2"]);

@@ -27,9 +27,9 @@ use super::{Partition, Replicator, SAVED, SAVED_WHILE_RUNNING, SYNCED, round_rec
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, DiskRecovery, Member};
 use dcache_engine::{NamespaceId, Tags};
-use dcache_protocol::PartitionId;
 use dcache_protocol::control::LossCause;
 use dcache_protocol::namespace::{DATABASES, PINNED};
+use dcache_protocol::{Consistency, PartitionId};
 use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
@@ -84,6 +84,8 @@ pub struct SavedAs<'a> {
     pub is_complete: bool,
     /// Whether they do so in the logged namespaces, together with the write log.
     pub has_complete_log: bool,
+    /// Whether a release saved the effects that returned eventual namespaces with `stop` to their last shutdown.
+    pub is_of_earlier_release: bool,
     /// The namespaces that were not logged yet when the effects were saved.
     pub unlogged: &'a [String],
     /// A function that returns whether a later effect may extend the TTL of the key with the given hash.
@@ -194,7 +196,11 @@ impl<'a> Loader<'a> {
         let replication = self.replicator.replication;
         let kind = replication.kind(namespace);
         if kind & (SAVED | SAVED_WHILE_RUNNING) == SAVED {
-            return Some(Omissions::Outdated);
+            // The directory of a crashed earlier release opens with the keys that it would have loaded itself.
+            let spec = self.applier.view.namespace(namespace);
+            let has_old_rule = spec.inherited.is_none() && spec.consistency == Consistency::Eventual;
+
+            return (!(has_old_rule && self.saved_as.is_of_earlier_release)).then_some(Omissions::Outdated);
         }
 
         let is_trusted = namespace == NamespaceId::DEFAULT && replication.trusts_incomplete_files.load(Acquire);
@@ -394,8 +400,14 @@ mod tests {
         }
 
         let is_renewed = &|hash| renewals.contains(hash);
-        let saved_as =
-            SavedAs { logical_time: 0, is_complete: true, has_complete_log: false, unlogged: &[], is_renewed };
+        let saved_as = SavedAs {
+            logical_time: 0,
+            is_complete: true,
+            has_complete_log: false,
+            is_of_earlier_release: false,
+            unlogged: &[],
+            is_renewed,
+        };
         for chunk in chunks {
             assert_eq!(node.replicator().load_recovered_chunk(FIRST, saved_as, chunk), Omissions::None);
 

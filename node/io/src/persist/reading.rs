@@ -13,6 +13,7 @@ use dcache_core::replication::SavedAs;
 use dcache_core::replication::saving::Omissions;
 use dcache_core::replication::write_log::Renewals;
 use dcache_protocol::PartitionId;
+use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::text::counted;
 use parking_lot::Mutex;
 use std::cell::LazyCell;
@@ -215,7 +216,15 @@ impl Store {
             if omissions != Omissions::NoMemory {
                 let logical_time = head.logical_time;
                 let unlogged = head.log.as_ref().map_or(&[][..], |link| &link.unlogged);
-                let saved_as = SavedAs { logical_time, is_complete, has_complete_log, unlogged, is_renewed };
+                let is_of_earlier_release = head.level < SAFE_DEFAULTS;
+                let saved_as = SavedAs {
+                    logical_time,
+                    is_complete,
+                    has_complete_log,
+                    is_of_earlier_release,
+                    unlogged,
+                    is_renewed,
+                };
                 omissions = omissions.max(replicator.load_recovered_chunk(partition, saved_as, frame));
             }
         });

@@ -137,6 +137,7 @@ impl Replicator<'_> {
                 logical_time,
                 is_complete: false,
                 has_complete_log: replay.is_complete,
+                is_of_earlier_release: false,
                 unlogged: &[],
                 is_renewed: &is_renewed,
             };
