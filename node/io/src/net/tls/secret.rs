@@ -136,7 +136,7 @@ fn create(path: &Path) -> io::Result<Vec<u8>> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
 
-    tracing::info!("created the cluster secret {}", path.display());
+    tracing::info!("created the secret for forming and joining clusters: {}", path.display());
     Ok(text.into_bytes())
 }
 
