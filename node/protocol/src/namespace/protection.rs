@@ -213,6 +213,12 @@ impl<'a> NamespaceChange<'a> {
         let old = persist_of(self.before, from);
         let new = persist_of(self.after, to);
 
+        // Only replicated keys are written to disk while a node runs.
+        let stops_writing = old.survives_crash() && from.replicas != Some(0) && to.replicas == Some(0);
+        if stops_writing && !self.names(to, Inheritable::Persist) {
+            return Some(format!("{old} -> none after a crash, because the keys are not replicated"));
+        }
+
         (exposure(new) > exposure(old) && !self.names(to, Inheritable::Persist)).then(|| format!("{old} -> {new}"))
     }
 
@@ -242,11 +248,9 @@ impl<'a> NamespaceChange<'a> {
         self.sets(source, |other| !other.inherits(setting) && setting.is_same(other, source))
     }
 
-    /// Returns whether the change gives `spec` a property, or gives a namespace with that property other keys.
+    /// Returns whether the change gives `spec` a property that it did not have.
     fn sets(self, spec: &NamespaceSpec, has_property: impl Fn(&NamespaceSpec) -> bool) -> bool {
-        let had_it = |old: &NamespaceSpec| has_property(old) && old.matches == spec.matches;
-
-        has_property(spec) && !self.before.get(&spec.name).is_some_and(had_it)
+        has_property(spec) && !self.before.get(&spec.name).is_some_and(has_property)
     }
 }
 
@@ -320,6 +324,22 @@ mod tests {
 
         let moved = NamespaceSpec { matches: Some(Match::Prefix("task:".into())), ..jobs()["jobs"].clone() };
         assert_eq!(losses_of(json!(moved))[..4], released);
+    }
+
+    #[test]
+    fn new_prefix_of_weaker_namespace_names_no_loss() {
+        let cache = |prefix: &str| json!([{"name": "c", "match": {"prefix": prefix}, "eviction": "lru"}]);
+        let before = changed(&jobs(), cache("page:"));
+        let after = changed(&before, cache("job:x:"));
+
+        let losses = NamespaceChange { before: &before, after: &after }.unnamed_losses();
+        assert!(losses.iter().any(|loss| loss.from == "jobs" && loss.protection == Protection::Eviction), "{losses:?}");
+    }
+
+    #[test]
+    fn unreplicated_keys_lose_the_inherited_log() {
+        let nested = json!({"name": "n", "match": {"prefix": "job:x:"}, "consistency": "eventual", "replicas": 0});
+        assert_eq!(losses_of(nested), ["jobs>n persist"]);
     }
 
     #[test]
