@@ -570,9 +570,18 @@ impl<'a> Item<'a> {
                 Some(reply) => reply,
                 None => {
                     let expires_at_ms = self.context.expiry_of_write(self.namespace, expires_at_ms);
-                    let expires_at_ms = self.context.expiry_of_fill(&mut guard, self.key, expires_at_ms);
-                    self.put(&mut guard, data, self.fresh(flags, data), expires_at_ms, "set")?;
-                    "STORED\r\n"
+                    let checked_ms = match verb {
+                        b"add" => self.context.expiry_of_claim(&mut guard, self.key, expires_at_ms),
+                        _ => Some(self.context.expiry_of_fill(&mut guard, self.key, expires_at_ms)),
+                    };
+
+                    match checked_ms {
+                        Some(expires_at_ms) => {
+                            self.put(&mut guard, data, self.fresh(flags, data), expires_at_ms, "set")?;
+                            "STORED\r\n"
+                        }
+                        None => "NOT_STORED\r\n",
+                    }
                 }
             },
         };

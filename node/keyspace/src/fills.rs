@@ -39,6 +39,21 @@ impl Context<'_> {
         }
     }
 
+    /// Like `expiry_of_fill`, for a write that requires the key to be absent. Clients take the success of such a write
+    /// for ownership of the key, so one that is known to be stale gets `None` and must report that it stored nothing.
+    #[inline]
+    pub fn expiry_of_claim(
+        &self,
+        guard: &mut Guard<'_>,
+        key: &[u8],
+        expires_at_ms: Option<u64>,
+    ) -> Option<Option<u64>> {
+        let checked_ms = self.expiry_of_fill(guard, key, expires_at_ms);
+        let is_stale = checked_ms != expires_at_ms && checked_ms.is_some_and(|at_ms| at_ms <= self.now_ms);
+
+        (!is_stale).then_some(checked_ms)
+    }
+
     #[inline(never)]
     fn expiry_of_checked_fill(&self, guard: &mut Guard<'_>, key: &[u8], expires_at_ms: Option<u64>) -> Option<u64> {
         let fill = self.fill(key);

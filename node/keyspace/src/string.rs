@@ -172,10 +172,17 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
             (Expiry::Keep, Some(kept_ms)) => kept_ms,
             _ => context.expiry_of_write(namespace, requested_ms),
         };
-        let expires_at_ms = match options.lease {
-            Some(_) => context.expiry_of_leased(&mut guard, key, expires_at_ms),
-            None => context.expiry_of_fill(&mut guard, key, expires_at_ms),
+        let is_claim = matches!(options.condition, Condition::Absent) && !options.returns_old;
+        let checked_ms = match options.lease {
+            Some(_) => Some(context.expiry_of_leased(&mut guard, key, expires_at_ms)),
+            None if is_claim => context.expiry_of_claim(&mut guard, key, expires_at_ms),
+            None => Some(context.expiry_of_fill(&mut guard, key, expires_at_ms)),
         };
+        let Some(expires_at_ms) = checked_ms else {
+            context.reply.null();
+            return Ok(());
+        };
+
         put(context, &mut guard, key, value, expires_at_ms, namespace, "set")?;
         if !matches!(options.expiry, Expiry::None | Expiry::Keep) {
             context.notify(EventClass::GENERIC, "expire", key);
@@ -226,12 +233,13 @@ pub fn setnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut guard = context.reserve_and_lock(key, namespace, value.len())?;
 
     let is_absent = guard.peek(context.database, key, context.now_ms).is_none();
-    if is_absent {
-        let expires_at_ms = context.expiry_of_write(namespace, None);
-        put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;
+    let expires_at_ms = context.expiry_of_write(namespace, None);
+    let claim = is_absent.then(|| context.expiry_of_claim(&mut guard, key, expires_at_ms)).flatten();
+    if let Some(expires_at_ms) = claim {
+        put(context, &mut guard, key, value, expires_at_ms, namespace, "set")?;
     }
 
-    context.reply.integer(i64::from(is_absent));
+    context.reply.integer(i64::from(claim.is_some()));
     Ok(())
 }
 

@@ -186,12 +186,11 @@ impl<'a> Item<'a> {
             (b'A' | b'P', None) if options.vivify.is_none() => "NS",
             _ => "HD",
         };
+        // If nothing is stored, the reply reports a CAS ID of 0.
+        let unstored = FoundItem::stored(Cow::Borrowed(data), None, ItemMeta { flags: 0, id: 0, state: 0 });
         if code != "HD" {
             drop(guard);
-            // Nothing was stored, so report a CAS ID of 0.
-            let note = ItemMeta { flags: 0, id: 0, state: 0 };
-            let value = Cow::Borrowed(data);
-            self.show(&options, &FoundItem::stored(value, None, note), code, "");
+            self.show(&options, &unstored, code, "");
             return Ok(());
         }
 
@@ -202,6 +201,15 @@ impl<'a> Item<'a> {
             (b'A' | b'P', None) => {
                 let expires_at_ms = options.vivify.and_then(|seconds| self.moment(seconds));
                 let expires_at_ms = self.context.expiry_of_write(self.namespace, expires_at_ms);
+                (Cow::Borrowed(data), options.flags, expires_at_ms)
+            }
+            (b'E', _) => {
+                let expires_at_ms = self.context.expiry_of_write(self.namespace, expires_at_ms);
+                let Some(expires_at_ms) = self.context.expiry_of_claim(&mut guard, self.key, expires_at_ms) else {
+                    drop(guard);
+                    self.show(&options, &unstored, "NS", "");
+                    return Ok(());
+                };
                 (Cow::Borrowed(data), options.flags, expires_at_ms)
             }
             // A stale write does not extend the item's TTL.

@@ -47,14 +47,22 @@ fn fill_guard_covers_every_string_write() {
     let cluster = cluster(Some(30_000), None);
     let script = "EVAL \"return redis.call('set', KEYS[1], 'v')\" 1 k";
     let transaction = "MULTI\r\nSET k v\r\nEXEC";
-    let writes =
-        ["SET k v", "SET k v NX", "SETEX k 9 v", "SETNX k v", "MSET k v a b c d", "MSETNX k v", script, transaction];
+    let writes = [
+        ("SET k v", "+OK|"),
+        ("SET k v NX", "$-1|"),
+        ("SETEX k 9 v", "+OK|"),
+        ("SETNX k v", ":0|"),
+        ("MSET k v a b c d", "+OK|"),
+        ("MSETNX k v", ":1|"),
+        (script, "+OK|"),
+        (transaction, "+OK|+QUEUED|*1|+OK|"),
+    ];
     for node in 0..3 {
         let mut client = cluster.client(node, ListenerKind::Gateway);
-        for write in writes {
+        for (write, reply) in writes {
             client.request("MGET k x y z");
             client.request("UNLINK k");
-            assert!(!client.request(write).contains('-'), "{write}");
+            assert_eq!(client.request(write), reply, "{write}");
             assert_eq!(client.request("EXISTS k"), ":0|", "{write} at {node}");
         }
         let mut memcached = cluster.client(node, ListenerKind::Memcached);

@@ -36,7 +36,7 @@ fn ttl_after_race(cluster: &Cluster, key: &str, write: &str) -> String {
 fn late_fill_is_discarded_however_it_is_tagged() {
     let writes = [
         "SET $ old TAGS 2 other t",
-        "SET $ old NX EX 99 TAGS 1 t",
+        "SET $ old EX 99 TAGS 1 t",
         "MULTI\r\nSET $ old TAGS 1 t\r\nEXEC",
         "EVAL \"redis.call('set', KEYS[1], 'old', 'tags', 1, 't') return 1\" 1 $",
         "SET $ old\r\nTAG ADD $ t",
@@ -61,6 +61,38 @@ fn late_fill_under_tag_rule_is_discarded() {
     assert_eq!(memcached.memcached("get named:3|"), "END|");
     cluster.client(1, ListenerKind::Gateway).request("INVALIDATE TAG t");
     assert_eq!(memcached.memcached("set named:3 5 0 1|v|get named:3|"), "STORED|END|");
+}
+
+#[test]
+fn late_claim_reports_that_it_stored_nothing() {
+    let claims = [
+        ("SET named:1 v NX EX 99", "$-1|", "+OK|"),
+        ("SET named:1 v NX TAGS 1 t", "$-1|", "+OK|"),
+        ("SETNX named:1 v", ":0|", ":1|"),
+    ];
+    for (claim, refused, granted) in claims {
+        let cluster = cluster(|_| {});
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        client.request("GET named:1\r\nINVALIDATE TAG t");
+
+        assert_eq!(client.request(claim), refused, "{claim}");
+        assert_eq!(client.request("EXISTS named:1"), ":0|", "{claim}");
+        assert_eq!(client.request(claim), granted, "{claim}");
+        assert_eq!(client.request(claim), refused, "{claim}");
+    }
+
+    for (claim, refused, granted) in
+        [("add named:1 0 0 1|v|", "NOT_STORED|", "STORED|"), ("ms named:1 1 ME|v|", "NS|", "HD|")]
+    {
+        let cluster = cluster(|_| {});
+        let mut memcached = cluster.client(0, ListenerKind::Memcached);
+        assert_eq!(memcached.memcached("get named:1|"), "END|");
+        cluster.client(1, ListenerKind::Gateway).request("INVALIDATE TAG t");
+
+        assert_eq!(memcached.memcached(claim), refused, "{claim}");
+        assert_eq!(memcached.memcached(claim), granted, "{claim}");
+        assert_eq!(memcached.memcached(claim), refused, "{claim}");
+    }
 }
 
 #[test]
