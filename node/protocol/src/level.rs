@@ -142,7 +142,7 @@ pub const WRITE_LOG: u16 = 10;
 /// The first level at which the metadata records sources.
 pub const SOURCES: u16 = 10;
 
-/// The first level at which namespaces inherit settings, data is told apart from cached values, and clusters secure
+/// The first level at which namespaces inherit settings, data is distinct from cached values, and clusters secure
 /// themselves.
 pub const SAFE_DEFAULTS: u16 = 11;
 

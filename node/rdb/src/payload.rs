@@ -32,7 +32,7 @@ pub fn of_value(written: EncodedValue) -> Vec<u8> {
 const WIDE_LENGTH: u8 = 0x81;
 
 /// Marks a string by encoding its length in 64 bits. Redis reads that form, but needs it for no string. dcache marks the
-/// strings whose class of eviction cannot be told from their content. Other types are returned unchanged.
+/// strings whose class of eviction cannot be inferred from their content. Other types are returned unchanged.
 pub fn marked(mut written: EncodedValue) -> EncodedValue {
     if written.number != types::STRING {
         return written;
