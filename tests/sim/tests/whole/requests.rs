@@ -28,7 +28,7 @@ type Reply = Result<Vec<u8>, ForwardError>;
 
 /// A request that has no reply yet.
 enum Pending {
-    Forwarded(Fanout),
+    Forwarded(Box<Fanout>),
     Blocked(Blocked),
 }
 
@@ -86,9 +86,8 @@ impl Process {
                 Step::Waiting => woken.wait().await,
                 Step::OutputFull => full_buffers.push((std::mem::take(&mut out), std::mem::take(&mut commit_waits))),
                 Step::Forward(fanout) => {
-                    commit_waits.extend(
-                        self.complete(world, Pending::Forwarded(*fanout), woken, &mut on_wake, &mut out).await?,
-                    );
+                    commit_waits
+                        .extend(self.complete(world, Pending::Forwarded(fanout), woken, &mut on_wake, &mut out).await?);
                 }
                 Step::Wait(blocked) => {
                     commit_waits
@@ -161,9 +160,9 @@ impl Process {
     ) -> Option<Vec<CommitWait>> {
         loop {
             pending = match pending {
-                Pending::Forwarded(fanout) => match self.finish_forwarded(world, fanout, out).await {
+                Pending::Forwarded(fanout) => match self.finish_forwarded(world, *fanout, out).await {
                     FanoutOutcome::Done(commit_waits, _) => return Some(commit_waits),
-                    FanoutOutcome::Again(again) => Pending::Forwarded(again),
+                    FanoutOutcome::Again(again) => Pending::Forwarded(Box::new(again)),
                     FanoutOutcome::Wait(blocked) => Pending::Blocked(blocked),
                     FanoutOutcome::HangUp => return None,
                 },
@@ -175,7 +174,7 @@ impl Process {
                     }
                     Waited::Forward(fanout) => {
                         on_wake();
-                        Pending::Forwarded(fanout)
+                        Pending::Forwarded(Box::new(fanout))
                     }
                     Waited::Pending(blocked) => {
                         let left = blocked.deadline().map(|at| at.saturating_sub(self.with(|_| net::monotonic())));
