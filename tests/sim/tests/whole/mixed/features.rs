@@ -111,6 +111,8 @@ features! {
     WriteLog: 500,
     /// A crash is also a power failure, if there is a write log.
     PowerFailures: 500,
+    /// The last node that an incident has stopped returns minutes late, after every time limit of a recovery.
+    LongOutages: 100,
 }
 
 impl Feature {

@@ -7,12 +7,16 @@ use crate::world::World;
 use crate::{operator, persistence};
 use dcache_protocol::operation::{OperationKind, PlanRequest};
 use futures_util::future::join_all;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
 
 /// The duration of a network fault that the cluster must work around instead of waiting for its end.
 pub const LASTING: Duration = Duration::from_secs(22);
+
+/// The additional downtime with [`Feature::LongOutages`].
+const LONG_OUTAGE_SECONDS: Range<u64> = 130..300;
 
 /// The count at which splits stop, because each partition slows the simulation down.
 const PARTITIONS_MAX: u16 = 32;
@@ -208,8 +212,15 @@ async fn cut(world: &World, is_cut: impl Fn(usize, usize) -> bool, lasts: Durati
 }
 
 async fn start_after(world: &Rc<World>, nodes: &[usize], downtime: Duration) {
+    let is_long = world.setting.mixed.is_some_and(|features| features.has(Feature::LongOutages));
+
     sleep(downtime).await;
     for node in nodes {
+        if is_long && Some(node) == nodes.last() {
+            world.count_success(Feature::LongOutages.counter());
+            sleep(Duration::from_secs(world.random(LONG_OUTAGE_SECONDS))).await;
+        }
+
         // A concurrent join may have started it.
         if world.process(*node).is_none() {
             world.start(*node).await;
