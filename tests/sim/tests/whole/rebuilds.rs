@@ -243,7 +243,8 @@ async fn write(world: &Rc<World>, prefix: &str) -> Vec<Written> {
         let key = format!("{prefix}{}", world.next_value());
         let value = "v".repeat(world.random(1..longest) as usize);
 
-        if request(world, &["SET", &key, &value]).await == "+OK\r\n" {
+        // Every way of protecting the strong keys covers an appended string.
+        if request(world, &["APPEND", &key, &value]).await == format!(":{}\r\n", value.len()) {
             acknowledged.push(Written { generation: world.generation_of(&key), term: world.term_of(&key), key });
         }
     }

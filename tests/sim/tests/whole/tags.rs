@@ -51,7 +51,7 @@ impl Invalidated {
 pub async fn run(world: Rc<World>, number: usize) {
     let mut connection: Option<Connection> = None;
     while now() < CALM_FROM {
-        sleep(MS * world.random(1..40) as u32).await;
+        sleep(MS * world.random(1..20) as u32).await;
         let Some(connected) = &mut connection else {
             let some = world.random(0..world.nodes().len() as u64) as usize;
             connection = world.process(some).map(Connection::open);
