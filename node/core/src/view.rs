@@ -15,8 +15,13 @@
 
 mod failovers;
 mod log_changes;
+mod namespace_ids;
+mod published;
 pub(crate) mod topology;
 mod zones;
+
+pub(crate) use namespace_ids::NamespaceIds;
+pub(crate) use published::{CachedView, Published};
 
 use crate::access::permissions::UserPermissions;
 use crate::sub_request::{Broadcast, ReplyPolicy};
@@ -26,7 +31,7 @@ use dcache_engine::NamespaceId;
 use dcache_keyspace::Slots;
 use dcache_keyspace::namespaces::Namespaces;
 use dcache_protocol::level::FORWARDED_NO_TOUCH;
-use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins, Relocated};
+use dcache_protocol::namespace::{DATABASES, PINNED, Pins, Relocated};
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{
@@ -34,10 +39,9 @@ use dcache_protocol::{
 };
 use failovers::Failovers;
 use log_changes::may_hide_unlogged_keys;
-use parking_lot::{MappedMutexGuard, Mutex, MutexGuard, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Acquire, Ordering::Release};
+use std::sync::atomic::{AtomicBool, Ordering::Acquire, Ordering::Release};
 use std::time::Duration;
 use topology::Topology;
 
@@ -576,77 +580,6 @@ impl Slots for View {
     }
 }
 
-/// The latest view, plus a cached reference for each worker, so that loading the view never writes to a shared cache
-/// line.
-#[derive(Debug)]
-pub(crate) struct Published {
-    newest: RwLock<Arc<View>>,
-    /// Number of times the view has been replaced. Written after `newest`.
-    number: AtomicU64,
-    workers: Box<[WorkerView]>,
-}
-
-/// One worker's cached view. LOCK: the worker holds it for one batch of requests and must not lock it again during that
-/// batch.
-#[derive(Debug)]
-#[repr(align(128))]
-struct WorkerView(Mutex<CachedView>);
-
-/// A view, and the number of replacements that it includes at the least.
-#[derive(Debug)]
-pub(crate) struct CachedView {
-    number: u64,
-    pub view: Arc<View>,
-}
-
-impl Published {
-    pub fn new(view: View, workers: usize) -> Published {
-        let view = Arc::new(view);
-        let held = || WorkerView(Mutex::new(CachedView { number: 0, view: Arc::clone(&view) }));
-        Published {
-            workers: (0..workers.max(1)).map(|_| held()).collect(),
-            newest: RwLock::new(view),
-            number: AtomicU64::new(0),
-        }
-    }
-
-    pub fn replace(&self, view: Arc<View>) {
-        *self.newest.write() = view;
-        self.number.fetch_add(1, Release);
-    }
-
-    pub fn newest(&self) -> Arc<View> {
-        Arc::clone(&self.newest.read())
-    }
-
-    /// Locks the worker's cached view, refreshing it if necessary. An out-of-range `worker` maps to the last worker.
-    pub fn of_worker(&self, worker: usize) -> MappedMutexGuard<'_, Arc<View>> {
-        let mut held = self.workers[worker.min(self.workers.len() - 1)].0.lock();
-        self.refresh(&mut held);
-        MutexGuard::map(held, |held| &mut held.view)
-    }
-
-    /// Waits until every worker has ended the batch that it may have started with an earlier view.
-    pub fn await_workers(&self) {
-        for worker in 0..self.workers.len() {
-            drop(self.of_worker(worker));
-        }
-    }
-
-    /// Returns a reference that one thread can keep, and pass to [`Published::refresh`] before each use.
-    pub fn cached(&self) -> CachedView {
-        let number = self.number.load(Acquire);
-        CachedView { number, view: self.newest() }
-    }
-
-    #[inline]
-    pub fn refresh(&self, cached: &mut CachedView) {
-        if cached.number != self.number.load(Acquire) {
-            *cached = self.cached();
-        }
-    }
-}
-
 /// Returns whether `node` may have gained or lost a partition between two versions of the metadata.
 fn may_have_changed(node: NodeId, before: &Metadata, after: &Metadata) -> bool {
     if before.partitions != after.partitions {
@@ -722,62 +655,12 @@ fn tags(ids: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, u16> {
     tags
 }
 
-/// Assigns namespace ids for this node's engine. The default namespace always has id 0. The id of a deleted namespace
-/// becomes free only when no entry can still carry it.
-#[derive(Debug)]
-pub(crate) struct NamespaceIds {
-    used: BTreeMap<String, NamespaceId>,
-    /// Ids of deleted namespaces that entries may still carry.
-    leaving: BTreeSet<u8>,
-}
-
-impl NamespaceIds {
-    pub fn new() -> NamespaceIds {
-        NamespaceIds {
-            used: BTreeMap::from([(namespace::DEFAULT.to_string(), NamespaceId(0))]),
-            leaving: BTreeSet::new(),
-        }
-    }
-
-    /// Assigns ids to exactly the given names and returns the mapping. Existing names keep their ids.
-    pub fn assign<'a>(&mut self, names: impl Iterator<Item = &'a String>) -> &BTreeMap<String, NamespaceId> {
-        let names: BTreeSet<&String> = names.collect();
-        let gone: Vec<String> =
-            self.used.keys().filter(|name| *name != namespace::DEFAULT && !names.contains(name)).cloned().collect();
-        for name in gone {
-            let id = self.used.remove(&name).expect("the name was just read from this map");
-            self.leaving.insert(id.0);
-        }
-        for name in names {
-            if !self.used.contains_key(name)
-                && let Some(id) = self.free_id()
-            {
-                self.leaving.remove(&id);
-                self.used.insert(name.clone(), NamespaceId(id));
-            }
-        }
-        &self.used
-    }
-
-    /// Frees the ids of deleted namespaces. No entry may still carry one.
-    pub fn settle(&mut self) {
-        self.leaving.clear();
-    }
-
-    /// Returns an id that no entry can carry. If there is none, reuses the id of a deleted namespace, whose remaining
-    /// entries are about to be reclassified.
-    fn free_id(&self) -> Option<u8> {
-        let used: BTreeSet<u8> = self.used.values().map(|id| id.0).collect();
-        let unused = || (1..=u8::MAX).filter(|id| !used.contains(id));
-        unused().find(|id| !self.leaving.contains(id)).or_else(|| unused().next())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::tests::fixture;
     use dcache_protocol::Match;
+    use dcache_protocol::namespace::NAMESPACES_MAX;
     use proptest::prelude::*;
 
     fn spec(name: &str, matches: Match) -> NamespaceSpec {
@@ -854,13 +737,11 @@ mod tests {
     #[test]
     fn maximum_number_of_namespaces_all_get_ids() {
         let mut ids = NamespaceIds::new();
-        let many: Vec<String> = std::iter::once("default".to_string())
-            .chain((1..namespace::NAMESPACES_MAX).map(|n| format!("n{n}")))
-            .collect();
+        let many: Vec<String> =
+            std::iter::once("default".to_string()).chain((1..NAMESPACES_MAX).map(|n| format!("n{n}"))).collect();
         assert_eq!(ids.assign(many.iter()).len(), 256);
-        let others: Vec<String> = std::iter::once("default".to_string())
-            .chain((1..namespace::NAMESPACES_MAX).map(|n| format!("m{n}")))
-            .collect();
+        let others: Vec<String> =
+            std::iter::once("default".to_string()).chain((1..NAMESPACES_MAX).map(|n| format!("m{n}"))).collect();
         let assigned = ids.assign(others.iter());
         assert_eq!(assigned.values().map(|id| id.0).collect::<BTreeSet<u8>>().len(), 256);
     }
