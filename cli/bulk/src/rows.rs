@@ -111,7 +111,14 @@ impl Row {
             return Err(format!("a {} must not be empty", kind.name()));
         }
 
-        let key = KeyRecord { database: self.database.into(), name, expires_at_ms, used: None, kind: Ok(kind) };
+        let key = KeyRecord {
+            database: self.database.into(),
+            name,
+            expires_at_ms,
+            used: None,
+            kind: Ok(kind),
+            is_marked: false,
+        };
         let elements = elements.into_iter().map(Record::Element);
         Ok([Record::Key(key)].into_iter().chain(elements).chain([Record::KeyEnd { lost: None }]).collect())
     }

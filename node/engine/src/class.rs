@@ -19,7 +19,7 @@ impl Class {
     /// Returns the class of a string whose history is unknown. Only text counts as cached, because a number may be a
     /// counter, and binary content may be a bitmap.
     ///
-    /// `DUMP` payloads record their class relative to this result, so it must be the same in every release.
+    /// `DUMP` payloads and RDB files record their class relative to this result, so it must be the same in every release.
     pub fn guess(value: &[u8]) -> Class {
         let head = &value[..value.len().min(EXAMINED_BYTES)];
         let is_number = head.iter().all(|byte| byte.is_ascii_digit() || b"-.".contains(byte));
@@ -34,12 +34,14 @@ impl Class {
         if is_text && is_utf8 && (head.is_empty() || !is_number) { Class::Cached } else { Class::Data }
     }
 
-    /// Returns the other class.
-    pub fn opposite(self) -> Class {
-        match self {
-            Class::Cached => Class::Data,
-            Class::Data => Class::Cached,
-        }
+    /// Returns whether a string of this class must be marked in a payload or an RDB file, because the guess is wrong.
+    pub fn needs_mark(self, value: &[u8]) -> bool {
+        Class::guess(value) != self
+    }
+
+    /// Returns the class of a string from a payload or an RDB file.
+    pub fn of_loaded(value: &[u8], is_marked: bool) -> Class {
+        if Class::Cached.needs_mark(value) == is_marked { Class::Cached } else { Class::Data }
     }
 }
 

@@ -84,7 +84,7 @@ pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
 
 /// Returns whether an entry is a string that only a marked payload restores with its class.
 pub fn needs_mark(entry: &EntryRef<'_>) -> bool {
-    entry.value().as_string().is_some_and(|text| Class::guess(text) != entry.class())
+    entry.value().as_string().is_some_and(|text| entry.class().needs_mark(text))
 }
 
 /// Decodes a payload body into a value. Returns `None` if it is invalid, and `Some(None)` if all its fields have
@@ -229,9 +229,9 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
             // If the tags have been invalidated since, the value is stored as invalid, just like its source.
             tags.give(context, &mut guard, key);
 
-            let guess = Class::guess(&text);
-            guard.classify(if is_marked(body) { guess.opposite() } else { guess });
+            guard.classify(Class::of_loaded(&text, is_marked(body)));
             context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
+            context.check_derived_value(&mut guard, key)?;
             context.notify(EventClass::GENERIC, "restore", key);
         }
         Some(value) => {

@@ -11,6 +11,9 @@ use std::borrow::Cow;
 /// Maximum length of a string that is read in one piece. Equal to the maximum size of a value.
 pub const TEXT_BYTES_MAX: u64 = 512 << 20;
 
+/// The first byte of a length that takes 64 bits.
+pub const WIDE_LENGTH: u8 = 0x81;
+
 /// A cursor over the input that has not been parsed yet.
 #[derive(Clone, Copy, Debug)]
 pub struct UnreadBytes<'a>(pub &'a [u8]);
@@ -53,7 +56,7 @@ impl<'a> UnreadBytes<'a> {
             0 => LengthPrefix::Length(u64::from(first)),
             1 => LengthPrefix::Length(u64::from(first & 63) << 8 | u64::from(self.byte()?)),
             2 if first == 0x80 => LengthPrefix::Length(u64::from(u32::from_be_bytes(self.array()?))),
-            2 if first == 0x81 => LengthPrefix::Length(u64::from_be_bytes(self.array()?)),
+            2 if first == WIDE_LENGTH => LengthPrefix::Length(u64::from_be_bytes(self.array()?)),
             3 => LengthPrefix::Form(first & 63),
             _ => return Err(Interruption::Bad("unknown length encoding")),
         })
@@ -76,6 +79,11 @@ impl<'a> UnreadBytes<'a> {
             LengthPrefix::Length(length) => Some(length),
             LengthPrefix::Form(_) => None,
         })
+    }
+
+    /// Peeks at whether the next string is [`marked`](crate::payload::marked).
+    pub fn is_marked(mut self) -> Parsed<bool> {
+        Ok(self.byte()? == WIDE_LENGTH)
     }
 
     /// Skips a string that is neither an integer nor compressed.
@@ -179,12 +187,14 @@ pub fn put_length(length: u64, out: &mut Vec<u8>) {
                 out.push(0x80);
                 out.extend_from_slice(&length.to_be_bytes());
             }
-            Err(_) => {
-                out.push(0x81);
-                out.extend_from_slice(&length.to_be_bytes());
-            }
+            Err(_) => out.extend(wide_length(length)),
         },
     }
+}
+
+/// Returns the 64-bit encoding of a length.
+pub fn wide_length(length: u64) -> impl Iterator<Item = u8> {
+    [WIDE_LENGTH].into_iter().chain(length.to_be_bytes())
 }
 
 pub fn put_text(text: &[u8], out: &mut Vec<u8>) {

@@ -56,6 +56,8 @@ pub struct KeyRecord {
     pub used: Option<LastUse>,
     /// The value's type, or a description of it if dcache does not support it.
     pub kind: Result<RdbKind, &'static str>,
+    /// Whether the value is a [`marked`](crate::payload::marked) string.
+    pub is_marked: bool,
 }
 
 /// A key's access information.
@@ -332,13 +334,14 @@ impl FileReader {
         let value = ValueReader::new(number, self.version, PART_BYTES).map_err(Interruption::Bad)?;
         let name = rest.text()?;
         let kind = value.kind.ok_or(value.foreign_name());
+        let is_marked = kind == Ok(RdbKind::String) && rest.is_marked()?;
 
         self.key_at = self.at;
         self.state = ReaderState::Value(Box::new(value));
 
         let expires_at_ms = self.expires_at_ms.take();
         let used = self.used.take();
-        Ok(Record::Key(KeyRecord { database: self.database, name, expires_at_ms, used, kind }))
+        Ok(Record::Key(KeyRecord { database: self.database, name, expires_at_ms, used, kind, is_marked }))
     }
 
     fn template(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<()> {

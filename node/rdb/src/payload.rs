@@ -4,7 +4,7 @@ mod borrowed;
 
 pub use borrowed::{ElementRef, visit_elements};
 
-use super::bytes::{UnreadBytes, put_text};
+use super::bytes::{UnreadBytes, WIDE_LENGTH, put_text, wide_length};
 use super::value::{Element, ReadStep, Templates, ValueReader};
 use super::write::EncodedValue;
 use super::{Interruption, Parsed, RdbKind, RdbVersion, checksum, codes, types, whole};
@@ -28,9 +28,6 @@ pub fn of_value(written: EncodedValue) -> Vec<u8> {
     value
 }
 
-/// The first byte of a length that takes 64 bits.
-const WIDE_LENGTH: u8 = 0x81;
-
 /// Marks a string by encoding its length in 64 bits. Redis reads that form, but needs it for no string. dcache marks the
 /// strings whose class of eviction cannot be inferred from their content. Other types are returned unchanged.
 pub fn marked(mut written: EncodedValue) -> EncodedValue {
@@ -44,7 +41,7 @@ pub fn marked(mut written: EncodedValue) -> EncodedValue {
         _ => 5,
     };
     let length = (written.value.len() - prefix_bytes) as u64;
-    written.value.splice(..prefix_bytes, [WIDE_LENGTH].into_iter().chain(length.to_be_bytes()));
+    written.value.splice(..prefix_bytes, wide_length(length));
     written
 }
 

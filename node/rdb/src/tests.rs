@@ -139,7 +139,7 @@ proptest! {
             let expires_at_ms = expiry.map(u64::from);
             writer.key(database, &name, expires_at_ms, &written(kind, RdbVersion::REDIS_7_4, &elements));
             bytes.extend(writer.take());
-            expected.push(Record::Key(KeyRecord { database, name, expires_at_ms, used: None, kind: Ok(kind) }));
+            expected.push(Record::Key(KeyRecord { database, name, expires_at_ms, used: None, kind: Ok(kind), is_marked: false }));
             expected.extend(elements.into_iter().map(Record::Element));
             expected.push(Record::KeyEnd { lost: None });
         }
@@ -266,7 +266,14 @@ fn auxiliary_records_are_skipped() {
     file.extend(b"\xf9\x08\x07\x01m\x09\x04\0\0\0\0\0\0\0\0\x01\x05\x00");
     file.extend(b"\xff\0\0\0\0\0\0\0\0");
     let key = |name: &[u8], expires_at_ms, used, kind| {
-        Record::Key(KeyRecord { database: 0, name: name.to_vec(), expires_at_ms, used: Some(used), kind })
+        Record::Key(KeyRecord {
+            database: 0,
+            name: name.to_vec(),
+            expires_at_ms,
+            used: Some(used),
+            kind,
+            is_marked: false,
+        })
     };
     let end = Record::KeyEnd { lost: None };
     let expected = [

@@ -70,6 +70,26 @@ fn data_survives_pressure_before_and_after_failover() {
 }
 
 #[test]
+fn imported_data_survives_pressure() {
+    let home = Home::busy();
+    let node = Node::start(&home, "n1", &["--memory", "16MiB"]);
+    let mut client = RespClient::connect(&node.gateway);
+    let mut keys = write_data(&mut client);
+
+    let rdb = home.path().join("keys.rdb");
+    node.ok(&home, &["export", "--rdb", rdb.to_str().unwrap()]);
+    assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+    node.ok(&home, &["import", rdb.to_str().unwrap()]);
+
+    let aof = home.file("keys.aof", request(&["APPEND", "replayed", "text"]));
+    node.ok(&home, &["import", aof.to_str().unwrap()]);
+    keys.push("replayed".into());
+
+    flood(&mut client, "page", 40);
+    assert_all_exist(&mut client, &keys);
+}
+
+#[test]
 fn large_transaction_displaces_no_data() {
     let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", "32MiB"]);

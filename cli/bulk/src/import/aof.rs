@@ -277,7 +277,7 @@ impl<'a> Replay<'a> {
         let mut is_readable = true;
         server.node.for_each_key(&mut |key| {
             let length = match &key.value {
-                WholeValue::Text(text) => text.len(),
+                WholeValue::Text { text, .. } => text.len(),
                 WholeValue::Encoded { bytes, .. } => bytes.len(),
             };
 
@@ -307,10 +307,11 @@ impl Output<'_> {
     /// Adds a key one element at a time. Returns `None` if its value is invalid.
     fn take_decoded(&mut self, key: WholeKey<'_>, now_ms: u64) -> Option<()> {
         let WholeKey { database, name, expires_at_ms, used, kind, value } = key;
-        let record = KeyRecord { database, name: name.into_owned(), expires_at_ms, used, kind: Ok(kind) };
+        let is_marked = value.is_marked();
+        let record = KeyRecord { database, name: name.into_owned(), expires_at_ms, used, kind: Ok(kind), is_marked };
         self.requests.take_inner(Record::Key(record));
 
-        if let WholeValue::Text(text) = &value {
+        if let WholeValue::Text { text, .. } = &value {
             for chunk in text.chunks(READ_BYTES) {
                 self.take_element(Element::Text(chunk.to_vec()));
             }

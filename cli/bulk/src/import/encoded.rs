@@ -83,9 +83,9 @@ impl EncodedPipeline {
         number(key.expires_at_ms.unwrap_or(0), &mut self.expiry);
 
         // `SET` costs half as much as `RESTORE`, but cannot restore the time of the last use, and stores a cached value.
-        if let WholeValue::Text(text) = &key.value
+        if let WholeValue::Text { text, is_marked } = &key.value
             && key.used.is_none()
-            && Class::guess(text) == Class::Cached
+            && Class::of_loaded(text, *is_marked) == Class::Cached
         {
             let args: [&[u8]; 5] = [b"SET", &key.name, text, b"PXAT", &self.expiry];
             let count = if key.expires_at_ms.is_some() { 5 } else { 3 };

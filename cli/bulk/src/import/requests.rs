@@ -144,8 +144,6 @@ pub struct ImportRequests {
     current: Option<Current>,
     /// The tag hashes of the next key, if it has any.
     pub tags: Vec<u32>,
-    /// Whether the payload of the next key is [`marked`].
-    pub needs_mark: bool,
     batch: ImportBatch,
     /// Batches that are ready to be sent.
     pub ready: Vec<ImportBatch>,
@@ -168,7 +166,6 @@ impl ImportRequests {
             selected: None,
             current: None,
             tags: Vec::new(),
-            needs_mark: false,
             batch: ImportBatch::default(),
             ready: Vec::new(),
         }
@@ -402,7 +399,7 @@ impl ImportRequests {
         match current.writer.take() {
             Some(writer) => {
                 let written = writer.finish();
-                let payload = of_value(if self.needs_mark { marked(written) } else { written });
+                let payload = of_value(if current.key.is_marked { marked(written) } else { written });
                 self.push(self.restore(&current.key, payload), Purpose::Whole(value));
             }
             None => {

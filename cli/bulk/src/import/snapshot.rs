@@ -129,11 +129,12 @@ fn send_requests(
         export.take_replies(replies).map_err(broken)?;
         reader.feed(&export.take_bytes());
 
-        while let Some(record) = reader.next_record().map_err(|damage| broken(damage.to_string()))? {
-            if let Record::Key(key) = &record {
+        while let Some(mut record) = reader.next_record().map_err(|damage| broken(damage.to_string()))? {
+            if let Record::Key(key) = &mut record {
                 let database = u16::try_from(key.database).unwrap_or_default();
                 requests.tags = loaded.tags_of(database, &key.name);
-                requests.needs_mark = loaded.needs_mark(database, &key.name);
+                // `DUMP` does not mark a cached integer.
+                key.is_marked = loaded.needs_mark(database, &key.name);
             }
             requests.take_inner(record);
             if !requests.ready.drain(..).all(&mut *send) {

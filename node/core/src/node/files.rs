@@ -80,7 +80,9 @@ pub fn for_each_key(node: &Node, visit: &mut dyn FnMut(WholeKey<'_>) -> bool) {
         cursor = node.engine().scan(cursor, SCAN_STEP, node.unix_ms(), &mut |entry| {
             let encoded;
             let (kind, value) = match entry.value.as_string() {
-                Some(text) => (RdbKind::String, WholeValue::Text(text.into())),
+                Some(text) => {
+                    (RdbKind::String, WholeValue::Text { text: text.into(), is_marked: entry.class.needs_mark(text) })
+                }
                 None => {
                     encoded = dcache_keyspace::dump::encode(entry.value, unix.ahead_ms());
                     let (kind, value) = &encoded;

@@ -16,6 +16,7 @@ use dcache_engine::{Engine, Visit};
 use dcache_protocol::namespace::{DATABASES, DEFAULT, Inheritable, PINNED, source_of};
 use dcache_protocol::{Persist, REDIS_VERSION, SLOTS, VERSION};
 use dcache_rdb::RdbVersion;
+use dcache_rdb::payload::marked;
 use dcache_rdb::write::FileWriter;
 use parking_lot::{Condvar, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,6 +135,8 @@ impl Replication {
 
         // A large value must not hold up the other stripes.
         let (_, value) = dcache_keyspace::dump::encode(entry.value, ahead_ms);
+        let needs_mark = entry.value.as_string().is_some_and(|text| entry.class.needs_mark(text));
+        let value = if needs_mark { marked(value) } else { value };
         let expires_at_ms = entry.expires_at_ms.map(|at| at.saturating_add_signed(ahead_ms));
 
         let mut frozen = self.frozen_keys.dump.lock();

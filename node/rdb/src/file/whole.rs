@@ -3,7 +3,7 @@
 //! Only the lengths in a value are read. The consumer passes the value on to `RESTORE`, which validates the rest.
 
 use super::{FileReader, LastUse, ReaderState};
-use crate::bytes::UnreadBytes;
+use crate::bytes::{UnreadBytes, put_length, wide_length};
 use crate::payload::seal;
 use crate::{Interruption, Parsed, RdbKind, RdbVersion, checksum, codes, types};
 use std::borrow::Cow;
@@ -43,7 +43,12 @@ pub struct WholeKey<'a> {
 #[derive(Debug)]
 pub enum WholeValue<'a> {
     /// A decoded string.
-    Text(Cow<'a, [u8]>),
+    Text {
+        /// The content.
+        text: Cow<'a, [u8]>,
+        /// Whether the string is [`marked`](crate::payload::marked).
+        is_marked: bool,
+    },
     /// A collection in its RDB encoding.
     Encoded {
         /// The type byte.
@@ -56,14 +61,24 @@ pub enum WholeValue<'a> {
 }
 
 impl WholeValue<'_> {
+    /// Returns whether the value is a [`marked`](crate::payload::marked) string.
+    pub fn is_marked(&self) -> bool {
+        matches!(self, WholeValue::Text { is_marked: true, .. })
+    }
+
     /// Replaces the contents of `payload` with the value's `RESTORE` payload.
     pub fn write_payload(&self, payload: &mut Vec<u8>) {
         payload.clear();
 
         match self {
-            WholeValue::Text(text) => {
+            WholeValue::Text { text, is_marked } => {
                 payload.push(types::STRING);
-                crate::bytes::put_text(text, payload);
+                match is_marked {
+                    true => payload.extend(wide_length(text.len() as u64)),
+                    false => put_length(text.len() as u64, payload),
+                }
+
+                payload.extend_from_slice(text);
                 seal(payload, RdbVersion::REDIS_7);
             }
             WholeValue::Encoded { number, bytes, version } => {
@@ -122,7 +137,7 @@ fn read_key<'a>(rest: &mut UnreadBytes<'a>, database: u64, version: RdbVersion) 
     }
 
     let value = match kind {
-        RdbKind::String => WholeValue::Text(start.borrowed_text()?),
+        RdbKind::String => WholeValue::Text { is_marked: start.is_marked()?, text: start.borrowed_text()? },
         _ => WholeValue::Encoded { number, bytes: &start.0[..start.0.len() - rest.0.len()], version },
     };
     Ok(Some(WholeKey { database, name, expires_at_ms, used, kind, value }))

@@ -73,6 +73,7 @@ fn records_of_whole_keys(bytes: &[u8], chunk: usize) -> Vec<Record> {
                     expires_at_ms,
                     used: key.used,
                     kind: Ok(key.kind),
+                    is_marked: key.value.is_marked(),
                 }));
                 found.extend(elements.into_iter().map(Record::Element));
                 found.push(Record::KeyEnd { lost: None });

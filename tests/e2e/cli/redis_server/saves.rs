@@ -65,6 +65,26 @@ fn backup_restores_the_state_at_bgsave() {
 }
 
 #[test]
+fn backup_keeps_the_eviction_class_of_strings() {
+    let home = Home::new();
+    let (server, mut client) = start(&home, &[]);
+    client.request(&["APPEND", "data", "text"]);
+    client.request(&["SET", "cached", "\x01binary"]);
+    assert_eq!(client.request(&["SAVE"]), "+OK\r\n");
+
+    // A payload includes the class.
+    let payloads = |client: &mut RespClient| ["data", "cached"].map(|key| client.request(&["DUMP", key]));
+    let before = payloads(&mut client);
+
+    let other = Home::new();
+    other.file("dump.rdb", std::fs::read(home.path().join("dump.rdb")).unwrap());
+    stop(server);
+
+    let (_server, mut client) = start(&other, &[]);
+    assert_eq!(payloads(&mut client), before);
+}
+
+#[test]
 fn failed_restore_keeps_the_saved_keys() {
     let home = Home::new();
     let (server, mut client) = start(&home, &[]);
