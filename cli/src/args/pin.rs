@@ -9,10 +9,10 @@ pub enum PinVerb {
     /// List the pin rules
     #[command(visible_alias = "ls", alias = "get")]
     List,
-    /// Add a pin rule; refused while keys exist whose slot would change
+    /// Add a pin rule; refused while keys exist that it affects
     #[command(aliases = ["create", "set"])]
     Add(PinAdd),
-    /// Delete a pin rule; refused while keys exist whose slot would change
+    /// Delete a pin rule; refused while keys exist that it affects
     #[command(aliases = ["remove", "rm"])]
     Delete(PinDelete),
 }
@@ -22,7 +22,7 @@ pub struct PinAdd {
     /// Key prefix with one *, such as 'jobs:*:'; keys share a slot if * matches the same text in them
     pub pattern: String,
 
-    /// Count the keys that would be lost, without making changes
+    /// Count the keys that would be affected, without making changes
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -33,7 +33,7 @@ pub struct PinDelete {
     #[arg(add = ArgValueCandidates::new(candidates::pin_rules))]
     pub pattern: String,
 
-    /// Count the keys that would be lost, without making changes
+    /// Count the keys that would be affected, without making changes
     #[arg(long)]
     pub dry_run: bool,
 }

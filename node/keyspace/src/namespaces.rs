@@ -9,7 +9,7 @@
 
 use dcache_engine::NamespaceId;
 use dcache_protocol::error::WireError;
-use dcache_protocol::namespace::{self, DATABASES, PINNED, PinPattern, Pins, Placement};
+use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins, Placement};
 use dcache_protocol::{Eviction, EvictionScope, Match, NamespaceSpec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,6 @@ pub struct Namespaces {
     pinned: u16,
     /// The pinned prefixes and the pin rules.
     pub pins: Arc<Pins>,
-    pin_patterns: Arc<[PinPattern]>,
     has_fills: bool,
 }
 
@@ -49,7 +48,6 @@ impl Namespaces {
             databases: [NamespaceId(0); DATABASES as usize],
             pinned: 0,
             pins: Arc::new(Pins::new(committed.values().filter_map(NamespaceSpec::pinned_prefix))),
-            pin_patterns: Arc::default(),
             has_fills: committed.values().any(|spec| spec.lookback_ms() > 0),
         };
         namespaces.specs[0] = Some(namespaces.default.clone());
@@ -80,15 +78,9 @@ impl Namespaces {
     }
 
     /// Adds the pin rules with the given patterns.
-    pub fn with_pin_rules<'a>(self, patterns: impl IntoIterator<Item = &'a String> + Clone) -> Namespaces {
-        let pin_patterns = patterns.clone().into_iter().filter_map(|text| text.parse().ok()).collect();
+    pub fn with_pin_rules<'a>(self, patterns: impl IntoIterator<Item = &'a String>) -> Namespaces {
         let pins = Arc::unwrap_or_clone(self.pins).with_rules(patterns);
-        Namespaces { pins: Arc::new(pins), pin_patterns, ..self }
-    }
-
-    /// Returns whether a pin rule matches `key`, even if a hash tag or a pinned prefix decides its slot.
-    pub fn is_under_pin_rule(&self, key: &[u8]) -> bool {
-        self.pin_patterns.iter().any(|pattern| pattern.group_of(key).is_some())
+        Namespaces { pins: Arc::new(pins), ..self }
     }
 
     /// Returns the namespace of `key` in `database`.

@@ -72,20 +72,23 @@ fn change_is_refused_while_its_keys_exist() {
 
     for flags in [&["--dry-run"][..], &["--yes", "--confirm", "q/*/"]] {
         let refused = node.run(&home, &[&["pin", "add", "q/*/"], flags].concat());
-        assert!(refused.code == 7 && refused.stderr.contains("2 keys would be lost"), "{refused:?}");
+        assert!(refused.code == 7 && refused.stderr.contains("3 keys would be lost"), "{refused:?}");
     }
     assert_eq!((rules(&home, &node), client.request(&["DBSIZE"])), ("".into(), ":4\r\n".into()));
 
-    client.request(&["DEL", "q/a/1", "q/b/1"]);
+    client.request(&["DEL", "q/a/1", "q/b/1", "q/{tag}/1"]);
     node.ok(&home, &["pin", "add", "q/*/"]);
     node.ok(&home, &["pin", "add", "q/*/"]);
-    assert_eq!(client.request(&["EXISTS", "q/{tag}/1", "q/unmatched"]), ":2\r\n");
+    assert_eq!(client.request(&["EXISTS", "q/unmatched"]), ":1\r\n");
 
-    client.request(&["SET", "q/a/2", "1"]);
-    let refused = node.run(&home, &["pin", "delete", "q/*/"]);
-    assert!(refused.code == 7 && refused.stderr.contains("1 key would be lost"), "{refused:?}");
+    // The second key would keep its slot, but become evictable.
+    for key in ["q/a/2", "q/{tag}/2"] {
+        client.request(&["SET", key, "1"]);
+        let refused = node.run(&home, &["pin", "delete", "q/*/"]);
+        assert!(refused.code == 7 && refused.stderr.contains("1 key would be lost"), "{refused:?}");
+        client.request(&["DEL", key]);
+    }
 
-    client.request(&["DEL", "q/a/2"]);
     node.ok(&home, &["pin", "delete", "q/*/"]);
     assert_eq!(rules(&home, &node), "");
     assert!(node.ok(&home, &["events"]).text().contains("pin rule q/*/ removed"));

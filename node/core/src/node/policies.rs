@@ -80,8 +80,8 @@ pub(super) fn configure(engine: &Engine, view: &View) {
 
 fn keys_under_pin_rules(view: &View) -> KeptKeys {
     let first_bytes = view.metadata.pin_rules.iter().filter_map(|pattern| pattern.bytes().next());
-    let namespaces = view.by_key().clone();
-    KeptKeys::new(first_bytes, move |key| namespaces.is_under_pin_rule(key))
+    let pins = view.by_key().pins.clone();
+    KeptKeys::new(first_bytes, move |key| pins.has_rule_for(key))
 }
 
 /// Returns whether the entries of each namespace are protected from eviction by the same rule in both views. The

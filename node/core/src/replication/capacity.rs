@@ -88,7 +88,7 @@ pub(super) fn protected_namespace(view: &View, effect: &Effect<'_>) -> Option<Na
         _ if spec.eviction == Eviction::None => true,
         EvictionScope::All => false,
         EvictionScope::Expiring => !has_ttl,
-        EvictionScope::Cached if view.by_key().is_under_pin_rule(key) => true,
+        EvictionScope::Cached if view.by_key().pins.has_rule_for(key) => true,
         EvictionScope::Cached => !has_ttl && (!is_cached || view.metadata.is_logged(spec)),
     };
     (is_protected && !is_broken(Rule::ReplicasKeepProtectedKeys)).then_some(namespace)

@@ -36,7 +36,7 @@ impl Pinning {
     }
 }
 
-/// The keys whose place differs between two [`Pinning`]s.
+/// The keys whose place, or whose protection from eviction, differs between two [`Pinning`]s.
 #[derive(Clone, Debug)]
 pub struct Relocated {
     before: Pins,
@@ -51,14 +51,17 @@ impl Relocated {
         Relocated { before: before.pins(), after: after.pins(), databases: &before.databases ^ &after.databases }
     }
 
-    /// Returns whether `key` would be stored elsewhere. `database` is its internal number before the change.
+    /// Returns whether `key` would be stored elsewhere, or would gain or lose a pin rule. `database` is its internal
+    /// number before the change.
     pub fn contains(&self, database: u16, key: &[u8]) -> bool {
         let number = database & !PINNED;
         if number >= DATABASES {
             return false;
         }
 
-        self.databases.contains(&number) || self.before.slot_in(database, key) != self.after.slot_in(database, key)
+        self.databases.contains(&number)
+            || self.before.slot_in(database, key) != self.after.slot_in(database, key)
+            || self.before.has_rule_for(key) != self.after.has_rule_for(key)
     }
 }
 
@@ -67,13 +70,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_keys_whose_place_changes_are_relocated() {
+    fn only_keys_whose_place_or_rule_changes_count() {
         let before = Pinning { databases: [1].into(), ..Pinning::default() };
         let after = Pinning { databases: [1, 2].into(), rules: ["q:*:".into()].into(), ..Pinning::default() };
         let relocated = Relocated::new(&before, &after);
 
         assert!(relocated.contains(0, b"q:mail:1") && relocated.contains(2, b"other"));
-        assert!(!relocated.contains(0, b"q:{mail}:1") && !relocated.contains(0, b"other"));
-        assert!(!relocated.contains(1 | PINNED, b"q:mail:1"));
+        assert!(relocated.contains(0, b"q:{mail}:1") && relocated.contains(1 | PINNED, b"q:mail:1"));
+        assert!(!relocated.contains(0, b"other") && !relocated.contains(1 | PINNED, b"other"));
     }
 }

@@ -106,6 +106,11 @@ impl Pins {
         self.find_by_rule(key).unwrap_or_else(|| slot_of(key))
     }
 
+    /// Returns whether a pin rule matches `key`, even if a hash tag or a pinned prefix decides its slot.
+    pub fn has_rule_for(&self, key: &[u8]) -> bool {
+        self.patterns.iter().any(|pattern| pattern.group_of(key).is_some())
+    }
+
     /// Returns the slots of all pinned prefixes.
     pub fn prefix_slots(&self) -> impl Iterator<Item = Slot> {
         self.prefixes.iter().map(|(_, slot)| *slot)

@@ -52,7 +52,8 @@ impl<'a> Census<'a> {
         let relocated = self.moves().await.relocated;
         if relocated > 0 {
             let message = format!(
-                "cannot change the pins: {} would be lost, because pinning decides where keys are stored",
+                "cannot change the pins: {} would be lost or protected differently, because pins decide where keys are \
+                 stored, and keys under a rule are not evicted",
                 counted(relocated, "key")
             );
             let hint = "stop their writers, export and delete them, make the change, and import them again";
