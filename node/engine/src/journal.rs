@@ -177,6 +177,11 @@ pub trait Journal: Send + Sync + Debug {
         true
     }
 
+    /// Receives a miss that a change has answered, if this thread saves undo data. Called under the stripe lock.
+    fn save_miss(&self, miss: crate::AnsweredMiss) {
+        let _ = miss;
+    }
+
     /// Returns whether an open request uses `slot`, in which case eviction avoids its entries. Called under the stripe
     /// lock, whatever the slot's role.
     fn is_held(&self, slot: u16) -> bool {

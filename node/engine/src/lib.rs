@@ -83,7 +83,9 @@ mod value;
 pub use budget::Writer;
 pub use class::Class;
 pub use compression::CompressionEstimate;
-pub use guard::{EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited, saves_undo, set_saves_undo};
+pub use guard::{
+    AnsweredMiss, EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited, saves_undo, set_saves_undo,
+};
 pub use inspect::{EntrySummary, Largest};
 pub use invalidations::{
     InvalidationTarget, Invalidations, InvalidationsFull, KnownInvalidations, MergeOptions, Merged, PREFIXES_MAX,

@@ -324,6 +324,8 @@ impl<'a> Context<'a> {
         tags.give(self, &mut guard, key);
         let set = guard.set_value(self.database, key, value, expires_at_ms, namespace, self.now_ms);
         set.map_err(|(why, _)| self.refusal(why, key))?;
+
+        self.check_derived_value(&mut guard, key)?;
         Ok((guard, is_new))
     }
 

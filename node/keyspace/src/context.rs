@@ -294,6 +294,20 @@ impl<'a> Context<'a> {
         entry
     }
 
+    /// Like [`Context::read`], for a command that then replaces the value. Its miss must not make that write look fresh.
+    pub(crate) fn read_replaced<'g>(
+        &self,
+        guard: &'g mut Guard<'_>,
+        key: &[u8],
+        namespace: NamespaceId,
+    ) -> Option<EntryRef<'g>> {
+        let entry = self.look_up(guard, key, namespace);
+        if entry.is_none() {
+            self.notify_miss(key);
+        }
+        entry
+    }
+
     #[inline(never)]
     fn read_otherwise<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8], namespace: NamespaceId) -> Option<EntryRef<'g>> {
         if self.is_quiet {

@@ -100,6 +100,15 @@ impl Context<'_> {
         self.guarded_fill(key).map_or(Ok(()), |fill| guard.check_stored_fill(&fill, true).map_err(refused))
     }
 
+    /// Discards a late fill that a command has stored in one step from other keys or a payload, as `RENAME` does.
+    pub(crate) fn check_derived_value(&self, guard: &mut Guard<'_>, key: &[u8]) -> Result<(), WireError> {
+        let fill = self.fill(key);
+        if fill.window_ms == 0 {
+            guard.discard_late_fill(&fill).map_err(refused)?;
+        }
+        Ok(())
+    }
+
     /// Checks a value to which tags have been added. `are_first` means that it had none before. Returns `false` if the
     /// value was a late fill and has been removed.
     pub(crate) fn check_added_tags(
@@ -109,8 +118,7 @@ impl Context<'_> {
         are_first: bool,
     ) -> Result<bool, WireError> {
         let fill = self.fill(key);
-        if fill.window_ms == 0 && are_first && guard.is_stored_fill_late(&fill) {
-            guard.remove(self.database, key, self.now_ms).map_err(refused)?;
+        if fill.window_ms == 0 && are_first && guard.discard_late_fill(&fill).map_err(refused)? {
             return Ok(false);
         }
 

@@ -408,8 +408,9 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     // Write the target before deleting the source, so that a rejected write loses nothing.
     let expires_at_ms = context.expiry_within(namespace, expires_at_ms);
     let set = guard.set(context.database, target, (&value).into(), expires_at_ms, namespace, context.now_ms);
-    set.map_err(refused)?;
+    set.map_err(|why| context.refusal(why, target))?;
     context.remove(&mut guard, source)?;
+    context.check_derived_value(&mut guard, target)?;
 
     renamed(context, source, target);
     Ok(true)
@@ -426,6 +427,7 @@ fn rename_large(context: &Context<'_>, guard: &mut Guard<'_>, namespace: Namespa
     if !guard.move_large(from, to, expiry, namespace, context.now_ms).map_err(refused)? {
         return Err(WireError::NoSuchKey);
     }
+    context.check_derived_value(guard, target)?;
 
     renamed(context, source, target);
     Ok(true)
@@ -460,18 +462,21 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
         };
         heritage.pass_to(&mut guard);
         let set = guard.set_value(context.database, key, value, expires_at_ms, namespace, context.now_ms);
-        set.map_err(|(why, value)| (context.refusal(why, target), value))
+        set.map(|_| guard).map_err(|(why, value)| (context.refusal(why, target), value))
     };
 
     match put(target, value, namespace, context.expiry_within(namespace, expires_at_ms)) {
-        Ok(()) => {
+        Ok(mut guard) => {
+            context.check_derived_value(&mut guard, target)?;
+            drop(guard);
+
             renamed(context, source, target);
             Ok(true)
         }
         Err((error, value)) => {
             // The source's namespace may be over its limit, or another thread may have taken the memory.
             let restored = Overdraft::Large.allow(|| put(source, value, context.namespace_of(source), expires_at_ms));
-            restored.map_err(|(error, _)| error)?;
+            drop(restored.map_err(|(error, _)| error)?);
             Err(error)
         }
     }
@@ -568,6 +573,9 @@ fn put_copy(
     heritage.pass_to(&mut guard);
     let set = guard.set_value(database, target, value, expires_at_ms, namespace, context.now_ms);
     set.map_err(|(why, _)| context.refusal(why, target))?;
+    if database == context.database {
+        context.check_derived_value(&mut guard, target)?;
+    }
 
     if context.keyspace.events.are_watched() {
         context.note(EventClass::NEW, "new", database, target);

@@ -8,18 +8,18 @@
 
 mod compare;
 mod increx;
-mod msetex;
+mod many;
 
 pub use compare::{delex, digest, is_comparison};
 pub use increx::increx;
-pub use msetex::{Msetex, msetex};
+pub use many::{Msetex, msetex, msetnx};
 
 use crate::events::EventClass;
 use crate::number::{Extended, parse_integer};
 use crate::tag::NewTags;
 use crate::{Context, Keyspace, string_of as string, tag};
 use compare::Comparison;
-use dcache_engine::{ENTRY_OVERHEAD, Guard, NamespaceId, Spliced, ValueRef};
+use dcache_engine::{Guard, NamespaceId, Spliced, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use std::ops::Range;
@@ -35,6 +35,9 @@ const FLOAT_BYTES: usize = 40;
 
 /// Index of the first option of `SET`.
 const SET_OPTIONS: usize = 3;
+
+/// The reply to a `SET NX GET` that is discarded as a late fill.
+const LATE_CLAIM: &str = "ERR the value was not stored, because it was invalidated after the miss; compute it again";
 
 /// Implements `GET key`.
 pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -141,7 +144,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     };
 
     let before = if options.returns_old {
-        context.read(&mut guard, key, namespace)
+        context.read_replaced(&mut guard, key, namespace)
     } else if matches!(options.condition, Condition::None)
         && options.comparison.is_none()
         && !matches!(options.expiry, Expiry::Keep)
@@ -160,11 +163,10 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_met = is_condition_met && is_valid;
 
     let kept_ms = before.as_ref().map(|entry| entry.expires_at_ms());
-    if options.returns_old {
-        match &before {
-            Some(entry) => context.reply.bulk(string(entry.value())?),
-            None => context.reply.null(),
-        }
+    if options.returns_old
+        && let Some(entry) = &before
+    {
+        context.reply.bulk(string(entry.value())?);
     }
 
     if is_met {
@@ -172,13 +174,17 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
             (Expiry::Keep, Some(kept_ms)) => kept_ms,
             _ => context.expiry_of_write(namespace, requested_ms),
         };
-        let is_claim = matches!(options.condition, Condition::Absent) && !options.returns_old;
+        let is_claim = matches!(options.condition, Condition::Absent);
         let checked_ms = match options.lease {
             Some(_) => Some(context.expiry_of_leased(&mut guard, key, expires_at_ms)),
             None if is_claim => context.expiry_of_claim(&mut guard, key, expires_at_ms),
             None => Some(context.expiry_of_fill(&mut guard, key, expires_at_ms)),
         };
         let Some(expires_at_ms) = checked_ms else {
+            // With `GET`, null would mean that the value was stored.
+            if options.returns_old {
+                return Err(WireError::Other(LATE_CLAIM.into()));
+            }
             context.reply.null();
             return Ok(());
         };
@@ -189,10 +195,10 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         }
     }
 
-    match (options.returns_old, is_met) {
-        (true, _) => {}
-        (false, true) => context.reply.ok(),
-        (false, false) => context.reply.null(),
+    match options.returns_old {
+        true if kept_ms.is_some() => {}
+        false if is_met => context.reply.ok(),
+        _ => context.reply.null(),
     }
     Ok(())
 }
@@ -234,12 +240,9 @@ pub fn setnx(context: &mut Context<'_>) -> Result<(), WireError> {
 
     let is_absent = guard.peek(context.database, key, context.now_ms).is_none();
     let expires_at_ms = context.expiry_of_write(namespace, None);
-    let claim = is_absent.then(|| context.expiry_of_claim(&mut guard, key, expires_at_ms)).flatten();
-    if let Some(expires_at_ms) = claim {
-        put(context, &mut guard, key, value, expires_at_ms, namespace, "set")?;
-    }
+    let is_stored = is_absent && put_claim(context, &mut guard, key, value, expires_at_ms, namespace)?;
 
-    context.reply.integer(i64::from(claim.is_some()));
+    context.reply.integer(i64::from(is_stored));
     Ok(())
 }
 
@@ -252,48 +255,6 @@ pub fn mset(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Implements `MSETNX key value [key value ...]`. This node must serve all the keys.
-///
-/// The command is atomic if all keys share one slot and one namespace. Otherwise it checks and writes one key at a
-/// time, and another client's command may run in between.
-pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
-    let args = context.args;
-    let arg = move |index| args.get(index).unwrap_or_default();
-    let pairs = || (1..args.len()).step_by(2).map(move |at| (arg(at), arg(at + 1)));
-    let first = context.arg(1);
-    let place = |key: &[u8]| (context.slot_of(key), context.namespace_of(key));
-    let is_one_place = pairs().all(|(key, _)| place(key) == place(first));
-    let is_taken = |guard: &mut Guard<'_>, key: &[u8]| guard.peek(context.database, key, context.now_ms).is_some();
-
-    if is_one_place {
-        let namespace = context.namespace_of(first);
-        // Reserve memory for all pairs at once, because they are written under one lock.
-        let bytes: usize = pairs().map(|(key, value)| key.len() + value.len() + ENTRY_OVERHEAD as usize).sum();
-        let mut guard = context.reserve_and_lock(first, namespace, bytes)?;
-        if pairs().any(|(key, _)| is_taken(&mut guard, key)) {
-            context.reply.integer(0);
-            return Ok(());
-        }
-
-        let expires_at_ms = context.expiry_of_write(namespace, None);
-        for (key, value) in pairs() {
-            guard.untag();
-            put_whole(context, &mut guard, key, value, expires_at_ms, namespace)?;
-        }
-    } else {
-        if pairs().any(|(key, _)| is_taken(&mut context.lock(key), key)) {
-            context.reply.integer(0);
-            return Ok(());
-        }
-        for (key, value) in pairs() {
-            store(context, key, value, None)?;
-        }
-    }
-
-    context.reply.integer(1);
-    Ok(())
-}
-
 /// Implements `GETSET key value`.
 pub fn getset(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
@@ -301,7 +262,7 @@ pub fn getset(context: &mut Context<'_>) -> Result<(), WireError> {
     let namespace = context.namespace_of(key);
 
     let mut guard = context.reserve_and_lock(key, namespace, value.len())?;
-    match context.read(&mut guard, key, namespace) {
+    match context.read_replaced(&mut guard, key, namespace) {
         Some(entry) => context.reply.bulk(string(entry.value())?),
         None => context.reply.null(),
     }
@@ -609,6 +570,21 @@ fn put_whole(
 ) -> Result<(), WireError> {
     let expires_at_ms = context.expiry_of_fill(guard, key, expires_at_ms);
     put(context, guard, key, value, expires_at_ms, namespace, "set")
+}
+
+/// Like [`put_whole`], for a write that requires the key to be absent. Returns `false` if it is a late fill.
+fn put_claim(
+    context: &Context<'_>,
+    guard: &mut Guard<'_>,
+    key: &[u8],
+    value: &[u8],
+    expires_at_ms: Option<u64>,
+    namespace: NamespaceId,
+) -> Result<bool, WireError> {
+    let Some(expires_at_ms) = context.expiry_of_claim(guard, key, expires_at_ms) else { return Ok(false) };
+
+    put(context, guard, key, value, expires_at_ms, namespace, "set")?;
+    Ok(true)
 }
 
 /// Stores a value that was derived from the previous one, which makes it data.

@@ -53,6 +53,10 @@ impl Journal for Replication {
         self.save_undo_of_thread(slot, undo)
     }
 
+    fn save_miss(&self, miss: dcache_engine::AnsweredMiss) {
+        super::undo::save_miss_of_thread(miss);
+    }
+
     fn is_held(&self, slot: u16) -> bool {
         self.intents.are_used_in(slot)
     }

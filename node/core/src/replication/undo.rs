@@ -12,7 +12,7 @@ use crate::commit::message::{put_bytes, take_bytes};
 use crate::commit::{Anchor, ChainId, RoundId};
 use crate::replication::reply_buffer::ReplyBuffer;
 use crate::view::View;
-use dcache_engine::{Class, EntryChange, ValueRef, saves_undo, set_saves_undo};
+use dcache_engine::{AnsweredMiss, Class, EntryChange, ValueRef, saves_undo, set_saves_undo};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
 use dcache_protocol::{PartitionId, Slot};
@@ -51,6 +51,8 @@ pub(crate) struct UndoLog {
     /// The hashes of the keys that were saved whole. Their later changes need no undo data.
     saved_keys: BTreeSet<u64>,
     stamps: Stamps,
+    /// The misses that the changes have answered. An undo opens them again.
+    misses: Vec<AnsweredMiss>,
     count: u32,
     bytes: u64,
     /// The limit of `bytes` during the current command.
@@ -278,6 +280,10 @@ impl UndoLog {
             let mut chunk = &self.effects[..];
             let effects: Vec<&[u8]> = std::iter::from_fn(|| take_bytes(&mut chunk)).collect();
             effects.iter().rev().try_for_each(|effect| replicator.undo(view, effect, &self.stamps, &is_held))?;
+
+            for miss in self.misses.drain(..) {
+                replicator.engine.reopen_miss(miss, replicator.unix_ms());
+            }
         }
         Ok(())
     }
@@ -302,6 +308,14 @@ pub(crate) enum Ending {
     Commit,
     /// The round uses one partition and needs no deciders: it is committed by its end record.
     CommitAlone,
+}
+
+pub(super) fn save_miss_of_thread(miss: AnsweredMiss) {
+    ACTIVE.with_borrow_mut(|log| {
+        if let Some(log) = log {
+            log.misses.push(miss);
+        }
+    });
 }
 
 impl Replication {

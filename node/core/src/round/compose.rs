@@ -142,10 +142,9 @@ impl Composed<'_, '_> {
         Ok(replies.iter().filter(|reply| **reply == Value::Integer(1)).count() == count)
     }
 
-    /// Checks the condition of `MSETEX`, and sends each owner its pairs without the condition.
+    /// Checks the condition of `MSETEX`, and sends each owner its pairs.
     fn set_all_expiring(&mut self) -> Result<bool, WireError> {
         let args = self.args;
-        let mut calls = Vec::new();
         let request = string::Msetex::parse(args, &self.node.keyspace, self.node.unix_ms())?;
         if let Some(count) = request.must_exist
             && !self.has_existing(count)?
@@ -153,25 +152,41 @@ impl Composed<'_, '_> {
             return Ok(false);
         }
 
-        let is_expiry = |arg: &&[u8]| !arg.eq_ignore_ascii_case(b"nx") && !arg.eq_ignore_ascii_case(b"xx");
-        for (_, places) in by_owner(self.view, self.database, self.command, args)? {
-            let count = places.len().to_string();
-            let mut call = vec![&args[0], count.as_bytes()];
-            for place in &places {
-                call.extend([&args[2 + 2 * place], &args[3 + 2 * place]]);
-            }
-            call.extend(args.from(request.options_at).iter().filter(is_expiry));
-            calls.push(encoded(&call));
-        }
-        self.ask(self.database, &calls).map(|_| true)
+        // A key that has expired since the check must not fail a part of the request.
+        let options: Vec<_> =
+            args.from(request.options_at).iter().filter(|it| !it.eq_ignore_ascii_case(b"xx")).collect();
+        self.set_per_owner(2, |pairs| {
+            let count = (pairs.len() / 2).to_string();
+            encoded(&[&[&args[0], count.as_bytes()], pairs, &options].concat())
+        })
     }
 
     fn set_all_new(&mut self) -> Result<bool, WireError> {
-        let are_new = self.has_existing(0)?;
-        if are_new {
-            self.call(&[&b"MSET"[..]].into_iter().chain(self.args.iter().skip(1)).collect::<Vec<_>>())?;
+        let build = |pairs: &[&[u8]]| encoded(&[&[b"MSETNX".as_slice()], pairs].concat());
+
+        Ok(self.has_existing(0)? && self.set_per_owner(1, build)?)
+    }
+
+    /// Sends each owner the request that `build` makes of its keys and values, which start at the argument `first`. If an
+    /// owner refuses them as a late fill, deletes the keys that the others have created and returns `false`.
+    fn set_per_owner(&mut self, first: usize, build: impl Fn(&[&[u8]]) -> Vec<u8>) -> Result<bool, WireError> {
+        let args = self.args;
+        let pair_at = |place: usize| [&args[first + 2 * place], &args[first + 2 * place + 1]];
+        let shares: Vec<Vec<&[u8]>> = by_owner(self.view, self.database, self.command, args)?
+            .into_iter()
+            .map(|(_, places)| places.into_iter().flat_map(pair_at).collect())
+            .collect();
+
+        let calls: Vec<_> = shares.iter().map(|pairs| build(pairs)).collect();
+        let replies = self.ask(self.database, &calls)?;
+        if !replies.contains(&Value::Integer(0)) {
+            return Ok(true);
         }
-        Ok(are_new)
+
+        let stored = shares.iter().zip(&replies).filter(|(_, reply)| **reply == Value::Integer(1));
+        let deletions: Vec<_> =
+            stored.flat_map(|(pairs, _)| pairs.chunks(2)).map(|pair| encoded(&[b"DEL", pair[0]])).collect();
+        self.ask(self.database, &deletions).map(|_| false)
     }
 
     fn rename(&mut self, replaces: bool) -> Result<bool, WireError> {

@@ -17,7 +17,23 @@ use super::{Fill, Guard, Tagging, saves_undo};
 use crate::invalidations::Validity;
 use crate::stripe::Traits;
 use crate::tags::{TagHash, Tags, encode};
-use crate::{Class, Refused};
+use crate::value::Kind;
+use crate::{Class, Engine, Refused};
+
+/// A miss that a tentative write has answered. If the write is undone, it may run again and must find the same miss.
+#[derive(Clone, Copy, Debug)]
+pub struct AnsweredMiss {
+    slot: u16,
+    id: u64,
+    logical_time: u64,
+}
+
+impl Engine {
+    /// Records a miss again, because the write that answered it has been undone.
+    pub fn reopen_miss(&self, miss: AnsweredMiss, now_ms: u64) {
+        self.lock(miss.slot).stripe.open_misses.note(miss.id, miss.logical_time, now_ms);
+    }
+}
 
 impl Guard<'_> {
     /// Records that a client on `host` has missed the key with this `hash`.
@@ -59,8 +75,33 @@ impl Guard<'_> {
         false
     }
 
-    /// Returns whether a stored value, which has just got its first tags, is a late fill.
-    pub fn is_stored_fill_late(&mut self, fill: &Fill<'_>) -> bool {
+    /// Removes a value that has just been stored whole or has got its first tags, if it is a late fill. Returns whether
+    /// it was one.
+    pub fn discard_late_fill(&mut self, fill: &Fill<'_>) -> Result<bool, Refused> {
+        let Fill { database, key, now_ms, .. } = *fill;
+        if !self.is_stored_fill_late(fill) {
+            return Ok(false);
+        }
+
+        // The remaining steps of an atomic request would store a part of a collection. Its clock stands still.
+        let is_string = self.peek(database, key, now_ms).is_some_and(|entry| entry.kind_and_bytes().0 == Kind::String);
+        match saves_undo() && !is_string {
+            true => self.limit_lifetime(fill, 1)?,
+            false => _ = self.remove(database, key, now_ms)?,
+        }
+        Ok(true)
+    }
+
+    /// Lets a new collection expire soon if it is a late fill. Discarding it now would leave the client's remaining
+    /// steps to store a part of it.
+    pub fn shorten_late_collection(&mut self, fill: &Fill<'_>) -> Result<(), Refused> {
+        match self.is_stored_fill_late(fill) {
+            true => self.limit_lifetime(fill, POSSIBLY_STALE_TTL_MS),
+            false => Ok(()),
+        }
+    }
+
+    fn is_stored_fill_late(&mut self, fill: &Fill<'_>) -> bool {
         let Fill { database, key, now_ms, .. } = *fill;
         let Some(entry) = self.peek(database, key, now_ms) else { return false };
         let has_expiry = entry.expires_at_ms().is_some();
@@ -73,15 +114,10 @@ impl Guard<'_> {
         is_late
     }
 
-    /// Lets a new collection expire soon if it is a late fill. Discarding it now would leave the client's remaining
-    /// steps to store a part of it.
-    pub fn shorten_late_collection(&mut self, fill: &Fill<'_>) -> Result<(), Refused> {
+    /// Makes the key's value expire within `lifetime_ms`, whatever TTL the client sets meanwhile.
+    fn limit_lifetime(&mut self, fill: &Fill<'_>, lifetime_ms: u64) -> Result<(), Refused> {
         let Fill { database, key, now_ms, .. } = *fill;
-        if !self.is_stored_fill_late(fill) {
-            return Ok(());
-        }
-
-        let deadline_ms = now_ms + POSSIBLY_STALE_TTL_MS;
+        let deadline_ms = now_ms + lifetime_ms;
         let hash = self.hash(database, key);
         self.stripe.fills.set_deadline(hash, Some(deadline_ms));
 
@@ -108,9 +144,9 @@ impl Guard<'_> {
         let hashes: Vec<TagHash> = traits.tags.hashes().collect();
         let validity = self.stripe.verdict_of(database, key, Tags::of_own(&encode(missed_at, hashes)));
 
-        // A request that is undone may run again, and must then find the same miss.
-        if validity == Validity::Lives || !saves_undo() {
-            self.stripe.open_misses.answer(hash ^ host, now_ms);
+        self.stripe.open_misses.answer(hash ^ host, now_ms);
+        if saves_undo() {
+            self.stripe.save_miss(AnsweredMiss { slot: self.slot, id: hash ^ host, logical_time: missed_at });
         }
 
         (!self.stripe.must_keep(namespace, traits)).then_some((missed_at, validity))

@@ -247,6 +247,13 @@ impl Stripe {
         self.watch.journal.get().is_none_or(|journal| journal.save_undo(slot, undo))
     }
 
+    /// Calls [`crate::Journal::save_miss`].
+    pub fn save_miss(&self, miss: crate::AnsweredMiss) {
+        if let Some(journal) = self.watch.journal.get() {
+            journal.save_miss(miss);
+        }
+    }
+
     /// Returns whether an entry may be removed for `cause`. Journals and reports the removal as the slot's role
     /// requires.
     #[inline]

@@ -53,7 +53,9 @@ fn fill_guard_covers_every_string_write() {
         ("SETEX k 9 v", "+OK|"),
         ("SETNX k v", ":0|"),
         ("MSET k v a b c d", "+OK|"),
-        ("MSETNX k v", ":1|"),
+        ("MSETNX k v", ":0|"),
+        ("MSETEX 1 k v NX", ":0|"),
+        ("MSETEX 1 k v", ":1|"),
         (script, "+OK|"),
         (transaction, "+OK|+QUEUED|*1|+OK|"),
     ];

@@ -64,6 +64,38 @@ fn late_fill_under_tag_rule_is_discarded() {
 }
 
 #[test]
+fn late_fill_from_another_key_is_discarded() {
+    let sources = (0..3).map(|owner| key_of(owner, 3, 0)).chain(["{named:1}tmp".to_owned()]);
+    for source in sources {
+        for write in [
+            "SET # old\r\nRENAME # $",
+            "SADD # old\r\nRENAME # $",
+            "SET # old\r\nCOPY # $",
+            "SADD # old\r\nSUNIONSTORE $ #",
+        ] {
+            let cluster = cluster(|_| {});
+            let write = write.replace('#', &source);
+            ttl_after_race(&cluster, "named:1", &write);
+            pass(Duration::from_millis(1));
+
+            let mut client = cluster.client(0, ListenerKind::Gateway);
+            assert_eq!(client.request("EXISTS named:1"), ":0|", "{write}");
+            client.request(&write.replace('$', "named:1"));
+            assert_eq!(client.request("TTL named:1"), ":-1|", "{write}");
+        }
+    }
+}
+
+#[test]
+fn transaction_stores_no_part_of_a_late_collection() {
+    let cluster = cluster(|_| {});
+    ttl_after_race(&cluster, "k", "MULTI\r\nHSET $ a old\r\nTAG ADD $ t\r\nHSET $ b old\r\nEXPIRE $ 99\r\nEXEC");
+    pass(Duration::from_millis(1));
+
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).request("EXISTS k"), ":0|");
+}
+
+#[test]
 fn late_claim_reports_that_it_stored_nothing() {
     let claims = [
         ("SET named:1 v NX EX 99", "$-1|", "+OK|"),
@@ -96,12 +128,64 @@ fn late_claim_reports_that_it_stored_nothing() {
 }
 
 #[test]
+fn write_that_returns_the_old_value_is_no_miss() {
+    for write in ["GETSET named:1 old", "SET named:1 old GET"] {
+        let cluster = cluster(|_| {});
+        let transcript = format!(
+            "GET named:1 => $-1
+             INVALIDATE TAG t => +OK
+             {write} => $-1
+             EXISTS named:1 => :0
+             SET named:1 new => +OK
+             EXISTS named:1 => :1"
+        );
+        play(&mut cluster.client(0, ListenerKind::Gateway), &transcript);
+    }
+}
+
+#[test]
+fn late_claim_with_get_fails() {
+    let cluster = cluster(|_| {});
+    play(
+        &mut cluster.client(0, ListenerKind::Gateway),
+        "GET named:1 => $-1
+         INVALIDATE TAG t => +OK
+         SET named:1 old NX GET => -ERR the value was not stored, because it was invalidated after the miss; compute it again
+         GET named:1 => $-1
+         SET named:1 new NX GET => $-1
+         SET named:1 other NX GET => $3 new",
+    );
+}
+
+#[test]
+fn late_claim_of_several_keys_stores_none() {
+    let others = (0..3).map(|owner| key_of(owner, 3, 0)).chain(["{named:1}a".to_owned()]);
+    for (other, node) in others.flat_map(|other| [0, 1, 2].map(|node| (other.clone(), node))) {
+        for claim in [format!("MSETNX {other} v named:1 v"), format!("MSETEX 2 {other} v named:1 v NX EX 99")] {
+            let cluster = cluster(|_| {});
+            let transcript = format!(
+                "GET named:1 => $-1
+                 INVALIDATE TAG t => +OK
+                 {claim} => :0
+                 EXISTS {other} named:1 => :0
+                 GET named:1 => $-1
+                 {claim} => :1
+                 EXISTS {other} named:1 => :2"
+            );
+            play(&mut cluster.client(node, ListenerKind::Gateway), &transcript);
+        }
+    }
+}
+
+#[test]
 fn other_writes_keep_their_whole_ttl() {
     let writes = [
         "SET $ v EX 99",
         "SET $ v EX 99 TAGS 1 other",
         "SET $ v\r\nSET $ v EX 99 TAGS 1 t",
         "SET $ v TAGS 1 t\r\nSET $ v EX 99 TAGS 1 t",
+        "MULTI\r\nSET $ v TAGS 1 t\r\nEXEC\r\nMULTI\r\nSET $ v EX 99 TAGS 1 t\r\nEXEC",
+        "EVAL \"redis.call('set', KEYS[1], 'v', 'tags', 1, 't') return 1\" 1 $\r\nSET $ v EX 99 TAGS 1 t",
         "STRLEN $\r\nSET $ v EX 99 TAGS 1 t",
     ];
     for write in writes {

@@ -146,3 +146,15 @@ fn undo_restores_every_type_after_every_write() {
         assert!(effective.iter().any(|line| line.starts_with(&start)), "no case changes a key with {start}");
     }
 }
+
+#[test]
+fn undone_late_fill_is_still_late() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, Gateway);
+    assert_eq!(client.request("GET a\r\nINVALIDATE TAG t"), "$-1|+OK|");
+
+    run_and_undo(&mut client, &["SET a old TAGS 1 t"], b"");
+
+    assert_eq!(client.request("SET a old TAGS 1 t\r\nEXISTS a"), "+OK|:0|");
+    assert_eq!(client.request("SET a new TAGS 1 t\r\nEXISTS a"), "+OK|:1|");
+}
