@@ -199,8 +199,11 @@ fn events_name_the_cause_of_an_empty_restart() {
 #[test]
 fn files_outlive_the_last_in_sync_node() {
     let replace = Command::Register { node: NodeRecord { id: NodeId(9), ..node(2, 7) } };
-    for removal in [replace, Command::RemoveNode { node: NodeId(2), loses: true }] {
-        let mut metadata = killed(&[1, 3]);
+    let remove = Command::RemoveNode { node: NodeId(2), loses: true };
+
+    // Only the previous level lets a namesake take the place of such a node.
+    for (removal, level) in [(replace, SAFE_DEFAULTS - 1), (remove, SAFE_DEFAULTS)] {
+        let mut metadata = Metadata { level, ..killed(&[1, 3]) };
         metadata.table[0].in_sync.retain(|member| member.node == NodeId(2));
         let generation = metadata.table[0].generation;
         metadata.apply(&removal, 0).expect("node 2 is down");

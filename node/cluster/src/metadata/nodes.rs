@@ -3,7 +3,8 @@
 use super::disk_recovery::recover;
 use super::{ChangeRefused, Metadata};
 use crate::failover::{Configuration, Member};
-use dcache_protocol::{NodeRecord, NodeState};
+use dcache_protocol::level::SAFE_DEFAULTS;
+use dcache_protocol::{NodeId, NodeRecord, NodeState};
 
 impl Metadata {
     pub(super) fn register(&mut self, node: &NodeRecord) -> Result<(), ChangeRefused> {
@@ -25,6 +26,8 @@ impl Metadata {
 
         let mut share = None;
         if let Some(replaced) = replaced {
+            self.require_replaceable(replaced)?;
+
             share = self.nodes.remove(&replaced).map(|replaced| replaced.share);
             let keeps_files = self.keeps_files_of_removed();
             for partition in self.table.iter_mut() {
@@ -62,6 +65,20 @@ impl Metadata {
             self.fail_over(previous.map(|it| Member { node: node.id, incarnation: it.incarnation }).as_slice());
         }
         Ok(())
+    }
+
+    /// Fails if a partition is waiting for the disk of `node`. A namesake may only have started without its volume.
+    fn require_replaceable(&self, node: NodeId) -> Result<(), ChangeRefused> {
+        let is_waiting = |partition: &Configuration| partition.primary.is_none() && partition.may_be_complete_on(node);
+        if self.level < SAFE_DEFAULTS || !self.persists() || !self.table.iter().any(is_waiting) {
+            return Ok(());
+        }
+
+        let name = &self.nodes[&node].name;
+        Err(ChangeRefused::Invalid(format!(
+            "the previous data directory of {name} may have the only complete copy of some partitions; start {name} with \
+             that directory, or give up those keys with: dcache cluster forget {name}"
+        )))
     }
 
     pub(super) fn expire(&mut self, members: &[Member]) -> Result<(), ChangeRefused> {

@@ -162,6 +162,20 @@ fn node_registers_expires_and_returns() {
 }
 
 #[test]
+fn namesake_cannot_displace_the_only_disk() {
+    let namesake = || Command::Register { node: NodeRecord { name: "n2".into(), ..node(4, 1) } };
+    let without_n2 = |persist| {
+        let mut metadata = formed();
+        metadata.namespaces.values_mut().for_each(|spec| spec.persist = Some(persist));
+        metadata.apply(&Command::Expire { node: NodeId(2), incarnation: Incarnation(1) }, 0).expect("it was up");
+        metadata
+    };
+
+    assert!(refused(&without_n2(Persist::Stop), namesake()).to_string().contains("dcache cluster forget n2"));
+    without_n2(Persist::Off).apply(&namesake(), 0).expect("no disk has its keys");
+}
+
+#[test]
 fn level_follows_lowest_node_and_excludes_older_builds() {
     let at = |id: u64, incarnation: u64, level: u16| Command::Register {
         node: NodeRecord { level, version: format!("0.{level}.0"), ..node(id, incarnation) },
