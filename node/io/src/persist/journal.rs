@@ -160,6 +160,14 @@ impl Store {
         self.journal.wake.get_or_init(|| wake);
     }
 
+    /// Returns whether a power failure could be followed by the load of a file that was written at shutdown.
+    fn has_complete_files(&self) -> bool {
+        let metadata = &self.core.view().metadata;
+        let may_be_loaded = metadata.table.iter().any(|config| config.clean.is_some() || config.primary.is_none());
+
+        may_be_loaded || !self.core.replication().clean.is_empty()
+    }
+
     fn void_outdated_log(&self) -> std::io::Result<()> {
         let is_outdated = &self.journal.is_log_outdated;
 
@@ -195,8 +203,8 @@ impl Store {
 
         let flushed = self.record_flushed_databases().and_then(|()| self.void_outdated_log());
         let flushed = flushed.map_err(|error| format!("{MANIFEST_FILE}: {error}"));
-        if !records.is_empty() && self.write_log().is_on() {
-            // An invalidation must be as durable as a logged deletion.
+        if !records.is_empty() && (self.write_log().is_on() || self.has_complete_files()) {
+            // An invalidation must be as durable as a deletion, which is logged or marks its partition dirty.
             self.invalidations.sync();
         }
 

@@ -93,7 +93,8 @@ impl Store {
                 "keys with persist stop were not loaded, because their partitions accepted writes that were never saved"
             ),
             Omissions::Unverified => tracing::warn!(
-                "some saved keys may be out of date and were not loaded; their files stay in {} until you delete them",
+                "some saved keys may be out of date and were not loaded; their files stay in {} until you delete them or \
+                 run FLUSHALL",
                 self.data_dir.join(KEPT_DIR).display()
             ),
             Omissions::NoMemory => tracing::error!(

@@ -92,7 +92,7 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
         }
     }
 
-    store.record_all_unserved(metadata);
+    store.record_all_unserved(metadata, false);
     store.report_return_to_save(metadata, &stored);
 }
 
@@ -144,8 +144,9 @@ impl Store {
         metadata.events.record(self.unix_ms(), event);
     }
 
-    /// Lists every partition that is waiting for recovery. Call this only while no requests run.
-    pub(super) fn record_all_unserved(&self, metadata: &Metadata) {
+    /// Lists every partition that is waiting for recovery. Call this only while no requests run. `has_changes`
+    /// means that this process is about to save keys that differ from their files.
+    pub(super) fn record_all_unserved(&self, metadata: &Metadata, has_changes: bool) {
         let mut entries = self.unserved.entries.lock();
         for (partition, config) in (0..).map(PartitionId).zip(metadata.table.iter()) {
             if let Some(holder) = config.in_sync.first().filter(|_| config.disk_recovery.is_some()) {
@@ -153,7 +154,7 @@ impl Store {
             }
         }
 
-        if let Err(error) = self.write_unserved(&entries) {
+        if let Err(error) = self.write_unserved(&entries, has_changes) {
             tracing::warn!("cannot write {UNSERVED_FILE}: {error}");
         }
     }
@@ -171,19 +172,21 @@ impl Store {
         let clean: BTreeSet<PartitionId> = files.filter(is_clean).map(|file| file.partition).collect();
 
         let mut entries = self.unserved.entries.lock();
+        let mut accepts_writes = false;
         for partition in serving {
             // A partition that an earlier call has dropped from the list may have accepted writes since.
             let is_clean = clean.contains(partition) && entries.contains_key(partition);
             self.core.replication().clean.set(partition.slots(metadata.partitions), is_clean);
             if !is_clean {
                 entries.remove(partition);
+                accepts_writes = true;
             }
         }
 
         let report = |error: &io::Error| {
             tracing::error!("cannot serve the loaded partitions, because the data directory is not writable: {error}");
         };
-        self.write_unserved(&entries).inspect_err(report).is_ok()
+        self.write_unserved(&entries, accepts_writes).inspect_err(report).is_ok()
     }
 
     /// Removes clean partitions from the list, and then lets them accept writes.
@@ -197,7 +200,7 @@ impl Store {
         let mut entries = self.unserved.entries.lock();
         entries.retain(|partition, _| !partitions.contains(partition));
 
-        let written = self.write_unserved(&entries);
+        let written = self.write_unserved(&entries, true);
         let was_failing = self.unserved.is_failing.swap(written.is_err(), Relaxed);
         match written {
             Ok(()) => {
@@ -215,8 +218,9 @@ impl Store {
         }
     }
 
-    /// Replaces the list. If that fails, as on a full disk, removes it, so that no earlier file counts as complete.
-    fn write_unserved(&self, entries: &BTreeMap<PartitionId, Incarnation>) -> io::Result<()> {
+    /// Replaces the list. If that fails, as on a full disk, and the old list `is_outdated`, removes it, so that no earlier
+    /// file counts as complete.
+    fn write_unserved(&self, entries: &BTreeMap<PartitionId, Incarnation>, is_outdated: bool) -> io::Result<()> {
         if self.unserved.is_unreadable.load(Relaxed) {
             return Ok(());
         }
@@ -224,7 +228,7 @@ impl Store {
         let path = self.data_dir.join(UNSERVED_FILE);
         let partitions = entries.iter().map(|(partition, incarnation)| (*partition, *incarnation)).collect();
         let file = UnservedFile { written_by: self.core.config().incarnation, partitions };
-        if self.disk.replace(&path, "tmp", &serde_json::to_vec(&file)?).is_ok() {
+        if self.disk.replace(&path, "tmp", &serde_json::to_vec(&file)?).is_ok() || !is_outdated {
             return Ok(());
         }
 
@@ -258,9 +262,18 @@ mod tests {
         for spec in metadata.namespaces.values_mut() {
             (spec.persist, spec.consistency) = (Some(persist), consistency);
         }
+
+        let store = open(dir, count, &metadata, persist);
+        recover_standalone(&store, &mut metadata, (count > 1).then(|| Incarnation(count - 1)));
+        store.core.publish(Arc::new(metadata.clone()), None);
+        store.core.maintain(0, 1);
+        (store, metadata)
+    }
+
+    fn open(dir: &Path, count: u64, metadata: &Metadata, persist: Persist) -> Arc<Store> {
         let config = Config {
-            id,
-            incarnation,
+            id: NodeId(1),
+            incarnation: Incarnation(count),
             workers: 1,
             replication_streams: 1,
             memory_bytes: 64 << 20,
@@ -278,11 +291,7 @@ mod tests {
             core.saves().stand_in_for_redis(Some(SaveSettings { interval_ms, ..SaveSettings::default() }));
         }
 
-        let store = Store::open(core, dir, id, &[]).expect("the store opens");
-        recover_standalone(&store, &mut metadata, (count > 1).then(|| Incarnation(count - 1)));
-        store.core.publish(Arc::new(metadata.clone()), None);
-        store.core.maintain(0, 1);
-        (store, metadata)
+        Store::open(core, dir, NodeId(1), &[]).expect("the store opens")
     }
 
     /// Completes recovery, and then runs an inline request.
@@ -344,6 +353,39 @@ mod tests {
         store.write_last(&metadata, TIMEOUT).expect("the keys are saved");
 
         // Process 2 has replaced the incarnation in `node.json`, but never opened the store.
+        let (store, metadata) = start(dir.path(), 3);
+        assert_eq!(serve(&store, &metadata, "GET k\r\n"), "$3\r\nold\r\n");
+    }
+
+    #[test]
+    fn process_that_never_joins_keeps_keys() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (store, metadata) = start(dir.path(), 1);
+        assert_eq!(serve(&store, &metadata, "SET k old\r\n"), "+OK\r\n");
+        store.write_last(&metadata, TIMEOUT).expect("the keys are saved");
+
+        let joining = Metadata::empty();
+        let store = open(dir.path(), 2, &joining, Persist::Stop);
+        store.write_last(&joining, TIMEOUT).expect("there is nothing to save");
+
+        let (store, metadata) = start(dir.path(), 3);
+        assert_eq!(serve(&store, &metadata, "GET k\r\n"), "$3\r\nold\r\n");
+    }
+
+    #[test]
+    fn process_that_cannot_write_its_list_keeps_keys() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (store, metadata) = start(dir.path(), 1);
+        assert_eq!(serve(&store, &metadata, "SET k old\r\n"), "+OK\r\n");
+        store.write_last(&metadata, TIMEOUT).expect("the keys are saved");
+
+        let obstacle = dir.path().join(UNSERVED_FILE).with_extension("tmp");
+        std::fs::create_dir(&obstacle).expect("the name is free");
+        let (store, metadata) = start(dir.path(), 2);
+        assert_eq!(serve(&store, &metadata, "GET k\r\n"), "$3\r\nold\r\n");
+        store.write_last(&metadata, Duration::ZERO).expect("nothing is saved");
+        std::fs::remove_dir(&obstacle).expect("it is empty");
+
         let (store, metadata) = start(dir.path(), 3);
         assert_eq!(serve(&store, &metadata, "GET k\r\n"), "$3\r\nold\r\n");
     }

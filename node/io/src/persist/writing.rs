@@ -510,8 +510,10 @@ impl Store {
         // The caller's metadata can lag behind the view, which decided whether requests were served.
         let view = self.core.view();
         let metadata = if metadata.is_formed() { metadata } else { &view.metadata };
-        if !metadata.is_formed() {
-            self.record_all_unserved(metadata);
+        if !metadata.is_formed() && self.was_standalone.load(Relaxed) {
+            let replicator = self.core.replicator();
+            let mut held = replicator.savable_with_lossy().into_iter();
+            self.record_all_unserved(metadata, held.any(|held| held.items > 0 && !replicator.is_clean(held.partition)));
         }
 
         let Some(rules) = self.rules(metadata).filter(|_| !timeout.is_zero()) else {

@@ -361,10 +361,13 @@ impl Scenario<'_> {
             }
             Outage::Kill => world.nodes().for_each(|node| world.crash(node)),
             Outage::PowerLoss => {
-                // Flushes and invalidations are synced shortly after they are acknowledged.
-                sleep(MS * 200).await;
-                limit_changes(10);
-                sleep(MS * world.random(0..1200) as u32).await;
+                // With an interval, flushes and invalidations are synced shortly after they are acknowledged.
+                if self.is_periodic() {
+                    sleep(MS * 200).await;
+                    limit_changes(10);
+                    sleep(MS * world.random(0..1200) as u32).await;
+                }
+
                 let mut random = Random::new(world.random(0..1 << 32));
                 for node in world.nodes() {
                     world.crash(node);
