@@ -87,6 +87,39 @@ fn open_node_cannot_take_over_a_protected_one() {
 }
 
 #[test]
+fn disabled_default_user_vouches_for_no_node() {
+    let home = Home::new();
+    let nodes = ["n1", "n2"].map(|name| Node::start(&home, name, &[]));
+    for (node, password) in nodes.iter().zip([">one-password", ">another-password"]) {
+        let mut client = RespClient::connect(&node.gateway);
+        assert_eq!(client.request(&["ACL", "SETUSER", "admin", "on", password, "~*", "&*", "+@all"]), "+OK\r\n");
+        node.ok(&home, &["user", "set", "admin", "--role", "admin", "--yes"]);
+        assert_eq!(client.request(&["ACL", "SETUSER", "default", "off"]), "+OK\r\n");
+    }
+
+    let password = home.file("password", "one-password\n");
+    let login = ["--user", "admin", "--password-file", password.to_str().unwrap()];
+    let refused = init(&home, &[&nodes[0], &nodes[1]], &login);
+    assert!(refused.code == 6 && refused.stderr.contains("n2 has a password"), "{refused:?}");
+}
+
+#[test]
+fn init_does_not_confirm_a_setting_that_it_never_applied() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let init_with = |setting: &str| {
+        let namespaces = format!("[{{name: a, match: {{prefix: 'a:'}}{setting}}}]");
+        let file =
+            format!("{{name: one, partitions: 4, replicas: 0, nodes: [{:?}], namespaces: {namespaces}}}", node.peers);
+        node.run(&home, &["cluster", "init", "-f", home.file("cluster.yaml", file).to_str().unwrap(), "--yes"])
+    };
+
+    assert_eq!([init_with("").code, init_with("").code], [0, 0]);
+    let refused = init_with(", consistency: eventual");
+    assert!(refused.code != 0 && refused.stderr.contains("different settings"), "{refused:?}");
+}
+
+#[test]
 fn interrupted_init_keeps_its_ca() {
     let home = Home::new();
     let mut nodes = ["n1", "n2", "n3", "n4"].map(|name| Node::start(&home, name, &[]));

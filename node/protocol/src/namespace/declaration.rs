@@ -85,7 +85,12 @@ pub fn merge(
     specs.retain(|name, _| !deleted.contains(name));
 
     for NamespaceDeclaration { spec, omitted } in declarations {
-        let inherited = omitted | &spec.inherited.clone().unwrap_or_default();
+        let mut inherited = omitted | &spec.inherited.clone().unwrap_or_default();
+
+        // A request cannot state the persistence that Redis's `save ""` gives.
+        if current.get(&spec.name).is_some_and(|it| it.persist.is_none() && !it.inherits(Inheritable::Persist)) {
+            inherited.remove(&Inheritable::Persist);
+        }
         specs.insert(spec.name.clone(), NamespaceSpec { inherited: Some(inherited), ..spec.clone() });
     }
 
@@ -146,6 +151,15 @@ pub(super) mod tests {
 
         let own: Vec<_> = specs.values().map(NamespaceDeclaration::from_spec).collect();
         assert_eq!(changed(&specs, json!(own)), specs);
+    }
+
+    #[test]
+    fn returned_spec_keeps_having_no_persistence() {
+        let mut default = NamespaceSpec { persist: None, ..NamespaceSpec::initial() };
+        default.make_own(Inheritable::Persist);
+        let specs = [(DEFAULT.into(), default.clone())].into();
+
+        assert_eq!(changed(&specs, json!([default])), specs);
     }
 
     #[test]

@@ -201,11 +201,12 @@ impl Cluster {
         let is_vouched_for = match (&introduced.passwords, self.default_passwords()) {
             (None, _) => true,
             (Some(_), None) => false,
-            (Some(theirs), Some(own)) => *theirs == own || theirs.iter().any(|hash| own.contains(hash)),
+            (Some(theirs), Some(own)) => theirs.iter().any(|hash| own.contains(hash)),
         };
         if !is_vouched_for && !introduced.identity.formed {
             let why = format!(
-                "{} has a password that {} lacks. Give the user default the same password on both",
+                "{} has a password that {} lacks. Give the user default the same password on both, or both the \
+                 same users",
                 introduced.identity.node.name,
                 self.me.read().name
             );
@@ -464,7 +465,11 @@ fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<Init
     let replicas = if spec.replicas == before.replicas { before.replicas } else { metadata.replica_count() };
     let partitions = if spec.partitions == before.partitions { before.partitions } else { metadata.partitions };
     let before = &ClusterSpec { replicas, partitions, ..before.clone() };
-    if before == spec {
+
+    // The placeholder of an omitted setting can equal a value that is stated now.
+    let mut namespaces = before.namespaces.iter().zip(&spec.namespaces);
+    let states_no_more = namespaces.all(|(then, now)| then.omitted.is_subset(&now.omitted));
+    if before == spec && states_no_more {
         let records: Vec<NodeRecord> = metadata.nodes.values().cloned().collect();
         let held = |p: &Configuration| Assignment { primary: p.holder(), backups: p.backups().collect() };
         let table: Vec<Assignment> = metadata.table.iter().map(held).collect();

@@ -21,7 +21,7 @@ use dcache_node_io::net::tls::secret::SERVER_NAME;
 use dcache_node_io::net::tls::token::Enrollment;
 use dcache_protocol::control::ApiError;
 use dcache_protocol::tls::TlsMode;
-use dcache_protocol::user::DEFAULT_USER;
+use dcache_protocol::user::{DEFAULT_USER, hash_password};
 use dcache_protocol::{FailureTimeout, NodeId};
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
@@ -170,12 +170,17 @@ impl Cluster {
     }
 
     /// Returns the password hashes that the `default` user had before this node became a member, or `None` if the node
-    /// needed no login.
+    /// needed no login. If that user cannot log in, returns one hash of all users instead.
     pub(super) fn default_passwords(&self) -> Option<Vec<String>> {
         let users = self.identity.lock().state.own_users();
         let default = find(&users, DEFAULT_USER).filter(|_| needs_login(&users))?;
 
-        Some(default.rules.passwords.to_vec())
+        if default.rules.is_on && !default.rules.passwords.is_empty() {
+            return Some(default.rules.passwords.to_vec());
+        }
+
+        let rules = users.iter().map(|(name, user)| format!("{name} {}\n", String::from(user.rules.clone())));
+        Some(vec![hash_password(rules.collect::<String>().as_bytes())])
     }
 }
 
