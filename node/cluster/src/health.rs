@@ -307,7 +307,7 @@ fn refusing(node: &NodeStatus) -> Option<Finding> {
     (!full.is_empty()).then(|| {
         let message = format!("{} is full and is rejecting writes in namespace {}", node.name, full.join(", "));
         let hint =
-            "raise the namespace's memory limit, or enable eviction: dcache namespace set NAME --eviction lru --evict all".into();
+            "raise the memory limit, or allow the eviction of any key: dcache namespace set NAME --eviction lru --evict all".into();
         finding("MEM-01", Some(&node.name), message, Some(hint))
     })
 }

@@ -466,8 +466,8 @@ impl Command {
         args.get(self.keys.iter().find_map(first_of)?)
     }
 
-    /// Returns `true` if the request is idempotent: it overwrites whole values unconditionally, so running it again
-    /// leaves the same state and gives the same reply.
+    /// Returns `true` if the request overwrites whole values unconditionally, so that neither its effect nor its reply
+    /// depends on the previous values.
     #[inline]
     pub fn is_absolute(&self, args: Args<'_>) -> bool {
         let units = ["ex", "px", "exat", "pxat"];

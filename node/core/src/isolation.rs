@@ -177,7 +177,7 @@ impl Writes {
             self.has_several_partitions |= *self.first.get_or_insert(partition) != partition;
 
             // Applications must already cope with the loss of any one of these values.
-            let is_cached = replaces_values && !view.namespace(view.namespace_of(database, key)).can_fill_up();
+            let is_cached = replaces_values && !view.namespace(view.namespace_of(database, key)).protects_keys();
             let is_preferred = self.anchor.is_none() || view.is_mine(slot);
             if !is_cached && is_preferred && may_anchor(node, view, database, key, slot) {
                 self.anchor = Some(partition);

@@ -559,8 +559,8 @@ impl Node {
         self.replication().has_full_replicas() || view.namespaces().any(|(id, _)| self.is_full(id))
     }
 
-    /// Returns `true` if the command may allocate and the namespace of its first key is full and does not evict,
-    /// here or on a replica.
+    /// Returns `true` if the command may allocate and the namespace of its first key is full and has nothing to
+    /// evict, here or on a replica.
     pub(crate) fn is_out_of_memory_for(
         &self,
         view: &View,

@@ -217,7 +217,8 @@ pub const CHECKS: &[Check] = &[
         finds: "partitions restarted empty in the last 24 hours",
         why: "no node had their keys in memory or on disk any more",
         runbook: "`dcache events` shows when and why. To prevent this, use replicas, restart nodes one at a time, and \
-                  persist the namespaces that matter. The finding is only a note if no namespace is persisted.",
+                  use `--persist log` for keys that must survive a crash. The finding is only a note if no namespace \
+                  is persisted.",
     },
     Check {
         id: "JOB-01",

@@ -334,7 +334,7 @@ pub struct NamespaceSpec {
     /// another namespace's prefix.
     #[serde(default, skip_serializing_if = "is_default")]
     pub placement: Placement,
-    /// The persistence mode. If `None`, the mode of the `default` namespace applies.
+    /// The persistence mode. If `None`, it is inherited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub persist: Option<Persist>,
     /// The settings whose values come from the enclosing namespace, and follow it. `None` until every node supports

@@ -16,9 +16,9 @@ pub const GENERAL: &[(&str, &str)] = &[
     ),
     (
         "Multi-key commands",
-        "These commands are atomic, as in Redis, wherever their keys are. A failover can keep a part of one that \
-         only sets or deletes evictable values: see dcache help transactions. Keyspace events are in order for each \
-         node, but not between nodes, which send them separately.",
+        "These commands are atomic, as in Redis, wherever their keys are. In an eventual namespace, a failover can \
+         keep a part of one that only sets or deletes evictable values: see dcache help guarantees. Keyspace events \
+         are in order for each node, but not between nodes, which send them separately.",
     ),
     (
         "Namespaces",

@@ -15,7 +15,7 @@
 //! Peer connections are unstable just after startup, so until the first chunk arrives, the inventory is resent after
 //! each connection failure and for each new attempt.
 //!
-//! A fingerprint covers the key, value, expiry and tags, and is seeded with the learner's incarnation. It excludes the
+//! A fingerprint covers the key, value, class, expiry and tags. Its seed is the learner's incarnation. It excludes the
 //! invalidation time, which each node refreshes independently. An entry is therefore kept only if its invalidation time
 //! on the primary is not later than that of the learner's file. Values that are sent in several parts have no
 //! fingerprint and are always sent.

@@ -133,15 +133,10 @@ impl NamespaceSpec {
         self.eviction == Eviction::None || self.evict != EvictionScope::All
     }
 
-    /// Returns whether the namespace can be full of keys that it must not evict.
-    pub fn can_fill_up(&self) -> bool {
-        self.protects_keys()
-    }
-
     /// Returns whether a write of an ordinary size can fail for lack of memory. Under a small limit, there may be too
     /// little to evict.
     pub fn may_refuse_for_memory(&self) -> bool {
-        self.can_fill_up() || self.memory_max_bytes.is_some()
+        self.protects_keys() || self.memory_max_bytes.is_some()
     }
 }
 

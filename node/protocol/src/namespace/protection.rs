@@ -204,7 +204,7 @@ impl<'a> NamespaceChange<'a> {
 
         let describe = |spec: &NamespaceSpec| match spec.eviction {
             super::Eviction::None => "none".to_string(),
-            policy => format!("{policy} of {} keys", spec.evict.name()),
+            policy => format!("{policy} with --evict {}", spec.evict.name()),
         };
         Some(format!("{} -> {}", describe(from), describe(to)))
     }

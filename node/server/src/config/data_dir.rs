@@ -129,7 +129,7 @@ impl IdentityFile {
 
     /// Replaces the metadata of a standalone node, and returns the previous one.
     pub fn set_standalone(&mut self, metadata: Metadata) -> Option<Metadata> {
-        // An older release would ignore the write log, even after it has been turned off.
+        // An older release would misread the files that newer settings have left, even after those are turned off.
         self.level = metadata.namespaces.values().map(NamespaceSpec::level).fold(self.level, u16::max);
 
         self.standalone.replace(metadata)

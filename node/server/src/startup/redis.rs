@@ -380,7 +380,8 @@ impl PendingImport {
 
         // A crash in between repeats the restore, and moves the restored keys to the same place.
         if let Some(kept) = source::finish_restore(&self.data_dir)? {
-            tracing::warn!("the keys from before the restore stay in {} until you delete them", kept.display());
+            let kept = kept.display();
+            tracing::warn!("the keys from before the restore stay in {kept} until you delete them or run FLUSHALL");
             cluster.shared.store.note_kept_files();
         }
 

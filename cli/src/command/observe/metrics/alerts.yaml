@@ -42,7 +42,7 @@ groups:
           severity: warning
         annotations:
           summary: "dcache {{ $labels.cluster }}: namespace {{ $labels.namespace }} is full and rejects writes"
-          description: "Raise its memory limit or enable eviction. Run: dcache namespace show {{ $labels.namespace }}"
+          description: "Raise its memory limit or let it evict more keys. Run: dcache namespace show {{ $labels.namespace }}"
       - alert: DcacheErrors
         expr: (sum by (cluster, kind) (rate(dcache_errors_total[5m])) > 1) > on (cluster) group_left () 0.01 * sum by (cluster) (rate(dcache_requests_total[5m]))
         for: 5m

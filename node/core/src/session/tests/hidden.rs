@@ -13,8 +13,8 @@ use dcache_protocol::namespace::{Consistency, NamespaceSpec};
 use dcache_protocol::resp::parse::{Limits, Parser};
 use std::time::Duration;
 
-/// Runs the checks around a `GET`. `meanwhile` runs between the start of the request and its read.
-fn read(node: &Node, meanwhile: impl FnOnce()) -> Result<(), WireError> {
+/// Runs the checks around a `GET`.
+fn read(node: &Node) -> Result<(), WireError> {
     let (input, mut parser) = (b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", Parser::new(Limits::default()));
     parser.parse(input).expect("a request");
     let (args, view) = (parser.args(input), node.view());
@@ -22,7 +22,6 @@ fn read(node: &Node, meanwhile: impl FnOnce()) -> Result<(), WireError> {
     let request = node.replicator().guard(&view, node.now(), command, args, 0, None);
     let mut begun = StrongKeys::default();
     request.begin(&mut begun)?;
-    meanwhile();
     request.end(&begun, Ok(()), 0..0, &mut Vec::new())
 }
 
@@ -48,9 +47,9 @@ fn lease_renewed_within_batch_shows_tagged_values() {
     let (node, _) = primary();
     pass(Duration::from_secs(3600));
     node.check_lease(node.now());
-    assert_eq!(read(&node, || ()), Err(WireError::NoLease));
+    assert_eq!(read(&node), Err(WireError::NoLease));
     fixture::lease(&node);
-    assert_eq!(read(&node, || ()), Ok(()));
+    assert_eq!(read(&node), Ok(()));
 }
 
 #[test]

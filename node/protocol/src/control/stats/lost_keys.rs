@@ -37,7 +37,7 @@ impl LossCause {
             LossCause::NoMemory => "not enough memory to load them",
             LossCause::Unreadable => "the data could not be decoded",
             LossCause::Unverified => "they may have been invalidated",
-            LossCause::Abandoned => "their partition's data was abandoned",
+            LossCause::Abandoned => "their partition restarted without a complete copy",
         }
     }
 }

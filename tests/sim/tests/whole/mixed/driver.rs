@@ -433,7 +433,8 @@ impl Driver {
         let is_strong = strong == unit.keys.len() || (strong > 0 && has_used_all);
 
         // These are the exceptions under "Failures" and "Limits" in `transactions.md`.
-        let is_cached = unit.watch.is_none() && unit.only_replaces_values() && specs().any(|spec| !spec.can_fill_up());
+        let is_cached =
+            unit.watch.is_none() && unit.only_replaces_values() && specs().any(|spec| !spec.protects_keys());
         let has_replicas = self.world.layout.replicas > 0;
         let is_divisible = (strong == 0 && (is_cached || !has_replicas))
             || unit.flushes()
