@@ -60,6 +60,9 @@ impl Outage {
     }
 }
 
+/// The time within which a node with an empty data directory replaces its namesake, if it may.
+const REPLACEMENT_TIME: Duration = Duration::from_secs(10);
+
 /// The fault of the disks during an outage. All but `Unreadable` affect one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
@@ -325,6 +328,7 @@ impl Scenario<'_> {
         if outage == Outage::KillThenStop {
             world.crash(victim);
         }
+        let losses = world.metadata().lost_partitions;
         self.go_down(outage).await;
         if is_graceful {
             self.ledger.save();
@@ -339,7 +343,13 @@ impl Scenario<'_> {
             stop(world, alone).await;
         }
         self.break_disk(fault, victim, stale);
-        self.start_all(plan, victim).await
+        self.start_all(plan, victim).await?;
+
+        self.until_healthy().await?;
+        match outage.is_graceful() && fault == DiskFault::None && world.metadata().lost_partitions != losses {
+            true => Err("a graceful restart is reported as a loss".into()),
+            false => Ok(()),
+        }
     }
 
     async fn go_down(&self, outage: Outage) {
@@ -417,14 +427,24 @@ impl Scenario<'_> {
             sleep(MS * world.random(delays_ms) as u32).await;
             world.start(*node).await;
         }
-        if fault == DiskFault::Forgotten {
+        if fault == DiskFault::Replaced {
+            sleep(REPLACEMENT_TIME).await;
+        }
+
+        // A replacement is refused while a partition waits for the old disk.
+        let is_refused = fault == DiskFault::Replaced && !world.knows(world.id_of(victim));
+        if fault == DiskFault::Forgotten || is_refused {
             let is_old = |node: &&dcache_protocol::NodeRecord| world.index_of(node.id).is_none();
             let find =
                 || self.metadata()?.nodes.values().find(is_old).filter(|old| old.state == NodeState::Down).cloned();
             self.until("the lost node is marked down", || find().is_some()).await?;
             let forget = Command::RemoveNode { node: find().expect("it was just found").id, loses: true };
-            world.process(order[0]).expect("it was started").propose(world, forget).await;
-            world.start(victim).await;
+            let other = order.iter().find(|node| **node != victim).expect("there are other nodes");
+            world.process(*other).expect("it was started").propose(world, forget).await;
+
+            if !is_refused {
+                world.start(victim).await;
+            }
         }
         if fault == DiskFault::Unreadable {
             sleep(Duration::from_secs(6)).await;

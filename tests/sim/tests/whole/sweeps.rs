@@ -425,7 +425,11 @@ mod mutants {
             };
             let seen = caught(Some(rule), setting);
             eprintln!("{rule:?}: {seen:?}");
-            let symptom = if rule == Rule::FlushesAreRecorded { "came back" } else { "lost its value" };
+            let symptom = match rule {
+                Rule::FlushesAreRecorded => "came back",
+                Rule::ShutdownRecordsAreKept => "reported as a loss",
+                _ => "lost its value",
+            };
             assert!(seen.is_some_and(|(_, what)| what.contains(symptom)), "not caught: {rule:?}");
         }
     }
