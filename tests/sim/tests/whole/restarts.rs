@@ -14,6 +14,7 @@ use crate::persistence::stop;
 use crate::volume::Contents;
 use crate::world::{World, may_wipe};
 use dcache_cluster::metadata::{Command, Metadata};
+use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::{NodeState, Persist, slot_of};
 use dcache_sim::random::Random;
 use futures_util::future::join_all;
@@ -137,6 +138,17 @@ fn keys() -> Vec<String> {
     groups.flat_map(|group| (0..KEYS_PER_GROUP).map(move |number| format!("{group}:{number}"))).collect()
 }
 
+/// Returns the number of the newest event that reports a partition as emptied or returned to an older file.
+fn last_reported_loss(world: &World) -> Option<u64> {
+    let metadata = world.metadata();
+    let recoveries = metadata
+        .events
+        .after(0)
+        .filter(|event| matches!(event.kind, EventKind::RecoveredFromDisk | EventKind::BegunEmpty));
+
+    recoveries.filter(|event| event.level > Severity::Info).map(|event| event.seq).max()
+}
+
 fn value_of(reply: &str) -> Option<u64> {
     reply.split("\r\n").nth(1)?.parse().ok()
 }
@@ -158,7 +170,10 @@ impl Scenario<'_> {
                 4 if self.chance(2) => Episode::KillAfterRestart,
                 _ => Episode::Outage(self.random_plan()),
             };
-            match self.world.setting.episode.unwrap_or_else(random) {
+            let episode = self.world.setting.episode.unwrap_or_else(random);
+            let last_loss = last_reported_loss(self.world);
+
+            match episode {
                 Episode::Absence => self.absence().await?,
                 Episode::Outage(plan) => self.outage(plan).await?,
                 Episode::KillAfterInvalidation => self.kill_after_invalidation().await?,
@@ -169,6 +184,13 @@ impl Scenario<'_> {
             }
             self.until_healthy().await?;
             self.verify().await?;
+
+            if let Episode::Outage(Plan { outage, fault: DiskFault::None, .. }) = episode
+                && outage.is_graceful()
+                && last_reported_loss(self.world) > last_loss
+            {
+                return Err("a graceful restart is reported as a loss".into());
+            }
         }
         Ok(())
     }
@@ -328,7 +350,6 @@ impl Scenario<'_> {
         if outage == Outage::KillThenStop {
             world.crash(victim);
         }
-        let losses = world.metadata().lost_partitions;
         self.go_down(outage).await;
         if is_graceful {
             self.ledger.save();
@@ -343,13 +364,7 @@ impl Scenario<'_> {
             stop(world, alone).await;
         }
         self.break_disk(fault, victim, stale);
-        self.start_all(plan, victim).await?;
-
-        self.until_healthy().await?;
-        match outage.is_graceful() && fault == DiskFault::None && world.metadata().lost_partitions != losses {
-            true => Err("a graceful restart is reported as a loss".into()),
-            false => Ok(()),
-        }
+        self.start_all(plan, victim).await
     }
 
     async fn go_down(&self, outage: Outage) {
