@@ -1,7 +1,8 @@
 """Kills one random node after the other while clients move money and list elements, and while BullMQ runs jobs.
 
-A failover may lose the latest requests whole, so the test checks totals, not acknowledgements."""
+No transfer may be torn, no job damaged, and no acknowledged write or deletion lost."""
 
+import itertools
 import os
 import random
 import signal
@@ -41,14 +42,26 @@ def transfer(wire, dice):
     return kind, wire("LMOVE", *dice.sample(LISTS[prefix], 2), "LEFT", "RIGHT")
 
 
-def run_client(seed, gateway, counts):
+def write_once(wire, key, deletes, acknowledged):
+    """Writes a new key, perhaps deletes it again, and records its value unless that is unknown."""
+    if wire("SET", key, key) != "OK":
+        return
+    if not deletes:
+        acknowledged.append((key, key))
+    elif wire("DEL", key) == 1:
+        acknowledged.append((key, None))
+
+
+def run_client(seed, gateway, counts, acknowledged):
     dice = random.Random(seed)
+    keys = (f"once:{seed}:{number}" for number in itertools.count())
     while True:
         try:
             wire = Wire(gateway, timeout=30)
             while True:
                 kind, reply = transfer(wire, dice)
                 counts[reply.split()[0] if isinstance(reply, Error) else kind] += 1
+                write_once(wire, next(keys), dice.random() < 0.3, acknowledged)
         except (OSError, EOFError):
             time.sleep(0.1)
 
@@ -70,6 +83,14 @@ def check_totals(gateway):
         lists = read_at_once(gateway, [["LRANGE", key, 0, -1] for key in LISTS[prefix]])
         elements = sorted(int(element) for elements in lists for element in elements)
         assert elements == list(range(ELEMENTS * len(lists))), f"the lists {prefix}list:* hold {elements}"
+
+
+def check_acknowledged(gateway, acknowledged):
+    for start in range(0, len(acknowledged), 1000):
+        batch = acknowledged[start : start + 1000]
+        (values,) = read_at_once(gateway, [["MGET", *(key for key, _ in batch)]])
+        lost = [(key, value) for (key, expected), value in zip(batch, values, strict=True) if value != expected]
+        assert not lost, f"acknowledged changes are lost: {lost}"
 
 
 def check_queue(gateway, prefix):
@@ -113,8 +134,9 @@ def main():
     fill(gateways[0])
 
     counts = Counter()
+    acknowledged = []
     for seed in range(9):
-        threading.Thread(target=run_client, args=(seed, gateways[seed % 3], counts), daemon=True).start()
+        threading.Thread(target=run_client, args=(seed, gateways[seed % 3], counts, acknowledged), daemon=True).start()
 
     dice = random.Random(0)
     crashes = int(sys.argv[2])
@@ -130,8 +152,11 @@ def main():
             pids = start_cluster()
 
     check_totals(gateways[0])
+    checked = acknowledged.copy()
+    check_acknowledged(gateways[0], checked)
     jobs = sum(check_queue(gateways[0], prefix) for prefix in QUEUE_PREFIXES)
-    print(f"{crashes} crashes tore no transfer and damaged none of {jobs} jobs; replies: {dict(counts)}")
+    print(f"{crashes} crashes lost none of {len(checked)} acknowledged changes,")
+    print(f"tore no transfer and damaged none of {jobs} jobs; replies: {dict(counts)}")
 
 
 if __name__ == "__main__":
