@@ -18,6 +18,7 @@
 
 mod compressed;
 mod deadlines;
+mod discarded;
 mod entries;
 mod fills;
 mod frames;
@@ -59,6 +60,7 @@ use crate::table::{BUCKET_BYTES, Place, SEGMENTS_MAX, Tables, Word};
 use crate::tags::{NamedTags, TagHash};
 use crate::value::Large;
 use crate::{NAMESPACES, NamespaceId, TABLE_SHARE};
+use discarded::Discarded;
 use fills::FillLog;
 use heap::Garbage;
 use leases::FillLeases;
@@ -239,6 +241,7 @@ pub struct Stripe {
     pub leases: FillLeases,
     pub fills: FillLog,
     pub open_misses: OpenMisses,
+    pub discarded: Discarded,
     pub frames: Frames,
     /// Remaining number of miss-cause records that namespaces may allocate.
     record_capacity: usize,
@@ -309,6 +312,7 @@ impl Stripe {
             leases: FillLeases::new(bytes),
             fills: FillLog::new(bytes),
             open_misses: OpenMisses::new(bytes),
+            discarded: Discarded::default(),
             record_capacity: miss_causes::record_capacity(bytes),
             frames: Frames::default(),
             debt: 0,

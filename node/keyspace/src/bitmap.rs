@@ -5,6 +5,7 @@ use super::string::{STRING_BYTES_MAX, splice};
 use crate::events::EventClass;
 use crate::number::parse_integer;
 use crate::{Context, string_of};
+use dcache_engine::{Class, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 
@@ -283,7 +284,9 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
         let namespace = context.namespace_of(target);
         let mut guard = context.reserve_and_lock(target, namespace, length)?;
         let expires_at_ms = context.expiry_of_write(namespace, None);
-        context.put_data(&mut guard, target, &result, expires_at_ms, namespace)?;
+        guard.classify(Class::Data);
+        context.put(&mut guard, target, ValueRef::String(&result), expires_at_ms, namespace)?;
+        context.check_derived_value(&mut guard, target)?;
         context.notify(EventClass::STRING, "set", target);
     }
 

@@ -369,6 +369,12 @@ impl<'a> Context<'a> {
         expires_at_ms: Option<u64>,
         namespace: NamespaceId,
     ) -> Result<(), WireError> {
+        if guard.follows_late_fill(self.database, key, self.now_ms)
+            && guard.peek(self.database, key, self.now_ms).is_none()
+        {
+            return Ok(());
+        }
+
         guard.classify(Class::Data);
         self.put(guard, key, ValueRef::String(value), expires_at_ms, namespace)
     }

@@ -86,9 +86,12 @@ impl Context<'_> {
         sooner(requested_ms, guard.fill_deadline(self.database, key, self.now_ms))
     }
 
-    /// Shortens the TTL of a new collection that may be stale.
+    /// Shortens the TTL of a new collection that may be stale, or discards the rest of one that was.
     #[inline]
     pub(crate) fn check_new_collection(&self, guard: &mut Guard<'_>, key: &[u8]) -> Result<(), WireError> {
+        if guard.follows_late_fill(self.database, key, self.now_ms) {
+            return guard.remove(self.database, key, self.now_ms).map(drop).map_err(refused);
+        }
         if !self.namespaces.has_fills() && !guard.may_write_tags() {
             return Ok(());
         }

@@ -17,7 +17,6 @@ use super::{Fill, Guard, Tagging, saves_undo};
 use crate::invalidations::Validity;
 use crate::stripe::Traits;
 use crate::tags::{TagHash, Tags, encode};
-use crate::value::Kind;
 use crate::{Class, Engine, Refused};
 
 /// A miss that a tentative write has answered. If the write is undone, it may run again and must find the same miss.
@@ -41,6 +40,19 @@ impl Guard<'_> {
     pub(super) fn note_open_miss(&mut self, hash: u64, host: u64, now_ms: u64) {
         let logical_time = self.stripe.invalidations().clock();
         self.stripe.open_misses.note(hash ^ host, logical_time, now_ms);
+
+        if self.stripe.discarded.has_any(now_ms) && !self.stripe.is_held(self.slot) {
+            self.stripe.discarded.remove(hash);
+        }
+    }
+
+    /// Returns whether the current atomic request has discarded a late fill of `key`. If it creates the key by changing
+    /// that value, the result must be discarded too.
+    #[inline]
+    pub fn follows_late_fill(&self, database: u16, key: &[u8], now_ms: u64) -> bool {
+        self.stripe.discarded.has_any(now_ms)
+            && self.stripe.discarded.contains(self.hash(database, key), now_ms)
+            && self.stripe.is_held(self.slot)
     }
 
     /// Returns `false` if the next write through this guard certainly has no tags.
@@ -66,6 +78,7 @@ impl Guard<'_> {
 
         if validity == Validity::Dead {
             self.stripe.stats_of(fill.namespace).invalidations += 1;
+            self.note_discarded(fill);
             return true;
         }
 
@@ -83,22 +96,28 @@ impl Guard<'_> {
             return Ok(false);
         }
 
-        // The remaining steps of an atomic request would store a part of a collection. Its clock stands still.
-        let is_string = self.peek(database, key, now_ms).is_some_and(|entry| entry.kind_and_bytes().0 == Kind::String);
-        match saves_undo() && !is_string {
-            true => self.limit_lifetime(fill, 1)?,
-            false => _ = self.remove(database, key, now_ms)?,
-        }
+        self.note_discarded(fill);
+        self.remove(database, key, now_ms)?;
         Ok(true)
     }
 
     /// Lets a new collection expire soon if it is a late fill. Discarding it now would leave the client's remaining
     /// steps to store a part of it.
     pub fn shorten_late_collection(&mut self, fill: &Fill<'_>) -> Result<(), Refused> {
-        match self.is_stored_fill_late(fill) {
-            true => self.limit_lifetime(fill, POSSIBLY_STALE_TTL_MS),
-            false => Ok(()),
+        let Fill { database, key, now_ms, .. } = *fill;
+        if !self.is_stored_fill_late(fill) {
+            return Ok(());
         }
+
+        let deadline_ms = now_ms + POSSIBLY_STALE_TTL_MS;
+        let hash = self.hash(database, key);
+        self.stripe.fills.set_deadline(hash, Some(deadline_ms));
+
+        let expires_at_ms = self.peek(database, key, now_ms).and_then(|entry| entry.expires_at_ms());
+        if expires_at_ms.is_none_or(|at| at > deadline_ms) {
+            self.set_expiry(database, key, Some(deadline_ms), now_ms)?;
+        }
+        Ok(())
     }
 
     fn is_stored_fill_late(&mut self, fill: &Fill<'_>) -> bool {
@@ -114,18 +133,11 @@ impl Guard<'_> {
         is_late
     }
 
-    /// Makes the key's value expire within `lifetime_ms`, whatever TTL the client sets meanwhile.
-    fn limit_lifetime(&mut self, fill: &Fill<'_>, lifetime_ms: u64) -> Result<(), Refused> {
-        let Fill { database, key, now_ms, .. } = *fill;
-        let deadline_ms = now_ms + lifetime_ms;
-        let hash = self.hash(database, key);
-        self.stripe.fills.set_deadline(hash, Some(deadline_ms));
-
-        let expires_at_ms = self.peek(database, key, now_ms).and_then(|entry| entry.expires_at_ms());
-        if expires_at_ms.is_none_or(|at| at > deadline_ms) {
-            self.set_expiry(database, key, Some(deadline_ms), now_ms)?;
+    fn note_discarded(&mut self, fill: &Fill<'_>) {
+        if self.stripe.is_held(self.slot) {
+            let hash = self.hash(fill.database, fill.key);
+            self.stripe.discarded.insert(hash, fill.now_ms);
         }
-        Ok(())
     }
 
     /// Matches a write to its miss. Returns the invalidation time of the miss, and the validity of a value from that

@@ -71,15 +71,14 @@ fn late_fill_from_another_key_is_discarded() {
             "SET # old\r\nRENAME # $",
             "SADD # old\r\nRENAME # $",
             "SET # old\r\nCOPY # $",
+            "SET # old\r\nBITOP OR $ #",
             "SADD # old\r\nSUNIONSTORE $ #",
         ] {
             let cluster = cluster(|_| {});
             let write = write.replace('#', &source);
-            ttl_after_race(&cluster, "named:1", &write);
-            pass(Duration::from_millis(1));
+            assert_eq!(ttl_after_race(&cluster, "named:1", &write), ":-2|", "{write}");
 
             let mut client = cluster.client(0, ListenerKind::Gateway);
-            assert_eq!(client.request("EXISTS named:1"), ":0|", "{write}");
             client.request(&write.replace('$', "named:1"));
             assert_eq!(client.request("TTL named:1"), ":-1|", "{write}");
         }
@@ -87,12 +86,21 @@ fn late_fill_from_another_key_is_discarded() {
 }
 
 #[test]
-fn transaction_stores_no_part_of_a_late_collection() {
-    let cluster = cluster(|_| {});
-    ttl_after_race(&cluster, "k", "MULTI\r\nHSET $ a old\r\nTAG ADD $ t\r\nHSET $ b old\r\nEXPIRE $ 99\r\nEXEC");
-    pass(Duration::from_millis(1));
+fn atomic_request_stores_no_part_of_a_late_fill() {
+    let writes = [
+        "MULTI\r\nHSET $ a old\r\nTAG ADD $ t\r\nHSET $ b old\r\nEXPIRE $ 99\r\nEXEC",
+        "MULTI\r\nSET $ 100 TAGS 1 t\r\nINCR $\r\nEXEC",
+        "MULTI\r\nSET $ head TAGS 1 t\r\nAPPEND $ tail\r\nEXEC",
+        "EVAL \"redis.call('set', KEYS[1], 1, 'tags', 1, 't') redis.call('get', KEYS[1]) return redis.call('incr', KEYS[1])\" 1 $",
+    ];
+    for (owner, write) in (0..3).flat_map(|owner| writes.map(|write| (owner, write))) {
+        let (cluster, key) = (cluster(|_| {}), key_of(owner, 3, 0));
+        assert_eq!(ttl_after_race(&cluster, &key, write), ":-2|", "{write} at {owner}");
 
-    assert_eq!(cluster.client(0, ListenerKind::Gateway).request("EXISTS k"), ":0|");
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        client.request(&format!("GET {key}\r\n{}", write.replace('$', &key)));
+        assert_eq!(client.request(&format!("EXISTS {key}")), ":1|", "{write} at {owner}");
+    }
 }
 
 #[test]

@@ -1,0 +1,36 @@
+//! The keys whose late fills an atomic request has just discarded.
+//!
+//! Such a request goes on as if its value were stored. If it then increments that value or adds to it, it would create
+//! the key again with a wrong value. The clock stands still during the request, so the keys are kept for one instant.
+
+use std::collections::BTreeSet;
+
+/// The hashes of the keys that were discarded at one time.
+#[derive(Debug, Default)]
+pub struct Discarded {
+    at_ms: u64,
+    hashes: BTreeSet<u64>,
+}
+
+impl Discarded {
+    pub fn insert(&mut self, hash: u64, now_ms: u64) {
+        if std::mem::replace(&mut self.at_ms, now_ms) != now_ms {
+            self.hashes.clear();
+        }
+        self.hashes.insert(hash);
+    }
+
+    pub fn remove(&mut self, hash: u64) {
+        self.hashes.remove(&hash);
+    }
+
+    /// Returns `false` if no key was discarded at `now_ms`.
+    #[inline]
+    pub fn has_any(&self, now_ms: u64) -> bool {
+        self.at_ms == now_ms
+    }
+
+    pub fn contains(&self, hash: u64, now_ms: u64) -> bool {
+        self.has_any(now_ms) && self.hashes.contains(&hash)
+    }
+}
