@@ -34,10 +34,6 @@ impl SavedKeys {
                 .why(if dir.is_dir() { "it has no node.json" } else { "there is no such directory" })
                 .hint("a server with a redis.conf has one inside its dir, with a name such as dcache-dump@6379"));
         };
-        if state.cluster.is_some() {
-            return Err(failed("its node belongs to a cluster, and may have only a part of the keys".into())
-                .hint("start the cluster, and export without --data-dir"));
-        }
         if dir.join(REPLACED_DIR).exists() {
             return Err(failed("a restore was interrupted".into()).hint("start the node once"));
         }
@@ -47,7 +43,15 @@ impl SavedKeys {
         let metadata = state.standalone_metadata(&me);
         let namespaces = metadata.namespaces.values().cloned().collect();
 
-        let node = StoppedNode::load(dir, &me, metadata, state.incarnation, keys).map_err(failed)?;
+        let loaded = StoppedNode::load(dir, &me, metadata, state.incarnation, keys);
+
+        // Of a member's files, only those from before it joined can be loaded.
+        if state.cluster.is_some() && !loaded.as_ref().is_ok_and(StoppedNode::has_keys) {
+            return Err(failed("its node belongs to a cluster, and may have only a part of the keys".into())
+                .hint("start the cluster, and export without --data-dir"));
+        }
+
+        let node = loaded.map_err(failed)?;
         let (socket, served) = UnixStream::pair().map_err(|error| failed(error.to_string()))?;
 
         // After an error the socket is closed, which fails the export.

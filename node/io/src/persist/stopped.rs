@@ -65,9 +65,18 @@ impl StoppedNode {
             return Err("it has no saved keys".into());
         }
 
+        if store.dir.has_member_log() {
+            return Err("it has the write log of a cluster".into());
+        }
+
         recover_standalone(&store, &mut metadata, before);
         store.load_all(metadata)?;
         Ok(StoppedNode { core, _store: store })
+    }
+
+    /// Returns whether any key was loaded.
+    pub fn has_keys(&self) -> bool {
+        self.core.items() > 0
     }
 
     /// Executes the reads that arrive on `socket`, until it is closed.

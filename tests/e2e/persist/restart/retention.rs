@@ -116,10 +116,22 @@ fn joining_sets_standalone_files_aside() {
     saved_node(&home, &[], VALUE);
     let others = formed_of(&home, vec![Node::start(&home, "n2", &[])], "partitions: 16\ncopies: 0\n");
 
-    let _joined = Node::start(&home, "n1", &["--join", &others[0].peers]);
+    let mut joined = Node::start(&home, "n1", &["--join", &others[0].peers]);
     let is_kept = |file: &std::path::PathBuf| file.parent().unwrap().ends_with("kept/first");
     wait_until("the files have left the store", || files(&home, "n1").iter().all(is_kept).then_some(()));
     assert_eq!(saved_keys(&home, "n1", "{k}:"), key_count());
+
+    stop(&mut joined);
+    let dir = home.path().join("data/dcache/n1");
+    let file = home.path().join("keys.ndjson");
+    let export = || home.run(&["export", "--data-dir", dir.to_str().unwrap(), "--ndjson", file.to_str().unwrap()]);
+    let refused = export();
+    assert!(refused.code != 0 && refused.stderr.contains("belongs to a cluster"), "{refused:?}");
+
+    std::fs::rename(dir.join("store"), dir.join("member-store")).unwrap();
+    std::fs::rename(dir.join("kept/first"), dir.join("store")).unwrap();
+    assert_eq!(export().code, 0);
+    assert_eq!(std::fs::read_to_string(&file).unwrap().matches("{k}:").count(), key_count());
 }
 
 #[test]
