@@ -10,6 +10,7 @@
 //! memory in full. Rows cannot represent consumer groups or the TTLs of hash fields.
 
 use crate::encoding::{Encoded, KeyEncoding};
+use dcache_node::snapshot::Class;
 use dcache_protocol::encoding::to_base64;
 use dcache_protocol::size::parse_duration_ms;
 use dcache_rdb::file::{KeyRecord, Record};
@@ -50,6 +51,9 @@ pub struct Row {
     pub ttl: Option<Value>,
     #[serde(default, skip_serializing_if = "is_first")]
     pub database: u16,
+    /// Whether a string that looks like a cached value is data, which is not evicted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept: bool,
     /// This field and the next are ignored, so that the output of `dcache get` and `dcache scan` can be imported.
     #[serde(default, rename = "node", skip_serializing)]
     _node: IgnoredAny,
@@ -111,14 +115,9 @@ impl Row {
             return Err(format!("a {} must not be empty", kind.name()));
         }
 
-        let key = KeyRecord {
-            database: self.database.into(),
-            name,
-            expires_at_ms,
-            used: None,
-            kind: Ok(kind),
-            is_marked: false,
-        };
+        let is_marked = self.kept && matches!(&elements[..], [Element::Text(text)] if Class::Data.needs_mark(text));
+        let key =
+            KeyRecord { database: self.database.into(), name, expires_at_ms, used: None, kind: Ok(kind), is_marked };
         let elements = elements.into_iter().map(Record::Element);
         Ok([Record::Key(key)].into_iter().chain(elements).chain([Record::KeyEnd { lost: None }]).collect())
     }
@@ -250,7 +249,8 @@ impl RowMaker {
                 // Check the whole string for UTF-8, because a part may end in the middle of a character.
                 let whole = Encoded::new(&parts);
                 let encoding = (whole.encoding != "utf8").then(|| whole.encoding.to_owned());
-                return self.finished(key, kind, Value::String(whole.text), encoding, lost);
+                let kept = key.is_marked && Class::Data.needs_mark(&parts);
+                return Row { kept, ..self.finished(key, kind, Value::String(whole.text), encoding, lost) };
             }
             RdbKind::List | RdbKind::Set => {
                 Value::Array(elements.iter().flat_map(texts).map(|item| text(item).into()).collect())

@@ -76,10 +76,12 @@ fn imported_data_survives_pressure() {
     let mut client = RespClient::connect(&node.gateway);
     let mut keys = write_data(&mut client);
 
-    let rdb = home.path().join("keys.rdb");
-    node.ok(&home, &["export", "--rdb", rdb.to_str().unwrap()]);
-    assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
-    node.ok(&home, &["import", rdb.to_str().unwrap()]);
+    for format in ["rdb", "ndjson", "csv"] {
+        let file = home.path().join(format!("keys.{format}"));
+        node.ok(&home, &["export", &format!("--{format}"), file.to_str().unwrap()]);
+        assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+        node.ok(&home, &["import", file.to_str().unwrap()]);
+    }
 
     let aof = home.file("keys.aof", request(&["APPEND", "replayed", "text"]));
     node.ok(&home, &["import", aof.to_str().unwrap()]);

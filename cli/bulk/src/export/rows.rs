@@ -13,7 +13,7 @@ pub enum TextFormat {
     Csv,
 }
 
-const COLUMNS: [&str; 7] = ["key", "type", "value", "expiresAtMs", "database", "keyEncoding", "encoding"];
+const COLUMNS: [&str; 8] = ["key", "type", "value", "expiresAtMs", "database", "keyEncoding", "encoding", "kept"];
 
 pub struct RowWriter {
     format: TextFormat,
@@ -59,7 +59,7 @@ fn write_record(text: &mut Vec<u8>, fields: &[String]) -> io::Result<()> {
     writer.flush()
 }
 
-fn fields_of(row: Row) -> [String; 7] {
+fn fields_of(row: Row) -> [String; 8] {
     let value = match row.value {
         Value::String(text) => text,
         other => other.to_string(),
@@ -72,5 +72,6 @@ fn fields_of(row: Row) -> [String; 7] {
         row.database.to_string(),
         row.key_encoding.unwrap_or_default(),
         row.encoding.unwrap_or_default(),
+        if row.kept { "true".into() } else { String::new() },
     ]
 }

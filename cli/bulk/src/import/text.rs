@@ -30,8 +30,8 @@ pub enum FileFormat {
 const WRONG_MAX: u32 = 1000;
 
 /// The CSV columns that are imported.
-const COLUMNS: [&str; 9] =
-    ["key", "keyEncoding", "type", "value", "encoding", "expiresAtMs", "ttlMs", "ttl", "database"];
+const COLUMNS: [&str; 10] =
+    ["key", "keyEncoding", "type", "value", "encoding", "expiresAtMs", "ttlMs", "ttl", "database", "kept"];
 
 /// The separators that are detected. Spreadsheets use semicolons in many locales. The last one wins a tie.
 const SEPARATORS: [u8; 3] = [b';', b'\t', b','];
@@ -365,6 +365,10 @@ fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec
         let value = match name {
             "value" => Value::String(text.into()),
             _ if text.is_empty() => continue,
+            "kept" => match text.trim().to_ascii_lowercase().parse() {
+                Ok(is_kept) => Value::Bool(is_kept),
+                Err(_) => return Err(format!("kept is {text:?}; write true or false")),
+            },
             "expiresAtMs" | "ttlMs" | "database" | "ttl" => match whole_number(text.trim()) {
                 Some(number) => number.into(),
                 None if text.trim().is_empty() => continue,
