@@ -138,7 +138,7 @@ impl fmt::Display for WireError {
             OnlyDataLeft => write!(
                 f,
                 "{OutOfMemory} The policy volatile-cached (--evict cached) keeps data, and too few cached values are left. \
-                 Delete keys, add memory, or set another maxmemory-policy, such as --evict all"
+                 Delete keys, add memory, or allow any eviction with --evict all or maxmemory-policy allkeys-lru"
             ),
             NoProto => f.write_str("NOPROTO unsupported protocol version"),
             CrossSlot => f.write_str("CROSSSLOT Keys in request don't hash to the same slot"),

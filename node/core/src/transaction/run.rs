@@ -24,6 +24,7 @@ use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
+use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -167,8 +168,8 @@ impl LocalTransaction<'_> {
         out: &mut ReplyBuffer,
         run_one: &mut RunOne<'_>,
     ) -> Result<(), WireError> {
-        if self.is_out_of_memory() {
-            return Err(discarded(&self.view.by_key().out_of_memory(self.database, b"")));
+        if let Some(refusal) = self.lack_of_memory() {
+            return Err(discarded(&refusal));
         }
 
         let begin = out.len();
@@ -295,14 +296,24 @@ impl LocalTransaction<'_> {
         own.all(|partition| self.node.replication().is_open(partition))
     }
 
-    /// Returns `true` if any request would be rejected for lack of memory. As in Redis, this rejects the whole
-    /// transaction.
-    fn is_out_of_memory(&self) -> bool {
-        let has_capacity = |command: &'static Command, args: Args<'_>, database| {
-            !self.node.is_out_of_memory_for(self.view, command, args, database)
-                || !route::is_all_mine(self.view, command, args, database)
-        };
-        self.node.is_any_full(self.view) && !self.all(has_capacity)
+    /// Returns the error of the first request that would be rejected for lack of memory. As in Redis, this rejects the
+    /// whole transaction.
+    fn lack_of_memory(&self) -> Option<WireError> {
+        if !self.node.is_any_full(self.view) {
+            return None;
+        }
+
+        let refusal = OnceCell::new();
+        self.all(|command, args, database| {
+            let is_refused = self.node.is_out_of_memory_for(self.view, command, args, database)
+                && route::is_all_mine(self.view, command, args, database);
+            if is_refused {
+                let key = command.first_key(args).unwrap_or_default();
+                refusal.get_or_init(|| self.view.by_key().out_of_memory(database, key));
+            }
+            !is_refused
+        });
+        refusal.into_inner()
     }
 
     /// Returns `true` if the predicate holds for every request, given the database that the request runs in.

@@ -21,10 +21,10 @@ impl JoinFailures {
             return;
         }
         if is_member {
-            tracing::info!(door = address, "cannot join the cluster yet: {why}");
+            tracing::info!(address, "cannot join the cluster yet: {why}");
             return;
         }
-        tracing::warn!(door = address, "cannot join the cluster yet: {why}");
+        tracing::warn!(address, "cannot join the cluster yet: {why}");
         let address = address.to_owned();
         tasks::spawn(async move {
             if let Ok(Some(port)) = tokio::time::timeout(PROBE_TIMEOUT, identify_port(&address)).await {

@@ -56,7 +56,7 @@ impl<'a> Census<'a> {
                  stored, and keys under a rule are not evicted",
                 counted(relocated, "key")
             );
-            let hint = "stop their writers, export and delete them, make the change, and import them again";
+            let hint = "stop their writers, create a snapshot, delete them, make the change, and restore the snapshot";
             return Err(error(ErrorCode::Conflict, message, Some(hint)));
         }
 
