@@ -45,7 +45,7 @@ impl SavedKeys {
 
         let loaded = StoppedNode::load(dir, &me, metadata, state.incarnation, keys);
 
-        // Of a member's files, only those from before it joined can be loaded.
+        // A member's own files cannot be loaded here, but those from before it joined can.
         if state.cluster.is_some() && !loaded.as_ref().is_ok_and(StoppedNode::has_keys) {
             return Err(failed("its node belongs to a cluster, and may have only a part of the keys".into())
                 .hint("start the cluster, and export without --data-dir"));

@@ -104,7 +104,7 @@ fn disabled_default_user_vouches_for_no_node() {
 }
 
 #[test]
-fn init_does_not_confirm_a_setting_that_it_never_applied() {
+fn repeated_init_refuses_a_newly_stated_setting() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let init_with = |setting: &str| {

@@ -1,7 +1,7 @@
 //! The keys whose late fills an atomic request has just discarded.
 //!
-//! Such a request goes on as if its value were stored. If it then increments that value or adds to it, it would create
-//! the key again with a wrong value. The clock stands still during the request, so the keys are kept for one instant.
+//! Such a request continues as if its value were stored. If it then increments that value or adds to it, it would create
+//! the key again with a wrong value. A request has a single time, so the keys are kept for one instant.
 
 use std::collections::BTreeSet;
 
