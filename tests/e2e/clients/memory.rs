@@ -108,6 +108,8 @@ fn memory_freed_by_collections_is_reused_for_strings() {
     const LIMIT_MIB: u64 = 96;
     let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", &format!("{LIMIT_MIB}MiB")]);
+    node.ok(&home, &["namespace", "set", "default", "--evict", "all", "--yes"]);
+
     let mut client = RespClient::connect(&node.gateway);
     for round in 0..3u64 {
         let hash = |rng: &mut Rng| {

@@ -73,6 +73,8 @@ fn primary_with_unconfirmed_writes_is_not_marked_down() {
 
     let home = Home::new();
     let mut nodes = patient_cluster(&home);
+    nodes[0].ok(&home, &["namespace", "set", "default", "--consistency", "eventual", "--yes"]);
+
     let before = status(&home, &nodes[0]);
     let index = leader(&before, &nodes);
     let mut primary = nodes.remove(index);

@@ -59,6 +59,17 @@ fn restart(home: &Home, node: &mut Node) {
     *node = node.again(home, Path::new(dcache_harness::binary()));
 }
 
+/// Pauses `node` until `witness` sees it as down. A plan that is made before that would be outdated at its start.
+#[cfg(feature = "slow")]
+fn pause(home: &Home, node: &Node, witness: &Node) {
+    send("STOP", node.process.id());
+
+    let is_down = |listed: &Value| listed["name"] == *node.name && listed["state"] == "down";
+    wait_until("the node is marked down", || {
+        status(home, witness)["nodes"].as_array()?.iter().any(is_down).then_some(())
+    });
+}
+
 fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
     let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files_in(&path) } else { vec![path] }).collect()
@@ -194,7 +205,7 @@ fn enabling_peer_tls_survives_leader_failure() {
     let leader = wait_until("a leader is elected", || of(&status(&home, &nodes[0])));
     let (silent, other) = ((leader + 1) % 3, (leader + 2) % 3);
     // A paused node gets no certificate, so the operation waits for it.
-    send("STOP", nodes[silent].process.id());
+    pause(&home, &nodes[silent], &nodes[other]);
     nodes[other].ok(&home, &["cluster", "secure", "--yes", "--no-wait"]);
     let held = |node: &Node, name: &str| {
         let operation = &status(&home, node)["operation"];
@@ -220,7 +231,7 @@ fn enabling_peer_tls_can_be_cancelled_and_retried() {
     let leader = wait_until("a leader is elected", || of(&status(&home, &nodes[0])));
     let silent = &nodes[(leader + 1) % 3];
     // Pause a node so that the operation cannot finish.
-    send("STOP", silent.process.id());
+    pause(&home, silent, &nodes[leader]);
     nodes[leader].ok(&home, &["cluster", "secure", "--yes", "--no-wait"]);
     nodes[leader].ok(&home, &["op", "cancel", "--yes"]);
     send("CONT", silent.process.id());
