@@ -9,6 +9,7 @@ pub mod api_queue;
 pub mod buffers;
 pub mod compression;
 pub mod host;
+pub mod leaving;
 pub mod memory;
 pub mod protected_mode;
 pub mod replica_links;
@@ -46,6 +47,8 @@ pub struct Shared {
     pub id: NodeId,
     /// The addresses of other nodes.
     pub book: AddressBook,
+    /// The nodes that are being removed.
+    pub leaving: leaving::LeavingNodes,
     /// Accounting of the memory in connection buffers.
     pub buffers: Buffers,
     /// The monitor of the process's memory.
@@ -124,6 +127,11 @@ impl Shared {
             None if self.links.mode() == TlsMode::Required => Err(io::Error::other("the cluster now requires TLS")),
             _ => Ok(()),
         }
+    }
+
+    /// Returns `true` if `node` may forward requests although it is no longer a member.
+    pub fn is_leaving(&self, node: Option<NodeId>) -> bool {
+        node.is_some_and(|node| self.leaving.contains(node, std::time::Instant::now()))
     }
 }
 

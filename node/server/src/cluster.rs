@@ -227,6 +227,7 @@ impl Cluster {
         self.config_warnings(&metadata);
         let others = metadata.nodes.values().filter(|node| node.id != self.shared.id);
         self.shared.book.follow(others.map(|node| (node.id, &node.addresses)));
+        self.shared.leaving.follow(&metadata.nodes, std::time::Instant::now());
         self.acting.send_replace(metadata);
     }
 

@@ -260,6 +260,7 @@ fn serve(
     let book = address_book(&identity, me.id);
     let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("cannot start the audit log")?;
     let shared = Arc::new(Shared {
+        leaving: Default::default(),
         watchdog: Watchdog::new(config.workers, process::monotonic()),
         buffers: Buffers::new(&core),
         core,

@@ -230,7 +230,8 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             let there = peer_of(encrypted.get_ref().1);
             // Read the epoch first, so that the refusal never claims a later epoch than the one it is based on.
             let epoch = cluster.shared.core.view().metadata.epoch;
-            if !there.is_some_and(|there| cluster.shared.is_of_cluster(there)) {
+            let is_member = there.is_some_and(|there| cluster.shared.is_of_cluster(there));
+            if !is_member && !cluster.shared.is_leaving(there) {
                 links.note_refused();
                 let why = catch_up::not_a_member(epoch);
                 // The connection is closed whether or not the peer receives the reason.
@@ -241,6 +242,10 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
             }
 
             let kind = read_hello(&mut encrypted, cluster).await?;
+            if !is_member && kind != LinkKind::Data {
+                return Err(io::Error::other("a node that has just been removed may only forward requests"));
+            }
+
             let (stream, session) = encrypted.into_inner();
             (kind, Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })
         }

@@ -104,7 +104,11 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
             if !input.read(stream, &mut worker.scratch.borrow_mut().input)? {
                 return Ok(());
             }
-            worker.shared.still_admits(peer)?;
+            if let Err(error) = worker.shared.still_admits(peer)
+                && !worker.shared.is_leaving(peer)
+            {
+                return Err(error);
+            }
             has_unserved = input.leading(|frames| responder.serve_leading(frames))?;
         }
     }
