@@ -128,7 +128,11 @@ impl Stripe {
         for (word, hash, namespace) in moving {
             if let Some((place, word)) = self.tables.find_at(local, hash, word.segment(), word.offset()) {
                 let layout = Layout::read(self.bytes_at(word));
-                self.begin_change(slot);
+
+                // A move to another queue of the same namespace changes nothing that a save contains.
+                if namespace != self.namespace_of(word) {
+                    self.begin_change(slot);
+                }
                 self.move_to(slot, hash, &Found { place, word, layout }, namespace, now);
             }
         }

@@ -101,6 +101,18 @@ fn tag_rule_makes_existing_data_evictable() {
 }
 
 #[test]
+fn losing_protection_is_no_unsaved_change() {
+    let engine = engine(NamespaceConfig { is_durable: true, ..config(Scope::Cached) });
+    set(&engine, "whole", Class::Cached, None).unwrap();
+    let changes = engine.changes();
+
+    engine.configure(&[Some(config(Scope::Cached))]);
+    engine.reclassify_slot(0, 0, &|_, _| NAMESPACE);
+
+    assert_eq!((engine.stats()[0].protected_bytes, engine.changes()), (0, changes));
+}
+
+#[test]
 fn large_collections_count_as_protected_immediately() {
     let engine = engine(config(Scope::Cached));
     flood(&engine, None);
