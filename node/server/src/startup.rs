@@ -257,16 +257,15 @@ fn serve(
     let metadata = Arc::new(metadata);
     core.publish(metadata.clone(), None);
 
-    let book = address_book(&identity, me.id);
     let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("cannot start the audit log")?;
     let shared = Arc::new(Shared {
-        leaving: Default::default(),
         watchdog: Watchdog::new(config.workers, process::monotonic()),
         buffers: Buffers::new(&core),
         core,
         store,
         id: me.id,
-        book,
+        book: address_book(&identity, me.id),
+        leaving: Default::default(),
         memory: memory::Monitor::default(),
         cut: CutCounters::default(),
         host: host::Host::new(identity.dir.clone()),
