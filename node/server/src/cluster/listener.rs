@@ -9,6 +9,8 @@
 //! | TLS, with the key of the cluster secret | may send one introduction | may send one introduction |
 //! | unencrypted | see below | closed, with an explanation |
 //!
+//! A drained node may still open data links for a moment after its removal.
+//!
 //! Unencrypted connections need `--insecure`. The exception is a member of a cluster that has not secured itself yet,
 //! which would otherwise cut itself off during an upgrade.
 //!
