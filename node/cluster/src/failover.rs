@@ -125,6 +125,10 @@ pub struct Configuration {
     /// The primary accepts no write until a [`Change::MarkDirty`] is committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean: Option<Member>,
+    /// The version at which a *backfill* was requested, until it has ended. The replicas may meanwhile lack existing keys
+    /// that have become replicated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backfill: Option<u64>,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -168,6 +172,8 @@ pub enum Change {
     ClearDeparted,
     /// Resets [`Configuration::clean`], so that writes can begin. It neither checks nor changes the version.
     MarkDirty,
+    /// Resets [`Configuration::backfill`], because all in-sync replicas have the keys.
+    EndBackfill,
 }
 
 impl Change {
@@ -175,7 +181,11 @@ impl Change {
     pub(crate) fn replica(self) -> Option<Member> {
         match self {
             Change::Expand(member) | Change::Shrink(member) | Change::Transfer(member) => Some(member),
-            Change::Settle | Change::RecoverFromDisk | Change::ClearDeparted | Change::MarkDirty => None,
+            Change::Settle
+            | Change::RecoverFromDisk
+            | Change::ClearDeparted
+            | Change::MarkDirty
+            | Change::EndBackfill => None,
         }
     }
 }
@@ -201,6 +211,7 @@ impl Configuration {
             files_from: None,
             departed: Vec::new(),
             clean: None,
+            backfill: None,
         }
     }
 
@@ -255,6 +266,7 @@ impl Configuration {
                 self.hold(to);
             }
             Change::ClearDeparted => {}
+            Change::EndBackfill => self.backfill = None,
             Change::Shrink(_) | Change::Transfer(_) => return Err(StaleProposal),
         }
 

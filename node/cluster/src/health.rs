@@ -67,7 +67,8 @@ impl ReplicaHealth {
             }
 
             replicas.partitions += 1;
-            replicas.in_sync += u16::from(is_served && partition.in_sync.len() >= wanted);
+            replicas.in_sync +=
+                u16::from(is_served && partition.in_sync.len() >= wanted && partition.backfill.is_none());
             replicas.waiting += u16::from(!is_served);
         }
         replicas

@@ -7,6 +7,7 @@
 
 mod apply;
 pub mod authority;
+mod backfill;
 mod command;
 mod declared;
 mod disk_recovery;
@@ -55,7 +56,7 @@ use join_tokens::JoinTokenRecord;
 use libraries::Libraries;
 use serde::{Deserialize, Serialize};
 use settings::ClusterSettings;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use users::Users;
 
@@ -85,6 +86,9 @@ pub struct Metadata {
     pub table: Configurations,
     /// The namespaces, by name. `default` is always present.
     pub namespaces: BTreeMap<String, NamespaceSpec>,
+    /// The namespaces that contain the keys of the pending backfills. See [`Configuration::backfill`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub backfilled_namespaces: BTreeSet<String>,
     /// The patterns of the pin rules.
     #[serde(default, skip_serializing_if = "PinRules::is_empty")]
     pub pin_rules: PinRules,
@@ -161,6 +165,7 @@ impl Metadata {
             table: std::iter::repeat_n(placed, usize::from(partitions)).collect(),
             nodes: BTreeMap::from([(node.id, node)]),
             namespaces: BTreeMap::from([(namespace::DEFAULT.to_string(), NamespaceSpec::default_namespace())]),
+            backfilled_namespaces: BTreeSet::new(),
             pin_rules: PinRules::new(),
             pin_fence: None,
             libraries: Libraries::new(),
@@ -195,6 +200,7 @@ impl Metadata {
             nodes: BTreeMap::new(),
             table: Configurations::from_iter([Configuration::default()]),
             namespaces: BTreeMap::from([(namespace::DEFAULT.to_string(), NamespaceSpec::default_namespace())]),
+            backfilled_namespaces: BTreeSet::new(),
             pin_rules: PinRules::new(),
             pin_fence: None,
             libraries: Libraries::new(),

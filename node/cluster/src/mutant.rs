@@ -44,6 +44,8 @@ pub enum Rule {
     ReplicasKeepProtectedKeys,
     /// Unreplicated keys are transferred when their partition moves.
     UnreplicatedKeysMove,
+    /// The replicas receive the existing keys that become replicated.
+    ReplicasAreBackfilled,
     /// An entry has the same invalidation time on the primary and all replicas.
     LogicalTimesMatch,
     /// Invalidation records are sent again with the highest invalidation time that any node returned.

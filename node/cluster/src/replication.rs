@@ -47,6 +47,7 @@
 //!
 //! In debug builds each rule can be disabled, to prove that the simulator detects the violation.
 
+mod backfill;
 mod backup;
 mod configure;
 mod dirty;
@@ -68,6 +69,7 @@ mod switchover;
 mod tests;
 
 use crate::failover::{Configuration, Member};
+use backfill::Backfill;
 use dcache_protocol::FailureTimeout;
 use dirty::Dirty;
 use disk::WithheldAck;
@@ -76,6 +78,7 @@ use moving::Carry;
 use primary::ReplicaProgress;
 use std::time::Duration;
 
+pub use backfill::BackfillChunk;
 pub use disk::{OnDisk, Restart};
 pub use error::Refusal;
 pub use message::{Body, EffectBytes, Entry, Message, Position};
@@ -143,7 +146,7 @@ pub struct Replica {
     is_lossy: bool,
     /// Whether the lost entries may include some that must not be evicted. Implies `is_lossy`.
     is_incomplete: bool,
-    /// Whether the store may have keys that were never sent to the other replicas. Implies `is_lossy`.
+    /// Whether the store may have keys that were never sent to the other replicas.
     has_surplus: bool,
     /// Whether the store has writes that the new primary may lack, and is kept only because this member is listed as
     /// departed. The replica then ignores all messages, and is cleared once it is no longer listed.
@@ -164,6 +167,7 @@ pub struct Replica {
     /// Whether the primary has stopped serving for a split.
     is_paused: bool,
     carry: Option<Carry>,
+    backfill: Option<Backfill>,
     peers: Vec<ReplicaProgress>,
     in_flight_bytes: u64,
     /// The highest sequence number sent to any peer in this term.
@@ -230,6 +234,7 @@ impl Replica {
             draining: None,
             is_paused: false,
             carry: None,
+            backfill: None,
             peers: Vec::new(),
             in_flight_bytes: IN_FLIGHT_BYTES,
             sent_through: 0,
@@ -409,15 +414,6 @@ impl Replica {
         self.begin_alone();
     }
 
-    /// Records that the store may have keys that the other replicas need and never received.
-    ///
-    /// As the primary, this replica replaces the others with copies of itself. If another one is promoted first, this
-    /// one is rebuilt instead, because that primary would ignore the deletion of these keys.
-    pub fn note_surplus(&mut self) {
-        self.has_surplus = true;
-        self.note_lossy();
-    }
-
     /// Returns whether this replica has evicted keys on its own, and so must not serve while others are in sync.
     fn must_be_alone(&self) -> bool {
         self.is_lossy && !broken!(self, LossyServesImmediately)
@@ -447,7 +443,7 @@ impl Replica {
     /// Returns whether this replica has no pending work, so that calls to [`Replica::tick`] can be skipped.
     pub fn is_idle(&self) -> bool {
         match self.is_primary() {
-            true => self.is_primary_idle(),
+            true => self.is_primary_idle() && self.configuration.backfill.is_none(),
             false => self.has_data() && !self.awaits_sync && !self.is_incomplete,
         }
     }

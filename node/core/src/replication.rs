@@ -23,6 +23,7 @@
 
 mod apply;
 mod avoided;
+mod backfill;
 mod backpressure;
 mod barrier;
 mod capacity;

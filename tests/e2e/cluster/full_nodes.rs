@@ -274,8 +274,7 @@ fn enabling_replication_copies_existing_keys() {
     let mut cluster = FullCluster::start(&home, ["16MiB"; 3], "--eviction none --replicas 0");
     cluster.fill(&["SET"], 200);
 
-    assert_eq!(cluster.run("namespace set jobs --replicas 1").code, 2, "the rebuild must be confirmed");
-    assert_eq!(cluster.run("namespace set jobs --replicas 1 --confirm jobs").code, 0);
+    assert_eq!(cluster.run("namespace set jobs --replicas 1").code, 0);
     cluster.take(&Step::Succeeds("failover n1"));
     cluster.take(&Step::Kill("n2"));
 }
@@ -290,6 +289,20 @@ fn longer_prefix_is_refused_if_replicas_do_not_fit() {
     assert_eq!(cluster.run(change).code, 0);
 
     cluster.fill(&["SET"], usize::MAX);
+    let outcome = cluster.run(change);
+    assert!(outcome.code == 7 && outcome.stderr.contains("the node has room for"), "{outcome:?}");
+}
+
+#[test]
+fn longer_prefix_is_refused_if_decompressed_keys_do_not_fit() {
+    let home = Home::new();
+    let mut cluster = FullCluster::start(&home, ["16MiB"; 3], "--eviction none --compress auto");
+    let change = "namespace set plain --prefix job:1 --compress off --dry-run";
+
+    cluster.fill(&["SET"], 10);
+    assert_eq!(cluster.run(change).code, 0);
+
+    cluster.fill(&["SET"], 20_000);
     let outcome = cluster.run(change);
     assert!(outcome.code == 7 && outcome.stderr.contains("the node has room for"), "{outcome:?}");
 }

@@ -95,11 +95,11 @@ fn existing_keys_are_replicated_with_their_namespace() {
         assert_eq!(client.request(&["SET", key, "1"]), "+OK\r\n");
     }
 
+    let shown = nodes[0].ok(&home, &["namespace", "show", "u"]);
+    assert!(shown.text().contains("persist      off (needed by another setting)"), "{shown:?}");
+
     for change in [["a", "--prefix", "u:a:"], ["u", "--replicas", "none"]] {
-        let set = [&["namespace", "set", "--yes"][..], &change].concat();
-        let refused = nodes[0].run(&home, &set);
-        assert!(refused.code == 2 && refused.stderr.contains("rebuilds all replicas"), "{refused:?}");
-        nodes[0].ok(&home, &[&set[..], &["--confirm", change[0]]].concat());
+        nodes[0].ok(&home, &[&["namespace", "set", "--yes"][..], &change].concat());
 
         wait_until("both nodes have the namespace's keys", || {
             let status = admin.status();
@@ -109,4 +109,7 @@ fn existing_keys_are_replicated_with_their_namespace() {
             (complete.count() == 2).then_some(())
         });
     }
+
+    let events = nodes[0].ok(&home, &["events", "-o", "json"]);
+    assert!(!events.text().contains("copies-late"), "no replica leaves the in-sync set: {}", events.text());
 }

@@ -29,9 +29,11 @@ const FIXTURES: [Fixture; 2] = [
 
 const WITH_LOG: Fixture = Fixture { name: "write-log", subnet: "127.0.103", level: 10 };
 
+const WITH_BACKFILL: Fixture = Fixture { name: "backfill", subnet: "127.0.104", level: 11 };
+
 #[test]
 fn old_cluster_opens_with_all_keys() {
-    for fixture in FIXTURES.iter().chain([&WITH_LOG]) {
+    for fixture in FIXTURES.iter().chain([&WITH_LOG, &WITH_BACKFILL]) {
         let cluster = OldCluster::from_fixture(fixture);
         let nodes = [1, 2, 3].map(|member| cluster.start(member));
 

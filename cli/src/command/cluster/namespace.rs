@@ -11,12 +11,12 @@ use dcache_app::flags::Format;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
-use dcache_protocol::control::{KeyCounts, NamespaceStatus, PolicyChoice};
+use dcache_protocol::control::{ClusterStatus, KeyCounts, NamespaceStatus, PolicyChoice};
 use dcache_protocol::namespace::{Inheritable, NamespaceSpecs, Reads, source_of};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::text::counted_as;
 use dcache_protocol::time::rfc3339;
-use dcache_protocol::{Consistency, EvictionScope, NamespaceSpec, Placement};
+use dcache_protocol::{Consistency, EvictionScope, NamespaceSpec, Persist, Placement};
 
 pub async fn run(app: &App, verb: NamespaceVerb) -> Result<Exit> {
     if is_describing(app) {
@@ -72,7 +72,7 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// Formats a namespace as a table row.
-fn cells(namespace: &NamespaceStatus, keys: u64) -> Vec<String> {
+fn cells(namespace: &NamespaceStatus, cluster: &ClusterStatus, keys: u64) -> Vec<String> {
     let spec = &namespace.spec;
     let stats = &namespace.stats;
     let none = || "-".to_string();
@@ -103,12 +103,17 @@ fn cells(namespace: &NamespaceStatus, keys: u64) -> Vec<String> {
         spec.fills_ms.map_or_else(none, format_duration_ms),
         spec.settle_ms.map_or_else(none, format_duration_ms),
         if spec.tags.is_empty() { none() } else { clean(&spec.tags.join(" ")) },
-        spec.persist.map_or_else(none, |persist| persist.to_string()),
+        effective_persist(spec, cluster).map_or_else(none, |persist| persist.to_string()),
         hit,
         format_count(stats.evictions as f64),
         format_count(stats.expirations as f64),
         format_count(stats.refused as f64),
     ]
+}
+
+/// Returns the persistence mode that applies. A cluster with replicas does not save unreplicated keys.
+fn effective_persist(spec: &NamespaceSpec, cluster: &ClusterStatus) -> Option<Persist> {
+    if spec.replicas == Some(0) && cluster.replicas > 0 { Some(Persist::Off) } else { spec.persist }
 }
 
 async fn count_keys(control: &Control, name: &str) -> Result<u64> {
@@ -136,10 +141,11 @@ async fn list(app: &App, control: &Control) -> Result<Exit> {
     if app.out.is_machine() {
         app.out.list("NamespaceList", &namespaces)?;
     } else {
-        let keys = KeyCounts::new(&control.cluster().await?, &namespaces);
+        let status = control.cluster().await?;
+        let keys = KeyCounts::new(&status, &namespaces);
         let mut table = Table::new(COLUMNS);
         for namespace in &namespaces {
-            table.row(cells(namespace, keys.get(&namespace.spec.name)));
+            table.row(cells(namespace, &status, keys.get(&namespace.spec.name)));
         }
         app.out.table(&table)?;
     }
@@ -166,9 +172,11 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
         let (status, all) = tokio::try_join!(control.cluster(), control.namespaces())?;
         let keys = KeyCounts::new(&status, &all).get(name);
         let specs: NamespaceSpecs = all.into_iter().map(|known| (known.spec.name.clone(), known.spec)).collect();
-        let origin = |label: &str| origin(&specs, &namespace.spec, label);
+        let persist = effective_persist(&namespace.spec, &status);
+        let effective = NamespaceSpec { persist, ..namespace.spec.clone() };
+        let origin = |label: &str| origin(&specs, &effective, label);
 
-        for (column, value) in COLUMNS.iter().zip(cells(&namespace, keys)).skip(1) {
+        for (column, value) in COLUMNS.iter().zip(cells(&namespace, &status, keys)).skip(1) {
             let label = column.name.to_lowercase();
             app.out.line(&format!("  {label:11}  {value}{}", origin(&label)))?;
         }

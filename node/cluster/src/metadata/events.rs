@@ -240,7 +240,8 @@ impl Before {
                 Change::Shrink(member) => (EventKind::ReplicasLate, Severity::Warning, member, ""),
                 Change::Transfer(member) => (EventKind::HandedOver, Severity::Info, member, from),
                 // The operation reports completed moves, and a recovery is reported when it starts.
-                Change::Settle | Change::RecoverFromDisk | Change::ClearDeparted | Change::MarkDirty => continue,
+                Change::Settle | Change::RecoverFromDisk => continue,
+                Change::ClearDeparted | Change::MarkDirty | Change::EndBackfill => continue,
             };
 
             let node = Some(name(&member.node));

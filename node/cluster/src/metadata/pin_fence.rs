@@ -75,6 +75,7 @@ impl Metadata {
             return Err(ChangeRefused::PinsChanging);
         }
 
+        next.request_backfill(&self.namespaces);
         *self = next;
         Ok(())
     }

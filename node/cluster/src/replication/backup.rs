@@ -72,8 +72,8 @@ impl Replica {
 
     /// Reports this replica's configuration version to the primary, if the primary may be waiting for it.
     pub(super) fn ack_config_version(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
-        let Configuration { term, primary, ref in_sync, ref moving, .. } = self.configuration;
-        let is_awaited = moving.is_some() || !in_sync.contains(&self.me);
+        let Configuration { term, primary, ref in_sync, ref moving, backfill, .. } = self.configuration;
+        let is_awaited = moving.is_some() || backfill.is_some() || !in_sync.contains(&self.me);
         if let Some(primary) = primary
             && is_awaited
             && self.has_data()

@@ -18,7 +18,7 @@ impl Replica {
             return;
         }
 
-        self.learners = learners;
+        self.learners = if new.backfill.is_none() { learners } else { Vec::new() };
         let is_newer = new.version > self.configuration.version;
         if is_newer {
             self.adopt(new, out);
@@ -60,12 +60,9 @@ impl Replica {
             self.clear(out);
         }
 
+        self.follow_backfill(&old);
         if new.term == old.term {
             return;
-        }
-
-        if self.has_surplus && new.primary.is_some_and(|primary| primary != self.me) {
-            self.note_incomplete();
         }
 
         self.peers.clear();

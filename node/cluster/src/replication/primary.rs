@@ -371,7 +371,8 @@ impl Replica {
     /// Proposes the next configuration change, unless one was proposed recently. Also call this after any event that a
     /// move may be waiting for, because clients wait while the primary is paused.
     pub(super) fn propose_next(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
-        let settles = self.move_on(now, out);
+        let is_backfilling = self.configuration.backfill.is_some();
+        let completion = if is_backfilling { self.advance_backfill(now) } else { self.move_on(now, out) };
         if self.proposed_at.is_some_and(|at| now.saturating_sub(at) < REPROPOSE_AFTER) {
             return;
         }
@@ -388,7 +389,7 @@ impl Replica {
                 Change::Transfer(successor)
             }
             (None, None, Some(member)) => Change::Expand(member),
-            (None, None, None) if let Some(change) = settles => change,
+            (None, None, None) if let Some(change) = completion => change,
             _ => return,
         };
         self.propose(now, change, out);
@@ -736,9 +737,10 @@ impl Replica {
         peer.config_version.is_some_and(|(config_version, _)| config_version < self.configuration.version)
     }
 
-    /// Returns whether a move or an admission is waiting for `member` to apply the current configuration.
+    /// Returns whether a move, a backfill or an admission is waiting for `member` to apply the current configuration.
     fn is_awaited(&self, member: Member) -> bool {
-        self.configuration.moving.is_some() || !self.configuration.in_sync.contains(&member)
+        let configuration = &self.configuration;
+        configuration.moving.is_some() || configuration.backfill.is_some() || !configuration.in_sync.contains(&member)
     }
 
     pub(super) fn is_up_to_date(&self, member: Member) -> bool {
@@ -747,6 +749,10 @@ impl Replica {
 
     pub(super) fn acked_by(&self, member: Member) -> u64 {
         self.peer(member).and_then(|peer| peer.acked).unwrap_or(0)
+    }
+
+    pub(super) fn applied_by(&self, member: Member) -> u64 {
+        self.peer(member).map_or(0, |peer| peer.applied)
     }
 
     pub(super) fn advance(&mut self) {

@@ -8,6 +8,10 @@ impl Replica {
     /// Pauses serving until the next configuration, so that `successor` can become primary once all entries are
     /// committed. Returns whether the primary is paused.
     pub fn park(&mut self, now: Duration, successor: Member) -> bool {
+        if self.configuration.backfill.is_some() {
+            return false;
+        }
+
         if self.drains_first && self.serves(now) {
             self.draining = Some(successor);
             return false;

@@ -33,6 +33,7 @@ fn configuration(generation: u64, term: u64, version: u64, primary: Option<u64>,
         files_from: None,
         departed: Vec::new(),
         clean: None,
+        backfill: None,
     }
 }
 

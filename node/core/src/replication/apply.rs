@@ -400,10 +400,13 @@ impl Replicator<'_> {
     fn may_read(&self, number: PartitionId, to: NodeId) -> bool {
         let is_moving = self.replication.of(number).is_some_and(|partition| partition.is_moving.load(Relaxed));
         let is_open = || !is_moving || self.replication.throttle.is_open(self.now());
-        // Without a lease, this node may be missing invalidation records. It could then send invalidated entries that
-        // would be treated as valid at the destination.
-        let has_invalidations = || !self.engine.invalidations().are_used() || self.lease.is_held(self.now());
-        !self.replication.queues.of_partition(to, number).is_busy() && is_open() && has_invalidations()
+        !self.replication.queues.of_partition(to, number).is_busy() && is_open() && self.has_invalidations()
+    }
+
+    /// Returns whether this node has all invalidation records, which it may lack without a lease. It could then send
+    /// invalidated entries that would be treated as valid at the destination.
+    pub(super) fn has_invalidations(&self) -> bool {
+        !self.engine.invalidations().are_used() || self.lease.is_held(self.now())
     }
 
     /// Updates a moving partition's progress, and charges `bytes` to the move rate limit.

@@ -220,7 +220,8 @@ impl Replicator<'_> {
             let Some(replica) = &state.replica else { continue };
             let configuration = replica.configuration();
             let is_its_primary = configuration.term == level.term && configuration.primary == Some(from);
-            if !is_its_primary || !replica.has_data() || replica.is_lossy() {
+            let lacks_keys = replica.is_lossy() || replica.configuration().backfill.is_some();
+            if !is_its_primary || !replica.has_data() || lacks_keys {
                 continue;
             }
             if replica.applied().seq < level.seq {

@@ -1,12 +1,12 @@
-//! Rebuilds the replicas that lack keys, once a change of the namespaces makes those keys matter.
+//! Adapts the replicas to a change of the namespaces that alters which keys they must hold.
 //!
 //! A failover or a recovery from disk can continue from any in-sync replica. A replica may have evicted keys, which is
-//! acceptable until they become protected. It has never received the keys that were written with `--replicas 0`. Once they
-//! are replicated, it needs them even in a plain cache: as a primary it would ignore their deletion, and a failback would
-//! restore them. In the other direction, replicas drop the keys that become unreplicated (`stale.rs`).
+//! acceptable until they become protected; it is then rebuilt. It drops the keys that become unreplicated (`stale.rs`), and
+//! receives those that become replicated (`backfill.rs`).
 
 use super::{PRIMARY, Partition, Replicator};
 use crate::view::View;
+use dcache_cluster::metadata::Metadata;
 use dcache_cluster::replication::Replica;
 use dcache_engine::NamespaceId;
 use dcache_protocol::PartitionId;
@@ -66,40 +66,58 @@ impl Replicator<'_> {
         }
     }
 
-    /// Rebuilds the replicas that may lack keys after `change`, and drops the copies that it makes obsolete.
-    pub(super) fn adapt_replicas_to(&self, change: &NamespaceChange) {
+    /// Rebuilds the replicas that may lack keys after `change`, and drops the copies that it makes obsolete. `next`
+    /// is the metadata with that change.
+    pub(super) fn adapt_replicas_to(&self, change: &NamespaceChange, next: &Metadata) {
         if change.ends_replication {
             self.drop_leftovers(self.all_partitions());
+        }
+
+        let gains_replicas = !change.replicated.is_empty();
+        if !change.protects_keys && !gains_replicas {
+            return;
         }
 
         // Count only now, because until the new namespaces took effect, clients could write unreplicated keys.
         let has_keys = |id: &NamespaceId| self.engine.stats().get(usize::from(id.0)).is_some_and(|it| it.items > 0);
         let has_unreplicated_keys = change.replicated.iter().any(|id| change.has_outdated_counts || has_keys(id));
+        let me = self.config.member();
 
         for (number, partition) in (0..).map(PartitionId).zip(self.all_partitions()) {
+            let config = &next.table[PartitionId::of(partition.slots.first, next.partitions).index()];
             // The destination of a move may have such keys in its log only, where they are not counted.
-            let is_receiving = partition.is_goal.load(Acquire) && !change.replicated.is_empty();
-            if !change.protects_keys && !has_unreplicated_keys && !is_receiving {
-                continue;
-            }
+            let is_receiving = gains_replicas && partition.is_goal.load(Acquire);
+            // A learner may have been synced by a primary that knew of the change, and have dropped those keys since.
+            let is_learner = gains_replicas && config.up_to_date().all(|member| *member != me);
 
             self.step(number, partition, |replica, _, _| {
-                if change.protects_keys && !replica.is_primary() && replica.is_lossy() {
+                let lacks_protected_keys = change.protects_keys && !replica.is_primary() && replica.is_lossy();
+                if lacks_protected_keys || (is_learner && !replica.holds_nothing()) {
                     replica.note_incomplete();
                 }
+
                 if is_receiving || (has_unreplicated_keys && replica.is_primary()) {
                     replica.note_surplus();
+
+                    // Until all nodes are upgraded there is no backfill, so a primary replaces its replicas instead.
+                    if config.backfill.is_none() {
+                        replica.note_lossy();
+                    }
                 }
             });
         }
     }
 
-    /// Returns whether this node is about to replace the replicas of a partition. Until it has, a recovery may use their
-    /// files instead of its own.
+    /// Returns whether this node is about to backfill or replace the replicas of a partition. Until it has, a recovery may
+    /// use their files instead of its own.
     pub(crate) fn is_replacing_replicas(&self) -> bool {
+        let is_replacing = |replica: &Replica| replica.is_lossy() || replica.configuration().backfill.is_some();
+
         self.all_partitions().iter().any(|partition| {
-            let is_paused = partition.serving.load(Acquire) == 0 && partition.role.load(Acquire) == PRIMARY;
-            is_paused && partition.state.lock().replica.as_ref().is_some_and(Replica::is_lossy)
+            let is_primary = partition.role.load(Acquire) == PRIMARY;
+            is_primary
+                && partition.is_busy.load(Acquire)
+                && partition.state.lock().replica.as_ref().is_some_and(is_replacing)
         })
     }
 

@@ -103,7 +103,7 @@ impl Replicator<'_> {
         self.replication.has_protected.store(view.namespaces().any(|(_, spec)| spec.protects_keys()), Relaxed);
         if let Some(change) = &change {
             self.replication.backpressure.reset();
-            self.adapt_replicas_to(change);
+            self.adapt_replicas_to(change, metadata);
         }
 
         if !metadata.is_formed() {
@@ -670,13 +670,18 @@ impl Replicator<'_> {
         {
             is_busy = true;
             if now >= Duration::from_micros(partition.tick_after.load(Relaxed)) {
-                self.step(number, partition, |replica, now, out| {
+                let has_chunk = self.step(number, partition, |replica, now, out| {
                     self.replication.transfers.inform(replica, now);
                     replica.defer_resends(now, |peer| {
                         self.replication.queues.of_partition(peer.node, number).is_congested()
                     });
                     replica.tick(now, out);
+                    replica.backfill_chunk().is_some()
                 });
+
+                if has_chunk == Some(true) {
+                    self.backfill(number, partition, is_over);
+                }
             }
         }
         is_busy |= self.drop_some_stale(partitions.due(worker, workers).map(|(_, partition)| partition), is_over);
@@ -748,14 +753,14 @@ impl Replicator<'_> {
 }
 
 /// Returns the time of the pending freshness query if the replica has now applied the awaited entry. Resets freshness
-/// if the replica has no data, or if `is_same` is `false` because its term or role changed.
+/// if the replica lacks data, or if `is_same` is `false` because its term or role changed.
 fn take_reached_level(
     partition: &Partition,
     replica: &Replica,
     awaited_level: &mut Option<(u64, u64)>,
     is_same: bool,
 ) -> Option<u64> {
-    if !is_same || !replica.has_data() {
+    if !is_same || !replica.has_data() || replica.configuration().backfill.is_some() {
         *awaited_level = None;
         partition.fresh_at.store(0, Relaxed);
     }
@@ -778,9 +783,10 @@ fn publish_status(partition: &Partition, replica: &Replica) {
     }
 }
 
-/// Returns whether a primary has no move, switchover or sync to advance.
+/// Returns whether a primary has no move, backfill, switchover or sync to advance.
 fn is_steady(replica: &Replica) -> bool {
     replica.configuration().moving.is_none()
+        && replica.configuration().backfill.is_none()
         && !replica.is_draining()
         && replica.lags().all(|lag| lag.sync_state == SyncState::InSync)
 }

@@ -30,7 +30,7 @@ pub(super) fn walk(
     in_parts_of(PART_BYTES, engine, (cursor, end_slot), bytes_max, wanted, emit)
 }
 
-/// Like [`walk`], but with a custom part size, so that tests can split small values into many parts.
+/// Like [`walk`], but with a custom part size.
 pub(super) fn in_parts_of(
     part_bytes: usize,
     engine: &Engine,

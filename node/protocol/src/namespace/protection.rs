@@ -86,6 +86,11 @@ impl Transition<'_> {
     pub fn gains_replicas(&self) -> bool {
         self.from.replicas == Some(0) && self.to.replicas != Some(0)
     }
+
+    /// Returns whether the keys become replicated or unreplicated.
+    pub fn changes_replication(&self) -> bool {
+        (self.from.replicas == Some(0)) != (self.to.replicas == Some(0))
+    }
 }
 
 /// A change of the namespaces.
@@ -148,19 +153,6 @@ impl<'a> NamespaceChange<'a> {
             }
         }
         losses
-    }
-
-    /// Returns a loss for the keys that would become replicated. If any exist, all replicas are rebuilt to include them.
-    pub fn rebuilds(self) -> Vec<ProtectionLoss> {
-        let rebuild = |Transition { from, to, .. }: Transition<'_>| ProtectionLoss {
-            from: from.name.clone(),
-            to: to.name.clone(),
-            protection: Protection::Replicas,
-            change: "0 -> replicated, which rebuilds all replicas; until then, a crash loses keys of every namespace"
-                .into(),
-        };
-
-        self.transitions().into_iter().filter(Transition::gains_replicas).map(rebuild).collect()
     }
 
     fn lost_consistency(self, from: &NamespaceSpec, to: &NamespaceSpec) -> Option<String> {

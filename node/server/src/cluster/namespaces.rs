@@ -3,6 +3,7 @@
 //! Every such request of the control API takes this path. A change is tried on a copy of the metadata, and is refused if
 //! keys would be relocated, would not fit, or would lose a protection that the request neither sets nor accepts.
 
+pub mod backfill;
 pub mod defaults;
 mod fit;
 mod key_moves;
@@ -73,17 +74,13 @@ impl Cluster {
             pin_fence::require_support(before)?;
             census.require_no_relocated_keys().await?;
         }
+        backfill::require_support(change, before)?;
         fit::check(self, change, before.replica_count(), &mut census).await?;
 
         for loss in change.unnamed_losses() {
             match loss.from == loss.to || census.may_move(&loss.from, &loss.to).await {
                 true => review.losses.push(loss),
                 false => review.warnings.push(format!("{loss}; no such keys exist now")),
-            }
-        }
-        for loss in change.rebuilds() {
-            if before.replica_count() > 0 && census.may_move(&loss.from, &loss.to).await {
-                review.losses.push(loss);
             }
         }
         Ok(review)

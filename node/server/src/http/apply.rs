@@ -49,7 +49,7 @@ async fn apply(
 
         let objects = result.changes.iter().map(|change| format!("{}/{}", change.object.name(), change.name));
         subject.is(objects.collect::<Vec<_>>().join(" "));
-        commit_reviewed(&cluster, command, after).await?;
+        result.remarks.extend(commit_reviewed(&cluster, command, after).await?);
         result.applied = true;
     }
     result.remarks.extend(clamped_settings(core, &cluster.metadata()));

@@ -4,7 +4,7 @@ use super::error::{Failure, Json, Path, Query};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, until_applied, wrap};
 use crate::cluster::Cluster;
-use crate::cluster::namespaces::preview;
+use crate::cluster::namespaces::{backfill, preview};
 use axum::extract::State;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_protocol::Role;
@@ -97,14 +97,26 @@ pub(super) async fn change(
     let review = cluster.review_namespaces(before, &after).await?;
     review.require_accepted(accepted)?;
 
-    commit_reviewed(cluster, command, after).await?;
-    Ok(review.warnings)
+    let warning = commit_reviewed(cluster, command, after).await?;
+    Ok(review.warnings.into_iter().chain(warning).collect())
 }
 
 /// Commits a reviewed `command` that leads to `after`. If that changes the pins, also waits for the other nodes, which
 /// refuse writes to the relocated keys until they have applied it.
-pub(super) async fn commit_reviewed(cluster: &Arc<Cluster>, command: Command, after: Metadata) -> Result<(), Failure> {
-    let changes_pins = cluster.metadata().pinning() != after.pinning();
+///
+/// Returns a warning if the replicas are still receiving keys that the command replicates.
+pub(super) async fn commit_reviewed(
+    cluster: &Arc<Cluster>,
+    command: Command,
+    after: Metadata,
+) -> Result<Option<String>, Failure> {
+    let before = cluster.metadata();
+    let changes_pins = before.pinning() != after.pinning();
+    let changes_replication = backfill::is_needed(&before, &after);
+
+    if changes_replication {
+        backfill::await_previous(cluster).await?;
+    }
     until_applied(cluster, cluster.propose_reviewed(command, after).await?).await?;
 
     if changes_pins {
@@ -112,5 +124,5 @@ pub(super) async fn commit_reviewed(cluster: &Arc<Cluster>, command: Command, af
         // A node that takes longer is cut off, and is about to lose its lease.
         let _ = tokio::time::timeout(cluster.shared.failure_timeout().apply(), applied).await;
     }
-    Ok(())
+    Ok(if changes_replication { backfill::await_end(cluster).await } else { None })
 }

@@ -7,6 +7,8 @@
 #![cfg_attr(not(feature = "sweeps"), allow(dead_code, reason = "the sweeps use the other settings and counters"))]
 
 mod audit;
+#[cfg(feature = "sweeps")]
+mod backfills;
 mod client;
 mod disk;
 mod full_nodes;
@@ -17,8 +19,6 @@ mod net;
 mod operator;
 mod persistence;
 mod process;
-#[cfg(feature = "sweeps")]
-mod rebuilds;
 mod requests;
 mod restarts;
 mod runs;

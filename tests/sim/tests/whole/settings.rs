@@ -3,8 +3,8 @@
 //! A change of the pins takes the steps of the server's pin fence, with a pause after each. Whether it is made or refused,
 //! no acknowledged write may be lost. After the upgrade's new defaults, a crash may lose none in `default` either.
 
+use crate::backfills::{Fault, SETTLING_TIME, inject};
 use crate::net::MS;
-use crate::rebuilds::{Fault, SETTLING_TIME, inject};
 use crate::steps::{request, request_until_served, until_in_sync};
 use crate::world::World;
 use dcache_cluster::metadata::{Command, PinFence, PinRuleChange};

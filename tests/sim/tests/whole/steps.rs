@@ -3,6 +3,7 @@
 use crate::client::Connection;
 use crate::net::{MS, now};
 use crate::world::World;
+use dcache_cluster::failover::Configuration;
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -48,7 +49,10 @@ pub async fn until_in_sync(world: &Rc<World>) -> Result<(), String> {
     let deadline = now() + TIMEOUT;
     loop {
         let metadata = world.metadata();
-        match metadata.table.iter().find(|partition| partition.in_sync.len() < partition.replicas.len()) {
+        let is_behind =
+            |config: &&Configuration| config.in_sync.len() < config.replicas.len() || config.backfill.is_some();
+
+        match metadata.table.iter().find(is_behind) {
             None => return Ok(()),
             Some(partition) if now() > deadline => return Err(format!("a replica stays out of sync: {partition:?}")),
             Some(_) => sleep(MS * 100).await,

@@ -156,7 +156,7 @@ fn protected_keys_survive_faults_on_full_nodes() {
 }
 
 #[test]
-fn replica_rebuilds_neither_lose_nor_revive_keys() {
+fn backfills_neither_lose_nor_revive_keys() {
     let first = number("DCACHE_SIM_FIRST", 1);
     let seeds = number("DCACHE_SIM_SEEDS", 40);
     let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
@@ -166,7 +166,7 @@ fn replica_rebuilds_neither_lose_nor_revive_keys() {
 
     let mut violations = Vec::new();
     for seed in (first..first + seeds).chain(regression_seeds) {
-        let setting = Setting { rebuilds: true, fills_nodes: seed.is_multiple_of(7), is_traced, ..Setting::default() };
+        let setting = Setting { backfills: true, fills_nodes: seed.is_multiple_of(7), is_traced, ..Setting::default() };
         let outcome = world::run(seed, setting);
         violations.extend(outcome.violation.map(|what| format!("seed {seed}: {what}")));
     }
@@ -479,6 +479,15 @@ mod mutants {
             break_rule(None);
             assert_eq!(world::run(seed, transfers(consistency)).violation, None, "seed {seed} fails without {rule:?}");
         }
+    }
+
+    #[test]
+    fn missing_backfill_is_caught() {
+        let rule = Some(Rule::ReplicasAreBackfilled);
+        break_rule(rule);
+
+        let seen = caught(rule, Setting { backfills: true, ..Setting::default() });
+        assert!(seen.is_some_and(|(_, what)| what.contains("lost in a switchover")));
     }
 
     #[test]

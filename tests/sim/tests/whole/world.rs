@@ -82,8 +82,8 @@ pub struct Setting {
     pub has_write_log: bool,
     /// Whether to run only the scenario of `full_nodes.rs`.
     pub fills_nodes: bool,
-    /// Whether to run only the scenario of `rebuilds.rs`. `fills_nodes` then gives it small nodes.
-    pub rebuilds: bool,
+    /// Whether to run only the scenario of `backfills.rs`. `fills_nodes` then gives it small nodes.
+    pub backfills: bool,
     /// Whether to run only the scenario of `settings.rs`.
     pub changes_settings: bool,
     /// If set, runs only the scenario of `mixed.rs`, with these features.
@@ -164,7 +164,7 @@ impl Layout {
         let has_disks = setting.restarts.is_some() || setting.changes_settings;
         Layout {
             nodes: NODES,
-            founders: if setting.rebuilds { NODES - 1 } else { NODES },
+            founders: if setting.backfills { NODES - 1 } else { NODES },
             partitions: PARTITIONS,
             replicas: 1,
             rebuild_after_ms,
@@ -569,8 +569,8 @@ impl World {
             return transfers::run(self, consistency).await;
         }
         #[cfg(feature = "sweeps")]
-        if self.setting.rebuilds {
-            return crate::rebuilds::run(self).await;
+        if self.setting.backfills {
+            return crate::backfills::run(self).await;
         }
         #[cfg(feature = "sweeps")]
         if self.setting.changes_settings {

@@ -257,7 +257,7 @@ impl Preview {
         let question = format!("Keys would lose protection ({}). Continue?", clean(&refusal.why.unwrap_or_default()));
         app.confirm(&question, Danger::Severe(name), &app.target()?)?;
 
-        let losses = [self.change().unnamed_losses(), self.change().rebuilds()].concat();
+        let losses = self.change().unnamed_losses();
         let accepted: Vec<Protection> = losses.iter().map(|loss| loss.protection).collect();
         Ok(request(&accepted).await?)
     }

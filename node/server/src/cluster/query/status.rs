@@ -302,7 +302,10 @@ fn node_status(
     voter: bool,
 ) -> NodeStatus {
     let partitions: Vec<PartitionId> = metadata.partitions_of(node.id).collect();
-    let is_in_sync = |p: &PartitionId| metadata.table[p.index()].in_sync.iter().any(|member| member.node == node.id);
+    let is_in_sync = |partition: &PartitionId| {
+        let config = &metadata.table[partition.index()];
+        config.backfill.is_none() && config.in_sync.iter().any(|member| member.node == node.id)
+    };
     let slot_ranges = SlotRange::join(partitions.iter().map(|partition| partition.slots(metadata.partitions)));
     NodeStatus {
         id: node.id,

@@ -1,12 +1,12 @@
-//! The scenario of replica rebuilds: existing keys get `--replicas 0`, or become replicated, during a fault.
+//! The scenario of backfills: existing keys get `--replicas 0`, or become replicated, during a fault.
 //!
 //! Each step writes keys, changes their namespace, injects a fault, and deletes some of the keys. The
-//! fault may lose an unreplicated key only by changing its primary, and a strong key only by emptying its partition.
+//! fault may lose an unreplicated key only by changing its primary, and never a strong key.
 //! Once the replicas are in sync, switchovers must neither lose a key nor bring a deleted one back.
 
 use crate::net::MS;
 use crate::steps::{request, request_until_served, until_in_sync, until_no_operation};
-use crate::world::World;
+use crate::world::{self, World};
 use crate::{operator, persistence};
 use dcache_cluster::metadata::Command;
 use dcache_protocol::operation::{OperationKind, PlanRequest};
@@ -21,10 +21,9 @@ const KEYS: usize = 24;
 /// Time after which the metadata reflects a fault.
 pub const SETTLING_TIME: Duration = Duration::from_secs(4);
 
-/// An acknowledged write, and the state of its partition at that time.
+/// An acknowledged write, and the term of its partition at that time.
 struct Written {
     key: String,
-    generation: Option<u64>,
     term: Option<u64>,
 }
 
@@ -44,7 +43,47 @@ pub async fn run(world: &Rc<World>) {
             return world.violate(violation);
         }
     }
+
+    if let Err(violation) = absent_replica(world).await {
+        return world.violate(format!("after an absence, {violation}"));
+    }
     world.was_calm.set(true);
+}
+
+/// Deletes keys while they are unreplicated. One node misses both changes, and returns with its outdated copies.
+async fn absent_replica(world: &Rc<World>) -> Result<(), String> {
+    let spec = NamespaceSpec {
+        name: "absent".into(),
+        matches: Some(Match::Prefix("absent:".into())),
+        ..NamespaceSpec::default_namespace()
+    };
+    set_namespace(world, spec.clone()).await;
+    let mut keys: Vec<String> = write(world, "absent:").await.into_iter().map(|written| written.key).collect();
+
+    let node = world.random(0..world.layout.founders as u64) as usize;
+    match world.random(0..2) {
+        0 => persistence::stop(world, node).await,
+        _ => world::pause(world, node, 3 * SETTLING_TIME),
+    }
+    sleep(SETTLING_TIME).await;
+
+    set_namespace(world, NamespaceSpec { replicas: Some(0), ..spec.clone() }).await;
+    sleep(SETTLING_TIME / 4).await;
+
+    let deleted = keys.split_off(world.random(0..keys.len() as u64 / 2 + 1) as usize);
+    for key in &deleted {
+        request_until_served(world, &["DEL", key]).await?;
+    }
+    set_namespace(world, spec).await;
+
+    if world.process(node).is_none() {
+        world.start(node).await;
+    }
+    sleep(SETTLING_TIME).await;
+    until_in_sync(world).await?;
+
+    let kept = if world.setting.fills_nodes { &[][..] } else { &keys };
+    check_replicas(world, kept, &deleted).await
 }
 
 async fn episode(world: &Rc<World>, number: usize) -> Result<(), String> {
@@ -111,10 +150,8 @@ async fn change(
     sleep(SETTLING_TIME).await;
     until_no_operation(world).await?;
 
-    let may_fail = matches!(fault, Fault::Stop | Fault::Crash);
-    for Written { key, generation, .. } in &strong {
-        let was_emptied = may_fail && world.generation_of(key) != *generation;
-        if !exists(world, key).await? && !was_emptied {
+    for Written { key, .. } in &strong {
+        if !exists(world, key).await? {
             return Err(format!("the strong key {key} is lost after {fault:?}"));
         }
     }
@@ -127,7 +164,7 @@ async fn change(
     until_in_sync(world).await?;
 
     let mut kept = Vec::new();
-    for Written { key, term, .. } in cached.into_iter().filter(|_| !is_full) {
+    for Written { key, term } in cached.into_iter().filter(|_| !is_full) {
         let has_new_primary = fault != Fault::None && world.term_of(&key) != term;
         match exists(world, &key).await? {
             true if spec.replicas.is_none() => kept.push(key),
@@ -245,7 +282,7 @@ async fn write(world: &Rc<World>, prefix: &str) -> Vec<Written> {
 
         // Every way of protecting the strong keys covers an appended string.
         if request(world, &["APPEND", &key, &value]).await == format!(":{}\r\n", value.len()) {
-            acknowledged.push(Written { generation: world.generation_of(&key), term: world.term_of(&key), key });
+            acknowledged.push(Written { term: world.term_of(&key), key });
         }
     }
     acknowledged
