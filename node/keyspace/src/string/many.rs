@@ -83,10 +83,7 @@ pub fn msetex(context: &mut Context<'_>) -> Result<(), WireError> {
             _ => Some(context.expiry_of_fill(&mut guard, key, expires_at_ms)),
         };
         let Some(expires_at_ms) = checked_ms else {
-            drop(guard);
-            for (key, _) in pairs().take(written) {
-                withdraw(context, &mut context.lock(key), key)?;
-            }
+            withdraw(context, guard, key, pairs().take(written))?;
             context.reply.integer(0);
             return Ok(());
         };
@@ -135,9 +132,7 @@ fn claim_under_one_lock(context: &Context<'_>, pairs: &[(&[u8], &[u8])]) -> Resu
     for (written, (key, value)) in pairs.iter().enumerate() {
         guard.untag();
         if !put_claim(context, &mut guard, key, value, expires_at_ms, namespace)? {
-            for (key, _) in &pairs[..written] {
-                withdraw(context, &mut guard, key)?;
-            }
+            withdraw(context, guard, key, pairs[..written].iter().copied())?;
             return Ok(false);
         }
     }
@@ -156,20 +151,34 @@ fn claim_one_by_one(context: &Context<'_>, pairs: &[(&[u8], &[u8])]) -> Result<b
         guard.untag();
 
         if !put_claim(context, &mut guard, key, value, expires_at_ms, namespace)? {
-            drop(guard);
-            for (key, _) in &pairs[..written] {
-                withdraw(context, &mut context.lock(key), key)?;
-            }
+            withdraw(context, guard, key, pairs[..written].iter().copied())?;
             return Ok(false);
         }
     }
     Ok(true)
 }
 
-/// Removes a key that this request has created.
-fn withdraw(context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> Result<(), WireError> {
-    if guard.remove(context.database, key, context.now_ms).map_err(refused)? {
-        context.notify(EventClass::GENERIC, "del", key);
+/// Removes the keys that this request has `written` before the key `late`, which `guard` locks. Keys in that slot are
+/// removed without releasing the lock, so a request on one slot stays atomic.
+fn withdraw<'a, 'k>(
+    context: &Context<'a>,
+    mut guard: Guard<'a>,
+    late: &[u8],
+    written: impl Iterator<Item = (&'k [u8], &'k [u8])>,
+) -> Result<(), WireError> {
+    let mut locked = context.slot_of(late);
+
+    for (key, _) in written {
+        let slot = context.slot_of(key);
+        if slot != locked {
+            drop(guard);
+            guard = context.lock(key);
+            locked = slot;
+        }
+
+        if guard.remove(context.database, key, context.now_ms).map_err(refused)? {
+            context.notify(EventClass::GENERIC, "del", key);
+        }
     }
     Ok(())
 }
