@@ -7,6 +7,9 @@ use crate::Slot;
 use std::borrow::Cow;
 use std::fmt;
 
+/// The phrase by which an error promises that its request had no effect. See [`denies_running`].
+pub const DID_NOT_RUN: &str = "did not run";
+
 /// An error reply. `Display` produces the exact text on the wire, without the leading `-`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WireError {
@@ -145,13 +148,14 @@ impl fmt::Display for WireError {
             Moved { slot, address } => write!(f, "MOVED {slot} {address}"),
             ClusterDown { reason } => write!(f, "CLUSTERDOWN {reason}"),
             TryAgain { reason } => write!(f, "TRYAGAIN {reason}"),
-            PinsChanging => f.write_str("TRYAGAIN The pinning of this key is being changed: the request did not run"),
+            PinsChanging => write!(f, "TRYAGAIN The pinning of this key is being changed: the request {DID_NOT_RUN}"),
             TooFewReplicas => f.write_str("NOREPLICAS Not enough good replicas to write."),
             LogUnavailable { reason } => write!(f, "MISCONF Errors writing to the write log: {reason}"),
-            NotServing => f.write_str("TRYAGAIN Hash slot is changing hands: this node did not run the request"),
-            NoLease => f.write_str(
+            NotServing => write!(f, "TRYAGAIN Hash slot is changing hands: this node {DID_NOT_RUN} the request"),
+            NoLease => write!(
+                f,
                 "CLUSTERDOWN Hash slot not served: this node lost contact with the cluster's majority and \
-                     did not run the request",
+                 {DID_NOT_RUN} the request",
             ),
             NotConfirmed { reason } => write!(f, "TIMEOUT the write is not confirmed: {reason}"),
             UseVerb { what, verb } => write!(f, "ERR {what} is not available to clients in dcache; use: {verb}"),
@@ -164,6 +168,11 @@ impl fmt::Display for WireError {
 }
 
 impl std::error::Error for WireError {}
+
+/// Returns whether an error reply promises that its request did not run. The reply may come from another node.
+pub fn denies_running(text: &[u8]) -> bool {
+    text.windows(DID_NOT_RUN.len()).any(|window| window == DID_NOT_RUN.as_bytes())
+}
 
 /// Returns the first word of an error reply, truncated to 32 bytes.
 ///

@@ -26,7 +26,7 @@ use crate::transaction::with_args;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::NodeId;
-use dcache_protocol::error::WireError;
+use dcache_protocol::error::{DID_NOT_RUN, WireError, denies_running};
 use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::parse::{Limits, Parser};
@@ -273,7 +273,7 @@ impl Origin {
             true if !error.starts_with(b"TIMEOUT ") => {
                 WireError::NotConfirmed { reason: "one part got no reply and may have run, and another failed".into() }
             }
-            false if String::from_utf8_lossy(error).contains("did not run") => failed_repeat(),
+            false if denies_running(error) => failed_repeat(),
             _ => return,
         };
 
@@ -314,15 +314,15 @@ pub(crate) fn explain(view: &View, id: Option<NodeId>, error: ForwardError, may_
     };
 
     match error {
-        ForwardError::NotOwner => {
-            WireError::TryAgain { reason: format!("Hash slot is changing hands: node {name} did not run the request") }
-        }
+        ForwardError::NotOwner => WireError::TryAgain {
+            reason: format!("Hash slot is changing hands: node {name} {DID_NOT_RUN} the request"),
+        },
         ForwardError::Overloaded => WireError::TryAgain {
-            reason: format!("too many requests are queued for node {name}: it did not run this one"),
+            reason: format!("too many requests are queued for node {name}: it {DID_NOT_RUN} this one"),
         },
         ForwardError::TooLarge => WireError::ReplyTooLarge,
         ForwardError::Unreachable => WireError::ClusterDown {
-            reason: format!("Hash slot not served: node {name} cannot be reached and did not run the request"),
+            reason: format!("Hash slot not served: node {name} cannot be reached and {DID_NOT_RUN} the request"),
         },
         ForwardError::LinkLost if may_write => {
             WireError::NotConfirmed { reason: format!("the connection to node {name} was lost before it replied") }

@@ -18,7 +18,7 @@ use crate::script::functions::NOT_FOUND;
 use crate::script::run::NOSCRIPT;
 use crate::transaction::{self, with_args};
 use dcache_cluster::metadata::libraries;
-use dcache_protocol::error::WireError;
+use dcache_protocol::error::{DID_NOT_RUN, WireError};
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -110,7 +110,7 @@ impl CompletedFanout<'_> {
             }
             JobState::Refused(why @ (WireError::NotServing | WireError::NoLease)) => {
                 if self.node.now().saturating_sub(self.origin.started) >= self.node.failure_timeout().gateway_retry() {
-                    let reason = "Hash slot is changing hands: the request did not run".into();
+                    let reason = format!("Hash slot is changing hands: the request {DID_NOT_RUN}");
                     return Err(if why == WireError::NoLease { why } else { WireError::TryAgain { reason } });
                 }
 
