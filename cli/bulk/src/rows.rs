@@ -21,6 +21,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
+/// The CSV column for [`Row::kept`]. A table may have columns of its own, so the name must not be a common word.
+pub const KEPT_COLUMN: &str = "dcacheKept";
+
 const BASE64: &str = "base64";
 
 /// The TTL that Redis reports for a key without one.

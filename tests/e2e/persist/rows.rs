@@ -67,6 +67,11 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     let pandas = import("pandas.csv", pandas, 0, &[("a", "1.0"), ("b", "2")]);
     assert!(pandas.contains("unnamed column 1: 2 keys") && pandas.contains("column \"note\": 1 key (a)"), "{pandas}");
 
+    let own = import("own.csv", b"key,value,kept\na,1,until May\nb,2,true\n", 0, &[("a", "1"), ("b", "2")]);
+    assert!(own.contains("column \"kept\": 2 keys"), "{own}");
+    let extended = b"key,type,value,expiresAtMs,database,keyEncoding,encoding,kept,Kept\na,string,1,,0,,,yes,no\n";
+    import("extended.csv", extended, 0, &both[..1]);
+
     import("comment", format!("# exported today\n// by hand\n{lines}").as_bytes(), 0, &both);
     import("mac.ndjson", lines.replace('\n', "\r").as_bytes(), 0, &both);
     import("forever.csv", b"key,value,ttl,expiresAtMs\na,1,-1,\nb,2,,-1.0\n", 0, &[("a", "1"), ("b", "2")]);

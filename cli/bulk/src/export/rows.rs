@@ -1,6 +1,6 @@
 //! NDJSON and CSV output for `dcache export`. The export's RDB stream is parsed and converted to one row per key.
 
-use crate::rows::{Row, RowMaker};
+use crate::rows::{KEPT_COLUMN, Row, RowMaker};
 use dcache_protocol::text::escape_json;
 use dcache_rdb::file::FileReader;
 use serde_json::Value;
@@ -13,7 +13,7 @@ pub enum TextFormat {
     Csv,
 }
 
-const COLUMNS: [&str; 8] = ["key", "type", "value", "expiresAtMs", "database", "keyEncoding", "encoding", "kept"];
+const COLUMNS: [&str; 8] = ["key", "type", "value", "expiresAtMs", "database", "keyEncoding", "encoding", KEPT_COLUMN];
 
 pub struct RowWriter {
     format: TextFormat,

@@ -6,7 +6,7 @@
 
 use super::requests::{ImportBatch, ImportRequests};
 use super::whole_rows::WholeRows;
-use crate::rows::{NEGATIVE_EXPIRY, NO_EXPIRY, Row};
+use crate::rows::{KEPT_COLUMN, NEGATIVE_EXPIRY, NO_EXPIRY, Row};
 use dcache_protocol::text::counted;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::file::Bookmark;
@@ -31,7 +31,7 @@ const WRONG_MAX: u32 = 1000;
 
 /// The CSV columns that are imported.
 const COLUMNS: [&str; 10] =
-    ["key", "keyEncoding", "type", "value", "encoding", "expiresAtMs", "ttlMs", "ttl", "database", "kept"];
+    ["key", "keyEncoding", "type", "value", "encoding", "expiresAtMs", "ttlMs", "ttl", "database", KEPT_COLUMN];
 
 /// The separators that are detected. Spreadsheets use semicolons in many locales. The last one wins a tie.
 const SEPARATORS: [u8; 3] = [b';', b'\t', b','];
@@ -365,9 +365,9 @@ fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec
         let value = match name {
             "value" => Value::String(text.into()),
             _ if text.is_empty() => continue,
-            "kept" => match text.trim().to_ascii_lowercase().parse() {
+            KEPT_COLUMN => match text.trim().to_ascii_lowercase().parse() {
                 Ok(is_kept) => Value::Bool(is_kept),
-                Err(_) => return Err(format!("kept is {text:?}; write true or false")),
+                Err(_) => return Err(format!("{name} is {text:?}; write true or false")),
             },
             "expiresAtMs" | "ttlMs" | "database" | "ttl" => match whole_number(text.trim()) {
                 Some(number) => number.into(),
@@ -383,6 +383,7 @@ fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec
             },
             _ => Value::String(text.into()),
         };
+        let name = if name == KEPT_COLUMN { "kept" } else { name };
         fields.insert(name.into(), value);
     }
 
