@@ -14,6 +14,7 @@ mod stream;
 use super::collection::{error, is};
 use crate::Context;
 use crate::events::EventClass;
+use crate::fills::late_fill_error;
 use crate::number::parse_integer;
 use crate::refused;
 use crate::tag::{NewTags, count_of};
@@ -156,51 +157,76 @@ fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, epoch_ms: i64) -> Optio
 /// Maximum idle time that `RESTORE` can set, in milliseconds.
 const IDLE_MS_MAX: u64 = u32::MAX as u64;
 
+/// The options of a `RESTORE` request.
+struct RestoreOptions {
+    replaces: bool,
+    is_absolute: bool,
+    used: Option<EntryUse>,
+    tags: NewTags,
+}
+
+impl RestoreOptions {
+    fn parse(context: &Context<'_>) -> Result<RestoreOptions, WireError> {
+        let mut replaces = false;
+        let mut is_absolute = false;
+        let mut used = None;
+        let mut tags = NewTags::default();
+        let mut args = context.args.iter().skip(4);
+        while let Some(arg) = args.next() {
+            if is(arg, "replace") {
+                replaces = true;
+            } else if is(arg, "absttl") {
+                is_absolute = true;
+            } else if (is(arg, "idletime") || is(arg, "freq")) && args.len() > 0 && used.is_none() {
+                let number = args.next().and_then(parse_integer).ok_or(WireError::NotInteger)?;
+                if is(arg, "idletime") && number < 0 {
+                    return Err(error("Invalid IDLETIME value, must be >= 0"));
+                }
+                if is(arg, "freq") && !(0..=255).contains(&number) {
+                    return Err(error("Invalid FREQ value, must be >= 0 and <= 255"));
+                }
+                used = Some(match is(arg, "freq") {
+                    true => EntryUse::Times(super::key::uses_of_frequency(number as u64)),
+                    false => EntryUse::LastAt(
+                        context.now_ms.saturating_sub((number.unsigned_abs().saturating_mul(1000)).min(IDLE_MS_MAX)),
+                    ),
+                });
+            } else if is(arg, "taghashes") {
+                let count = count_of(args.next())?;
+                let hash = |arg: &[u8]| parse_integer(arg).and_then(|hash| u32::try_from(hash).ok()).map(TagHash);
+                let hashes: Vec<TagHash> = args.by_ref().take(count).filter_map(hash).collect();
+                if hashes.len() < count {
+                    return Err(WireError::Syntax);
+                }
+                tags.add(hashes);
+            } else if is(arg, "tagdump") {
+                tags.add_dump(args.next().filter(|dump| !dump.is_empty()).ok_or(WireError::Syntax)?)?;
+            } else {
+                return Err(WireError::Syntax);
+            }
+        }
+
+        let tags = tags.with_those_of(context, [])?;
+        Ok(RestoreOptions { replaces, is_absolute, used, tags })
+    }
+}
+
 /// Implements `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`, plus dcache's
 /// `TAGHASHES` and `TAGDUMP` options.
 pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
+    restore_value(context, false)
+}
+
+/// Like [`restore`], for the target of a rename across nodes. A late fill fails even with `REPLACE`, so that the source
+/// is not deleted.
+pub(crate) fn restore_renamed(context: &mut Context<'_>) -> Result<(), WireError> {
+    restore_value(context, true)
+}
+
+fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireError> {
     let key = context.arg(1);
     let payload = context.arg(3);
-
-    let mut replaces = false;
-    let mut is_absolute = false;
-    let mut used = None;
-    let mut tags = NewTags::default();
-    let mut args = context.args.iter().skip(4);
-    while let Some(arg) = args.next() {
-        if is(arg, "replace") {
-            replaces = true;
-        } else if is(arg, "absttl") {
-            is_absolute = true;
-        } else if (is(arg, "idletime") || is(arg, "freq")) && args.len() > 0 && used.is_none() {
-            let number = args.next().and_then(parse_integer).ok_or(WireError::NotInteger)?;
-            if is(arg, "idletime") && number < 0 {
-                return Err(error("Invalid IDLETIME value, must be >= 0"));
-            }
-            if is(arg, "freq") && !(0..=255).contains(&number) {
-                return Err(error("Invalid FREQ value, must be >= 0 and <= 255"));
-            }
-            used = Some(match is(arg, "freq") {
-                true => EntryUse::Times(super::key::uses_of_frequency(number as u64)),
-                false => EntryUse::LastAt(
-                    context.now_ms.saturating_sub((number.unsigned_abs().saturating_mul(1000)).min(IDLE_MS_MAX)),
-                ),
-            });
-        } else if is(arg, "taghashes") {
-            let count = count_of(args.next())?;
-            let hash = |arg: &[u8]| parse_integer(arg).and_then(|hash| u32::try_from(hash).ok()).map(TagHash);
-            let hashes: Vec<TagHash> = args.by_ref().take(count).filter_map(hash).collect();
-            if hashes.len() < count {
-                return Err(WireError::Syntax);
-            }
-            tags.add(hashes);
-        } else if is(arg, "tagdump") {
-            tags.add_dump(args.next().filter(|dump| !dump.is_empty()).ok_or(WireError::Syntax)?)?;
-        } else {
-            return Err(WireError::Syntax);
-        }
-    }
-    let tags = tags.with_those_of(context, [])?;
+    let RestoreOptions { replaces, is_absolute, used, tags } = RestoreOptions::parse(context)?;
 
     let is_there = || context.lock(key).peek(context.database, key, context.now_ms).is_some();
     if !replaces && is_there() {
@@ -220,7 +246,12 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
     // A value that is carried between nodes was alive by its source's clock, so it must outlive the request.
     let requested_ms = requested_ms.map(|at| if context.is_quiet { at.max(context.now_ms + 1) } else { at });
 
-    match value.filter(|_| requested_ms.is_none_or(|at| at > context.now_ms)) {
+    let value = value.filter(|_| requested_ms.is_none_or(|at| at > context.now_ms));
+    if value.is_some() && (is_rename || !replaces) {
+        refuse_late_fill(context, key, &tags, requested_ms)?;
+    }
+
+    match value {
         None => context.delete_for_nothing(key)?,
         Some(Value::String(text)) => {
             let namespace = context.namespace_of(key);
@@ -256,6 +287,25 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
 
     context.reply.ok();
     Ok(())
+}
+
+/// Fails if a value with `tags` would be a late fill of `key`.
+fn refuse_late_fill(
+    context: &mut Context<'_>,
+    key: &[u8],
+    tags: &NewTags,
+    requested_ms: Option<u64>,
+) -> Result<(), WireError> {
+    let has_expiry = context.expiry_of_write(context.namespace_of(key), requested_ms).is_some();
+    let mut guard = context.lock(key);
+    tags.clone().give(context, &mut guard, key);
+
+    // A failed internal command emits no events for its caller, but the refusal may delete the key.
+    let was_quiet = std::mem::take(&mut context.is_quiet);
+    let is_late = context.refuses_derived_value(&mut guard, context.database, key, has_expiry);
+    context.is_quiet = was_quiet;
+
+    if is_late? { Err(late_fill_error()) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -3,17 +3,28 @@
 //! Commands report misses, deletions and writes to the engine (see [`Fill`]). Late fills of tagged values are always
 //! discarded. A namespace's fill guard takes the place of that check, and extends it to all values.
 
+use crate::events::EventClass;
 use crate::{Context, refused};
 use dcache_engine::{Fill, Guard};
 use dcache_protocol::error::WireError;
 
+/// Returns the error for a late fill whose command has no reply that means "not stored".
+pub fn late_fill_error() -> WireError {
+    WireError::Other("ERR the value was not stored, because it was invalidated after the miss; compute it again".into())
+}
+
 impl Context<'_> {
     /// Returns the stale-write protection parameters for `key`.
     pub(crate) fn fill<'k>(&self, key: &'k [u8]) -> Fill<'k> {
-        let namespace = self.namespace_of(key);
+        self.fill_in(self.database, key)
+    }
+
+    /// Like [`Context::fill`], for a key in any `database`.
+    fn fill_in<'k>(&self, database: u16, key: &'k [u8]) -> Fill<'k> {
+        let namespace = self.namespaces.of(database, key);
         let spec = self.namespace(namespace);
         Fill {
-            database: self.database,
+            database,
             key,
             namespace,
             host: self.host,
@@ -103,9 +114,42 @@ impl Context<'_> {
         self.guarded_fill(key).map_or(Ok(()), |fill| guard.check_stored_fill(&fill, true).map_err(refused))
     }
 
-    /// Discards a late fill that a command has stored in one step from other keys or a payload, as `RENAME` does.
+    /// Returns whether a value from another key or a payload is a late fill, given the tags set on `guard`. The command
+    /// must then store nothing and report that.
+    ///
+    /// Clients take the success of a write that requires an absent key for ownership, and a rename would lose its source,
+    /// so these commands ask first. They still call [`Context::check_derived_value`] after the write.
+    pub(crate) fn refuses_derived_value(
+        &self,
+        guard: &mut Guard<'_>,
+        database: u16,
+        key: &[u8],
+        has_expiry: bool,
+    ) -> Result<bool, WireError> {
+        let fill = self.fill_in(database, key);
+        if fill.window_ms > 0 || !guard.refuse_late_fill(&fill, has_expiry) {
+            return Ok(false);
+        }
+
+        if guard.remove_rival_fill(&fill).map_err(refused)? && self.keyspace.events.are_watched() {
+            self.note(EventClass::GENERIC, "del", database, key);
+        }
+        Ok(true)
+    }
+
+    /// Discards a late fill that a command has stored in one step from other keys or a payload, as `SUNIONSTORE` does.
     pub(crate) fn check_derived_value(&self, guard: &mut Guard<'_>, key: &[u8]) -> Result<(), WireError> {
-        let fill = self.fill(key);
+        self.check_derived_value_in(guard, self.database, key)
+    }
+
+    /// Like [`Context::check_derived_value`], for a key in any `database`.
+    pub(crate) fn check_derived_value_in(
+        &self,
+        guard: &mut Guard<'_>,
+        database: u16,
+        key: &[u8],
+    ) -> Result<(), WireError> {
+        let fill = self.fill_in(database, key);
         if fill.window_ms == 0 {
             guard.discard_late_fill(&fill).map_err(refused)?;
         }

@@ -59,7 +59,7 @@ pub fn peek(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_hit = counts_hit && context.value_unread(&mut context.lock(key), key).is_some();
 
     context.is_quiet = !is_hit;
-    run_wrapped(context)
+    run_wrapped(context, false)
 }
 
 /// Implements `dcache.miss key count`, which reports `count` reads of a missing key.
@@ -87,8 +87,9 @@ pub fn write(context: &mut Context<'_>) -> Result<(), WireError> {
     let events: Option<Vec<_>> = names.map(event_named).collect();
     let events = events.ok_or(WireError::Syntax)?;
 
+    let is_rename = events.iter().any(|(name, _)| *name == "rename_to");
     context.is_quiet = true;
-    run_wrapped(context)?;
+    run_wrapped(context, is_rename)?;
     context.is_quiet = false;
 
     for (name, class) in events {
@@ -101,8 +102,8 @@ fn event_named(name: &[u8]) -> Option<(&'static str, EventClass)> {
     EVENTS.into_iter().find(|(known, _)| known.as_bytes() == name)
 }
 
-/// Runs the request that starts at the second argument.
-fn run_wrapped(context: &mut Context<'_>) -> Result<(), WireError> {
+/// Runs the request that starts at the second argument. `is_rename` means that it writes the target of a rename.
+fn run_wrapped(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireError> {
     context.args = context.args.from(2);
     // A stale value must not be written to another key as a fresh one.
     context.only_reads = false;
@@ -116,6 +117,7 @@ fn run_wrapped(context: &mut Context<'_>) -> Result<(), WireError> {
         b"SISMEMBER" => set::sismember(context),
         b"SAMPLE" => dump::sample::sample(context),
         b"ZRANGE" => sorted_set::zrange(context),
+        b"RESTORE" if is_rename => dump::restore_renamed(context),
         b"RESTORE" => dump::restore(context),
         b"DEL" => key::del(context),
         _ => Err(WireError::Syntax),

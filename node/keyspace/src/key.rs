@@ -7,6 +7,7 @@
 mod heritage;
 
 use crate::events::EventClass;
+use crate::fills::late_fill_error;
 use crate::glob::{self, Case};
 use crate::number::parse_integer;
 use crate::{Context, refused, string_of, text};
@@ -354,7 +355,10 @@ pub fn count_shown(context: &Context<'_>) -> u64 {
 
 /// Implements `RENAME key newkey`.
 pub fn rename(context: &mut Context<'_>) -> Result<(), WireError> {
-    rename_to(context, true)?;
+    if !rename_to(context, true)? {
+        return Err(late_fill_error());
+    }
+
     context.reply.ok();
     Ok(())
 }
@@ -366,8 +370,8 @@ pub fn renamenx(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Moves the value, expiry and tags to the target key, and returns whether it did. A large collection is moved rather
-/// than copied, so its memory is not needed twice.
+/// Moves the value, expiry and tags to the target key, and returns whether it did. A late fill stays at the source. A
+/// large collection is moved rather than copied, so its memory is not needed twice.
 fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     let source = context.arg(1);
     let target = context.arg(2);
@@ -397,13 +401,18 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
         return Ok(false);
     }
 
+    let carried = Carried::of(context, &mut guard, source)?;
+    if carried.is_refused_at(context, &mut guard, target)? {
+        return Ok(false);
+    }
+
     let is_large = |value: ValueRef<'_>| matches!(value, ValueRef::Large(_));
     if guard.peek(context.database, source, context.now_ms).is_some_and(|entry| is_large(entry.value())) {
         return rename_large(context, &mut guard, namespace);
     }
 
     let (value, expires_at_ms) = read_value(context, &mut guard, source)?;
-    Heritage::of(context, &mut guard, source).pass_to(&mut guard);
+    carried.heritage.pass_to(&mut guard);
 
     // Write the target before deleting the source, so that a rejected write loses nothing.
     let expires_at_ms = context.expiry_within(namespace, expires_at_ms);
@@ -414,6 +423,26 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
 
     renamed(context, source, target);
     Ok(true)
+}
+
+/// The properties of a rename's source that decide whether it is a late fill at the target.
+struct Carried {
+    heritage: Heritage,
+    expires_at_ms: Option<u64>,
+}
+
+impl Carried {
+    fn of(context: &Context<'_>, guard: &mut Guard<'_>, source: &[u8]) -> Result<Carried, WireError> {
+        let entry = guard.peek(context.database, source, context.now_ms).ok_or(WireError::NoSuchKey)?;
+        Ok(Carried { heritage: Heritage::of_entry(&entry), expires_at_ms: entry.expires_at_ms() })
+    }
+
+    fn is_refused_at(&self, context: &Context<'_>, guard: &mut Guard<'_>, target: &[u8]) -> Result<bool, WireError> {
+        let expires_at_ms = context.expiry_within(context.namespace_of(target), self.expires_at_ms);
+
+        self.heritage.pass_to(guard);
+        context.refuses_derived_value(guard, context.database, target, expires_at_ms.is_some())
+    }
 }
 
 /// Renames a large collection within one slot, without copying it.
@@ -445,6 +474,11 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
     let source = context.arg(1);
     let target = context.arg(2);
     if !replaces && context.lock(target).peek(context.database, target, context.now_ms).is_some() {
+        return Ok(false);
+    }
+
+    let carried = Carried::of(context, &mut context.lock(source), source)?;
+    if carried.is_refused_at(context, &mut context.lock(target), target)? {
         return Ok(false);
     }
 
@@ -571,11 +605,13 @@ fn put_copy(
 
     let expires_at_ms = context.expiry_within(namespace, expires_at_ms);
     heritage.pass_to(&mut guard);
+    if !replaces && context.refuses_derived_value(&mut guard, database, target, expires_at_ms.is_some())? {
+        return Ok(false);
+    }
+
     let set = guard.set_value(database, target, value, expires_at_ms, namespace, context.now_ms);
     set.map_err(|(why, _)| context.refusal(why, target))?;
-    if database == context.database {
-        context.check_derived_value(&mut guard, target)?;
-    }
+    context.check_derived_value_in(&mut guard, database, target)?;
 
     if context.keyspace.events.are_watched() {
         context.note(EventClass::NEW, "new", database, target);

@@ -56,6 +56,7 @@ pub use context::{
 };
 
 pub use dcache_protocol::glob;
+pub use fills::late_fill_error;
 
 use changes::Changes;
 use dcache_engine::Engine;

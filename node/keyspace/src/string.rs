@@ -15,6 +15,7 @@ pub use increx::increx;
 pub use many::{Msetex, msetex, msetnx};
 
 use crate::events::EventClass;
+use crate::fills::late_fill_error;
 use crate::number::{Extended, parse_integer};
 use crate::tag::NewTags;
 use crate::{Context, Keyspace, string_of as string, tag};
@@ -35,9 +36,6 @@ const FLOAT_BYTES: usize = 40;
 
 /// Index of the first option of `SET`.
 const SET_OPTIONS: usize = 3;
-
-/// The reply to a `SET NX GET` that is discarded as a late fill.
-const LATE_CLAIM: &str = "ERR the value was not stored, because it was invalidated after the miss; compute it again";
 
 /// Implements `GET key`.
 pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -183,7 +181,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         let Some(expires_at_ms) = checked_ms else {
             // With `GET`, null would mean that the value was stored.
             if options.returns_old {
-                return Err(WireError::Other(LATE_CLAIM.into()));
+                return Err(late_fill_error());
             }
             context.reply.null();
             return Ok(());

@@ -20,6 +20,7 @@ use crate::gateway::blocking::{is_probed, join_streams, probe_of, reads_streams,
 use crate::node::{Node, ScratchNode};
 use crate::view::View;
 use dcache_keyspace::internal::{MISS, PEEK, PUT, REMOVE};
+use dcache_keyspace::late_fill_error;
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::INTERNAL_COMMANDS;
 use dcache_protocol::resp::parse::{Args, Limits};
@@ -52,7 +53,11 @@ impl Composed<'_, '_> {
             "smove" => reply.integer(self.move_member()?.into()),
             "msetnx" => reply.integer(self.set_all_new()?.into()),
             "msetex" => reply.integer(self.set_all_expiring()?.into()),
-            "rename" => self.rename(true).map(|_| reply.ok())?,
+            "rename" => match self.rename(true) {
+                // Failing would undo the round, which would open the miss again and restore a stale target.
+                Err(error) if error == late_fill_error() => reply.error(&error),
+                renamed => renamed.map(|_| reply.ok())?,
+            },
             "renamenx" => reply.integer(self.rename(false)?.into()),
             "copy" => {
                 let (database, replaces) = key::copy_options(args, self.view.by_key(), self.database)?;
@@ -213,6 +218,7 @@ impl Composed<'_, '_> {
         let restore = value.restore(&self.write_wrapper(PUT, events), &args[2], &options);
         match self.ask(database, &[restore]) {
             Err(WireError::Other(text)) if text.starts_with("BUSYKEY") => Ok(Some(false)),
+            Err(error) if !replaces && error == late_fill_error() => Ok(Some(false)),
             restored => restored.map(|_| Some(true)),
         }
     }

@@ -88,6 +88,40 @@ impl Guard<'_> {
         false
     }
 
+    /// Returns whether [`Guard::discard_late_fill`] would remove a value with the guard's tags, which the caller must then
+    /// not write. Only a late fill answers its miss here, so the caller still checks a value that it goes on to write.
+    pub fn refuse_late_fill(&mut self, fill: &Fill<'_>, has_expiry: bool) -> bool {
+        let Fill { database, key, namespace, .. } = *fill;
+        let given = if let Tagging::As(tags) = &self.tagging { tags.clone() } else { Vec::new() };
+        let traits = Traits { database, key, has_expiry, class: self.class, tags: Tags::of_own(&given) };
+
+        let is_late = self.stripe.is_tagged(database, key, traits.tags)
+            && !self.stripe.must_keep(namespace, traits)
+            && self.newest_miss(fill, traits.tags).is_some_and(|(_, validity)| validity != Validity::Lives);
+        if is_late {
+            self.answer_miss(fill, traits);
+            self.stripe.stats_of(namespace).invalidations += 1;
+            self.note_discarded(fill);
+        }
+        is_late
+    }
+
+    /// Removes the value that a refused fill would have replaced, if it may be the stale one of two racing fills.
+    /// Returns whether it did.
+    pub fn remove_rival_fill(&mut self, fill: &Fill<'_>) -> Result<bool, Refused> {
+        let Fill { database, key, namespace, now_ms, .. } = *fill;
+        let Some(entry) = self.peek(database, key, now_ms) else { return Ok(false) };
+        let has_expiry = entry.expires_at_ms().is_some();
+        let class = entry.class();
+        let tags = entry.tags().bytes().to_vec();
+
+        let traits = Traits { database, key, has_expiry, class, tags: Tags::of_own(&tags) };
+        if !self.stripe.is_tagged(database, key, traits.tags) || self.stripe.must_keep(namespace, traits) {
+            return Ok(false);
+        }
+        self.remove(database, key, now_ms)
+    }
+
     /// Removes a value that has just been stored whole or has got its first tags, if it is a late fill. Returns whether
     /// it was one.
     pub fn discard_late_fill(&mut self, fill: &Fill<'_>) -> Result<bool, Refused> {
@@ -152,15 +186,23 @@ impl Guard<'_> {
         let hash = self.hash(database, key);
         self.stripe.fills.set_deadline(hash, None);
 
-        let missed_at = self.stripe.open_misses.newest(hash ^ host, now_ms)?;
-        let hashes: Vec<TagHash> = traits.tags.hashes().collect();
-        let validity = self.stripe.verdict_of(database, key, Tags::of_own(&encode(missed_at, hashes)));
-
+        let (missed_at, validity) = self.newest_miss(fill, traits.tags)?;
         self.stripe.open_misses.answer(hash ^ host, now_ms);
         if saves_undo() {
             self.stripe.save_miss(AnsweredMiss { slot: self.slot, id: hash ^ host, logical_time: missed_at });
         }
 
         (!self.stripe.must_keep(namespace, traits)).then_some((missed_at, validity))
+    }
+
+    /// Returns the invalidation time of the miss that a write would answer, and the validity of a value from that time.
+    fn newest_miss(&mut self, fill: &Fill<'_>, tags: Tags<'_>) -> Option<(u64, Validity)> {
+        let Fill { database, key, host, now_ms, .. } = *fill;
+        let hash = self.hash(database, key);
+        let missed_at = self.stripe.open_misses.newest(hash ^ host, now_ms)?;
+
+        let hashes: Vec<TagHash> = tags.hashes().collect();
+        let validity = self.stripe.verdict_of(database, key, Tags::of_own(&encode(missed_at, hashes)));
+        Some((missed_at, validity))
     }
 }

@@ -11,7 +11,7 @@ use dcache_engine::{Guard, TAGS_MAX, TagHash, max_tag_bytes};
 use dcache_protocol::error::WireError;
 
 /// The tags of a value that is about to be written.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct NewTags {
     hashes: Vec<TagHash>,
     /// The invalidation time at which the value was known to be valid. `None` means the current time.

@@ -7,6 +7,8 @@ use crate::tests::fixture::{self, Cluster, key_of, pass};
 use dcache_protocol::{Eviction, EvictionScope, NamespaceSpec};
 use std::time::Duration;
 
+const LATE: &str = "-ERR the value was not stored, because it was invalidated after the miss; compute it again|";
+
 fn cluster(change: impl Fn(&mut NamespaceSpec)) -> Cluster {
     let mut metadata = fixture::metadata(3);
     metadata.pin_rules.insert("bull:*:".into());
@@ -65,12 +67,10 @@ fn late_fill_under_tag_rule_is_discarded() {
 
 #[test]
 fn late_fill_from_another_key_is_discarded() {
-    let sources = (0..3).map(|owner| key_of(owner, 3, 0)).chain(["{named:1}tmp".to_owned()]);
-    for source in sources {
+    for source in sources() {
         for write in [
-            "SET # old\r\nRENAME # $",
-            "SADD # old\r\nRENAME # $",
             "SET # old\r\nCOPY # $",
+            "SET # old\r\nCOPY # $ REPLACE",
             "SET # old\r\nBITOP OR $ #",
             "SADD # old\r\nSUNIONSTORE $ #",
         ] {
@@ -81,6 +81,94 @@ fn late_fill_from_another_key_is_discarded() {
             let mut client = cluster.client(0, ListenerKind::Gateway);
             client.request(&write.replace('$', "named:1"));
             assert_eq!(client.request("TTL named:1"), ":-1|", "{write}");
+        }
+    }
+}
+
+/// Returns a key on each node, and one in the slot of `named:1`.
+fn sources() -> impl Iterator<Item = String> {
+    (0..3).map(|owner| key_of(owner, 3, 0)).chain(["{named:1}tmp".to_owned()])
+}
+
+#[test]
+fn late_rename_or_copy_fails_and_keeps_its_source() {
+    let members: Vec<String> = (0..2000).map(|member| format!("m{member}")).collect();
+    let values = ["SET # old".to_owned(), "SADD # old".to_owned(), format!("SADD # {}", members.join(" "))];
+    let writes = [("RENAME", LATE, "+OK|"), ("RENAMENX", ":0|", ":1|"), ("COPY", ":0|", ":1|")];
+
+    for (source, (command, refused, granted)) in sources().flat_map(|source| writes.map(|it| (source.clone(), it))) {
+        for (node, value) in values.iter().enumerate() {
+            let cluster = cluster(|_| {});
+            let mut client = cluster.client(node, ListenerKind::Gateway);
+            client.request(&format!("GET named:1\r\nINVALIDATE TAG t\r\n{}", value.replace('#', &source)));
+
+            let write = format!("{command} {source} named:1");
+            assert_eq!(client.request(&write), refused, "{write} at {node}");
+            assert_eq!(client.request(&format!("TTL {source}\r\nTTL named:1")), ":-1|:-2|", "{write} at {node}");
+            assert_eq!(client.request(&write), granted, "{write} at {node}");
+            assert_eq!(client.request("TTL named:1"), ":-1|", "{write} at {node}");
+        }
+    }
+}
+
+#[test]
+fn late_rename_fails_inside_atomic_requests() {
+    let requests = ["MULTI\r\nRENAME # named:1\r\nEXEC", "EVAL \"redis.call('rename', KEYS[1], KEYS[2])\" 2 # named:1"];
+
+    for (source, request) in sources().flat_map(|source| requests.map(|it| (source.clone(), it))) {
+        let cluster = cluster(|_| {});
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        client.request(&format!("GET named:1\r\nINVALIDATE TAG t\r\nSET {source} old"));
+
+        let reply = client.request(&request.replace('#', &source));
+        assert!(reply.contains(LATE.trim_end_matches('|')), "{request} from {source}: {reply}");
+        assert_eq!(client.request(&format!("TTL {source}\r\nTTL named:1")), ":-1|:-2|", "{request} from {source}");
+    }
+}
+
+#[test]
+fn late_copy_to_another_database_stores_nothing() {
+    for (source, (option, reply)) in sources().flat_map(|it| [(it.clone(), ("", ":0|")), (it, ("REPLACE", ":1|"))]) {
+        let cluster = cluster(|_| {});
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        client.request("SELECT 1\r\nGET named:1\r\nINVALIDATE TAG t\r\nSELECT 0");
+        client.request(&format!("SET {source} old TAGS 1 t"));
+
+        assert_eq!(client.request(&format!("COPY {source} named:1 DB 1 {option}")), reply, "{source}");
+        assert_eq!(client.request("SELECT 1\r\nEXISTS named:1"), "+OK|:0|", "{source} {option}");
+    }
+}
+
+#[test]
+fn late_rename_removes_only_a_racing_fill() {
+    for (source, (rival, ttl)) in sources().flat_map(|it| [(it.clone(), ("TAGS 1 t", ":-2|")), (it, ("", ":-1|"))]) {
+        let cluster = cluster(|_| {});
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        client.request("GET {named:1}k\r\nINVALIDATE TAG t\r\nGET {named:1}k");
+        client.request(&format!("SET {{named:1}}k rival {rival}\r\nINVALIDATE TAG u"));
+        client.request(&format!("SET {source} v TAGS 1 u"));
+
+        assert_eq!(client.request(&format!("RENAME {source} {{named:1}}k")), LATE, "{source} {rival}");
+        assert_eq!(client.request("TTL {named:1}k"), ttl, "{source} {rival}");
+        assert_eq!(client.request(&format!("TTL {source}")), ":-1|", "{source} {rival}");
+    }
+}
+
+#[test]
+fn late_restore_fails_unless_it_replaces() {
+    const RESTORE: &str = "return redis.pcall('restore', KEYS[2], 0, redis.call('dump', KEYS[1]), unpack(ARGV))";
+
+    for value in ["SET {named:1}tmp old", "SADD {named:1}tmp old"] {
+        for (option, reply) in [("", LATE), ("REPLACE", "+OK|")] {
+            let cluster = cluster(|_| {});
+            let mut client = cluster.client(0, ListenerKind::Gateway);
+            client.request(&format!("GET named:1\r\nINVALIDATE TAG t\r\n{value}"));
+
+            let restore = format!("EVAL \"{RESTORE}\" 2 {{named:1}}tmp named:1 {option}");
+            assert_eq!(client.request(&restore), reply, "{value} {option}");
+            assert_eq!(client.request("TTL named:1"), ":-2|", "{value} {option}");
+            assert_eq!(client.request(&restore), "+OK|", "{value} {option}");
+            assert_eq!(client.request("TTL named:1"), ":-1|", "{value} {option}");
         }
     }
 }
