@@ -189,6 +189,12 @@ pub trait Journal: Send + Sync + Debug {
         false
     }
 
+    /// Returns a number that identifies the atomic request for which this thread is running commands, if there is one.
+    /// Called under the stripe lock, like [`Journal::is_held`].
+    fn current_request(&self) -> Option<u32> {
+        None
+    }
+
     /// Returns how far the frozen clocks of the requests that hold `slot` may be behind, in milliseconds. Background
     /// expiry in the slot is delayed by that much. Called under the stripe lock, like [`Journal::is_held`].
     fn clock_lag_ms(&self, slot: u16) -> u64 {

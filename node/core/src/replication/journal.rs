@@ -61,6 +61,10 @@ impl Journal for Replication {
         self.intents.are_used_in(slot)
     }
 
+    fn current_request(&self) -> Option<u32> {
+        super::write_log::unit::current_request()
+    }
+
     fn is_loading(&self, slot: u16) -> bool {
         self.of_slot(slot).is_some_and(|(_, partition)| partition.is_loading.load(Acquire))
     }

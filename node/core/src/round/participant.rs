@@ -346,6 +346,7 @@ impl Participant {
         for call in calls.prefetched(cx) {
             if std::mem::replace(&mut index, call.index) != call.index {
                 awaited = self.ready.len();
+                self.unit.begin_next_request();
             }
 
             // A blocked client must get an earlier unit's element first, but cannot before the commit.

@@ -40,19 +40,14 @@ impl Guard<'_> {
     pub(super) fn note_open_miss(&mut self, hash: u64, host: u64, now_ms: u64) {
         let logical_time = self.stripe.invalidations().clock();
         self.stripe.open_misses.note(hash ^ host, logical_time, now_ms);
-
-        if self.stripe.discarded.has_any(now_ms) && !self.stripe.is_held(self.slot) {
-            self.stripe.discarded.remove(hash);
-        }
     }
 
     /// Returns whether the current atomic request has discarded a late fill of `key`. If it creates the key by changing
     /// that value, the result must be discarded too.
     #[inline]
     pub fn follows_late_fill(&self, database: u16, key: &[u8], now_ms: u64) -> bool {
-        self.stripe.discarded.has_any(now_ms)
-            && self.stripe.discarded.contains(self.hash(database, key), now_ms)
-            && self.stripe.is_held(self.slot)
+        let is_by = |request| self.stripe.discarded.contains(request, self.hash(database, key), now_ms);
+        self.stripe.discarded.has_any(now_ms) && self.stripe.current_request().is_some_and(is_by)
     }
 
     /// Returns `false` if the next write through this guard certainly has no tags.
@@ -168,9 +163,11 @@ impl Guard<'_> {
     }
 
     fn note_discarded(&mut self, fill: &Fill<'_>) {
-        if self.stripe.is_held(self.slot) {
+        if self.stripe.is_held(self.slot)
+            && let Some(request) = self.stripe.current_request()
+        {
             let hash = self.hash(fill.database, fill.key);
-            self.stripe.discarded.insert(hash, fill.now_ms);
+            self.stripe.discarded.insert(request, hash, fill.now_ms);
         }
     }
 

@@ -5,23 +5,20 @@
 
 use std::collections::BTreeSet;
 
-/// The hashes of the keys that were discarded at one time.
+/// The keys that were discarded at one time.
 #[derive(Debug, Default)]
 pub struct Discarded {
     at_ms: u64,
-    hashes: BTreeSet<u64>,
+    /// The number of the request ([`crate::Journal::current_request`]) and the hash of each key.
+    keys: BTreeSet<(u32, u64)>,
 }
 
 impl Discarded {
-    pub fn insert(&mut self, hash: u64, now_ms: u64) {
+    pub fn insert(&mut self, request: u32, hash: u64, now_ms: u64) {
         if std::mem::replace(&mut self.at_ms, now_ms) != now_ms {
-            self.hashes.clear();
+            self.keys.clear();
         }
-        self.hashes.insert(hash);
-    }
-
-    pub fn remove(&mut self, hash: u64) {
-        self.hashes.remove(&hash);
+        self.keys.insert((request, hash));
     }
 
     /// Returns `false` if no key was discarded at `now_ms`.
@@ -30,7 +27,7 @@ impl Discarded {
         self.at_ms == now_ms
     }
 
-    pub fn contains(&self, hash: u64, now_ms: u64) -> bool {
-        self.has_any(now_ms) && self.hashes.contains(&hash)
+    pub fn contains(&self, request: u32, hash: u64, now_ms: u64) -> bool {
+        self.has_any(now_ms) && self.keys.contains(&(request, hash))
     }
 }

@@ -21,6 +21,11 @@ impl Stripe {
         self.watch.journal.get().is_some_and(|journal| journal.is_held(slot))
     }
 
+    /// Returns the number of the atomic request that this thread is running, if any.
+    pub fn current_request(&self) -> Option<u32> {
+        self.watch.journal.get()?.current_request()
+    }
+
     /// Returns the time up to which background work may expire the entries and hash fields of `slot`.
     pub fn expiry_time(&self, slot: u16, now_ms: u64) -> u64 {
         let lag_ms = self.watch.journal.get().map_or(0, |journal| journal.clock_lag_ms(slot));

@@ -192,6 +192,38 @@ fn atomic_request_stores_no_part_of_a_late_fill() {
 }
 
 #[test]
+fn late_fill_drops_no_write_of_another_request() {
+    let fills = [
+        "SET $ 100 TAGS 1 t",
+        "MULTI\r\nSET $ 100 TAGS 1 t\r\nEXEC",
+        "EVAL \"return redis.call('set', KEYS[1], 100, 'tags', 1, 't')\" 1 $",
+    ];
+    let writes = [
+        "INCR $",
+        "MULTI\r\nINCR $\r\nEXEC",
+        "MULTI\r\nHSET $ a new\r\nINCR #\r\nEXEC",
+        "EVAL \"return redis.call('hset', KEYS[1], 'a', 'new')\" 1 $",
+    ];
+
+    for (fill, write) in fills.into_iter().flat_map(|fill| writes.map(|write| (fill, write))) {
+        for (owner, is_pipelined) in (0..3).flat_map(|owner| [(owner, false), (owner, true)]) {
+            let (cluster, key) = (cluster(|_| {}), key_of(owner, 3, 0));
+            let mut client = cluster.client(0, ListenerKind::Gateway);
+            client.request(&format!("GET {key}\r\nINVALIDATE TAG t"));
+
+            let requests =
+                if is_pipelined { vec![format!("{fill}\r\n{write}")] } else { vec![fill.into(), write.into()] };
+            for request in requests {
+                client.request(&request.replace('$', &key).replace('#', &key_of(2, 3, 1)));
+            }
+
+            let reply = client.request(&format!("EXISTS {key}"));
+            assert_eq!(reply, ":1|", "{fill}, then {write} at {owner}, pipelined: {is_pipelined}");
+        }
+    }
+}
+
+#[test]
 fn late_claim_reports_that_it_stored_nothing() {
     let claims = [
         ("SET named:1 v NX EX 99", "$-1|", "+OK|"),

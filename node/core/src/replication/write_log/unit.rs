@@ -10,7 +10,10 @@ use super::{WriteLog, record};
 use crate::replication::commit_wait::CommitWait;
 use dcache_cluster::mutant::{Rule, is_broken};
 use std::cell::Cell;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+/// The next value of [`Unit::request`]. It is always odd, so it never wraps to 0.
+static NEXT_REQUEST: AtomicU32 = AtomicU32::new(1);
 
 thread_local! {
     /// The unit for which this thread is running commands.
@@ -26,6 +29,8 @@ pub(crate) struct Unit {
     is_admitted: Option<bool>,
     /// Whether each further effect counts on its own.
     is_dissolved: bool,
+    /// The number of the request that is running, or 0 until [`current_request`] needs one.
+    request: u32,
 }
 
 impl Unit {
@@ -38,6 +43,22 @@ impl Unit {
         *self = CURRENT.replace(outer).unwrap_or_default();
         result
     }
+
+    /// Attributes later commands to another request. The requests of a pipeline share a unit if they share a round.
+    #[inline]
+    pub fn begin_next_request(&mut self) {
+        self.request = 0;
+    }
+}
+
+/// Returns a number that identifies the atomic request for which this thread is running commands, if there is one.
+pub(in crate::replication) fn current_request() -> Option<u32> {
+    let mut unit = CURRENT.get()?;
+    if unit.request == 0 {
+        unit.request = NEXT_REQUEST.fetch_add(2, Relaxed);
+        CURRENT.set(Some(unit));
+    }
+    Some(unit.request)
 }
 
 /// Returns whether this thread is running commands for a unit.
@@ -99,10 +120,10 @@ impl WriteLog {
 
     /// Makes the unit's past and future effects count, because its round has logged their undo.
     pub(crate) fn dissolve_unit(&self, unit: &mut Unit) {
-        let is_admitted = unit.is_admitted;
+        let dissolved = Unit { id: None, is_dissolved: true, ..*unit };
 
         self.end_unit(unit);
-        *unit = Unit { id: None, is_admitted, is_dissolved: true };
+        *unit = dissolved;
     }
 
     /// Ends the unit of a round's participant. In a cluster, returns a wait for its end record, because the waits for its
