@@ -23,6 +23,8 @@ pub mod disk;
 mod dump;
 mod empty;
 mod file;
+#[cfg(test)]
+mod fixture;
 mod flushed;
 mod invalidation_log;
 mod journal;

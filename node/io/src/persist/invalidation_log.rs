@@ -9,7 +9,8 @@
 //!
 //! Each record is written before the invalidation is acknowledged and is synced shortly afterwards, so killing the
 //! process loses nothing. When the file has grown, it is rewritten from the current invalidation records. A log with
-//! missing records is useless and is removed.
+//! missing records is useless and is removed. So is one whose sync has failed: the system may have dropped the unwritten
+//! pages, and would report a later sync as successful.
 
 use super::disk::{Disk, FileWriter, unless_missing};
 use super::seal::SecretKey;
@@ -40,6 +41,8 @@ pub struct InvalidationLog {
     failure: Mutex<Option<String>>,
     /// LOCK: held during a rewrite, which both the disk thread and a save can start; taken before the others.
     rewriting: Mutex<()>,
+    /// LOCK: held during a sync, so that a second caller waits for its outcome; taken before `open`.
+    syncing: Mutex<()>,
     is_unsynced: AtomicBool,
 }
 
@@ -61,6 +64,7 @@ impl InvalidationLog {
             tail: Mutex::default(),
             failure: Mutex::default(),
             rewriting: Mutex::default(),
+            syncing: Mutex::default(),
             is_unsynced: AtomicBool::new(false),
         }
     }
@@ -129,16 +133,25 @@ impl InvalidationLog {
         let mut open = self.open.lock();
         // The log was ended during the rewrite, so the new file may lack records.
         let Some(tail) = self.tail.lock().take() else { return self.disk.remove_file(&fresh) };
-        for record in tail {
-            bytes += self.write(&mut file, &record)?;
-            self.is_unsynced.store(true, Relaxed);
+        for record in &tail {
+            bytes += self.write(&mut file, record)?;
+        }
+
+        // These records may have been synced in the old file, and acknowledged.
+        if !tail.is_empty() {
+            file.sync()?;
         }
 
         self.disk.rename(&fresh, &self.path)?;
+        if let Err(error) = self.sync_dir() {
+            // A power loss could bring back the old file, so syncing the new one would prove nothing.
+            let _ = self.remove(&mut open, Some(error.to_string()));
+            return Err(error);
+        }
+
         *open = Some(InvalidationFile { file, bytes, bytes_max: bytes * 2 + BYTES_MAX });
         *self.failure.lock() = None;
-        drop(open);
-        self.sync_dir()
+        Ok(())
     }
 
     /// Keeps a power loss from bringing back a log that was replaced or removed, which lacks the later records.
@@ -178,27 +191,31 @@ impl InvalidationLog {
         Ok(bytes.len() as u64)
     }
 
+    /// Makes the added records durable. If that fails, abandons the log, which [`InvalidationLog::check`] reports.
     pub fn sync(&self) {
-        if self.is_unsynced.swap(false, Relaxed) {
-            let file = self.open.lock().as_ref().map(|open| open.file.clone());
-            // A failed sync is tolerable, because other nodes have any invalidations that a power loss would drop.
-            let _ = file.map(|file| file.sync());
+        let _syncing = self.syncing.lock();
+        if !self.is_unsynced.swap(false, Relaxed) {
+            return;
+        }
+
+        let file = self.open.lock().as_ref().map(|open| open.file.clone());
+        if let Some(Err(error)) = file.map(|file| file.sync()) {
+            self.abandon(&error.to_string());
         }
     }
 
     /// Closes and removes a log that is no longer needed, and cancels a rewrite.
     pub fn end(&self) -> io::Result<()> {
-        self.remove(None)
+        self.remove(&mut self.open.lock(), None)
     }
 
     /// Closes and removes a log that lacks a record. [`InvalidationLog::check`] fails until it is rewritten.
     pub fn abandon(&self, why: &str) {
         // The check also fails if the file cannot be removed.
-        let _ = self.remove(Some(why.into()));
+        let _ = self.remove(&mut self.open.lock(), Some(why.into()));
     }
 
-    fn remove(&self, failure: Option<String>) -> io::Result<()> {
-        let mut open = self.open.lock();
+    fn remove(&self, open: &mut Option<InvalidationFile>, failure: Option<String>) -> io::Result<()> {
         *open = None;
         *self.tail.lock() = None;
 
@@ -212,6 +229,7 @@ impl InvalidationLog {
 mod tests {
     use super::*;
     use crate::persist::disk::LocalDisk;
+    use crate::persist::fixture::FlakyDisk;
     use std::fs;
 
     #[test]
@@ -236,6 +254,35 @@ mod tests {
         assert!(read().is_none());
         log.end().expect("removed");
         assert!(!path.exists() && !log.is_open());
+    }
+
+    #[test]
+    fn rewrite_keeps_synced_records_durable() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = Arc::new(FlakyDisk::default());
+        let log = InvalidationLog::new(disk.clone(), dir.path(), None);
+        log.begin(|| b"old".to_vec()).expect("written");
+
+        let all = || {
+            log.add(b"meanwhile");
+            log.sync();
+            b"all".to_vec()
+        };
+        log.begin(all).expect("rewritten");
+
+        disk.lose_power();
+        assert_eq!(log.read().expect("readable").expect("whole"), [&b"all"[..], b"meanwhile"]);
+    }
+
+    #[test]
+    fn failed_directory_sync_abandons_the_log() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = Arc::new(FlakyDisk::default());
+        let log = InvalidationLog::new(disk.clone(), dir.path(), None);
+
+        disk.fails_directory_syncs.store(true, Relaxed);
+        assert!(log.begin(|| b"all".to_vec()).is_err());
+        assert!(log.check().is_err() && !log.is_open());
     }
 
     #[test]

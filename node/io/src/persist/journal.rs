@@ -234,6 +234,82 @@ pub fn run_journal(store: &Store) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::persist::fixture::{FlakyDisk, TIMEOUT, serve, start_on};
+    use dcache_cluster::metadata::Metadata;
+    use dcache_core::replication::commit_wait::HeldReplies;
+    use dcache_core::{FanoutOutcome, ListenerKind, Session, Step};
+    use dcache_protocol::{Consistency, Persist};
+    use std::path::Path;
+
+    fn start(disk: Option<Arc<FlakyDisk>>, dir: &Path, count: u64) -> (Arc<Store>, Metadata) {
+        start_on(disk, dir, count, Persist::Stop, Consistency::Eventual)
+    }
+
+    /// Starts a node on `disk` that has loaded the keys `a` and `b`, each tagged with its name, from complete files.
+    fn restarted(disk: &Arc<FlakyDisk>, dir: &Path) -> Arc<Store> {
+        let (store, metadata) = start(None, dir, 1);
+        assert_eq!(serve(&store, &metadata, "MSET a 1 b 1\r\nTAG ADD a a\r\nTAG ADD b b\r\n"), "+OK\r\n:1\r\n:1\r\n");
+        store.write_last(&metadata, TIMEOUT).expect("the keys are saved");
+
+        let (store, metadata) = start(Some(disk.clone()), dir, 2);
+        assert_eq!(serve(&store, &metadata, "EXISTS a b\r\n"), ":2\r\n");
+        store
+    }
+
+    /// Invalidates a tag and returns the reply. Of the background threads, only the journal's runs.
+    fn invalidate(store: &Store, tag: &str) -> String {
+        let core = &store.core;
+        let wake: Wake = Arc::new(|| {});
+        let mut session = Session::new(core, ListenerKind::Gateway, 0, "a:1".into(), "b:1".into(), wake.clone());
+
+        let mut out = Vec::new();
+        let advance = session.advance(core, format!("INVALIDATE TAG {tag}\r\n").as_bytes(), &mut out);
+        let mut waits = advance.commit_waits;
+        if let Step::Forward(fanout) = advance.step {
+            let FanoutOutcome::Done(more, _) = fanout.finish(core, Vec::new(), &mut out) else {
+                panic!("a standalone node needs one round");
+            };
+            waits.extend(more);
+        }
+
+        let mut held = HeldReplies::new(out, waits, core.replication(), &wake);
+        store.write_journal();
+        assert!(held.settle(core.replication()), "the journal has released the reply");
+        String::from_utf8_lossy(&held.bytes).into_owned()
+    }
+
+    fn keys_after_power_failure(disk: &FlakyDisk, dir: &Path) -> String {
+        disk.lose_power();
+        let (store, metadata) = start(None, dir, 3);
+        serve(&store, &metadata, "EXISTS a\r\nEXISTS b\r\n")
+    }
+
+    #[test]
+    fn invalidation_of_complete_files_survives_power_failure() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = Arc::new(FlakyDisk::default());
+        let store = restarted(&disk, dir.path());
+
+        assert_eq!(invalidate(&store, "a"), "+OK\r\n");
+        assert_eq!(keys_after_power_failure(&disk, dir.path()), ":0\r\n:1\r\n");
+    }
+
+    #[test]
+    fn failed_sync_fails_invalidations_until_a_rewrite() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = Arc::new(FlakyDisk::default());
+        let store = restarted(&disk, dir.path());
+
+        disk.fails_next_sync.store(true, Relaxed);
+        for _ in 0..2 {
+            let reply = invalidate(&store, "a");
+            assert!(reply.starts_with("-TIMEOUT"), "{reply}");
+        }
+
+        store.step(&store.core.view().metadata);
+        assert_eq!(invalidate(&store, "a"), "+OK\r\n");
+        assert_eq!(keys_after_power_failure(&disk, dir.path()), ":0\r\n:1\r\n");
+    }
 
     #[test]
     fn overflowing_queue_is_replaced_by_a_gap() {

@@ -240,74 +240,9 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sys::process;
-    use dcache_core::saves::SaveSettings;
-    use dcache_core::{Clock, Config, ListenerKind, Node, Session, Step};
-    use dcache_protocol::{Consistency, NodeId, NodeRecord, Persist};
-    use std::path::Path;
-    use std::sync::Arc;
+    use crate::persist::fixture::{TIMEOUT, open, serve, start, start_with};
+    use dcache_protocol::{Consistency, Persist};
     use std::time::Duration;
-
-    const TIMEOUT: Duration = Duration::from_secs(600);
-
-    /// Starts process number `count` of a node with a strong, persisted namespace.
-    fn start(dir: &Path, count: u64) -> (Arc<Store>, Metadata) {
-        start_with(dir, count, Persist::Stop, Consistency::Strong)
-    }
-
-    /// Like [`start`], with other settings. An interval stands for Redis's save points.
-    fn start_with(dir: &Path, count: u64, persist: Persist, consistency: Consistency) -> (Arc<Store>, Metadata) {
-        let (id, incarnation) = (NodeId(1), Incarnation(count));
-        let mut metadata = Metadata::standalone(NodeRecord::new(id, incarnation, "n1"));
-        for spec in metadata.namespaces.values_mut() {
-            (spec.persist, spec.consistency) = (Some(persist), consistency);
-        }
-
-        let store = open(dir, count, &metadata, persist);
-        recover_standalone(&store, &mut metadata, (count > 1).then(|| Incarnation(count - 1)));
-        store.core.publish(Arc::new(metadata.clone()), None);
-        store.core.maintain(0, 1);
-        (store, metadata)
-    }
-
-    fn open(dir: &Path, count: u64, metadata: &Metadata, persist: Persist) -> Arc<Store> {
-        let config = Config {
-            id: NodeId(1),
-            incarnation: Incarnation(count),
-            workers: 1,
-            replication_streams: 1,
-            memory_bytes: 64 << 20,
-            clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
-            clients_max: 10,
-            seed: 1,
-            hash_seed: None,
-            fill_secret: |bytes| bytes.fill(7),
-            process_id: 1,
-            memory_ceiling_bytes: None,
-            renames: Default::default(),
-        };
-        let core = Arc::new(Node::new(config, Arc::new(metadata.clone())));
-        if let Persist::Every(interval_ms) = persist {
-            core.saves().stand_in_for_redis(Some(SaveSettings { interval_ms, ..SaveSettings::default() }));
-        }
-
-        Store::open(core, dir, NodeId(1), &[]).expect("the store opens")
-    }
-
-    /// Completes recovery, and then runs an inline request.
-    fn serve(store: &Store, metadata: &Metadata, request: &str) -> String {
-        let (core, mut metadata, mut reply) = (&store.core, metadata.clone(), Vec::new());
-        if let Some(command) = store.step(&metadata) {
-            metadata.apply(&command, 0).expect("the change is valid");
-            core.publish(Arc::new(metadata), None);
-        }
-        let mut session = Session::new(core, ListenerKind::Gateway, 0, "a:1".into(), "b:1".into(), Arc::new(|| {}));
-        if matches!(session.advance(core, request.as_bytes(), &mut reply).step, Step::Pause) {
-            store.write_journal();
-            session.advance(core, request.as_bytes(), &mut reply);
-        }
-        String::from_utf8(reply).expect("the reply is text")
-    }
 
     /// Stores a key, runs `second` as the next process, and returns the key's value in the third.
     fn value_after(second: impl FnOnce(&Store, &Metadata)) -> String {
@@ -365,7 +300,7 @@ mod tests {
         store.write_last(&metadata, TIMEOUT).expect("the keys are saved");
 
         let joining = Metadata::empty();
-        let store = open(dir.path(), 2, &joining, Persist::Stop);
+        let store = open(None, dir.path(), 2, &joining, Persist::Stop);
         store.write_last(&joining, TIMEOUT).expect("there is nothing to save");
 
         let (store, metadata) = start(dir.path(), 3);
