@@ -148,12 +148,16 @@ struct DiskCounts {
 
 impl Store {
     /// Opens the store in `data_dir`. `owner` is the cluster ID, or the node ID of a standalone node; files with
-    /// another owner are set aside.
+    /// another owner are set aside. With `keys`, files that are unencrypted are encrypted.
     pub fn open(core: Arc<Node>, data_dir: &Path, owner: NodeId, keys: &[KeySource]) -> io::Result<Arc<Store>> {
-        Store::open_on(Arc::new(LocalDisk), core, data_dir, owner, keys)
+        let store = Store::open_on(Arc::new(LocalDisk), core, data_dir, owner, keys)?;
+
+        // Saves would replace only some files, and none while persistence is off.
+        store.dir.encrypt_all();
+        Ok(store)
     }
 
-    /// Opens the store like [`Store::open`], but on `disk`.
+    /// Opens the store like [`Store::open`], but on `disk`, and without encrypting the existing files.
     pub fn open_on(
         disk: Arc<dyn Disk>,
         core: Arc<Node>,

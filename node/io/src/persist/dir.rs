@@ -12,6 +12,7 @@
 //! After a split of the partitions, the files are in a subdirectory that is named after their count; see `dir/split.rs`.
 
 pub(super) mod checkpoint;
+mod encrypt;
 mod kept;
 pub(super) mod split;
 

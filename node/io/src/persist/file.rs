@@ -193,6 +193,22 @@ impl PartitionWriter {
         Ok(())
     }
 
+    /// Adds a frame with a wrong checksum, so that reading fails at this point. Used for the copy of a damaged file.
+    pub fn add_corrupt_frame(&mut self) -> io::Result<()> {
+        let body = [0];
+        self.file.write_all(&1u32.to_le_bytes())?;
+        self.file.write_all(&(!crc32fast::hash(&body)).to_le_bytes())?;
+        self.file.write_all(&body)?;
+        self.bytes += 1;
+        Ok(())
+    }
+
+    /// Syncs the file as it is, which leaves it invalid. Used for the copy of a damaged file.
+    pub fn finish_without_footer(mut self) -> io::Result<()> {
+        self.file.flush()?;
+        self.file.get_ref().file.sync()
+    }
+
     /// Returns the total size of the frames written so far, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
@@ -308,6 +324,14 @@ pub fn inspect(disk: &dyn Disk, path: &Path) -> io::Result<FileSummary> {
 /// Returns whether `error` means that a file's contents are wrong, as opposed to a failure to read them.
 pub fn is_corrupt(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+/// Turns an error for which [`is_corrupt`] is true, and no other, into `None`.
+pub(super) fn unless_corrupt<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if is_corrupt(&error) => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 /// Reads a file on the machine's file system, like [`read_from`].

@@ -173,6 +173,37 @@ fn kept_files_are_encrypted_and_flushed() {
     wait_until("the preserved files are deleted", || (!kept.exists()).then_some(()));
 }
 
+#[test]
+fn key_encrypts_files_that_are_only_loaded() {
+    let home = Home::new();
+    let key = home.file("disk.key", "a".repeat(64));
+    std::fs::set_permissions(&key, std::fs::Permissions::from_mode(0o600)).unwrap();
+    let start = |save: &str, flags: &[&str]| {
+        let file = home.file("redis.conf", format!("dir {}\nsave {save}\n", home.path().display()));
+        let node = Node::start(&home, "n1", &[&["--redis-conf", file.to_str().unwrap()], flags].concat());
+        node.wait_until_ready();
+        node
+    };
+
+    let mut node = start("60 1", &[]);
+    fill(&node.gateway, "{k}:", VALUE);
+    stop(&mut node);
+
+    let store = home.path().join("dcache-dump@6379/store");
+    std::fs::write(store.join("00000.bad"), VALUE).unwrap();
+
+    for _ in 0..2 {
+        let mut node = start("''", &["--persist-key", &format!("file:{}", key.display())]);
+        assert_eq!(served(&node.gateway, "{k}:"), key_count());
+        stop(&mut node);
+
+        for entry in std::fs::read_dir(&store).unwrap().flatten() {
+            let bytes = std::fs::read(entry.path()).unwrap();
+            assert!(!bytes.windows(VALUE.len()).any(|window| window == VALUE.as_bytes()), "{entry:?}");
+        }
+    }
+}
+
 fn copy_files(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for entry in std::fs::read_dir(from).unwrap().flatten() {

@@ -13,7 +13,7 @@ fn disk_reserve_is_capped_at_one_gib() {
     assert_eq!(kept_free(2_000_000_000), 100_000_000);
 }
 
-fn head(partition: u16) -> FileHead {
+pub(super) fn head(partition: u16) -> FileHead {
     FileHead {
         cluster: NodeId(7),
         partition: PartitionId(partition),

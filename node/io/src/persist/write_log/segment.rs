@@ -11,7 +11,7 @@
 //! states how far the log was `synced` when it was written. A bad frame below such an offset is damage, not a torn tail.
 
 use crate::persist::disk::{Disk, FileWriter, ReadableFile};
-use crate::persist::file::{HEAD_BYTES_MAX, is_corrupt, read_framed, write_framed};
+use crate::persist::file::{HEAD_BYTES_MAX, read_framed, unless_corrupt, write_framed};
 use crate::persist::seal::{SealedFrames, SecretKey};
 use bytes::{Buf, BufMut};
 use dcache_core::replication::write_log::Batch;
@@ -154,6 +154,8 @@ pub struct SegmentReader {
     seals: Option<SealedFrames>,
     /// The position in the file after the last intact frame.
     position: u64,
+    /// The synced offset that the last intact frame states.
+    synced: u64,
     body: Vec<u8>,
 }
 
@@ -172,7 +174,15 @@ impl SegmentReader {
         };
 
         let position = if head.is_some() { file.stream_position()? } else { 0 };
-        Ok(SegmentReader { file, chain: id.chain, is_headless: head.is_none(), seals, position, body: Vec::new() })
+        Ok(SegmentReader {
+            file,
+            chain: id.chain,
+            is_headless: head.is_none(),
+            seals,
+            position,
+            synced: 0,
+            body: Vec::new(),
+        })
     }
 
     pub fn is_encrypted(&self) -> bool {
@@ -195,6 +205,7 @@ impl SegmentReader {
             return Ok(None);
         }
 
+        self.synced = head.synced;
         self.position += (FRAME_HEAD_BYTES + length) as u64;
         match &mut self.seals {
             Some(seals) => seals.open(&mut self.body, false).map(Some),
@@ -202,19 +213,29 @@ impl SegmentReader {
         }
     }
 
-    /// Returns whether any frame after the last one that was read says that the log was synced beyond `offset`.
-    pub fn proves_sync_beyond(mut self, offset: u64) -> io::Result<bool> {
-        self.file.seek(SeekFrom::Start(self.position))?;
-        let is_proof = |bytes: &[u8]| FrameHead::decode(self.chain, bytes).is_some_and(|head| head.synced > offset);
+    /// Returns the offset up to which the log was synced when the last batch that was read was written.
+    pub fn synced(&self) -> u64 {
+        self.synced
+    }
 
+    /// Returns whether any frame after the last one that was read says that the log was synced beyond `offset`.
+    pub fn proves_sync_beyond(self, offset: u64) -> io::Result<bool> {
+        Ok(self.synced_in_rest()?.is_some_and(|synced| synced > offset))
+    }
+
+    /// Returns the highest synced offset among the frames after the last one that was read, or 0 if none is intact.
+    /// Returns `None` if the file has no further bytes.
+    pub fn synced_in_rest(mut self) -> io::Result<Option<u64>> {
+        self.file.seek(SeekFrom::Start(self.position))?;
+
+        let mut highest = None;
         let mut bytes = Vec::new();
         while self.file.by_ref().take(READ_BYTES as u64).read_to_end(&mut bytes)? > 0 {
-            if bytes.windows(FRAME_HEAD_BYTES).any(is_proof) {
-                return Ok(true);
-            }
+            let heads = bytes.windows(FRAME_HEAD_BYTES).filter_map(|bytes| FrameHead::decode(self.chain, bytes));
+            highest = highest.max(Some(heads.map(|head| head.synced).max().unwrap_or(0)));
             bytes.drain(..bytes.len().saturating_sub(FRAME_HEAD_BYTES));
         }
-        Ok(false)
+        Ok(highest)
     }
 }
 
@@ -229,13 +250,6 @@ fn read_head(file: &mut impl Read) -> io::Result<(SegmentHead, Vec<u8>)> {
     let mut bytes = Vec::new();
     read_framed(file, HEAD_BYTES_MAX, &mut bytes)?;
     Ok((serde_json::from_slice(&bytes)?, bytes))
-}
-
-fn unless_corrupt<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if is_corrupt(&error) => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 #[cfg(test)]
