@@ -289,10 +289,9 @@ impl<'a> Context<'a> {
         let class = class_of(value.kind());
 
         // Hold the lock while emitting the events.
-        let (_guard, is_new) = self.put_collection(key, value, None, NewTags::default())?;
-        if is_new {
-            self.notify(EventClass::NEW, "new", key);
-        }
+        let mut guard =
+            self.reserve_and_lock(key, self.namespace_of(key), ValueRef::from(&value).beside_key().len())?;
+        self.put_collection(&mut guard, key, value, None, NewTags::default())?;
         self.notify(class, event, key);
         Ok(())
     }
@@ -306,27 +305,28 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// Stores a collection at `key`, replacing any existing value. Returns the lock and, if events are being watched,
-    /// whether the key is new.
+    /// Stores a collection at `key`, replacing any existing value. `guard` must have reserved its memory.
     pub(crate) fn put_collection(
         &self,
+        guard: &mut Guard<'a>,
         key: &[u8],
         value: Value,
         requested_ms: Option<u64>,
         tags: NewTags,
-    ) -> Result<(Guard<'a>, bool), WireError> {
+    ) -> Result<(), WireError> {
         let namespace = self.namespace_of(key);
-        let reserve = ValueRef::from(&value).beside_key().len() + tags.bytes_needed();
-        let mut guard = self.reserve_and_lock(key, namespace, reserve)?;
         let is_new = self.keyspace.events.are_watched() && guard.peek(self.database, key, self.now_ms).is_none();
 
         let expires_at_ms = self.expiry_of_write(namespace, requested_ms);
-        tags.give(self, &mut guard, key);
+        tags.give(self, guard, key);
         let set = guard.set_value(self.database, key, value, expires_at_ms, namespace, self.now_ms);
         set.map_err(|(why, _)| self.refusal(why, key))?;
 
-        self.check_derived_value(&mut guard, key)?;
-        Ok((guard, is_new))
+        self.check_derived_value(guard, key)?;
+        if is_new {
+            self.notify(EventClass::NEW, "new", key);
+        }
+        Ok(())
     }
 
     /// Builds a collection that is not stored under any key. Returns `None` if `change` leaves it empty.

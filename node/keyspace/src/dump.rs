@@ -18,7 +18,7 @@ use crate::fills::late_fill_error;
 use crate::number::parse_integer;
 use crate::refused;
 use crate::tag::{NewTags, count_of};
-use dcache_engine::{Class, Edit, EntryRef, EntryUse, Kind, Op, TagHash, Value, ValueRef};
+use dcache_engine::{Class, Edit, EntryRef, EntryUse, Guard, Kind, Op, TagHash, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_rdb;
 use dcache_rdb::RdbVersion;
@@ -228,10 +228,13 @@ fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireE
     let payload = context.arg(3);
     let RestoreOptions { replaces, is_absolute, used, tags } = RestoreOptions::parse(context)?;
 
-    let is_there = || context.lock(key).peek(context.database, key, context.now_ms).is_some();
-    if !replaces && is_there() {
-        return Err(WireError::Other("BUSYKEY Target key name already exists.".into()));
-    }
+    let require_absent = |context: &Context<'_>, guard: &mut Guard<'_>| match replaces
+        || guard.peek(context.database, key, context.now_ms).is_none()
+    {
+        true => Ok(()),
+        false => Err(WireError::Other("BUSYKEY Target key name already exists.".into())),
+    };
+    require_absent(context, &mut context.lock(key))?;
 
     let ttl = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let ttl = u64::try_from(ttl).map_err(|_| error("Invalid TTL value, must be >= 0"))?;
@@ -246,16 +249,29 @@ fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireE
     // A value that is carried between nodes was alive by its source's clock, so it must outlive the request.
     let requested_ms = requested_ms.map(|at| if context.is_quiet { at.max(context.now_ms + 1) } else { at });
 
-    let value = value.filter(|_| requested_ms.is_none_or(|at| at > context.now_ms));
-    if value.is_some() && (is_rename || !replaces) {
+    let Some(value) = value.filter(|_| requested_ms.is_none_or(|at| at > context.now_ms)) else {
+        if replaces {
+            context.delete_for_nothing(key)?;
+        }
+        context.reply.ok();
+        return Ok(());
+    };
+    if is_rename || !replaces {
         refuse_late_fill(context, key, &tags, requested_ms)?;
     }
 
+    let namespace = context.namespace_of(key);
+    let bytes = match &value {
+        Value::String(text) => text.len(),
+        collection => ValueRef::from(collection).beside_key().len(),
+    };
+    let mut guard = context.reserve_and_lock(key, namespace, bytes + tags.bytes_needed())?;
+
+    // Another worker may have created the key while the payload was decoded.
+    require_absent(context, &mut guard)?;
+
     match value {
-        None => context.delete_for_nothing(key)?,
-        Some(Value::String(text)) => {
-            let namespace = context.namespace_of(key);
-            let mut guard = context.reserve_and_lock(key, namespace, text.len() + tags.bytes_needed())?;
+        Value::String(text) => {
             let expires_at_ms = context.expiry_of_write(namespace, requested_ms);
             // If the tags have been invalidated since, the value is stored as invalid, just like its source.
             tags.give(context, &mut guard, key);
@@ -263,26 +279,19 @@ fn restore_value(context: &mut Context<'_>, is_rename: bool) -> Result<(), WireE
             guard.classify(Class::of_loaded(&text, is_marked(body)));
             context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
             context.check_derived_value(&mut guard, key)?;
-            context.notify(EventClass::GENERIC, "restore", key);
         }
-        Some(value) => {
-            let (_guard, is_new) = context.put_collection(key, value, requested_ms, tags)?;
-            if is_new {
-                context.notify(EventClass::NEW, "new", key);
-            }
-            context.notify(EventClass::GENERIC, "restore", key);
-        }
+        collection => context.put_collection(&mut guard, key, collection, requested_ms, tags)?,
     }
+    context.notify(EventClass::GENERIC, "restore", key);
 
-    let namespace = context.namespace_of(key);
     if is_absolute && requested_ms.is_some() && context.namespace(namespace).ttl_jitter_percent.is_some() {
         // An absolute expiry belongs to a value that already existed, so remove the jitter. `EXPIRE` applies none
         // either.
         let expires_at_ms = context.expiry_within(namespace, requested_ms);
-        context.lock(key).set_expiry(context.database, key, expires_at_ms, context.now_ms).map_err(refused)?;
+        guard.set_expiry(context.database, key, expires_at_ms, context.now_ms).map_err(refused)?;
     }
     if let Some(used) = used {
-        context.lock(key).set_use(context.database, key, used, context.now_ms);
+        guard.set_use(context.database, key, used, context.now_ms);
     }
 
     context.reply.ok();
@@ -313,6 +322,27 @@ mod tests {
     use crate::fixture::Keys;
     use dcache_rdb::RdbVersion;
     use dcache_rdb::payload::seal;
+
+    #[test]
+    fn only_one_concurrent_restore_creates_the_key() {
+        let keys = Keys::new();
+        let members: Vec<String> = (0..500).map(|member| format!("m{member}")).collect();
+        keys.run_line(&format!("SADD source {}", members.join(" ")));
+
+        let dump = keys.request(&[b"DUMP", b"source"]);
+        let start = dump.iter().position(|byte| *byte == b'\n').expect("a length") + 1;
+        let payload = &dump[start..dump.len() - 2];
+
+        let restore_all = || {
+            let restore = |key: &u8| keys.request(&[b"RESTORE", &[*key], b"0", payload]) == b"+OK\r\n";
+            (0..100).filter(restore).count()
+        };
+        let created = std::thread::scope(|scope| {
+            let other = scope.spawn(restore_all);
+            restore_all() + other.join().expect("the thread ends")
+        });
+        assert_eq!(created, 100);
+    }
 
     #[test]
     fn small_hash_with_field_ttl_is_restored() {

@@ -263,6 +263,27 @@ fn encrypted_files_leak_nothing_and_need_their_key() {
     assert_eq!(served(&node.gateway, "name"), 0);
 }
 
+#[test]
+fn first_start_with_a_key_keeps_the_invalidations() {
+    for signal in ["TERM", "KILL"] {
+        let home = Home::new();
+        let mut node = Node::start(&home, "n1", &[]);
+        node.ok(&home, &["namespace", "set", "default", "--persist", "30d"]);
+
+        let mut client = RespClient::connect(&node.gateway);
+        for request in ["SET gone 1 TAGS 1 old", "SET kept 1 TAGS 1 new", "SAVE", "INVALIDATE TAG old"] {
+            assert_eq!(client.request(&request.split(' ').collect::<Vec<_>>()), "+OK\r\n", "{request}");
+        }
+        send(signal, node.process.id());
+        node.process.wait();
+
+        let node = Node::start(&home, "n1", &["--persist-key", "command:printf %064d 1"]);
+        node.wait_until_ready();
+        let mut client = RespClient::connect(&node.gateway);
+        assert_eq!(["gone", "kept"].map(|key| client.request(&["EXISTS", key])), [":0\r\n", ":1\r\n"], "{signal}");
+    }
+}
+
 fn trio(home: &Home) -> Vec<Node> {
     let nodes = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
     let spec = "partitions: 64\ncopies: 1\nnamespaces:\n  \

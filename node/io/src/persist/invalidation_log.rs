@@ -88,7 +88,10 @@ impl InvalidationLog {
             if crc32fast::hash(record).to_le_bytes() != *sum {
                 return None;
             }
-            records.push(self.key.as_ref().map_or_else(|| Some(record.to_vec()), |key| key.open(record))?);
+
+            // At the first start with a key, the records are still unencrypted. Decoding rejects any other bytes.
+            let decrypted = self.key.as_ref().and_then(|key| key.open(record));
+            records.push(decrypted.unwrap_or_else(|| record.to_vec()));
             rest = after;
         }
         (!records.is_empty()).then_some(records)

@@ -1,7 +1,7 @@
 //! The scenario of backfills: existing keys get `--replicas 0`, or become replicated, during a fault.
 //!
 //! Each step writes keys, changes their namespace, injects a fault, and deletes some of the keys. The
-//! fault may lose an unreplicated key only by changing its primary, and never a strong key.
+//! fault may lose an unreplicated key only by changing its primary, and never a strong key that had a replica.
 //! Once the replicas are in sync, switchovers must neither lose a key nor bring a deleted one back.
 
 use crate::net::MS;
@@ -10,7 +10,7 @@ use crate::world::{self, World};
 use crate::{operator, persistence};
 use dcache_cluster::metadata::Command;
 use dcache_protocol::operation::{OperationKind, PlanRequest};
-use dcache_protocol::{Match, NamespaceSpec};
+use dcache_protocol::{Match, NamespaceSpec, PartitionId, slot_of};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -130,6 +130,10 @@ async fn change(
     let strong = write(world, "s:").await;
     let mut cached = write(world, key_prefix).await;
 
+    // On small nodes, a replica can run out of memory during those writes.
+    let replicated: Vec<&Written> = strong.iter().filter(|written| has_replica(world, &written.key)).collect();
+    assert!(world.setting.fills_nodes || replicated.len() == strong.len());
+
     let faults = [Fault::None, Fault::Switchover, Fault::Join, Fault::Stop, Fault::Crash];
     let fault = faults[world.random(0..faults.len() as u64) as usize];
     let apply = async {
@@ -150,7 +154,7 @@ async fn change(
     sleep(SETTLING_TIME).await;
     until_no_operation(world).await?;
 
-    for Written { key, .. } in &strong {
+    for Written { key, .. } in replicated {
         if !exists(world, key).await? {
             return Err(format!("the strong key {key} is lost after {fault:?}"));
         }
@@ -286,6 +290,13 @@ async fn write(world: &Rc<World>, prefix: &str) -> Vec<Written> {
         }
     }
     acknowledged
+}
+
+fn has_replica(world: &World, key: &str) -> bool {
+    let metadata = world.metadata();
+    let partition = PartitionId::of(slot_of(key.as_bytes()), metadata.partitions);
+
+    metadata.table[partition.index()].in_sync.len() > 1
 }
 
 async fn exists(world: &Rc<World>, key: &str) -> Result<bool, String> {
