@@ -33,8 +33,6 @@ pub enum Query {
         filter: ScanFilter,
         cursor: String,
         count: usize,
-        /// Whether every node can read a value without counting an access.
-        with_previews: bool,
     },
     /// A page of a key's value. If `is_reported`, the key came from a usage report and its database is unknown.
     Key {
@@ -67,9 +65,7 @@ pub enum QueryResult {
 
 pub async fn run(cluster: Cluster, query: Query) -> Result<QueryResult, String> {
     Ok(match query {
-        Query::Scan { filter, cursor, count, with_previews } => {
-            scan::keys(&cluster, &filter, cursor, count, with_previews).await?
-        }
+        Query::Scan { filter, cursor, count } => scan::keys(&cluster, &filter, cursor, count).await?,
         Query::Key { key, is_reported, cursor } => {
             QueryResult::Key(Box::new(key::read(&cluster, key, is_reported, &cursor).await?))
         }

@@ -142,7 +142,7 @@ pub enum FanoutOutcome {
 pub(crate) struct Origin {
     pub command: &'static Command,
     pub worker: usize,
-    /// The client's context, as far as it may be forwarded ([`View::forwardable`]).
+    /// The client's context.
     pub context: RequestContext,
     /// Whether the client has suppressed the reply to this request.
     pub is_silent: bool,

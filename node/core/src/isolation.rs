@@ -15,7 +15,6 @@ use crate::view::View;
 use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::{KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::EVENTUAL_ANCHORS;
 use dcache_protocol::namespace::{DATABASES, Relocated};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
@@ -141,7 +140,7 @@ impl Spread {
 
 /// Returns whether an anchor can keep a write to this key together with others through a failover.
 pub(crate) fn may_anchor(node: &Node, view: &View, database: u16, key: &[u8], slot: Slot) -> bool {
-    if !view.is_replicated_slot(slot) || view.level() < EVENTUAL_ANCHORS {
+    if !view.is_replicated_slot(slot) {
         return false;
     }
 

@@ -79,7 +79,7 @@ impl EncodedRequest {
     /// Returns the header for the request's calls. Calls that cover whole nodes need the current epoch.
     pub fn header(&self, view: &View, covers_nodes: bool) -> DataHeader {
         let epoch = if covers_nodes { view.epoch_named() } else { 0 };
-        DataHeader { epoch, ..DataHeader::new(view.forwardable(self.context)) }
+        DataHeader { epoch, ..DataHeader::new(self.context) }
     }
 }
 

@@ -58,7 +58,6 @@ use dcache_engine::Engine;
 use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::Events;
 use dcache_keyspace::{Keyspace, SplitMix};
-use dcache_protocol::level::COMPACT_ENCODINGS;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::tls::Certificate;
 use dcache_protocol::{Epoch, FailureTimeout, NodeId, PartitionId, SLOTS};
@@ -163,7 +162,6 @@ impl Node {
         let ids = namespace_ids.assign(metadata.namespaces.keys());
         let view = View::new(metadata.clone(), None, config.member(), ids, None);
         configure(&engine, &view);
-        engine.use_compact_encodings(view.level() >= COMPACT_ENCODINGS);
         configure_tags(&engine, None, &view);
 
         let events = Arc::new(Events::default());
@@ -276,7 +274,6 @@ impl Node {
 
         self.memory_limits.follow(&self.config, self.engine(), &next);
         configure(self.engine(), &next);
-        self.engine().use_compact_encodings(next.level() >= COMPACT_ENCODINGS);
         configure_tags(self.engine(), Some(&before), &next);
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
         self.upkeep.about_to_publish(self, &before, &next);

@@ -61,18 +61,14 @@ pub(crate) struct Broadcast {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyPolicy {
-    /// Adds the peers' integer replies to the local reply.
+    /// Adds the peers' integer replies to the local reply. Fails unless every peer replies.
     Added,
-    /// Like `Added`, but fails unless every peer replies.
-    AddedOfAll,
     /// Returns the local reply unchanged, but fails unless every peer succeeds.
     Confirmed,
     /// Returns `OK` if any peer does, and their error otherwise.
     AnyOk,
     /// Appends the texts of the peers that reply to the local text.
     Lines,
-    /// Returns the local reply unchanged. The client's later requests do not wait for the peers.
-    Ignored,
     /// Waits for the peers, then returns the local reply unchanged even if some of them failed.
     Awaited,
     /// Merges arrays of names, removing duplicates.

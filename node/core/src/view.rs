@@ -30,7 +30,6 @@ use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;
 use dcache_keyspace::Slots;
 use dcache_keyspace::namespaces::Namespaces;
-use dcache_protocol::level::FORWARDED_NO_TOUCH;
 use dcache_protocol::namespace::{DATABASES, PINNED, Pins, Relocated};
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::sort::ColdCollect;
@@ -119,7 +118,7 @@ pub struct ViewNode {
     pub port: u16,
     /// The node's peer port.
     pub peers_port: u16,
-    /// Identifies the node in client IDs, and in `SCAN` cursors at protocol level 9. Unique in the cluster, from 1 to
+    /// Identifies the node in client IDs. Unique in the cluster, from 1 to
     /// [`TAG_MAX`]; 0 only if the cluster has more nodes than that.
     pub tag: u16,
     /// The slots that the node owns, as ascending, merged ranges.
@@ -411,13 +410,6 @@ impl View {
     /// Returns the protocol level that all nodes of the cluster support ([`dcache_protocol::level`]).
     pub fn level(&self) -> u16 {
         self.level
-    }
-
-    /// Returns the part of a client's context that other nodes need and can parse.
-    #[inline]
-    pub(crate) fn forwardable(&self, context: RequestContext) -> RequestContext {
-        let no_touch = context.no_touch && self.level >= FORWARDED_NO_TOUCH;
-        RequestContext { no_touch, ..context }
     }
 
     /// Returns this node, or `None` if it is not in the metadata.

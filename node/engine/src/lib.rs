@@ -266,8 +266,6 @@ pub struct Engine {
     budget: Arc<Budget>,
     hasher: Arc<Hasher>,
     limits: value::PackingLimits,
-    /// See [`Engine::use_compact_encodings`].
-    is_compact: AtomicBool,
     /// See [`Engine::share_classes`].
     shares_classes: AtomicBool,
     compression: compression::Compression,
@@ -387,7 +385,6 @@ impl Engine {
             budget,
             hasher,
             limits: value::PackingLimits::default(),
-            is_compact: AtomicBool::new(false),
             shares_classes: AtomicBool::new(true),
             compression: compression::Compression::new(),
             hints,
@@ -526,14 +523,6 @@ impl Engine {
         self.limits.get(limit)
     }
 
-    /// Turns on or off the encodings that release 0.2.0 cannot read: packed lists of integers, patches and truncations.
-    ///
-    /// This decides only what the engine writes. Stored values need no conversion, because a cluster's protocol level
-    /// never falls, and a node brings no keys into a cluster.
-    pub fn use_compact_encodings(&self, on: bool) {
-        self.is_compact.store(on, Relaxed);
-    }
-
     /// Sets whether strings leave the engine with their [`Class`], which release 0.3.0 cannot read.
     pub fn share_classes(&self, on: bool) {
         self.shares_classes.store(on, Relaxed);
@@ -546,13 +535,8 @@ impl Engine {
     }
 
     #[inline]
-    pub(crate) fn is_compact(&self) -> bool {
-        self.is_compact.load(Relaxed)
-    }
-
-    #[inline]
     fn fits(&self, kind: Kind) -> value::Fits {
-        self.limits.of(kind, self.is_compact())
+        self.limits.of(kind)
     }
 
     /// Builds a collection that is not stored under any key. Returns `None` if `change` leaves it empty.

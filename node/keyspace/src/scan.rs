@@ -7,8 +7,8 @@
 //!   │ slot, 14 bits │ offset in the slot, 18 │ restarts, 3 │ order ID, 16 │      with a 1 inserted at bit 38
 //! ```
 //!
-//! The 52 bits fit in a double. Bit 38 is clear in every cursor of protocol level 9, and a scan with such a cursor
-//! starts again from the first slot. `gateway/scan.rs` in the `core` crate combines the scans of several nodes.
+//! The 52 bits fit in a double. A scan with any number in which bit 38 is clear starts from the first
+//! slot. `gateway/scan.rs` in the `core` crate combines the scans of several nodes.
 
 use crate::Context;
 use crate::glob::{self, Case};
@@ -101,15 +101,6 @@ pub fn scan(context: &mut Context<'_>, cursor: Cursor, end_slot: u16) -> Result<
 
     write_page(context, next.encode(), &keys);
     Ok(next)
-}
-
-/// Implements `SCAN` with the cursors of protocol level 9. They are the engine's own, and valid only in this process.
-pub fn scan_with_engine_cursor(context: &mut Context<'_>, cursor: u64) -> Result<(), WireError> {
-    let options = Options::parse(context)?;
-    let (next, keys) = options.collect(context, cursor, SLOTS, options.count);
-
-    write_page(context, next, &keys);
-    Ok(())
 }
 
 /// The options of `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`.

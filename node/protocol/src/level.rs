@@ -88,41 +88,8 @@ pub const COMPRESSION: u16 = 9;
 /// The first level at which a namespace can be read from a replica in the client's zone.
 pub const ZONE_READS: u16 = 9;
 
-/// The first level at which a full node asks primaries to reject the writes that it would have to replicate.
-pub const MEMORY_REPORTS: u16 = 10;
-
-/// The first level at which a node announces that it is busy with a long command.
-pub const BUSY_NOTICES: u16 = 10;
-
-/// The first level at which `CLIENT NO-TOUCH` applies to forwarded requests.
-pub const FORWARDED_NO_TOUCH: u16 = 10;
-
-/// The first level at which `CLIENT PAUSE` and `CLIENT UNPAUSE` are passed on to other nodes.
-pub const FORWARDED_PAUSE: u16 = 10;
-
-/// The first level at which a `SCAN` cursor names a slot instead of a node.
-pub const SLOT_CURSORS: u16 = 10;
-
 /// The first level at which a partition counts its switchovers, which tells them apart from failovers.
 pub const COUNTED_SWITCHOVERS: u16 = 10;
-
-/// The first level at which a command on keys of several nodes may use internal commands, such as `dcache.peek`.
-pub const INTERNAL_COMMANDS: u16 = 10;
-
-/// The first level at which messages and events travel between nodes in numbered batches, which are retried.
-pub const NUMBERED_NOTIFICATIONS: u16 = 10;
-
-/// The first level at which rounds in eventual namespaces are decided by an anchor.
-pub const EVENTUAL_ANCHORS: u16 = 10;
-
-/// The first level at which a node queries a round's decider for another node.
-pub const RELAYED_QUERIES: u16 = 10;
-
-/// The first level at which a pipeline's round may contain transactions and multi-key commands, or serve several clients.
-pub const SHARED_ROUNDS: u16 = 10;
-
-/// The first level at which logs and files may contain patches, truncations and packed lists of integers.
-pub const COMPACT_ENCODINGS: u16 = 10;
 
 /// The first level at which keys can be pinned by a pattern.
 pub const PIN_RULES: u16 = 10;
@@ -132,9 +99,6 @@ pub const STRICT_PAUSES: u16 = 10;
 
 /// The first level at which the partitions of a running cluster can be split.
 pub const PARTITION_SPLITS: u16 = 10;
-
-/// The first level at which an owner reports that a blocking pop has left an element to an older waiter.
-pub const YIELDED_ELEMENTS: u16 = 10;
 
 /// The first level at which a namespace can have a write log.
 pub const WRITE_LOG: u16 = 10;

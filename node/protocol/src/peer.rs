@@ -185,8 +185,7 @@ pub struct RequestContext {
     /// The cluster-wide ID by which a client recognises its own writes, for `CLIENT TRACKING NOLOOP` and for `WAITAOF`
     /// after a script. 0 if the client has not needed one.
     pub writer: u64,
-    /// Whether reads leave the eviction order unchanged (`CLIENT NO-TOUCH`). Sent from level
-    /// [`crate::level::FORWARDED_NO_TOUCH`] on.
+    /// Whether reads leave the eviction order unchanged (`CLIENT NO-TOUCH`).
     pub no_touch: bool,
 }
 

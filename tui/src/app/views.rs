@@ -8,7 +8,6 @@ use crate::rows;
 use crate::table::{Pane, Table, Target};
 use crate::value::{self, Format, JsonState, preview};
 use dcache_protocol::glob::glob_of_prefix;
-use dcache_protocol::level::FORWARDED_NO_TOUCH;
 use dcache_protocol::namespace::Match;
 use dcache_protocol::trace::{A_SECOND, TraceFilter};
 use dcache_protocol::usage::{NAME_BYTES_MAX, SlowRequest, name_text};
@@ -112,7 +111,6 @@ impl App {
                 filter: browser.filter.clone(),
                 cursor: browser.pages.next.clone().unwrap_or(browser.pages.start()).0,
                 count: KEYS_PER_PAGE.saturating_sub(browser.keys.len()),
-                with_previews: self.status.as_ref().is_some_and(|status| status.level >= FORWARDED_NO_TOUCH),
             }),
             Pane::Value if !key.pages.is_loaded => {
                 Some(Query::Key { key: key.key.clone(), is_reported: key.is_reported, cursor: key.pages.start().0 })

@@ -46,13 +46,7 @@ impl ScanFilter {
     }
 }
 
-pub async fn keys(
-    cluster: &Cluster,
-    filter: &ScanFilter,
-    cursor: String,
-    count: usize,
-    with_previews: bool,
-) -> Result<QueryResult, String> {
+pub async fn keys(cluster: &Cluster, filter: &ScanFilter, cursor: String, count: usize) -> Result<QueryResult, String> {
     check_key_names(cluster).await?;
     let mut data = connect(cluster, filter.database).await?;
     let is_inside = |key: &Vec<u8>| {
@@ -77,9 +71,7 @@ pub async fn keys(
     }
 
     let mut keys = attributes(&mut data, filter.database, &names).await?;
-    if with_previews {
-        preview::read(&mut data, &mut keys).await?;
-    }
+    preview::read(&mut data, &mut keys).await?;
     Ok(QueryResult::Keys(keys, next))
 }
 

@@ -83,7 +83,7 @@ fn check_lengths(texts: &[&str]) -> Result<(), ChangeRefused> {
 }
 
 impl SourceChange {
-    /// Returns the event for this change. It has no kind of its own, which the CLI of 0.2.0 could not parse.
+    /// Returns the event for this change. It has no kind of its own, which the previous release could not parse.
     pub(super) fn event(&self, name: &str) -> NewEvent {
         let (level, what) = match self {
             SourceChange::BeginReset(request) => {

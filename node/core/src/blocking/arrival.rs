@@ -12,7 +12,7 @@ use super::Requester;
 use dcache_protocol::NodeId;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// The lowest token that contains a time. The tokens of release 0.2.0 count from 1.
+/// The lowest token.
 const FIRST_TOKEN: u64 = 1 << 62;
 const COUNTER_BITS: u32 = 16;
 

@@ -114,8 +114,8 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "client|pause",
         "Lasts at most 24 hours. Requests already in progress between nodes still finish. Keys still expire, because \
          reads and background work delete them regardless of the pause. If a node does not reply, the others stay \
-         paused and the reply is -TRYAGAIN. A node that starts during the pause is not paused. On the cluster port, or \
-         beside a node of release 0.2.0, it pauses only the receiving node.",
+         paused and the reply is -TRYAGAIN. A node that starts during the pause is not paused. On the cluster port, \
+         it pauses only the receiving node.",
     ),
     (
         "client|tracking",

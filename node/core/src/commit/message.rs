@@ -95,7 +95,7 @@ pub(crate) struct Call<'a> {
 }
 
 /// Returns the index of the calls of a pipeline's unit. It is odd if the unit is *compound*: a transaction or a command
-/// with several keys. Release 0.2.0 numbers its single-key calls consecutively, and loses nothing if they seem compound.
+/// with several keys.
 #[inline]
 pub(crate) fn unit_index(position: usize, is_compound: bool) -> u32 {
     2 * (position as u32 + 1) + u32::from(is_compound)
@@ -162,7 +162,7 @@ pub(crate) struct Step<'a> {
     /// Whether to commit as well, because all other participants are ready.
     pub commits: bool,
     pub work: Work<&'a [u8]>,
-    /// The time of the script that makes the calls. It comes last, so nodes of protocol level 9 ignore it.
+    /// The time of the script that makes the calls.
     pub clock: Option<FrozenClock>,
 }
 

@@ -217,7 +217,7 @@ fn plan_of(
     was_empty: bool,
 ) -> Result<(Mode, VecDeque<WaitingFragment>), WireError> {
     let mut fragments = fragments_of(view, origin.context.database, origin.command, args)?;
-    if fragments.len() < 2 || !is_probed(view, origin.command) {
+    if fragments.len() < 2 || !is_probed(origin.command) {
         return Ok((Mode::Fragments, fragments));
     }
     if !was_empty {

@@ -35,8 +35,7 @@ impl Fanout {
         let sub_request = |(to, request)| super::SubRequest::new(to, context, request);
         let sub_requests = broadcast.requests.into_iter().map(sub_request);
         let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: broadcast.policy });
-        let barrier = !matches!(broadcast.policy, ReplyPolicy::Added | ReplyPolicy::Ignored);
-        Fanout { sub_requests: sub_requests.collect(), barrier, ..Fanout::new(origin, plan) }
+        Fanout { sub_requests: sub_requests.collect(), barrier: true, ..Fanout::new(origin, plan) }
     }
 }
 
@@ -126,17 +125,17 @@ impl BroadcastReply {
                 let refusal = || replies.iter().flatten().next().filter(|_| replies.iter().all(Result::is_ok));
                 out.extend_from_slice(replies.iter().flatten().find(is_ok).or_else(refusal).ok_or_else(incomplete)?);
             }
-            ReplyPolicy::AddedOfAll | ReplyPolicy::Confirmed
+            ReplyPolicy::Added | ReplyPolicy::Confirmed
                 if replies.iter().any(|reply| reply.as_ref().map_or(true, |reply| reply.starts_with(b"-"))) =>
             {
                 return Err(incomplete());
             }
-            ReplyPolicy::Added | ReplyPolicy::AddedOfAll => {
+            ReplyPolicy::Added => {
                 let others: i64 = replies.iter().flatten().filter_map(|reply| integer_of(reply)).sum();
                 let here = integer_of(&self.reply).unwrap_or(0);
                 Reply::new(out, version).integer(here + others);
             }
-            ReplyPolicy::Ignored | ReplyPolicy::Awaited | ReplyPolicy::Confirmed => out.extend_from_slice(&self.reply),
+            ReplyPolicy::Awaited | ReplyPolicy::Confirmed => out.extend_from_slice(&self.reply),
         }
         Ok(())
     }

@@ -6,13 +6,9 @@
 //!
 //! A node that finishes a run also reports its next slot with keys, and the page skips its runs up to there. A page
 //! thus takes at most one step per node, plus one per run with keys, even if ownership is fragmented.
-//!
-//! Below protocol level 10, the scan visits whole nodes in tag order instead. That cursor holds the node's tag and its
-//! engine's cursor, and can skip keys that move.
 
 use super::merge::{malformed, read_length};
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
-use crate::handlers::scan::is_by_slot;
 use crate::node::Node;
 use crate::view::{View, ViewNode};
 use dcache_keyspace::number::parse_integer;
@@ -23,9 +19,6 @@ use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{encode_request, skip_value};
 use dcache_protocol::{Epoch, NodeId, SLOTS, Slot};
 use std::collections::BTreeMap;
-
-/// Number of bits below the node's tag in a cursor of protocol level 9.
-const ENGINE_CURSOR_BITS: u32 = 40;
 
 /// A page that waits for the reply to one step.
 #[derive(Debug)]
@@ -58,25 +51,14 @@ struct Step {
     owner: NodeId,
     /// The cursor to send to the node.
     start: u64,
-    extent: Extent,
+    /// The end of the run, which covers the slots below it.
+    end_slot: u16,
 }
 
-/// The keys that a step covers.
-#[derive(Clone, Copy, Debug)]
-enum Extent {
-    /// The slots below `end_slot`.
-    Run { end_slot: u16 },
-    /// All keys of the node with this tag. `next_tag` is 0 for the last node.
-    Node { tag: u16, next_tag: u16 },
-}
-
-impl Extent {
-    /// Returns the cursor that follows these keys, which is 0 at the end of the scan.
+impl Step {
+    /// Returns the cursor that follows the run, which is 0 at the end of the scan.
     fn cursor_after(self) -> u64 {
-        match self {
-            Extent::Run { end_slot } => Cursor::at(end_slot).encode(),
-            Extent::Node { next_tag, .. } => u64::from(next_tag) << ENGINE_CURSOR_BITS,
-        }
+        Cursor::at(self.end_slot).encode()
     }
 }
 
@@ -128,8 +110,7 @@ impl Page {
         let args = super::own_request(&mut parser, &request);
 
         loop {
-            let next = if is_by_slot(view, self.cursor) { self.next_run(view) } else { next_node(view, self.cursor) };
-            let Some(step) = next else {
+            let Some(step) = self.next_run(view) else {
                 self.write(0, version, out);
                 return Ok(None);
             };
@@ -137,7 +118,7 @@ impl Page {
             let owner = view.node(step.owner).expect("the step was planned with this view");
             if !view.is_reachable(owner) || owner.is_waited_for {
                 if self.found == 0 {
-                    return Err(unreached(view, owner, step.extent));
+                    return Err(unreached(view, owner, step));
                 }
                 self.write(self.cursor, version, out);
                 return Ok(None);
@@ -179,7 +160,7 @@ impl Page {
 
             match self.empty_until.get(&owner.id) {
                 Some(&filled) if filled > cursor.slot => cursor = Cursor::at(filled.min(end_slot)),
-                _ => return Some(Step { owner: owner.id, start: cursor.encode(), extent: Extent::Run { end_slot } }),
+                _ => return Some(Step { owner: owner.id, start: cursor.encode(), end_slot }),
             }
         }
     }
@@ -203,7 +184,7 @@ impl Page {
         self.keys.extend_from_slice(&keys[header..]);
         self.steps_left = self.steps_left.saturating_sub(1);
 
-        let after = step.extent.cursor_after();
+        let after = step.cursor_after();
         self.cursor = self.unfinished_at(step, cursor)?.unwrap_or(after);
 
         let continues = self.cursor == after && after != 0 && self.found < self.wanted && self.steps_left > 0;
@@ -213,22 +194,19 @@ impl Page {
         Ok(!continues)
     }
 
-    /// Converts the cursor of a node's reply to the client's. Returns `None` if the step has covered its whole extent.
+    /// Converts the cursor of a node's reply to the client's. Returns `None` if the step has covered its whole run.
     fn unfinished_at(&mut self, step: Step, cursor: u64) -> Result<Option<u64>, WireError> {
-        match step.extent {
-            Extent::Run { end_slot } if cursor == 0 || Cursor::is_encoded(cursor) => {
-                let slot = if cursor == 0 { SLOTS } else { Cursor::decode(cursor).slot };
-                if slot < end_slot {
-                    return Ok(Some(cursor));
-                }
-                self.empty_until.insert(step.owner, slot);
-                Ok(None)
-            }
-            Extent::Node { tag, .. } if cursor >> ENGINE_CURSOR_BITS == 0 => {
-                Ok((cursor != 0).then_some(u64::from(tag) << ENGINE_CURSOR_BITS | cursor))
-            }
-            Extent::Run { .. } | Extent::Node { .. } => Err(malformed()),
+        if cursor != 0 && !Cursor::is_encoded(cursor) {
+            return Err(malformed());
         }
+
+        let slot = if cursor == 0 { SLOTS } else { Cursor::decode(cursor).slot };
+        if slot < step.end_slot {
+            return Ok(Some(cursor));
+        }
+
+        self.empty_until.insert(step.owner, slot);
+        Ok(None)
     }
 
     fn write(&self, cursor: u64, version: Version, out: &mut Vec<u8>) {
@@ -251,10 +229,6 @@ impl CompletedFanout<'_> {
         let PendingPage { mut page, step } = pending;
 
         let error = match reply {
-            // The node has reached level 10 before this one, and did not continue at the cursor that it was sent.
-            Ok(reply) if matches!(step.extent, Extent::Node { .. }) && has_slot_cursor(&reply) => {
-                ForwardError::NotOwner
-            }
             Ok(reply) => {
                 let is_complete = page.settle(step, &reply, self.origin.context.version, out)?;
                 return if is_complete { Ok(None) } else { page.resume(self.node, self.view, self.origin, out) };
@@ -270,31 +244,14 @@ impl CompletedFanout<'_> {
     }
 }
 
-/// Returns the step for a cursor of protocol level 9, or `None` at the end of the scan.
-fn next_node(view: &View, cursor: u64) -> Option<Step> {
-    let tag = cursor >> ENGINE_CURSOR_BITS;
-
-    // If the tag's node has left the cluster, its keys have moved to other nodes. Continue with the next tag.
-    let mut owners = view.owners_by_tag().into_iter().filter(|owner| u64::from(owner.tag) >= tag);
-    let owner = owners.next()?;
-    let next_tag = owners.find(|next| next.tag > owner.tag).map_or(0, |next| next.tag);
-
-    let start = if u64::from(owner.tag) == tag { cursor & ((1 << ENGINE_CURSOR_BITS) - 1) } else { 0 };
-    Some(Step { owner: owner.id, start, extent: Extent::Node { tag: owner.tag, next_tag } })
-}
-
-fn unreached(view: &View, owner: &ViewNode, extent: Extent) -> WireError {
-    let advice = match extent.cursor_after() {
+fn unreached(view: &View, owner: &ViewNode, step: Step) -> WireError {
+    let advice = match step.cursor_after() {
         0 => "all other nodes have been scanned".to_string(),
         next => format!("resume scanning at cursor {next} to skip them"),
     };
     let why = view.why_unavailable(owner);
 
     WireError::ClusterDown { reason: format!("{why}: its keys cannot be scanned; {advice}") }
-}
-
-fn has_slot_cursor(reply: &[u8]) -> bool {
-    split_page(reply).is_some_and(|(cursor, _)| Cursor::is_encoded(cursor))
 }
 
 /// Splits a `SCAN` reply into its cursor and its encoded keys.

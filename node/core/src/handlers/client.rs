@@ -19,7 +19,6 @@ use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::FORWARDED_PAUSE;
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -198,7 +197,7 @@ pub fn client_kill(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     }
 
     context.reply.integer(doomed.len() as i64);
-    ask_other_nodes(context, ReplyPolicy::AddedOfAll);
+    ask_other_nodes(context, ReplyPolicy::Added);
     Ok(())
 }
 
@@ -238,22 +237,15 @@ pub fn client_pause(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     node.keyspace.events.set(WatchReason::PAUSED, true);
 
     context.reply.ok();
-    forward_pause(context);
+    ask_other_nodes(context, ReplyPolicy::Confirmed);
     Ok(())
 }
 
 pub fn client_unpause(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     context.node.pause.unpause();
     context.reply.ok();
-    forward_pause(context);
+    ask_other_nodes(context, ReplyPolicy::Confirmed);
     Ok(())
-}
-
-/// Passes `CLIENT PAUSE` or `CLIENT UNPAUSE` on to the other nodes, if all of them accept it from a peer.
-fn forward_pause(context: &mut CommandContext<'_>) {
-    if context.view.level() >= FORWARDED_PAUSE {
-        ask_other_nodes(context, ReplyPolicy::Confirmed);
-    }
 }
 
 /// Handles `CLIENT UNBLOCK id [TIMEOUT|ERROR]`, which wakes a blocked client with a timeout reply or an error.
@@ -270,7 +262,7 @@ pub fn client_unblock(context: &mut CommandContext<'_>) -> Result<(), WireError>
         u64::try_from(id).is_ok_and(|id| may_be_here(context, id) && context.node.blocking.unblock(id, with_error));
     context.reply.integer(i64::from(is_ended));
     if !is_ended {
-        ask_other_nodes(context, ReplyPolicy::AddedOfAll);
+        ask_other_nodes(context, ReplyPolicy::Added);
     }
     Ok(())
 }

@@ -16,7 +16,6 @@ use crate::sub_request::PeerRequests;
 use crate::sub_request::ReplyPolicy;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
 use std::sync::Arc;
 
 pub fn subscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
@@ -111,14 +110,6 @@ fn spread(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<()
     let is_counted = context.listener_kind == ListenerKind::Gateway;
     let notifier = context.node.notifier();
     notifier.admit_message(context.view)?;
-
-    if context.view.level() < NUMBERED_NOTIFICATIONS {
-        context.reply.integer(notifier.deliver(kind, channel, message) as i64);
-        let requests = notifier.publish_requests(context.view, kind, channel, message);
-        let policy = if is_counted { ReplyPolicy::Added } else { ReplyPolicy::Ignored };
-        broadcast(context, Broadcast { requests, policy });
-        return Ok(());
-    }
 
     let mut receipt = None;
     context.reply.integer(notifier.publish(context.view, kind, channel, message, &mut receipt) as i64);

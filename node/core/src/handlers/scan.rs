@@ -10,7 +10,6 @@ use crate::view::{Owner, View};
 use dcache_keyspace::key::parse_cursor;
 use dcache_keyspace::scan::{self as keyspace_scan, Cursor};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::SLOT_CURSORS;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::{PartitionId, SLOTS, Slot, slot_in};
 
@@ -18,10 +17,6 @@ use dcache_protocol::{PartitionId, SLOTS, Slot, slot_in};
 pub(super) fn scan(context: &mut CommandContext<'_>) -> Result<(), WireError> {
     let view = context.view;
     let number = parse_cursor(context.arg(1)).ok_or(WireError::InvalidCursor)?;
-    if !is_by_slot(view, number) {
-        return keyspace_scan::scan_with_engine_cursor(&mut context.keys(), number);
-    }
-
     let cursor = Cursor::decode(number);
     let is_pinned = context.database & PINNED != 0;
     let skips_other_nodes = is_pinned || context.listener_kind == ListenerKind::Cluster;
@@ -37,12 +32,6 @@ pub(super) fn scan(context: &mut CommandContext<'_>) -> Result<(), WireError> {
         (Some(first), Some(last)) => check_served(context.node, view, first, last),
         _ => Ok(()),
     }
-}
-
-/// Returns whether a scan from the cursor `number` uses a [`Cursor`]. Such a cursor can arrive from another node before
-/// this one has learned of the cluster's level.
-pub(crate) fn is_by_slot(view: &View, number: u64) -> bool {
-    view.level() >= SLOT_CURSORS || Cursor::is_encoded(number)
 }
 
 /// Fails if the scan may have missed keys in this node's slots from `first` to `last`: the node has not loaded them

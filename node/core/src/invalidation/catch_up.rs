@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
 
-/// The argument without which release 0.2.0 leaves archived records out of its reply.
+/// The argument that asks for the archived records too.
 const WITH_ARCHIVE: &[u8] = b"archive";
 
 /// How current a node's records are: 0 if it is not intact, or else 1 plus the epoch of its last return for which it

@@ -137,9 +137,6 @@ fn take_number(bytes: &mut &[u8]) -> Option<u64> {
 /// ```text
 ///  epoch u64 │ intact u64: 0 or 1 │ flags u8: 1 behind, 2 intact, 4 log unreadable │ records
 /// ```
-///
-/// Release 0.1.0 reads the second number as the epoch since which the sender has all records, and flag 2 as "loaded
-/// from disk". Either one means that the sender is intact.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct CatchUpReply {
     pub epoch: u64,

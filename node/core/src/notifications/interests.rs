@@ -13,8 +13,6 @@
 //! a message for which it has no subscriber, and ignores it. A listener receives a node's notifications once and in order,
 //! or else learns of the loss.
 //!
-//! Below level 10, batches have no numbers and are not retried, and `PUBLISH` sends its own requests.
-//!
 //! Notifications about blocked clients (`blocking/peers.rs`) use the same requests.
 //!
 //! `notify-keyspace-events` is a cluster setting in the metadata log. Among nodes that run older releases, the value

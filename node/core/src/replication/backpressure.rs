@@ -13,7 +13,6 @@ use dcache_cluster::capacity::write_limit;
 use dcache_engine::{Engine, NamespaceId};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::MEMORY_REPORTS;
 use dcache_protocol::resp::parse::Args;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
@@ -129,7 +128,7 @@ impl Replicator<'_> {
 
         let now = self.now();
         let is_due = full != own.full || now >= own.sent_at + REPORT_INTERVAL;
-        if is_due && view.metadata.level >= MEMORY_REPORTS {
+        if is_due {
             let names: Vec<&str> = full.iter().map(|id| view.namespace(*id).name.as_str()).collect();
             for node in view.nodes().iter().filter(|node| node.is_up && node.id != view.me) {
                 self.replication.queues.of(node.id).push(|out| wire::encode_memory_report(&names, out));

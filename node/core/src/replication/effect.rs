@@ -36,7 +36,7 @@
 //! - `for` addresses an effect, which may be tagged, to one node; all other nodes ignore it. It carries the entries of
 //!   unreplicated namespaces to the destination of a moving partition without storing them on the replicas.
 //! - `undo` occurs only at the end of a file, and reverses a change of a round that was still open. [`decode_chunk`]
-//!   stops there, because a replica that resumes from the log needs the change. Release 0.2.0 stops there too.
+//!   stops there, because a replica that resumes from the log needs the change.
 
 use super::round_records;
 use crate::commit::message::{put_bytes, take_bytes};

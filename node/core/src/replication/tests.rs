@@ -431,7 +431,6 @@ impl Source {
     /// Creates a source with so little memory that large values cause evictions.
     fn new(seed: u64) -> Source {
         let engine = engine(1 << 20);
-        engine.use_compact_encodings(true);
         let log = Arc::new(Log::default());
         engine.set_journal(Arc::clone(&log) as Arc<dyn Journal>);
         (0..SLOTS).for_each(|slot| engine.set_role(slot, SlotRole::Journaled));

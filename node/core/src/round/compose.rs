@@ -22,7 +22,6 @@ use crate::view::View;
 use dcache_keyspace::internal::{MISS, PEEK, PUT, REMOVE};
 use dcache_keyspace::late_fill_error;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::INTERNAL_COMMANDS;
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
@@ -62,13 +61,13 @@ impl Composed<'_, '_> {
             "copy" => {
                 let (database, replaces) = key::copy_options(args, self.view.by_key(), self.database)?;
                 let is_copied = self.copy(database, replaces, "new copy_to")?;
-                if is_copied.is_none() && self.has_internal_commands() {
+                if is_copied.is_none() {
                     // This emits the `keymiss` that the fetch has suppressed.
                     self.call(&[b"EXISTS", &args[1]])?;
                 }
                 reply.integer((is_copied == Some(true)).into());
             }
-            _ if is_probed(self.view, self.command) => self.read_group(out)?,
+            _ if is_probed(self.command) => self.read_group(out)?,
             _ if self.command.gateway == Gateway::Sequential => self.try_each_owner(out)?,
             _ if self.command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) => reply.raw(&self.set_with_tags()?),
             _ => reply.raw(&self.compute()?),
@@ -87,24 +86,19 @@ impl Composed<'_, '_> {
 
     /// Like [`Composed::call`], for a read that the original command does not count.
     pub(super) fn peek(&mut self, args: &[&[u8]]) -> Result<Value, WireError> {
-        let request = wrapped(&self.read_wrapper(false), args);
+        let request = wrapped(&Self::read_wrapper(false), args);
         Ok(self.ask(self.database, &[request])?.pop().unwrap_or(Value::Null))
     }
 
-    fn has_internal_commands(&self) -> bool {
-        self.view.level() >= INTERNAL_COMMANDS
-    }
-
     /// Returns the arguments that keep a read from counting as a miss, and as a hit unless `counts_hit` is set.
-    pub(super) fn read_wrapper(&self, counts_hit: bool) -> Vec<&'static [u8]> {
+    pub(super) fn read_wrapper(counts_hit: bool) -> Vec<&'static [u8]> {
         let counts_hit = if counts_hit { "1" } else { "0" };
-        if self.has_internal_commands() { vec![PEEK.as_bytes(), counts_hit.as_bytes()] } else { Vec::new() }
+        vec![PEEK.as_bytes(), counts_hit.as_bytes()]
     }
 
     /// Returns the arguments that make a write emit the space-separated `events`, if any, in place of its own.
-    fn write_wrapper<'e>(&self, name: &'static str, events: &'e str) -> Vec<&'e [u8]> {
-        let is_wrapped = self.has_internal_commands() && !events.is_empty();
-        if is_wrapped { vec![name.as_bytes(), events.as_bytes()] } else { Vec::new() }
+    fn write_wrapper<'e>(name: &'static str, events: &'e str) -> Vec<&'e [u8]> {
+        if events.is_empty() { Vec::new() } else { vec![name.as_bytes(), events.as_bytes()] }
     }
 
     fn move_item(&mut self, from_left: bool, to_left: bool, reply: &mut Reply<'_>) -> Result<(), WireError> {
@@ -122,7 +116,7 @@ impl Composed<'_, '_> {
 
     fn move_member(&mut self) -> Result<bool, WireError> {
         let args = self.args;
-        let wrapper = self.read_wrapper(false);
+        let wrapper = Self::read_wrapper(false);
         let reads = [wrapped(&wrapper, &[b"SCARD", &args[1]]), wrapped(&wrapper, &[b"SISMEMBER", &args[1], &args[3]])];
         let found = self.ask(self.database, &reads)?;
 
@@ -139,7 +133,7 @@ impl Composed<'_, '_> {
 
     /// Returns whether exactly `count` of the command's keys exist.
     fn has_existing(&mut self, count: usize) -> Result<bool, WireError> {
-        let wrapper = self.read_wrapper(false);
+        let wrapper = Self::read_wrapper(false);
         let requests: Vec<_> =
             keys_of(self.command, self.args).map(|key| wrapped(&wrapper, &[b"EXISTS", key])).collect();
 
@@ -198,7 +192,7 @@ impl Composed<'_, '_> {
         let args = self.args;
         let is_copied = self.copy(self.database, replaces, "new rename_to")?;
         if is_copied == Some(true) {
-            let delete = wrapped(&self.write_wrapper(REMOVE, "rename_from"), &[b"DEL", &args[1]]);
+            let delete = wrapped(&Self::write_wrapper(REMOVE, "rename_from"), &[b"DEL", &args[1]]);
             self.ask(self.database, &[delete])?;
         }
         is_copied.ok_or(WireError::NoSuchKey)
@@ -210,12 +204,12 @@ impl Composed<'_, '_> {
         let args = self.args;
         // Read the tags first, so that an invalidation between the reads is newer than their invalidation time.
         let mut requests = vec![encoded(&[b"TAG", b"DUMP", &args[1]])];
-        requests.extend(Dumped::requests(&self.read_wrapper(false), &args[1]));
+        requests.extend(Dumped::requests(&Self::read_wrapper(false), &args[1]));
         let mut replies = self.ask(self.database, &requests)?;
         let Some(value) = Dumped::pop(&mut replies) else { return Ok(None) };
 
         let options = restore_options(replies.first(), replaces);
-        let restore = value.restore(&self.write_wrapper(PUT, events), &args[2], &options);
+        let restore = value.restore(&Self::write_wrapper(PUT, events), &args[2], &options);
         match self.ask(database, &[restore]) {
             Err(WireError::Other(text)) if text.starts_with("BUSYKEY") => Ok(Some(false)),
             Err(error) if !replaces && error == late_fill_error() => Ok(Some(false)),
@@ -282,7 +276,7 @@ impl Composed<'_, '_> {
         let keeps_tags = self.command.internal_flags.has(InternalFlags::KEEPS_TAGS);
         let tags = keeps_tags.then(|| self.call(&[b"TAG", b"DUMP", &args[1]])).transpose()?;
 
-        let computed = match Selection::of(self.command).filter(|_| self.has_internal_commands()) {
+        let computed = match Selection::of(self.command) {
             Some(selection) => self.run_on_samples(scratch, selection)?,
             None => self.run_on_whole_values(scratch)?,
         };
@@ -303,7 +297,7 @@ impl Composed<'_, '_> {
             let mut requests = Vec::new();
             for key in &wanted {
                 let counts_hit = !values.is_empty() || sources.contains(key.as_slice());
-                requests.extend(Dumped::requests(&self.read_wrapper(counts_hit), key));
+                requests.extend(Dumped::requests(&Self::read_wrapper(counts_hit), key));
             }
             let mut replies = self.ask(self.database, &requests)?;
             values.extend(wanted.into_iter().rev().map(|key| (key, Dumped::pop(&mut replies))));
@@ -319,18 +313,15 @@ impl Composed<'_, '_> {
     fn effects_of(&self, computed: &Computed, restore_options: &[&[u8]]) -> Vec<Vec<u8>> {
         let mut requests = Vec::new();
 
-        // Otherwise the fetch has counted the misses.
-        if self.has_internal_commands() {
-            for (key, count) in &computed.misses {
-                requests.push(encoded(&[MISS.as_bytes(), &key[..], count.to_string().as_bytes()]));
-            }
+        for (key, count) in &computed.misses {
+            requests.push(encoded(&[MISS.as_bytes(), &key[..], count.to_string().as_bytes()]));
         }
 
         for Change { key, value, events } in &computed.changes {
             let events = events.join(" ");
             requests.push(match value {
-                Some(value) => value.restore(&self.write_wrapper(PUT, &events), key, restore_options),
-                None => wrapped(&self.write_wrapper(REMOVE, &events), &[b"DEL", &key[..]]),
+                Some(value) => value.restore(&Self::write_wrapper(PUT, &events), key, restore_options),
+                None => wrapped(&Self::write_wrapper(REMOVE, &events), &[b"DEL", &key[..]]),
             });
         }
         requests

@@ -30,7 +30,6 @@ use crate::job::{Job, JobState};
 use crate::sub_request::ForwardError;
 use attempt::Attempt;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::SHARED_ROUNDS;
 use dcache_protocol::peer::{DataHeader, RequestContext};
 use dcache_protocol::{Epoch, Slot};
 use queues::{Class, Place};
@@ -107,11 +106,6 @@ impl Rounds {
 
     /// Adds a run to the next round of the calling worker.
     pub fn gather(&self, cx: &RoundContext<'_>, run: Run) {
-        // Older nodes limit the size of their replies only in a round that takes a prefix.
-        if cx.view.level() < SHARED_ROUNDS {
-            return cx.spawn(Pipeline::alone(run));
-        }
-
         let expects_conflict = run.needs.is_tentative && run.needs.hot_slot.is_some();
         join(cx, if expects_conflict { Place::Node } else { Place::Worker(cx.thread) }, run);
     }

@@ -8,7 +8,6 @@ use super::tasks::{RemoteCall, RoundContext};
 use crate::commit::message::{Message, Status};
 use crate::commit::{Anchor, RoundId};
 use dcache_protocol::NodeId;
-use dcache_protocol::level::RELAYED_QUERIES;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +48,7 @@ impl RelayedQueries {
     /// Asks other nodes to query `decider`, if that is due.
     pub fn send(&mut self, cx: &RoundContext<'_>, id: RoundId, anchor: Option<Anchor>, decider: NodeId) {
         let view = cx.view;
-        if cx.now < self.not_before || decider == view.me || view.level() < RELAYED_QUERIES {
+        if cx.now < self.not_before || decider == view.me {
             return;
         }
 

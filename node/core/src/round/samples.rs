@@ -191,7 +191,7 @@ impl Composed<'_, '_> {
             let length = length.to_string();
             let mut request: Vec<&[u8]> = vec![b"SAMPLE", key, length.as_bytes()];
             request.extend(members.iter().map(Vec::as_slice));
-            requests.push(wrapped(&self.read_wrapper(*counts_hit), &request));
+            requests.push(wrapped(&Self::read_wrapper(*counts_hit), &request));
         }
 
         for (Wanted { key, .. }, reply) in wanted.iter().zip(self.ask(self.database, &requests)?) {

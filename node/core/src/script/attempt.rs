@@ -27,7 +27,6 @@ use crate::round::retry::{AbortCause, Retries, check_still_awaited};
 use crate::round::tasks::{RoundContext, Task};
 use crate::transaction::with_request;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::EVENTUAL_ANCHORS;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
@@ -239,7 +238,7 @@ fn spans_partitions(cx: &RoundContext<'_>, slots: &[u16]) -> bool {
 fn likely_anchor(cx: &RoundContext<'_>, slots: &BTreeSet<u16>) -> Option<Slot> {
     let view = cx.view;
     let is_local = slots.iter().all(|slot| is_mine(cx, *slot));
-    if is_local || view.level() < EVENTUAL_ANCHORS || view.allows_minority_writes() {
+    if is_local || view.allows_minority_writes() {
         return None;
     }
 

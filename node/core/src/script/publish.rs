@@ -180,7 +180,7 @@ impl Execution<'_> {
             return Ok(known.count);
         }
 
-        let requests = self.host.node.notifier().receiver_queries(self.view, kind, channel);
+        let requests = self.host.node.notifier().receiver_queries(kind, channel);
         if requests.is_empty() {
             return Ok(0);
         }

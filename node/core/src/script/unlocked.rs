@@ -117,7 +117,7 @@ impl Execution<'_> {
         let origin = Origin {
             command,
             worker: self.host.worker,
-            context: view.forwardable(self.state.context),
+            context: self.state.context,
             is_silent: false,
             is_memcached: false,
             started: node.now(),

@@ -403,7 +403,7 @@ impl Session {
         Origin {
             command,
             worker: self.worker,
-            context: view.forwardable(self.state.context),
+            context: self.state.context,
             is_silent,
             started,
             queue: self.paused_since.map_or(Duration::ZERO, |since| started.saturating_sub(since)),

@@ -477,7 +477,7 @@ impl Request<'_> {
         Origin {
             command,
             worker: self.worker,
-            context: self.view.forwardable(state.request_context()),
+            context: state.request_context(),
             is_silent: self.is_silent(state),
             started: self.started,
             queue: self.queue,

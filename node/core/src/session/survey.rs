@@ -16,7 +16,6 @@ use crate::round::pipeline::{BYTES_MAX, Needs};
 use crate::round::plan::owner_of;
 use crate::script::run::cached_script_of;
 use crate::view::View;
-use dcache_protocol::level::SHARED_ROUNDS;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{NodeId, Slot};
 use std::sync::Arc;
@@ -51,7 +50,7 @@ struct Survey<'a> {
     database: u16,
     permissions: Option<Arc<Permissions>>,
     reads_replicas: bool,
-    /// Whether the cluster's rounds can run compound and strong units.
+    /// Whether a round may run this session's compound and strong units.
     admits_all_units: bool,
     hot_slot: Option<Slot>,
     units: Vec<Unit>,
@@ -99,7 +98,7 @@ impl Session {
             permissions: state.access.permissions(),
             reads_replicas: state.reads_replicas,
             // The node's own sessions need a reply even if the outcome of a transaction is unknown.
-            admits_all_units: common.view.level() >= SHARED_ROUNDS && !state.is_own,
+            admits_all_units: !state.is_own,
             hot_slot: common.node.rounds.hot_slot(|| common.node.now()),
             units: Vec::with_capacity(self.batch.count_remaining().min(units_max)),
             bytes: 0,

@@ -19,7 +19,6 @@ use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
 use dcache_protocol::resp::parse::Args;
 
 /// The node that runs a transaction's requests with keys: this node, one other node, or several nodes.
@@ -102,7 +101,7 @@ pub(crate) fn place_of(
     if slots().all(|slot| view.is_mine(slot)) {
         return Ok(TransactionPlace::Local);
     }
-    // A node of protocol level 9 would run `SCAN` and `RANDOMKEY` on its own keys alone.
+    // `SCAN` and `RANDOMKEY` need the keys of all nodes.
     if !has_sample
         && let Some((database, key)) = keys.first()
         && let Owner::Other(owner) = view.owner(view.slot_in(*database, key))
@@ -145,9 +144,7 @@ pub(crate) fn place_requests(
 ) -> Vec<RequestPlace> {
     // A script's messages are sent at the commit, so the others must be too, or they would be overtaken.
     let is_script = |request: &Vec<u8>| with_request(request, |command, _| command.gateway == Gateway::Script);
-    let commits_messages = !is_with_client
-        && view.level() >= NUMBERED_NOTIFICATIONS
-        && requests.iter().any(|request| is_script(request) == Some(true));
+    let commits_messages = !is_with_client && requests.iter().any(|request| is_script(request) == Some(true));
 
     let defers_messages = is_with_client && view.nodes().len() == 1 && may_undo_a_message(view, requests);
 

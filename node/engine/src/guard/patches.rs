@@ -46,7 +46,7 @@ impl Guard<'_> {
         let ValueRef::Packed(old) = entry.value else { return None };
 
         let is_same_entry = self.stripe.namespace_of(found.word) == namespace && entry.tags() == draft.tags;
-        if is_same_entry && self.engine.is_compact() { Patch::between(old, draft.value) } else { None }
+        if is_same_entry { Patch::between(old, draft.value) } else { None }
     }
 
     /// Stores `value` with the expiry, namespace, tags and invalidation time of `found`.

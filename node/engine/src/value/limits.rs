@@ -74,8 +74,8 @@ impl PackingLimits {
         self.0[limit as usize].store(value as i32, Relaxed);
     }
 
-    /// Returns the limits for one type. Lists of integers have their own encoding only if `is_compact` is set.
-    pub fn of(&self, kind: Kind, is_compact: bool) -> Fits {
+    /// Returns the limits for one type.
+    pub fn of(&self, kind: Kind) -> Fits {
         let get = |limit| self.get(limit) as usize;
         let (elements, element_bytes, integers) = match kind {
             Kind::Hash => (get(Limit::HashElements), get(Limit::HashBytes), 0),
@@ -87,12 +87,7 @@ impl PackingLimits {
                     // Redis treats 0 as 1.
                     items => (items.max(1) as usize, 8 << 10),
                 };
-                return Fits {
-                    elements,
-                    element_bytes: 0,
-                    integers: if is_compact { elements } else { 0 },
-                    block_bytes,
-                };
+                return Fits { elements, element_bytes: 0, integers: elements, block_bytes };
             }
             Kind::Stream => (get(Limit::NodeEntries), 0, 0),
             Kind::String => (0, 0, 0),

@@ -34,7 +34,7 @@ impl Pair {
     /// Applies `change` and replicates it. If `rolls_back` is set, first applies it and rolls it back.
     fn step<R: PartialEq + std::fmt::Debug>(&mut self, rolls_back: bool, change: impl Fn(&mut Edit) -> R) -> R {
         let hasher = hasher();
-        let begin = |body| Edit::new(body, &hasher, PackingLimits::default().of(self.kind, true), 0, true);
+        let begin = |body| Edit::new(body, &hasher, PackingLimits::default().of(self.kind), 0, true);
         let mut edit = begin(self.body.take().unwrap_or_else(|| EditedCollection::empty(self.kind)));
         let mut result = change(&mut edit);
         if rolls_back && edit.was_large() {
@@ -151,7 +151,7 @@ proptest! {
         prop_assert_eq!(later.len(), model.values().filter(|value| value.1.is_none_or(|at| at > 1200)).count());
         prop_assert_eq!(later.soonest_ms(), model.values().filter_map(|value| value.1).min());
         let removed = model.values().filter(|value| value.1.is_some_and(|at| at <= 1200)).count();
-        let mut edit = Edit::new(pair.body.take().expect("a body"), &hasher(), PackingLimits::default().of(Kind::Hash, true), 1200, false);
+        let mut edit = Edit::new(pair.body.take().expect("a body"), &hasher(), PackingLimits::default().of(Kind::Hash), 1200, false);
         prop_assert_eq!(edit.remove_expired(), removed);
         prop_assert_eq!(fields_of(edit.value()).len(), model.len() - removed);
     }
@@ -328,7 +328,7 @@ fn scan_returns_all_surviving_members() {
 fn duplicates_across_engines(stay: u64, moves: u64) -> usize {
     let set_with = |seed: u64| {
         let hasher = Hasher(SeedableRandomState::with_seed(seed, SharedSeed::global_fixed()));
-        let limits = PackingLimits::default().of(Kind::Set, true);
+        let limits = PackingLimits::default().of(Kind::Set);
         let mut edit = Edit::new(EditedCollection::empty(Kind::Set), &hasher, limits, 0, false);
         for number in 0..4000 {
             edit.add(format!("m{number}").as_bytes());
@@ -394,23 +394,21 @@ fn extreme_list_item_numbers_are_rejected() {
 }
 
 #[test]
-fn list_of_integers_is_compact_only_if_allowed() {
-    for (is_compact, item_bytes) in [(true, 8), (false, 19)] {
-        let fits = PackingLimits::default().of(Kind::List, is_compact);
-        let mut edit = Edit::new(EditedCollection::empty(Kind::List), &hasher(), fits, 0, false);
-        let id = |number: u64| (10u64.pow(17) + number).to_string().into_bytes();
+fn list_of_integers_is_compact() {
+    let fits = PackingLimits::default().of(Kind::List);
+    let mut edit = Edit::new(EditedCollection::empty(Kind::List), &hasher(), fits, 0, false);
+    let id = |number: u64| (10u64.pow(17) + number).to_string().into_bytes();
 
-        for number in 0..400 {
-            edit.push_back(&id(number));
-        }
-        assert_eq!(edit.value().bytes() / 400, item_bytes);
-        assert!(packed::is_block(edit.value().beside_key()));
-
-        for number in 400..1100 {
-            edit.push_back(&id(number));
-        }
-        let list = edit.value().as_list().expect("a list");
-        assert_eq!(edit.value().encoding(), Some("quicklist"));
-        assert!((0..1100).all(|index| list.get(index).expect("in range") == id(index as u64)));
+    for number in 0..400 {
+        edit.push_back(&id(number));
     }
+    assert_eq!(edit.value().bytes() / 400, 8);
+    assert!(packed::is_block(edit.value().beside_key()));
+
+    for number in 400..1100 {
+        edit.push_back(&id(number));
+    }
+    let list = edit.value().as_list().expect("a list");
+    assert_eq!(edit.value().encoding(), Some("quicklist"));
+    assert!((0..1100).all(|index| list.get(index).expect("in range") == id(index as u64)));
 }

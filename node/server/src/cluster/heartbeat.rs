@@ -9,7 +9,6 @@ use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm}
 use dcache_node_io::state::watchdog::Thread;
 use dcache_node_io::sys::tasks;
 use dcache_node_io::sys::{process, timers};
-use dcache_protocol::level::BUSY_NOTICES;
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -128,10 +127,6 @@ fn announce_busy(cluster: &Arc<Cluster>, peers: &Arc<Peers>) {
     }
 
     let metadata = cluster.metadata();
-    if metadata.level < BUSY_NOTICES {
-        return;
-    }
-
     let timeout = cluster.shared.failure_timeout().heartbeat_reply();
     for node in metadata.nodes.keys().copied().filter(|node| *node != me) {
         let Some(address) = cluster.shared.book.peer_address(node) else { continue };

@@ -21,13 +21,12 @@ use crate::view::View;
 use dcache_keyspace::internal::XPROBE;
 use dcache_keyspace::stream::read::has_block_option;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::INTERNAL_COMMANDS;
 use dcache_protocol::resp::value::encode_request;
 use std::time::Duration;
 
-/// Returns whether the command is `XREADGROUP`, and all nodes can answer its probes.
-pub(crate) fn is_probed(view: &View, command: &Command) -> bool {
-    reads_streams(command) && command.is_write() && view.level() >= INTERNAL_COMMANDS
+/// Returns whether the command is `XREADGROUP`.
+pub(crate) fn is_probed(command: &Command) -> bool {
+    reads_streams(command) && command.is_write()
 }
 
 /// Returns the probe for an encoded `XREADGROUP` request.

@@ -17,7 +17,6 @@ use crate::transaction::with_request;
 use crate::view::View;
 use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::YIELDED_ELEMENTS;
 use dcache_protocol::peer::{DataHeader, RequestContext};
 use dcache_protocol::resp::parse::Args;
 use std::sync::Arc;
@@ -178,7 +177,7 @@ pub(super) fn try_or_wait(
     let ms = waits_for.until.map(|until| until.saturating_sub(node.now()).as_nanos().div_ceil(1_000_000));
     out.extend_from_slice(NOTHING);
     out.extend_from_slice(ms.map_or_else(|| "-1".into(), |ms| ms.to_string()).as_bytes());
-    if has_yielded && view.level() >= YIELDED_ELEMENTS {
+    if has_yielded {
         out.extend_from_slice(YIELDED);
     }
 

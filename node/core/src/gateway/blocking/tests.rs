@@ -3,7 +3,6 @@
 use super::*;
 use crate::tests::fixture::{self, Caller, Cluster, held_by, id, key_of};
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::level::INTERNAL_COMMANDS;
 use dcache_protocol::{Epoch, NodeState};
 use std::sync::Arc;
 
@@ -606,28 +605,6 @@ fn fragments_keep_command_and_options() {
         let args = with_request(&request, |command, args| fragment_args(command, args, &indexes)).expect("a command");
         assert_eq!(args.join(&b' '), fragment.as_bytes(), "{line}");
     }
-}
-
-#[test]
-fn xreadgroup_beside_older_nodes_returns_partial_result() {
-    let metadata = Metadata { level: INTERNAL_COMMANDS - 1, ..fixture::metadata(2) };
-    let cluster = Cluster::of((0..2).map(|number| fixture::node(number, &metadata)).collect());
-    let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
-    let mut client = cluster.client(0, ListenerKind::Gateway);
-    for key in [&here, &there] {
-        client.run(&format!("XADD {key} 1-1 f v"));
-        client.run(&format!("XGROUP CREATE {key} g 0"));
-    }
-    let line = format!("XREADGROUP GROUP g c STREAMS {there} {here} > >\r\n");
-    let step = client.session.advance(&client.node, line.as_bytes(), &mut Vec::new()).step;
-    let crate::Step::Forward(fanout) = step else { panic!("{step:?}") };
-    // A script takes the local slot before the other node's reply arrives.
-    let node = client.node.clone();
-    let _held = crate::tests::fixture::hold(&node, &here);
-    let mut out = Vec::new();
-    cluster.finish(&node, *fanout, &mut out);
-    let reply = String::from_utf8(out).expect("text");
-    assert!(reply.starts_with("*1\r\n") && reply.contains(&there), "{reply}");
 }
 
 /// Returns two streams of nodes 1 and 2 that have the group `g` and no entries.

@@ -2,7 +2,6 @@
 
 use super::*;
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::level::SLOT_CURSORS;
 
 /// Returns a cluster of three nodes in which node `owner_of(number)` owns each partition, and which stores `keys`.
 ///
@@ -48,17 +47,6 @@ fn scan_all<'a>(cluster_of: impl Fn(usize) -> &'a Cluster) -> Vec<String> {
 
 fn set_of(keys: &[String]) -> BTreeSet<String> {
     keys.iter().cloned().collect()
-}
-
-/// Returns the metadata of three nodes at protocol level 9.
-fn old_metadata() -> Metadata {
-    Metadata { level: SLOT_CURSORS - 1, epoch: Epoch(4), ..fixture::metadata(3) }
-}
-
-fn old_cluster(keys: &BTreeSet<String>) -> Cluster {
-    let cluster = Cluster::of((0..3).map(|number| fixture::node(number, &old_metadata())).collect());
-    store(&cluster, keys);
-    cluster
 }
 
 #[test]
@@ -131,29 +119,4 @@ fn restarted_node_does_not_pass_for_empty() {
     cluster.nodes[1].publish(Arc::new(metadata), None);
     let reply = gateway(&cluster).run("SCAN 0");
     assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
-}
-
-#[test]
-fn level_9_keeps_its_cursors() {
-    let keys = names("k", 200);
-    let cluster = old_cluster(&keys);
-
-    let (cursor, _) = page_of(&gateway(&cluster).run("SCAN 0"));
-    assert_eq!(cursor >> 40, u64::from(cluster.nodes[0].view().owners_by_tag()[0].tag));
-    assert!(!Cursor::is_encoded(cursor));
-    assert_eq!(set_of(&scan_all(|_| &cluster)), keys);
-}
-
-#[test]
-fn scan_survives_the_change_to_level_10() {
-    let keys = names("k", 200);
-    let cluster = old_cluster(&keys);
-
-    let seen = scan_all(|call| {
-        if call == 10 {
-            cluster.publish(&fixture::metadata(3));
-        }
-        &cluster
-    });
-    assert_eq!(set_of(&seen), keys);
 }

@@ -3,7 +3,6 @@
 use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::level::FORWARDED_PAUSE;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Connects three clients and sends `line` from the first. Returns the reply and which clients are still connected.
@@ -153,14 +152,6 @@ fn gateway_pauses_clients_of_all_nodes() {
 fn cluster_port_pauses_only_its_node() {
     let cluster = Cluster::new(3);
     assert_eq!(cluster.client(0, ListenerKind::Cluster).request("CLIENT PAUSE 10000"), "+OK|");
-    assert_eq!(paused_nodes(&cluster), [true, false, false]);
-}
-
-#[test]
-fn older_nodes_are_not_asked_to_pause() {
-    let metadata = Metadata { level: FORWARDED_PAUSE - 1, ..fixture::metadata(3) };
-    let cluster = Cluster::of((0..3).map(|number| fixture::node(number, &metadata)).collect());
-    assert_eq!(cluster.client(0, ListenerKind::Gateway).request("CLIENT PAUSE 10000"), "+OK|");
     assert_eq!(paused_nodes(&cluster), [true, false, false]);
 }
 

@@ -20,7 +20,6 @@ use crate::view::View;
 use dcache_keyspace::events::{EventFilter, KeyEvent, WatchReason};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::sync::Arc;
@@ -115,40 +114,14 @@ impl Notifier<'_> {
         message: &[u8],
         receipt: &mut Option<Arc<Receipt>>,
     ) {
-        if view.level() >= NUMBERED_NOTIFICATIONS {
-            if !self.has_lease(view) {
-                receipt.get_or_insert_default().fail();
-            }
-            self.publish(view, kind, channel, message, receipt);
-        } else if kind == SubscriptionKind::Shard {
-            self.deliver(kind, channel, message);
-        } else {
-            self.spread(channel, message);
-            self.wake_if_waiting();
+        if !self.has_lease(view) {
+            receipt.get_or_insert_default().fail();
         }
-    }
-
-    /// Builds the requests that carry a client's message below level 10.
-    pub(crate) fn publish_requests(
-        &self,
-        view: &View,
-        kind: SubscriptionKind,
-        channel: &[u8],
-        message: &[u8],
-    ) -> PeerRequests {
-        let bucket = bucket_of(kind, channel);
-        let peers = self.interests.peers.lock();
-        let may_want = |id: &NodeId| peers.get(id).is_none_or(|peer| peer.may_want(kind, bucket, channel));
-        let request = || self.request(&[b"publish", word_of(kind), channel, message]);
-        others(view).filter(may_want).map(|id| (id, request())).collect()
+        self.publish(view, kind, channel, message, receipt);
     }
 
     /// Builds the requests that ask the responsive peers how many of their subscriptions a message would reach.
-    pub(crate) fn receiver_queries(&self, view: &View, kind: SubscriptionKind, channel: &[u8]) -> PeerRequests {
-        if view.level() < NUMBERED_NOTIFICATIONS {
-            return PeerRequests::new();
-        }
-
+    pub(crate) fn receiver_queries(&self, kind: SubscriptionKind, channel: &[u8]) -> PeerRequests {
         let bucket = bucket_of(kind, channel);
         let peers = self.interests.peers.lock();
         let asked = peers.iter().filter(|(_, peer)| peer.may_want(kind, bucket, channel) && !peer.is_failing);

@@ -28,14 +28,6 @@ pub(super) struct Own {
     pub(super) wanted_at_ms: u64,
 }
 
-/// An incremental addition to a node's interest.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Addition {
-    Bucket(u16),
-    Prefix(Box<[u8]>),
-    Tracks,
-}
-
 /// A node's interest, as advertised to its peers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Interest {
@@ -139,17 +131,6 @@ impl Interest {
         let has_bucket = self.bits.get(bucket / 8).is_some_and(|byte| byte >> (bucket % 8) & 1 == 1);
         has_bucket
             || kind == SubscriptionKind::Channel && self.prefixes.iter().any(|prefix| channel.starts_with(prefix))
-    }
-
-    pub(super) fn add(&mut self, addition: &Addition) {
-        match addition {
-            Addition::Bucket(bucket) => {
-                self.bits.resize(BUCKETS / 8, 0);
-                self.bits[usize::from(*bucket) / 8] |= 1 << (bucket % 8);
-            }
-            Addition::Prefix(prefix) => drop(self.prefixes.insert(prefix.clone())),
-            Addition::Tracks => self.tracks = true,
-        }
     }
 }
 

@@ -19,7 +19,6 @@ use crate::notifications::Notifier;
 use crate::notifications::tracking::CHANNEL;
 use crate::view::{Owner, View};
 use dcache_keyspace::events::WatchReason;
-use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
 use dcache_protocol::{NodeId, Slot};
 
 /// The common prefix of the channels of keyspace events.
@@ -72,7 +71,7 @@ impl Notifier<'_> {
                 // The present listeners are warned below, so the silence so far must not disconnect later ones.
                 peer.contact.stop();
                 // The peer has confirmed subscriptions without this node in the meantime.
-                if self.is_member(next) && next.level() >= NUMBERED_NOTIFICATIONS {
+                if self.is_member(next) {
                     peer.forget_interest();
                 }
             }

@@ -3,17 +3,13 @@
 //! The state follows the peer's process in this node's view, and never the requests that arrive.
 
 use super::contact::{Contact, lapse_timeout};
-use super::interest::{Addition, Interest};
+use super::interest::Interest;
 use super::queue::{Entry, Kind, Queue};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::notifications::receipt::Receipt;
 use dcache_protocol::{FailureTimeout, Incarnation};
 use std::sync::Arc;
 use std::time::Duration;
-
-/// Maximum number of a peer's incremental interest updates that are kept while waiting for a full copy of its interest
-/// that includes them.
-const LATE_MAX: usize = 4096;
 
 /// The notification state for another node.
 #[derive(Debug, Default)]
@@ -56,8 +52,6 @@ pub(super) struct Advertised {
     generation: u64,
     /// `None` if it is unknown.
     interest: Option<Interest>,
-    /// The incremental updates that are newer than the last full copy, with their generations, oldest first.
-    late: Vec<(u64, Addition)>,
 }
 
 /// The request that is in flight to a peer.
@@ -70,8 +64,6 @@ pub(super) enum Sending {
         end: u64,
         sent_at: Duration,
     },
-    /// The entries below this number, in the format of level 9.
-    UnnumberedBatch(u64),
     /// A request whose reply no longer matters.
     Outdated,
     /// A request for the peer's invalidation records.
@@ -109,7 +101,7 @@ impl Peer {
         }
 
         let sending = match old.sending {
-            Some(Sending::Interest(_) | Sending::Batch { .. } | Sending::UnnumberedBatch(_)) => Some(Sending::Outdated),
+            Some(Sending::Interest(_) | Sending::Batch { .. }) => Some(Sending::Outdated),
             sending => sending,
         };
         *self = Peer {
@@ -180,34 +172,12 @@ impl Peer {
 
 impl Advertised {
     /// Stores a full copy of the interest, unless it is older than the known one.
-    pub fn learn(&mut self, generation: u64, mut interest: Interest) {
+    pub fn learn(&mut self, generation: u64, interest: Interest) {
         if self.interest.is_some() && generation < self.generation {
             return;
         }
 
         self.generation = generation;
-        self.late.retain(|(of, _)| *of > generation);
-        for (_, addition) in &self.late {
-            interest.add(addition);
-        }
         self.interest = Some(interest);
-    }
-
-    /// Applies an incremental update, which only nodes of level 9 send.
-    pub fn add(&mut self, generation: u64, addition: Addition) {
-        if self.late.len() >= LATE_MAX {
-            // Forget the interest until the peer sends all of it again.
-            *self = Advertised::default();
-        }
-        if generation > self.generation {
-            self.late.push((generation, addition.clone()));
-        }
-
-        match &mut self.interest {
-            Some(interest) => interest.add(&addition),
-            // A tracking peer must not miss any key change. Unwanted messages are harmless.
-            None if addition == Addition::Tracks => self.interest = Some(Interest::everything()),
-            None => {}
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! Serves the requests of other nodes: their interests, their notifications, and their questions about subscribers.
 
-use super::interest::{Addition, BUCKETS, Interest, PREFIXES_MAX};
+use super::interest::{BUCKETS, Interest, PREFIXES_MAX};
 use super::losses::Missed;
 use super::queue::Kind;
 use crate::clients::subscribed::SubscriptionKind;
@@ -34,7 +34,6 @@ impl Notifier<'_> {
         let mut reply = Reply::new(out, version);
 
         match arg(2) {
-            b"publish" => reply.integer(self.deliver(kind, arg(4), arg(5)) as i64),
             b"receivers" => reply.integer(self.count_receivers(kind, arg(4)) as i64),
             question @ (b"names" | b"counts") => {
                 let of_kind = |kind: &SubscriptionKind| kind.words().0.as_bytes() == arg(3);
@@ -49,19 +48,7 @@ impl Notifier<'_> {
                 self.receive_interest(from, args)?;
                 reply.ok();
             }
-            b"add" => {
-                self.receive_additions(from, args)?;
-                reply.ok();
-            }
             b"batch" => self.receive_batch(from, args, &mut reply)?,
-            b"told" => {
-                let mut entries = entries_of(args, 4)?;
-                if arg(3) == b"1" {
-                    entries.insert(0, Received { kind: Kind::LostEvents, subject: b"", payload: b"" });
-                }
-                self.apply_entries(from, &entries);
-                reply.ok();
-            }
             _ => return Err(malformed()),
         }
         Ok(())
@@ -87,36 +74,6 @@ impl Notifier<'_> {
         peer.advertised.learn(generation, interest);
         peer.vouch(self.now());
         drop(peers);
-
-        self.review_tracking();
-        Ok(())
-    }
-
-    fn receive_additions(&self, from: NodeId, args: Args<'_>) -> Result<(), WireError> {
-        let process: Incarnation = parse(args, 3)?;
-
-        for at in (4..args.len()).step_by(3) {
-            let subject = args.get(at + 2).unwrap_or_default();
-            let addition = match args.get(at + 1).unwrap_or_default() {
-                b"b" => Addition::Bucket(parse(args, at + 2)?),
-                b"p" => Addition::Prefix(subject.into()),
-                b"t" => Addition::Tracks,
-                b"w" => {
-                    let text = std::str::from_utf8(subject).unwrap_or_default();
-                    let (wanted, at_ms) = text.split_once(' ').ok_or_else(malformed)?;
-                    let wanted = EventFilter(wanted.parse().map_err(|_| malformed())?);
-                    self.learn_wanted(wanted, at_ms.parse().map_err(|_| malformed())?);
-                    continue;
-                }
-                _ => return Err(malformed()),
-            };
-
-            let generation = number(args, at)?;
-            let mut peers = self.interests.peers.lock();
-            if let Some(peer) = peers.get_mut(&from).filter(|peer| peer.process == Some(process)) {
-                peer.advertised.add(generation, addition);
-            }
-        }
 
         self.review_tracking();
         Ok(())

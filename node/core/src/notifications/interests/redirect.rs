@@ -11,7 +11,6 @@ use crate::notifications::receipt::Receipt;
 use crate::notifications::tracking::{Invalidated, Relay, RemoteTarget, push_for, report_broken};
 use crate::view::View;
 use dcache_protocol::NodeId;
-use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
@@ -39,7 +38,7 @@ impl Notifier<'_> {
     /// Returns the process of another node that the client `id` would be connected to.
     pub(crate) fn remote_target(&self, view: &View, id: u64) -> Option<RemoteTarget> {
         let tag = id >> ID_TAG_SHIFT;
-        if tag == 0 || view.level() < NUMBERED_NOTIFICATIONS {
+        if tag == 0 {
             return None;
         }
 

@@ -8,7 +8,6 @@ use crate::invalidation::Invalidator;
 use crate::notifications::Notifier;
 use crate::sub_request::{ForwardError, SubRequest};
 use crate::view::View;
-use dcache_protocol::level::NUMBERED_NOTIFICATIONS;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, parse_value};
@@ -58,7 +57,7 @@ impl Notifier<'_> {
         let own = self.interests.own.lock();
         let mut peers = self.interests.peers.lock();
         let now = self.now();
-        let sends_checks = (own.has_listeners() || has_targets) && view.level() >= NUMBERED_NOTIFICATIONS;
+        let sends_checks = own.has_listeners() || has_targets;
         let mut sender = Sender { notifier: *self, invalidator, view: &view, own: &own, now, interest: None };
 
         let mut requests = Vec::new();
@@ -94,29 +93,16 @@ impl Notifier<'_> {
     /// Handles the result of a request from [`Notifier::interest_requests`].
     pub fn on_interests_reply(&self, invalidator: Invalidator<'_>, to: NodeId, reply: &Result<Vec<u8>, ForwardError>) {
         let now = self.now();
-        let is_numbered = self.view().level() >= NUMBERED_NOTIFICATIONS;
         let mut peers = self.interests.peers.lock();
         let Some(peer) = peers.get_mut(&to) else { return };
         let was_confirmed = peer.confirmed.is_some();
 
         match (peer.sending.take(), reply) {
-            (Some(Sending::Interest(generation)), reply) => {
-                let is_accepted = on_interest_reply(peer, generation, reply, now);
-                if is_accepted && !is_numbered {
-                    // Without checks, this is the only sign of life.
-                    peer.contact.stop();
-                }
-            }
+            (Some(Sending::Interest(generation)), reply) => on_interest_reply(peer, generation, reply, now),
             (Some(Sending::Batch { end, sent_at }), reply) => match Acknowledgement::decode(reply) {
                 Some(acknowledgement) => acknowledgement.apply(peer, end, sent_at),
                 None => note_failure(peer, now),
             },
-            (Some(Sending::UnnumberedBatch(end)), Ok(_)) => peer.queue.acknowledge(end, &[]),
-            (Some(Sending::UnnumberedBatch(_)), Err(_)) => {
-                // The peer could not distinguish a repetition from a new batch.
-                peer.queue.lose(Kind::LostEvents);
-                note_failure(peer, now);
-            }
             (Some(Sending::Invalidations), reply) => {
                 let is_merged = invalidator.merge_invalidations(to, reply);
                 peer.not_before = if is_merged { now } else { now + BEHIND_RETRY_DELAY };
@@ -206,8 +192,7 @@ impl Sender<'_> {
 
     fn is_batch_due(&self, peer: &Peer) -> bool {
         let timeout = self.notifier.lease.failure_timeout();
-        let can_check = peer.confirmed.is_some() && self.view.level() >= NUMBERED_NOTIFICATIONS;
-        let is_check_due = can_check && peer.contact.is_check_due(self.now, timeout);
+        let is_check_due = peer.confirmed.is_some() && peer.contact.is_check_due(self.now, timeout);
 
         self.now >= peer.batch_not_before && (is_check_due || !peer.queue.is_empty())
     }
@@ -216,14 +201,6 @@ impl Sender<'_> {
     fn batch(&self, process: Incarnation, peer: &Peer) -> (Sending, Vec<u8>) {
         let entries = peer.queue.batch();
         let end = peer.queue.first() + entries.len() as u64;
-
-        if self.view.level() < NUMBERED_NOTIFICATIONS {
-            let has_lost = entries.iter().any(|entry| entry.kind.is_marker());
-            let lost: &[u8] = if has_lost { b"1" } else { b"0" };
-            let mut args: Vec<&[u8]> = vec![b"told", lost];
-            args.extend(entries.iter().filter(|entry| !entry.kind.is_marker()).flat_map(|entry| entry.args()));
-            return (Sending::UnnumberedBatch(end), self.notifier.request(&args));
-        }
 
         let header =
             [self.notifier.config.incarnation.to_string(), process.to_string(), peer.queue.first().to_string()];
@@ -265,8 +242,8 @@ impl Acknowledgement {
     }
 }
 
-/// Handles the reply to `generation` of this node's interest. Returns `true` if the peer has accepted it.
-fn on_interest_reply(peer: &mut Peer, generation: u64, reply: &Result<Vec<u8>, ForwardError>, now: Duration) -> bool {
+/// Handles the reply to `generation` of this node's interest.
+fn on_interest_reply(peer: &mut Peer, generation: u64, reply: &Result<Vec<u8>, ForwardError>, now: Duration) {
     let is_accepted = reply.as_ref().is_ok_and(|reply| reply.starts_with(b"+"));
     peer.is_behind = matches!(reply, Err(ForwardError::NotOwner));
     // After a failure, the interest goes first again. Successful checks would hide that it does not arrive.
@@ -280,7 +257,6 @@ fn on_interest_reply(peer: &mut Peer, generation: u64, reply: &Result<Vec<u8>, F
     } else {
         note_failure(peer, now);
     }
-    is_accepted
 }
 
 fn note_failure(peer: &mut Peer, now: Duration) {

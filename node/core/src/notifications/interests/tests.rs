@@ -353,23 +353,3 @@ fn script_waits_for_earlier_messages() {
     let steps = lines.map(|line| client.session.advance(&client.node, line.as_bytes(), &mut Vec::new()).step);
     assert!(matches!(steps, [Step::Forward(_), Step::Forward(_), Step::Waiting]), "{steps:?}");
 }
-
-#[test]
-fn level_9_uses_only_its_own_requests() {
-    let metadata = Metadata { level: 9, ..fixture::metadata(2) };
-    let cluster = Cluster::of((0..2).map(|number| fixture::node(number, &metadata)).collect());
-    cluster.exchange_interests();
-    let mut subscriber = subscriber(&cluster, 1);
-
-    let mut client = cluster.client(0, Gateway);
-    assert_eq!(client.request("PUBLISH c 1"), ":1|");
-    client.call(&["EVAL", "redis.call('PUBLISH', 'c', 2)", "0"]);
-    let batch = cluster.nodes[0].interest_requests().pop().expect("a batch");
-    assert!(String::from_utf8_lossy(&batch.request).contains("told"));
-    cluster.nodes[0].on_interests_reply(id(1), &cluster.carry(&batch));
-
-    let before = cluster.carried.get();
-    run_for(&cluster, 10_000);
-    assert_eq!((subscriber.pushes(), cluster.carried.get()), (message("1") + &message("2"), before));
-    assert!(!subscriber.closed);
-}

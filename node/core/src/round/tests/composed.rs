@@ -4,7 +4,6 @@ use super::keys;
 use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::tests::fixture::{Caller, Cluster};
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::level::INTERNAL_COMMANDS;
 use std::collections::BTreeMap;
 
 /// Requests that run one after the other. `@a`, `@b` and `@c` stand for keys of different nodes.
@@ -200,20 +199,6 @@ fn tracking_invalidates_only_the_destination() {
 
     let pushes = reader.pushes();
     assert!(pushes.contains(&format!("|{c}|")) && !pushes.contains(&format!("|{b}|")), "{pushes}");
-}
-
-#[test]
-fn older_nodes_get_no_internal_commands() {
-    let cluster = Cluster::new(3);
-    let mut subscriber = subscribe(&cluster);
-
-    let metadata = (*cluster.nodes[0].view().metadata).clone();
-    cluster.publish(&Metadata { level: INTERNAL_COMMANDS - 1, ..metadata });
-    effects_of(&mut subscriber, "SET @b 1");
-
-    let mut events: Vec<String> = effects_of(&mut subscriber, "RENAME @b @c").events.into_values().flatten().collect();
-    events.sort();
-    assert_eq!(events, ["del", "new", "restore"]);
 }
 
 #[test]

@@ -9,7 +9,6 @@ use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Caller, Cluster, hold, id, key_of};
 use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::level::SHARED_ROUNDS;
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::{Consistency, slot_of};
 use std::time::Duration;
@@ -525,18 +524,4 @@ fn pipelined_mget_sees_no_part_of_an_mset() {
 
     cluster.set_stopped(0, false);
     assert_eq!(reader.finish(), "*2|$1|1|$1|1|$1|1|");
-}
-
-#[test]
-fn older_nodes_get_only_single_key_runs() {
-    let cluster = cluster_of(&Metadata { level: SHARED_ROUNDS - 1, ..fixture::metadata(3) });
-    let writes = repeated("INCR a#");
-
-    let clients = [Started::new(&cluster, &writes), Started::new(&cluster, &writes.replace('a', "b"))];
-    assert_eq!(clients.map(Started::finish), [on_one_node(&writes), on_one_node(&writes)]);
-    assert_eq!(round_trips(&cluster), 4);
-
-    let lines = repeated("MSET x# 1 y# 1|MULTI|INCR x#|EXEC");
-    assert_eq!(pipeline(&mut cluster.client(0, Gateway), &lines), on_one_node(&lines));
-    assert!(round_trips(&cluster) > 50);
 }

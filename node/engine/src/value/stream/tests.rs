@@ -267,7 +267,7 @@ fn edit_of(large: &Large) -> Edit {
     Edit::new(
         EditedCollection::Large(Box::new(large.clone())),
         &Hasher(foldhash::quality::SeedableRandomState::with_seed(1, foldhash::SharedSeed::global_fixed())),
-        PackingLimits::default().of(Kind::Stream, true),
+        PackingLimits::default().of(Kind::Stream),
         0,
         true,
     )
