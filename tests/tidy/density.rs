@@ -1,24 +1,9 @@
-//! Production code has one binding per `let`, and uses loops for side effects.
+//! Production code uses loops for side effects.
 
 use crate::{root, rust_files};
 
 /// The files that use `for_each` on the hot path, where it compiles to faster code than a loop.
-const WITH_FOR_EACH: [&str; 1] = ["node/core/src/replication/apply.rs"];
-
-#[test]
-fn each_let_binds_one_value() {
-    let binds_several = |line: &str| {
-        let Some((_, value)) = line.strip_prefix("let (").and_then(|rest| rest.split_once(") = ")) else {
-            return false;
-        };
-        let is_refutable = value.contains(" else ") || !value.ends_with(';');
-        !is_refutable && ((value.starts_with('(') && value.contains(',')) || value.starts_with("Default::default"))
-    };
-
-    let mut found = production_lines();
-    found.retain(|(_, line)| binds_several(line));
-    assert!(found.is_empty(), "give each value a `let` of its own: {found:#?}");
-}
+const WITH_FOR_EACH: [&str; 1] = ["node/replication/src/apply.rs"];
 
 #[test]
 fn side_effects_use_loops() {

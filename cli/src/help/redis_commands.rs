@@ -103,7 +103,7 @@ fn entry(command: &Command) -> String {
     if let Some((since, instead)) = docs.deprecated {
         field("deprecated", &format!("since {since}, replaced by {instead}"));
     }
-    field("gateway", at_gateway(command.gateway));
+    field("gateway", at_gateway(command.routing));
     for difference in of(command) {
         field("differs", difference);
     }
@@ -169,7 +169,7 @@ fn page_entry(roff: &mut Roff, command: &Command) {
     if let Some((since, instead)) = docs.deprecated {
         roff.text([roman(format!("Deprecated since {since}, replaced by {instead}."))]);
     }
-    roff.text([roman(at_gateway(command.gateway))]);
+    roff.text([roman(at_gateway(command.routing))]);
 
     for difference in of(command) {
         roff.control("br", []);

@@ -12,7 +12,7 @@ pub enum Rule {
     ParticipantsAskDeciders,
     /// A new primary undoes the writes of the aborted rounds in its log.
     InheritedRoundsAreUndone,
-    /// A switchover waits for the intents in its partition.
+    /// A switchover waits for the locks in its partition.
     SwitchoversDrain,
     /// An unlocked read of several nodes is repeated if a round may have committed during it.
     ReadsCheckStamps,

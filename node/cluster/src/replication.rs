@@ -48,7 +48,6 @@
 //! In debug builds each rule can be disabled, to prove that the simulator detects the violation.
 
 mod backfill;
-mod backup;
 mod configure;
 mod dirty;
 mod disk;
@@ -62,6 +61,7 @@ mod moving;
 mod mutant;
 mod output;
 mod primary;
+mod replica;
 mod serving;
 mod split;
 mod switchover;

@@ -21,7 +21,7 @@
 //! LOCK: `serving` is taken before a stripe's lock. `queues` and a waiter's own locks are leaf locks, taken in that
 //! order.
 //!
-//! The commands themselves are in [`crate::command::blocking`], and the protocol between nodes is in
+//! The commands themselves are in [`dcache_commands::blocking`], and the protocol between nodes is in
 //! `blocking/peers.rs`.
 
 mod arrival;
@@ -30,22 +30,12 @@ mod serve;
 #[cfg(test)]
 mod tests;
 
-use crate::access::acl_log::DenialContext;
-use crate::access::denied_text;
-use crate::access::permissions::Scope;
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::traced::TracedRequest;
-use crate::clients::{Client, Wake};
-use crate::command::Command;
-use crate::gateway::{Fanout, Origin};
-use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::CommandOutcome;
+use crate::gateway::{Origin, PendingReply};
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::view::{Owner, View};
 use crate::{gateway, route, transaction};
 pub(crate) use arrival::Arrival;
 use arrival::Arrivals;
+use dcache_commands::Command;
 use dcache_engine::Kind;
 use dcache_keyspace::WaitsFor;
 use dcache_keyspace::stream::read::claim_idle_time;
@@ -53,6 +43,16 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::{NodeId, Slot, slot_of};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::access::acl_log::DenialContext;
+use dcache_state::access::denied_text;
+use dcache_state::access::permissions::Scope;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::traced::TracedRequest;
+use dcache_state::clients::{Client, Wake};
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::monitoring::stats::CommandOutcome;
+use dcache_state::view::{Owner, View};
 use parking_lot::Mutex;
 use peers::Registration;
 pub(crate) use peers::Requester;
@@ -217,7 +217,7 @@ pub(crate) struct Waiters {
     serving: Mutex<()>,
     own_count: AtomicUsize,
     /// Callback that wakes the task that notifies other nodes of departed waiters.
-    pub interests_wake: OnceLock<Wake>,
+    interests_wake: OnceLock<Wake>,
 }
 
 #[derive(Default)]
@@ -502,7 +502,7 @@ pub enum Waited {
     /// The wait is over. Holds the reply and the log entries that must be committed before it is sent.
     Done(ReplyBuffer),
     /// The request must be forwarded to other nodes.
-    Forward(Fanout),
+    Forward(PendingReply),
 }
 
 impl fmt::Debug for Blocked {
@@ -687,5 +687,5 @@ fn poll_interval(command: &Command, request: &[u8]) -> Option<Duration> {
 
 /// Returns owned copies of all the keys of a request.
 pub(crate) fn keys_of(command: &'static Command, args: dcache_protocol::resp::parse::Args<'_>) -> Vec<Box<[u8]>> {
-    crate::command::keys_of(command, args).map(Box::from).collect()
+    dcache_commands::keys_of(command, args).map(Box::from).collect()
 }

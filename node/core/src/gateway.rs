@@ -1,8 +1,8 @@
 //! Request fan-out: splits a request across nodes and merges their replies into one.
 //!
 //! A client on the gateway port sees a single standalone server. If other nodes own some of a request's keys, a
-//! [`Fanout`] describes what to send to each of them. The connection sends the sub-requests, collects the replies and
-//! calls [`Fanout::finish`]. The local fragment of the request has already run by then, through the same code path as a
+//! [`PendingReply`] describes what to send to each of them. The connection sends the sub-requests, collects the replies and
+//! calls [`PendingReply::finish`]. The local fragment of the request has already run by then, through the same code path as a
 //! request forwarded by a peer.
 //!
 //! A request that must be atomic on several nodes is a job instead, which runs as a round ([`crate::round`]). Its fan-out
@@ -42,9 +42,9 @@ pub(crate) mod watched;
 mod written;
 pub(crate) mod zone;
 
-use crate::replication::reply_buffer::{Checkpoint, ReplyBuffer};
 use crate::transaction::steps::PartialReply;
 pub use channels::{CHANNEL_SHIFT, RefusedChannels, SCRIPTS, request_id};
+use dcache_replication::reply_buffer::{Checkpoint, ReplyBuffer};
 pub(crate) use everywhere::{everywhere, flush};
 pub(crate) use retry::{explain, failed_repeat};
 pub use serve::Served;
@@ -52,31 +52,31 @@ pub(crate) use serve::serve;
 pub(crate) use split::split;
 
 use crate::blocking::Blocked;
-use crate::clients::Client;
-use crate::clients::order::InProgress;
-use crate::clients::traced::TracedRequest;
-use crate::clients::wire_format::WireFormat;
-use crate::command::{self, Command, Merge};
 use crate::job::Job;
 use crate::memcached;
 use crate::memcached::binary::{PendingResponse, convert_reply};
-use crate::monitoring::audited::AuditedRequest;
-use crate::monitoring::held::HeldRequest;
-use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::CommandOutcome;
-use crate::monitoring::usage::sampler::SampledRequest;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
-use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::WatchedKeys;
-use crate::view::{View, ViewNode};
+use dcache_commands::{self as command, Command, Merge};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{DataHeader, DataStatus, RequestContext, ServedTimes};
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, NodeId};
-use retry::CompletedFanout;
+use dcache_replication::commit_wait::CommitWait;
+use dcache_state::clients::Client;
+use dcache_state::clients::order::InProgress;
+use dcache_state::clients::traced::TracedRequest;
+use dcache_state::clients::wire_format::WireFormat;
+use dcache_state::monitoring::audited::AuditedRequest;
+use dcache_state::monitoring::held::HeldRequest;
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::monitoring::stats::CommandOutcome;
+use dcache_state::monitoring::usage::sampler::SampledRequest;
+use dcache_state::sub_request::{ForwardError, SubRequest};
+use dcache_state::view::{View, ViewNode};
+use retry::CompletedReply;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -85,7 +85,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A request in progress on other nodes.
 #[derive(Debug)]
-pub struct Fanout {
+pub struct PendingReply {
     /// The sub-requests to send. The local fragments have already run.
     ///
     /// A sub-request addressed to this node is a local fragment that could not be served yet. The caller must complete
@@ -99,7 +99,7 @@ pub struct Fanout {
     /// The log entries that must be committed before the reply is sent, for the parts of the request that ran on this
     /// node.
     commit_waits: Vec<CommitWait>,
-    plan: FanoutPlan,
+    plan: ReplyPlan,
     origin: Origin,
     /// A guard that records this request as outstanding, so that the client's later requests are ordered after it until
     /// it finishes.
@@ -121,16 +121,16 @@ pub struct Fanout {
     binary: Option<Box<PendingResponse>>,
 }
 
-/// The result of [`Fanout::finish`].
+/// The result of [`PendingReply::finish`].
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a box would cost every forwarded request an allocation")]
-pub enum FanoutOutcome {
+pub enum ReplyOutcome {
     /// The reply has been written. It may be sent once the listed log entries are committed, and the latency of the
     /// held requests is recorded at that point.
     Done(Vec<CommitWait>, Vec<HeldRequest>),
     /// Another round is needed, for example because slot ownership changed. Run this fan-out in place of the finished
     /// one.
-    Again(Fanout),
+    Again(PendingReply),
     /// No node has data for the blocking command yet, so the client blocks.
     Wait(Blocked),
     /// The outcome is unknown. The connection must send the earlier replies, run no further request, and close.
@@ -165,7 +165,7 @@ pub(crate) struct Origin {
 }
 
 #[derive(Debug)]
-enum FanoutPlan {
+enum ReplyPlan {
     /// A single sub-request whose reply is passed through to the client.
     Whole,
     /// A multi-key request, split into one fragment per node.
@@ -243,11 +243,11 @@ enum Destination {
     Remote(NodeId),
 }
 
-impl Fanout {
+impl PendingReply {
     /// Creates a fan-out that has no sub-requests and is not a barrier, so the session may run later requests
     /// meanwhile.
-    fn new(origin: Origin, plan: FanoutPlan) -> Fanout {
-        Fanout {
+    fn new(origin: Origin, plan: ReplyPlan) -> PendingReply {
+        PendingReply {
             sub_requests: Vec::new(),
             barrier: false,
             delay: Duration::ZERO,
@@ -266,20 +266,20 @@ impl Fanout {
     }
 
     /// Forwards the entire request to the node `to`.
-    pub(crate) fn whole(origin: Origin, to: &ViewNode, args: Args<'_>) -> Fanout {
+    pub(crate) fn whole(origin: Origin, to: &ViewNode, args: Args<'_>) -> PendingReply {
         let sub_requests = vec![origin.encoded_sub_request(to.id, args.encoded())];
-        Fanout { sub_requests, ..Fanout::new(origin, FanoutPlan::Whole) }
-            .may_take_long(origin.command.gateway == command::Gateway::Script)
+        PendingReply { sub_requests, ..PendingReply::new(origin, ReplyPlan::Whole) }
+            .may_take_long(origin.command.routing == command::Routing::Script)
     }
 
     /// Forwards an internally generated request to the node `to`.
-    pub(crate) fn forward_args(origin: Origin, to: NodeId, args: &[&[u8]]) -> Fanout {
-        Fanout { sub_requests: vec![origin.sub_request(to, args)], ..Fanout::new(origin, FanoutPlan::Whole) }
+    pub(crate) fn forward_args(origin: Origin, to: NodeId, args: &[&[u8]]) -> PendingReply {
+        PendingReply { sub_requests: vec![origin.sub_request(to, args)], ..PendingReply::new(origin, ReplyPlan::Whole) }
     }
 
     /// Extends the timeout of the sub-requests to that of a script if `may` is set.
     #[inline(always)]
-    pub(crate) fn may_take_long(mut self, may: bool) -> Fanout {
+    pub(crate) fn may_take_long(mut self, may: bool) -> PendingReply {
         if may {
             for sub_request in &mut self.sub_requests {
                 sub_request.extra_timeout = scripts::EXTRA_TIMEOUT;
@@ -290,8 +290,8 @@ impl Fanout {
 
     /// Stores the reply in `kept` for the session instead of sending it to the client. Also makes this fan-out a
     /// barrier, so the client's later requests wait until it finishes.
-    pub(crate) fn keeping(self, kept: &PartialReply) -> Fanout {
-        Fanout { kept: Some(Arc::clone(kept)), barrier: true, ..self }
+    pub(crate) fn keeping(self, kept: &PartialReply) -> PendingReply {
+        PendingReply { kept: Some(Arc::clone(kept)), barrier: true, ..self }
     }
 
     /// Attaches an audit record, which is completed with the outcome.
@@ -315,10 +315,10 @@ impl Fanout {
         node: &Node,
         mut replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-    ) -> FanoutOutcome {
+    ) -> ReplyOutcome {
         match self.plan {
-            FanoutPlan::Pipeline(_) => return FanoutOutcome::Done(Vec::new(), Vec::new()),
-            FanoutPlan::Detour(_) => replies = self.end_detour(),
+            ReplyPlan::Pipeline(_) => return ReplyOutcome::Done(Vec::new(), Vec::new()),
+            ReplyPlan::Detour(_) => replies = self.end_detour(),
             _ => {}
         }
 
@@ -343,32 +343,32 @@ impl Fanout {
         *bytes = buffer.bytes;
 
         let outcome = match outcome {
-            FanoutOutcome::Again(again) => {
+            ReplyOutcome::Again(again) => {
                 if let Some(underway) = &underway {
                     underway.leave_queue();
                 }
                 let delay = again.retry_delay(node, is_follower);
-                return FanoutOutcome::Again(Fanout { delay, underway, kept, audited, traced, ..again });
+                return ReplyOutcome::Again(PendingReply { delay, underway, kept, audited, traced, ..again });
             }
-            FanoutOutcome::Wait(blocked) => {
+            ReplyOutcome::Wait(blocked) => {
                 if let Some(traced) = traced {
                     blocked.trace(*traced);
                 }
-                FanoutOutcome::Wait(blocked)
+                ReplyOutcome::Wait(blocked)
             }
             outcome => outcome,
         };
 
-        if let (Some(audited), FanoutOutcome::Done(..)) = (audited, &outcome) {
+        if let (Some(audited), ReplyOutcome::Done(..)) = (audited, &outcome) {
             let response = if kept.is_some() { &reply[..] } else { out.get(start..).unwrap_or_default() };
             audited.end(response.starts_with(b"-"));
         }
 
         match (outcome, kept) {
-            (FanoutOutcome::Done(commit_waits, held), Some(kept)) => {
+            (ReplyOutcome::Done(commit_waits, held), Some(kept)) => {
                 node.on_requests_completed(held);
                 *kept.lock() = Some(ReplyBuffer { bytes: reply, commit_waits });
-                FanoutOutcome::Done(Vec::new(), Vec::new())
+                ReplyOutcome::Done(Vec::new(), Vec::new())
             }
             (outcome, _) => outcome,
         }
@@ -402,12 +402,12 @@ impl Fanout {
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut ReplyBuffer,
         traced: &mut Option<Box<TracedRequest>>,
-    ) -> FanoutOutcome {
+    ) -> ReplyOutcome {
         let errors = replies.iter().filter(|reply| reply.is_err()).count() as u64;
         if errors > 0 {
             self.note_unanswered(&replies);
         }
-        if !matches!(self.plan, FanoutPlan::Whole) && self.origin.command.is_write() {
+        if !matches!(self.plan, ReplyPlan::Whole) && self.origin.command.is_write() {
             self.note_partial_run(&replies);
         }
 
@@ -424,9 +424,9 @@ impl Fanout {
         let sampled = sampler.sample().map(|weight| self.sampled(node, weight));
 
         let result = match self.plan {
-            FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out) {
-                Ok(blocking::NextAttempt::Wait(blocked)) => return FanoutOutcome::Wait(blocked),
-                Ok(blocking::NextAttempt::Forward(fanout)) => Ok(Some(fanout)),
+            ReplyPlan::Blocking(_) => match self.settle_blocking(node, replies, out) {
+                Ok(blocking::NextAttempt::Wait(blocked)) => return ReplyOutcome::Wait(blocked),
+                Ok(blocking::NextAttempt::Forward(pending_reply)) => Ok(Some(pending_reply)),
                 Ok(blocking::NextAttempt::Done) => Ok(None),
                 Err(error) => Err(error),
             },
@@ -436,7 +436,7 @@ impl Fanout {
         match result {
             Ok(Some(again)) => {
                 stats.forwarded.add(again.sub_requests.len() as u64);
-                return FanoutOutcome::Again(Fanout { binary, ..again });
+                return ReplyOutcome::Again(PendingReply { binary, ..again });
             }
             Ok(None) => {}
             Err(error) => {
@@ -469,7 +469,7 @@ impl Fanout {
         if out.get(start) == Some(&b'-') && origin.hangs_up_on(&out[start..]) {
             // The error is counted, but not sent.
             done(node, Origin { is_silent: true, ..origin }, WireFormat::Resp, stages, start, out, traced.take());
-            return FanoutOutcome::HangUp;
+            return ReplyOutcome::HangUp;
         }
 
         let format = origin.convert_to_wire_format(binary.as_deref(), out, start);
@@ -503,22 +503,21 @@ impl Fanout {
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut ReplyBuffer,
     ) -> Result<blocking::NextAttempt, WireError> {
-        let Fanout {
-            sub_requests, plan: FanoutPlan::Blocking(trying), origin, commit_waits: held, is_overtaken, ..
+        let PendingReply {
+            sub_requests,
+            plan: ReplyPlan::Blocking(trying),
+            origin,
+            commit_waits: held,
+            is_overtaken,
+            ..
         } = self
         else {
             return Err(WireError::Syntax);
         };
         out.commit_waits = held;
         let view = node.view();
-        let completed = CompletedFanout {
-            node,
-            view: &view,
-            sub_requests: &sub_requests,
-            origin,
-            is_follower: false,
-            is_overtaken,
-        };
+        let completed =
+            CompletedReply { node, view: &view, sub_requests: &sub_requests, origin, is_follower: false, is_overtaken };
         let reply = replies.into_iter().next();
         trying.settle(node, origin, reply, |error| completed.explain(0, error), out)
     }
@@ -529,32 +528,32 @@ impl Fanout {
         node: &Node,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let view = node.view();
-        let Fanout { sub_requests, plan, origin, commit_waits: held, is_follower, is_overtaken, .. } = self;
+        let PendingReply { sub_requests, plan, origin, commit_waits: held, is_follower, is_overtaken, .. } = self;
         let completed =
-            CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin, is_follower, is_overtaken };
+            CompletedReply { node, view: &view, sub_requests: &sub_requests, origin, is_follower, is_overtaken };
         out.commit_waits = held;
 
         match plan {
-            FanoutPlan::Whole => completed.settle_whole(replies, out),
-            FanoutPlan::Split { merge, fragments } => completed.settle_split(merge, fragments, replies, out),
-            FanoutPlan::Everywhere(all) => completed.settle_everywhere(*all, replies, out),
-            FanoutPlan::Cursor(pending) => {
+            ReplyPlan::Whole => completed.settle_whole(replies, out),
+            ReplyPlan::Split { merge, fragments } => completed.settle_split(merge, fragments, replies, out),
+            ReplyPlan::Everywhere(all) => completed.settle_everywhere(*all, replies, out),
+            ReplyPlan::Cursor(pending) => {
                 let reply = replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable));
                 completed.settle_page(*pending, reply, out)
             }
-            FanoutPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
-            FanoutPlan::Disk(awaited) => awaited.settle(node, origin, out),
-            FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out)),
-            FanoutPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out)),
-            FanoutPlan::Script(running) => completed.settle_script(running, out),
-            FanoutPlan::Search(search) => completed.settle_search(*search, replies, out),
-            FanoutPlan::Watched(watched) => completed.settle_watched(watched, replies, out),
-            FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out),
-            FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin.context.version, replies, out).map(|()| None),
-            FanoutPlan::Receipt(awaited) => awaited.settle(node, origin, out).map(|()| None),
-            FanoutPlan::Blocking(_) | FanoutPlan::Pipeline(_) | FanoutPlan::Detour(_) => Ok(None),
+            ReplyPlan::WaitForReplicas(awaited) => Ok(awaited.settle(node, &view, origin, replies, out)),
+            ReplyPlan::Disk(awaited) => awaited.settle(node, origin, out),
+            ReplyPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out)),
+            ReplyPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out)),
+            ReplyPlan::Script(running) => completed.settle_script(running, out),
+            ReplyPlan::Search(search) => completed.settle_search(*search, replies, out),
+            ReplyPlan::Watched(watched) => completed.settle_watched(watched, replies, out),
+            ReplyPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out),
+            ReplyPlan::Broadcast(broadcast) => broadcast.settle(origin.context.version, replies, out).map(|()| None),
+            ReplyPlan::Receipt(awaited) => awaited.settle(node, origin, out).map(|()| None),
+            ReplyPlan::Blocking(_) | ReplyPlan::Pipeline(_) | ReplyPlan::Detour(_) => Ok(None),
         }
     }
 }
@@ -568,7 +567,7 @@ fn done(
     start: usize,
     out: &mut ReplyBuffer,
     traced: Option<Box<TracedRequest>>,
-) -> FanoutOutcome {
+) -> ReplyOutcome {
     let stats = node.stats().worker(origin.worker);
     let failed = out.get(start) == Some(&b'-');
     if failed {
@@ -597,13 +596,13 @@ fn done(
         if let Some(traced) = &traced {
             node.end_span(traced, stages);
         }
-        return FanoutOutcome::Done(Vec::new(), Vec::new());
+        return ReplyOutcome::Done(Vec::new(), Vec::new());
     }
 
     if origin.command.hangs_up_if_unknown() && !origin.is_own {
         out.hang_up_if_unconfirmed(Checkpoint::default());
     }
-    FanoutOutcome::Done(
+    ReplyOutcome::Done(
         std::mem::take(&mut out.commit_waits),
         vec![HeldRequest { traced, format, ..origin.held(node, stages, start..out.len()) }],
     )
@@ -666,8 +665,8 @@ impl Origin {
     /// Returns the header for a part of the request, whether it runs here or on another node. The header names the user
     /// only for scripts, all-node commands and `EXEC`, where permissions affect more than access to the request's keys.
     pub(crate) fn header(&self) -> DataHeader {
-        let Command { gateway, internal_flags, .. } = self.command;
-        let names_user = matches!(gateway, command::Gateway::Script | command::Gateway::Everywhere(_))
+        let Command { routing, internal_flags, .. } = self.command;
+        let names_user = matches!(routing, command::Routing::Script | command::Routing::Everywhere(_))
             || internal_flags.has(command::InternalFlags::EXEC);
         let user = if names_user { self.context.user } else { 0 };
         DataHeader::new(RequestContext { user, ..self.context })
@@ -693,10 +692,10 @@ impl Origin {
     }
 }
 
-impl Fanout {
+impl PendingReply {
     /// Makes a retry a barrier, so that the client's later requests for the same key cannot overtake it.
-    pub(crate) fn with_barrier(self, delay: Duration) -> Fanout {
-        Fanout { barrier: true, delay, ..self }
+    pub(crate) fn with_barrier(self, delay: Duration) -> PendingReply {
+        PendingReply { barrier: true, delay, ..self }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Handlers for commands about the node, its clients and the cluster, with one file per command group.
 //!
-//! The entries of the [command table](crate::command::table) refer to these handlers. Every command, including keyspace
+//! The entries of the [command table](dcache_commands::table) refer to these handlers. Every command, including keyspace
 //! commands, is executed through the `run` submodule. Handlers read and modify a client through its [`ClientState`].
 
 pub(crate) mod acl;
@@ -28,12 +28,12 @@ pub(crate) mod transaction;
 
 pub use state::{ClientState, Replies};
 
-use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
-use crate::view::View;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::view::View;
 
 /// The execution context of a node, client or cluster command. Keyspace commands get a [`dcache_keyspace::Context`]
 /// instead.

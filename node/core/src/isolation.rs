@@ -1,4 +1,4 @@
-//! Decides which intents a request needs on this node, and admits it.
+//! Decides which locks a request needs on this node, and admits it.
 //!
 //! | request | admission |
 //! |---|---|
@@ -6,18 +6,18 @@
 //! | any other command with several keys; a transaction; a flush that the write log records | claims its keys |
 //! | the same, if it writes and has strong keys in several partitions, or if its [`Writes`] need an anchor | runs as a round |
 
-use crate::command::{Command, Gateway, InternalFlags, key_indexes, keys_of, written_keys};
-use crate::intent::{Claim, Denial, Grant, Holder, Intent, KeyGuard, OnConflict};
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
-use crate::view::View;
+use dcache_commands::{Command, InternalFlags, Routing, key_indexes, keys_of, written_keys};
 use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::{KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{DATABASES, Relocated};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::locks::{Claim, Denial, Grant, Holder, KeyGuard, Lock, OnConflict};
+use dcache_state::view::View;
 
 /// Size of a command above which a node may be unable to make room for its values.
 pub(crate) const LARGE_BYTES: usize = 1 << 20;
@@ -28,18 +28,6 @@ pub(crate) enum Admission<'a> {
     /// The claim is queued. Pass it to [`Node::resume`] when it is woken.
     Queued(Claim),
     Denied(Denial),
-}
-
-impl From<Denial> for WireError {
-    fn from(denial: Denial) -> WireError {
-        match denial {
-            Denial::Draining => WireError::NotServing,
-            Denial::Busy(text) => WireError::Other(text.into()),
-            Denial::Conflict | Denial::TimedOut => {
-                WireError::TryAgain { reason: "keys are held by other transactions: nothing ran".into() }
-            }
-        }
-    }
 }
 
 /// Returns whether `error` is the node's refusal of a write, which undoes the whole atomic request. A command's own
@@ -83,7 +71,7 @@ fn writes_fenced_key(
         false => fenced.contains(database, key),
     };
 
-    command.is_write() && crate::command::keys_of(command, args).any(is_fenced)
+    command.is_write() && dcache_commands::keys_of(command, args).any(is_fenced)
 }
 
 /// Returns whether a node could refuse a command of `bytes` for lack of memory.
@@ -196,27 +184,27 @@ impl Writes {
 }
 
 impl Node {
-    /// Returns the intent on a key. It covers the same name in every database, as `MOVE` and `COPY` need.
+    /// Returns the lock on a key. It covers the same name in every database, as `MOVE` and `COPY` need.
     #[inline]
-    pub(crate) fn intent_on(&self, view: &View, database: u16, key: &[u8], is_shared: bool) -> Intent {
-        Intent { slot: view.slot_in(database, key).number(), key: self.engine().hash(0, key), is_shared }
+    pub(crate) fn lock_on(&self, view: &View, database: u16, key: &[u8], is_shared: bool) -> Lock {
+        Lock { slot: view.slot_in(database, key).number(), key: self.engine().hash(0, key), is_shared }
     }
 
-    /// Returns the intents that a command needs.
-    pub(crate) fn intents_of<'a>(
+    /// Returns the locks that a command needs.
+    pub(crate) fn locks_of<'a>(
         &'a self,
         view: &'a View,
         command: &'static Command,
         args: Args<'a>,
         database: u16,
-    ) -> impl Iterator<Item = Intent> + 'a {
+    ) -> impl Iterator<Item = Lock> + 'a {
         let slots = match route::implied_slot(command, database) {
             Some(slot) => slot.number()..slot.number() + 1,
             None if command.internal_flags.has(InternalFlags::FLUSHES) => 0..SLOTS,
             None => 0..0,
         };
-        let keys = keys_of(command, args).map(move |key| self.intent_on(view, database, key, command.is_read()));
-        slots.map(Intent::on_slot).chain(keys)
+        let keys = keys_of(command, args).map(move |key| self.lock_on(view, database, key, command.is_read()));
+        slots.map(Lock::on_slot).chain(keys)
     }
 
     pub(crate) fn spread_of(&self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> Spread {
@@ -232,7 +220,7 @@ impl Node {
     /// Returns whether a command must run as a round even if this node owns all of its keys.
     #[inline]
     pub(crate) fn needs_round(&self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
-        let writes_several = matches!(command.gateway, Gateway::Split(_) | Gateway::SameSlot) && command.is_write();
+        let writes_several = matches!(command.routing, Routing::Split(_) | Routing::SameSlot) && command.is_write();
         if !writes_several {
             return false;
         }
@@ -277,29 +265,29 @@ impl Node {
         args: Args<'_>,
         database: u16,
     ) -> Option<KeyGuard<'_>> {
-        let key = command.first_key(args).filter(|_| command.gateway == Gateway::Single);
+        let key = command.first_key(args).filter(|_| command.routing == Routing::Single);
         let only_slot = key.map(|key| view.slot_in(database, key).number());
-        self.intents.enter(thread, only_slot, self.intents_of(view, command, args, database))
+        self.locks.enter(thread, only_slot, self.locks_of(view, command, args, database))
     }
 
     /// Like [`Node::enter`], for a write to each of `keys`.
     pub(crate) fn enter_keys(&self, view: &View, thread: usize, database: u16, keys: &[&[u8]]) -> Option<KeyGuard<'_>> {
-        self.intents.enter(thread, None, keys.iter().map(|key| self.intent_on(view, database, key, false)))
+        self.locks.enter(thread, None, keys.iter().map(|key| self.lock_on(view, database, key, false)))
     }
 
     /// Like [`Node::enter`], for a flush.
     pub(crate) fn enter_all(&self, thread: usize) -> Option<KeyGuard<'_>> {
-        let all = || (0..SLOTS).map(Intent::on_slot);
+        let all = || (0..SLOTS).map(Lock::on_slot);
 
-        let key_guard = self.intents.enter(thread, None, all())?;
+        let key_guard = self.locks.enter(thread, None, all())?;
         if !self.replication().write_log.is_recording() {
             return Some(key_guard);
         }
         drop(key_guard);
 
-        let mut claim = self.intents.claim(thread, Holder::Brief);
+        let mut claim = self.locks.claim(thread, Holder::Brief);
         let grant = claim.acquire(&all().collect::<Vec<_>>(), OnConflict::Fail);
-        (grant == Grant::Granted).then(|| self.intents.enter_claimed(thread, claim))
+        (grant == Grant::Granted).then(|| self.locks.enter_claimed(thread, claim))
     }
 
     /// Admits a command that will run on the calling thread.
@@ -311,9 +299,9 @@ impl Node {
         args: Args<'_>,
         database: u16,
     ) -> Admission<'_> {
-        let is_atomic = match command.gateway {
-            Gateway::Split(_) if command.is_read() => self.spread_of(view, command, args, database).strong.is_some(),
-            gateway => matches!(gateway, Gateway::Split(_) | Gateway::SameSlot | Gateway::Sequential),
+        let is_atomic = match command.routing {
+            Routing::Split(_) if command.is_read() => self.spread_of(view, command, args, database).strong.is_some(),
+            gateway => matches!(gateway, Routing::Split(_) | Routing::SameSlot | Routing::Sequential),
         };
         let needs_claim = is_atomic && key_indexes(command, args).nth(1).is_some();
 
@@ -327,20 +315,20 @@ impl Node {
             return Admission::Now(key_guard);
         }
 
-        let mut intents = Vec::with_capacity(args.len());
-        intents.extend(self.intents_of(view, command, args, database));
-        self.admit_with(thread, &intents)
+        let mut locks = Vec::with_capacity(args.len());
+        locks.extend(self.locks_of(view, command, args, database));
+        self.admit_with(thread, &locks)
     }
 
-    /// Admits a request that needs `intents`.
-    pub(crate) fn admit_with(&self, thread: usize, intents: &[Intent]) -> Admission<'_> {
-        if let Some(key_guard) = self.intents.enter_thin_set(thread, intents) {
+    /// Admits a request that needs `locks`.
+    pub(crate) fn admit_with(&self, thread: usize, locks: &[Lock]) -> Admission<'_> {
+        if let Some(key_guard) = self.locks.enter_thin_set(thread, locks) {
             return Admission::Now(key_guard);
         }
 
-        let mut claim = self.intents.claim(thread, Holder::Brief);
-        match claim.acquire(intents, OnConflict::Queue) {
-            Grant::Granted => Admission::Now(self.intents.enter_claimed(thread, claim)),
+        let mut claim = self.locks.claim(thread, Holder::Brief);
+        match claim.acquire(locks, OnConflict::Queue) {
+            Grant::Granted => Admission::Now(self.locks.enter_claimed(thread, claim)),
             _ => self.resume(thread, claim),
         }
     }
@@ -348,7 +336,7 @@ impl Node {
     /// Checks a queued claim again.
     pub(crate) fn resume(&self, thread: usize, claim: Claim) -> Admission<'_> {
         match claim.grant() {
-            Grant::Granted => Admission::Now(self.intents.enter_claimed(thread, claim)),
+            Grant::Granted => Admission::Now(self.locks.enter_claimed(thread, claim)),
             Grant::Waiting => Admission::Queued(claim),
             Grant::Denied(denial) => Admission::Denied(denial),
         }

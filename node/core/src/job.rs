@@ -1,26 +1,26 @@
 //! Jobs: requests that complete after the call that received them has returned, and their results.
 
-use crate::access::permissions::Permissions;
-use crate::clients::Wake;
-use crate::clients::memory::BufferCharge;
-use crate::clients::order::RequestOrder;
-use crate::command::{Command, Gateway};
-use crate::intent::{Claim, Holder};
 use crate::isolation::Spread;
-use crate::monitoring::stages::Stages;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::atomic::AtomicRequest;
 use crate::round::pipeline::PipelineReplies;
 use crate::route;
 use crate::script::attempt::Attempt;
 use crate::script::cache::Script;
 use crate::transaction::{self, Footprint};
-use crate::view::View;
+use dcache_commands::{Command, Routing};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{DataHeader, PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::Args;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::access::permissions::Permissions;
+use dcache_state::clients::Wake;
+use dcache_state::clients::memory::BufferCharge;
+use dcache_state::clients::order::RequestOrder;
+use dcache_state::locks::{Claim, Holder};
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::view::View;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
@@ -94,7 +94,7 @@ pub struct Job {
     pub(crate) spread: Spread,
     /// Whether a job for a script thread may write.
     pub(crate) may_write: bool,
-    /// The attempt that waits for its intents or for a thread.
+    /// The attempt that waits for its locks or for a thread.
     pub(crate) attempt: Mutex<Option<Box<Attempt>>>,
     /// The claim of a parked request.
     pub(crate) queued_claim: Mutex<Option<Claim>>,
@@ -249,7 +249,7 @@ impl Job {
             return Job::of_transaction(request, &footprint, now);
         }
 
-        if matches!(command.gateway, Gateway::Split(_)) {
+        if matches!(command.routing, Routing::Split(_)) {
             return Arc::new(Job::new(Kind::Atomic, request, now));
         }
 
@@ -265,7 +265,7 @@ impl Job {
             return Arc::new(Job::new(Kind::Atomic, request, now));
         }
 
-        let slots = sorted(footprint.intents.iter().map(|intent| intent.slot).collect());
+        let slots = sorted(footprint.locks.iter().map(|lock| lock.slot).collect());
         Arc::new(Job {
             slots,
             spread: footprint.spread,

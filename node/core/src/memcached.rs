@@ -35,10 +35,8 @@ mod meta;
 mod options;
 pub(crate) mod stats;
 
-use crate::command::{self, Categories, Command, Find, Flags, Gateway, Handler, KeySpec, Run};
 use crate::handlers::CommandContext;
-use crate::monitoring::memcached::{DetailOp, MemcachedCounter, MemcachedStats};
-use crate::view::View;
+use dcache_commands::{self as command, Categories, Command, Find, Flags, Handler, KeySpec, Routing, Run};
 use dcache_engine::{Guard, NamespaceId, ValueRef};
 use dcache_keyspace::events::EventClass;
 use dcache_keyspace::number::parse_integer;
@@ -46,6 +44,8 @@ use dcache_keyspace::{refused, string_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::NOTES_DATABASE;
 use dcache_protocol::resp::reply::push_integer;
+use dcache_state::monitoring::memcached::{DetailOp, MemcachedCounter, MemcachedStats};
+use dcache_state::view::View;
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
@@ -61,7 +61,7 @@ pub(crate) const FROM_BINARY: &str = "binary";
 pub(crate) const KEY_BYTES_MAX: usize = 250;
 
 /// Maximum length of a value, in bytes.
-pub(crate) const VALUE_BYTES_MAX: usize = crate::command::string::STRING_BYTES_MAX;
+pub(crate) const VALUE_BYTES_MAX: usize = dcache_commands::string::STRING_BYTES_MAX;
 
 /// Largest `exptime` that is treated as a TTL in seconds. Larger values are Unix timestamps.
 pub(crate) const RELATIVE_SECONDS_MAX: i64 = 60 * 60 * 24 * 30;
@@ -133,7 +133,7 @@ static ROWS: LazyLock<[Command; 3]> = LazyLock::new(|| {
             flags,
             groups: Categories::STRING,
             keys: KEY,
-            gateway: Gateway::Single,
+            routing: Routing::Single,
             run: Run::Node(Handler::Memcached),
             ..*like
         }

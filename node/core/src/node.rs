@@ -26,41 +26,44 @@ mod users;
 pub use busy::{BUSY_TIMEOUT, BusyNodes};
 pub use stats::PartitionStats;
 
-use crate::access::acl_log::AclLog;
-use crate::access::failed_logins::FailedLogins;
-use crate::clients::{self, Clients, Wake};
-use crate::command::Command;
-use crate::config::Config;
-use crate::idle::Idleness;
-use crate::intent::Intents;
-use crate::invalidation::InvalidationState;
-use crate::lease::Lease;
-use crate::monitoring::audited::AuditListener;
-use crate::monitoring::history::{History, InfoBase};
-use crate::monitoring::memcached::MemcachedStats;
-use crate::monitoring::process::ProcessUsage;
-use crate::monitoring::slow::SlowLogs;
-use crate::monitoring::spans::SpanListener;
-use crate::monitoring::stats::Stats;
-use crate::monitoring::tracer::Tracer;
-use crate::monitoring::usage::errors::ErrorTables;
-use crate::monitoring::usage::sampler::Sampler;
-use crate::notifications::interests::Interests;
-use crate::notifications::topology;
-use crate::notifications::topology::TopologyPushes;
-use crate::replication::Replication;
 use crate::round::Rounds;
-use crate::saves::Saves;
-use crate::view::{NamespaceIds, Published, View};
-use crate::{blocking, command, script, time, view};
+use crate::{blocking, script};
 use dcache_cluster::metadata::Metadata;
+use dcache_commands as command;
+use dcache_commands::Command;
 use dcache_engine::Engine;
 use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::Events;
 use dcache_keyspace::{Keyspace, SplitMix};
+use dcache_notifications::interests::Interests;
+use dcache_notifications::topology;
+use dcache_notifications::topology::TopologyPushes;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::tls::Certificate;
 use dcache_protocol::{Epoch, FailureTimeout, NodeId, PartitionId, SLOTS};
+use dcache_replication::Replication;
+use dcache_replication::invalidation::InvalidationState;
+use dcache_state::access::acl_log::AclLog;
+use dcache_state::access::failed_logins::FailedLogins;
+use dcache_state::clients::{self, Clients, Wake};
+use dcache_state::config::Config;
+use dcache_state::idle::Idleness;
+use dcache_state::lease::Lease;
+use dcache_state::locks::Locks;
+use dcache_state::monitoring::audited::AuditListener;
+use dcache_state::monitoring::history::{History, InfoBase};
+use dcache_state::monitoring::memcached::MemcachedStats;
+use dcache_state::monitoring::process::ProcessUsage;
+use dcache_state::monitoring::slow::SlowLogs;
+use dcache_state::monitoring::spans::SpanListener;
+use dcache_state::monitoring::stats::Stats;
+use dcache_state::monitoring::tracer::Tracer;
+use dcache_state::monitoring::usage::errors::ErrorTables;
+use dcache_state::monitoring::usage::sampler::Sampler;
+use dcache_state::saves::Saves;
+use dcache_state::time;
+use dcache_state::view;
+use dcache_state::view::{NamespaceIds, Published, View};
 use delayed_flush::DelayedFlush;
 use parking_lot::{MappedMutexGuard, Mutex};
 use pause::PauseState;
@@ -87,7 +90,7 @@ pub struct Node {
     pub(crate) clients: Clients,
     topology_pushes: TopologyPushes,
     pub(crate) scripts: Arc<script::Scripts>,
-    pub(crate) intents: Arc<Intents>,
+    pub(crate) locks: Arc<Locks>,
     pub(crate) rounds: Rounds,
     busy_nodes: BusyNodes,
     pub(crate) interests: Interests,
@@ -165,13 +168,9 @@ impl Node {
         configure_tags(&engine, None, &view);
 
         let events = Arc::new(Events::default());
-        let intents = Arc::new(Intents::new(threads));
-        let replication = Arc::new(Replication::new(
-            &config,
-            engine.shared_invalidations(),
-            Arc::clone(&events),
-            Arc::clone(&intents),
-        ));
+        let locks = Arc::new(Locks::new(threads));
+        let replication =
+            Arc::new(Replication::new(&config, engine.shared_invalidations(), Arc::clone(&events), Arc::clone(&locks)));
         engine.set_journal(replication.clone());
 
         let time = time::Time::new(&config.clock);
@@ -202,7 +201,7 @@ impl Node {
             clients,
             topology_pushes: TopologyPushes::default(),
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2), &client_memory)),
-            intents,
+            locks,
             rounds: Rounds::new(config.workers),
             busy_nodes: BusyNodes::new(config.id, config.clock),
             interests,
@@ -349,7 +348,7 @@ impl Node {
             self.flush_when_due(worker);
             self.replication().write_log.check_progress(now);
             self.lease.check_clocks(&self.time);
-            self.intents.sweep(now, &self.scripts.sweep(now));
+            self.locks.sweep(now, &self.scripts.sweep(now));
             self.scripts.acts_on(self.epoch_in_force(), self.now(), self.failure_timeout());
             self.idleness.enter_idle_if_due(now);
         }

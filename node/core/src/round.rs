@@ -5,7 +5,7 @@
 //!          └── coordinator.rs ──┘                one attempt: prepare, collect the votes, decide
 //!                    │ commit/message.rs
 //!                 serve.rs ─ recovery.rs         a node's participants; ending them without the coordinator
-//!              participant.rs                    intents, deferred calls and undo data
+//!              participant.rs                    locks, deferred calls and undo data
 //! ```
 //!
 //! A round is driven by a task on a worker (`tasks.rs`), so it finishes even if its client disconnects.
@@ -32,9 +32,9 @@ mod tests;
 
 pub use tasks::RemoteCall;
 
-use crate::commit::Chains;
 use crate::node::Node;
-use crate::view::View;
+use dcache_replication::commit::Chains;
+use dcache_state::view::View;
 use parking_lot::Mutex;
 use std::time::Duration;
 
@@ -97,9 +97,9 @@ impl Rounds {
 }
 
 impl Node {
-    /// Returns whether any request holds or awaits an intent on this node.
-    pub fn has_intents(&self) -> bool {
-        self.intents.are_used()
+    /// Returns whether any request holds or awaits a lock on this node.
+    pub fn has_locks(&self) -> bool {
+        self.locks.are_used()
     }
 
     /// Lets a worker's rounds check their timeouts. [`Node::maintain`] includes this.
@@ -107,7 +107,7 @@ impl Node {
         if worker == 0 {
             self.recover_rounds();
         }
-        if self.rounds.executor(worker).wake_all() || self.has_intents() {
+        if self.rounds.executor(worker).wake_all() || self.has_locks() {
             self.mark_active();
         }
     }

@@ -17,13 +17,13 @@
 //!
 //! Forwarding is implemented in [`crate::gateway`].
 
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Flags, Gateway, Gather, InternalFlags, Merge, keys_of, sort};
-use crate::view::{Owner, View, ViewNode};
+use dcache_commands::{Command, Flags, Gather, InternalFlags, Merge, Routing, keys_of, sort};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{SLOTS, Slot, slot_in, slot_of};
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::view::{Owner, View, ViewNode};
 use std::time::Duration;
 
 /// The routing decision for a request: the node or nodes that run it.
@@ -69,12 +69,12 @@ pub fn implied_slot(command: &Command, database: u16) -> Option<Slot> {
         return None;
     }
     let is_of_database = || command.internal_flags.has(InternalFlags::OF_DATABASE);
-    (command.gateway == Gateway::Script || is_of_database()).then(|| slot_in(database, b""))
+    (command.routing == Routing::Script || is_of_database()).then(|| slot_in(database, b""))
 }
 
 /// Returns `true` if a request must be fanned out to every node that owns slots.
 pub fn is_everywhere(view: &View, command: &Command, database: u16) -> bool {
-    let is_everywhere = matches!(command.gateway, Gateway::Everywhere(_)) && !view.owns_everything();
+    let is_everywhere = matches!(command.routing, Routing::Everywhere(_)) && !view.owns_everything();
     is_everywhere && implied_slot(command, database).is_none()
 }
 
@@ -83,7 +83,7 @@ pub fn slots_of(view: &View, command: &'static Command, args: Args<'_>, database
     if let Some(slot) = implied_slot(command, database) {
         return vec![slot.number()];
     }
-    if command.gateway == Gateway::Everywhere(Gather::Ok) && command.is_write() {
+    if command.routing == Routing::Everywhere(Gather::Ok) && command.is_write() {
         return (0..SLOTS).collect();
     }
     keys_of(command, args).map(|key| view.slot_in(database, key).number()).collect()
@@ -91,7 +91,7 @@ pub fn slots_of(view: &View, command: &'static Command, args: Args<'_>, database
 
 /// Returns `true` if this node owns every key of the request, so that it may run the request for a peer.
 pub fn is_all_mine(view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
-    if command.gateway == Gateway::Single {
+    if command.routing == Routing::Single {
         return command.first_key(args).is_none_or(|key| view.is_mine(view.slot_in(database, key)));
     }
 
@@ -102,7 +102,7 @@ pub fn is_all_mine(view: &View, command: &'static Command, args: Args<'_>, datab
 /// Returns `true` if a prefix or a pin rule determines the slot of any of the request's keys in database 0.
 #[inline]
 pub(crate) fn has_pinned_key(view: &View, command: &'static Command, args: Args<'_>) -> bool {
-    if command.gateway == Gateway::Single {
+    if command.routing == Routing::Single {
         return command.first_key(args).is_some_and(|key| view.is_pinned(key));
     }
     keys_of(command, args).any(|key| view.is_pinned(key))
@@ -132,7 +132,7 @@ fn route_cluster<'a>(
         slot = command.first_key(args).map_or(slot, slot_of);
     }
 
-    let has_one_key = command.gateway == Gateway::Single;
+    let has_one_key = command.routing == Routing::Single;
     if !has_one_key && keys_of(command, args).skip(1).any(|key| slot_of(key) != slot) {
         return Err(WireError::CrossSlot);
     }
@@ -172,30 +172,30 @@ fn route_gateway<'a>(
     database: u16,
     first: Option<Slot>,
 ) -> Result<Route<'a>, WireError> {
-    match command.gateway {
-        Gateway::Local
-        | Gateway::WaitForReplicas
-        | Gateway::Broadcast
-        | Gateway::Stats
-        | Gateway::Clients
-        | Gateway::Proposed => Ok(Route::Local),
-        Gateway::Everywhere(_) if view.owns_everything() => Ok(Route::Local),
-        Gateway::Everywhere(gather) => match implied_slot(command, database) {
+    match command.routing {
+        Routing::Local
+        | Routing::WaitForReplicas
+        | Routing::Broadcast
+        | Routing::Stats
+        | Routing::Clients
+        | Routing::Proposed => Ok(Route::Local),
+        Routing::Everywhere(_) if view.owns_everything() => Ok(Route::Local),
+        Routing::Everywhere(gather) => match implied_slot(command, database) {
             Some(slot) => to_owner(view, slot),
             None => Ok(Route::Everywhere(gather)),
         },
-        Gateway::Single => first.map_or(Ok(Route::Local), |slot| to_owner(view, slot)),
-        Gateway::Split(merge) => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::Split(merge))),
-        Gateway::Sequential => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::Sequential)),
-        Gateway::Script if view.owns_everything() => Ok(Route::Local),
-        Gateway::Script => match first.or(implied_slot(command, database)) {
+        Routing::Single => first.map_or(Ok(Route::Local), |slot| to_owner(view, slot)),
+        Routing::Split(merge) => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::Split(merge))),
+        Routing::Sequential => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::Sequential)),
+        Routing::Script if view.owns_everything() => Ok(Route::Local),
+        Routing::Script => match first.or(implied_slot(command, database)) {
             None => Ok(Route::Local),
             Some(first) if keys_of(command, args).skip(1).all(|key| view.slot_in(database, key) == first) => {
                 to_owner(view, first)
             }
             Some(_) => to_main_owner(view, command, args, database),
         },
-        Gateway::SameSlot => match to_common_owner(view, command, args, database)? {
+        Routing::SameSlot => match to_common_owner(view, command, args, database)? {
             Some(route) if !reads_other_nodes(view, command, args, database) => Ok(route),
             _ => Ok(Route::Together),
         },

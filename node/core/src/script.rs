@@ -1,7 +1,7 @@
 //! Lua scripting (`EVAL`, `FCALL` and related commands): the jobs, limits and script cache that all threads share.
 //!
 //! ```text
-//! session or link ─ EVAL ─► Job ─► intents ─► a script thread's LuaVm ─► reply ─► wakes the connection
+//! session or link ─ EVAL ─► Job ─► locks ─► a script thread's LuaVm ─► reply ─► wakes the connection
 //! ```
 //!
 //! Scripts can run for a long time, so they run on dedicated script threads ([`LuaVm::run_next`]), each with its own
@@ -15,7 +15,7 @@
 //! written anything, and any script is aborted at the *time limit*. This crate never reads a clock itself: the caller
 //! passes the time to [`Scripts::sweep`] every few milliseconds.
 //!
-//! The Lua runtime is in [`machine`] and its libraries are in [`lualib`]. `gateway/scripts.rs` finds scripts that only
+//! The Lua runtime is in [`machine`] and its libraries are in [`dcache_lua`]. `gateway/scripts.rs` finds scripts that only
 //! other nodes have cached.
 
 mod ahead;
@@ -26,31 +26,31 @@ pub(crate) mod convert;
 pub(crate) mod declared;
 mod execute;
 pub(crate) mod functions;
-mod heap;
 pub(crate) mod in_round;
 pub(crate) mod library;
 pub(crate) mod loop_free;
-pub(crate) mod lualib;
 pub(crate) mod machine;
 mod publish;
 pub(crate) mod queue;
+mod random;
 mod recent;
 pub(crate) mod remote;
 mod repeats;
 pub(crate) mod run;
 mod stack;
+mod strings;
 mod unlocked;
 
 pub use change::Proposal;
 pub use machine::{LuaVm, Outside};
 
-use crate::clients::Wake;
-use crate::clients::memory::ClientMemory;
-use crate::intent::{Denial, Holder};
 use crate::job::{AbortReason, Job};
-use crate::replication::unlogged::UndeclaredWrites;
 use cache::Cache;
 use dcache_protocol::error::WireError;
+use dcache_replication::unlogged::UndeclaredWrites;
+use dcache_state::clients::Wake;
+use dcache_state::clients::memory::ClientMemory;
+use dcache_state::locks::{Denial, Holder};
 use parking_lot::Mutex;
 use queue::ScriptQueue;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -177,7 +177,7 @@ impl Scripts {
         let _ = self.wake.0.set(wake);
     }
 
-    /// Queues a job that holds its intents for a thread.
+    /// Queues a job that holds its locks for a thread.
     fn run_soon(&self, job: &Arc<Job>) {
         self.wake_if(self.queue.push(Arc::clone(job)));
     }

@@ -1,12 +1,12 @@
 //! A client session: turns request bytes into reply bytes.
 //!
 //! [`Session::advance`] runs every complete request in the connection's input, in order, and appends the replies to the
-//! caller's buffer. It never blocks. A request for another node is returned as a [`Fanout`]; the connection continues
+//! caller's buffer. It never blocks. A request for another node is returned as a [`PendingReply`]; the connection continues
 //! with the next request while the fan-out is in progress, and keeps the replies in order.
 //!
 //! ```text
 //! bytes ─► batch: parse, resolve (command, arity) ─► route ─┬─► local:  run, reply encoded in place
-//!                                                           └─► remote: Step::Forward(fanout) … Fanout::finish(replies)
+//!                                                           └─► remote: Step::Forward(pending reply) … PendingReply::finish(replies)
 //! ```
 //!
 //! Requests are parsed ahead ([`crate::session::batch`]) and then run one at a time. The view and the wall clock are
@@ -42,24 +42,24 @@ mod transaction;
 
 pub use reply_size::{LARGE_BYTES, ReplySize};
 
-use crate::access::Access;
 use crate::blocking::Blocked;
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::{Client, Wake, millis};
-use crate::command::{self};
-use crate::gateway::Fanout;
+use crate::gateway::PendingReply;
 use crate::handlers::{ClientState, Replies};
-use crate::monitoring::held::HeldRequest;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::script::LuaVm;
 use crate::session::batch::{Batch, NextInBatch};
-use crate::view::View;
+use dcache_commands::{self as command};
 use dcache_engine::TagHash;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::commit_wait::CommitWait;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::access::Access;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::{Client, Wake, millis};
+use dcache_state::monitoring::held::HeldRequest;
+use dcache_state::view::View;
 use parking_lot::MappedMutexGuard;
 use pipeline::{Pipelined, Pipelining};
 use plain::Common;
@@ -132,7 +132,7 @@ pub enum Step {
     OutputFull,
     /// The last request must be forwarded. Its reply belongs after all replies so far and before all later ones. The
     /// fan-out is boxed because it is moved many times before it finishes.
-    Forward(Box<Fanout>),
+    Forward(Box<PendingReply>),
     /// The last request is blocked waiting for data. Its reply is ordered like a forwarded one, and no later request
     /// may run until it completes.
     Wait(Blocked),
@@ -312,7 +312,7 @@ impl Session {
                 let reply = machine.run_in_batch(node, &script.job, script.command, args);
 
                 match self.finish_script(&common, &mut span, (script, reply), (input, &mut cursor.consumed), out) {
-                    Some(fanout) => break Step::Forward(fanout),
+                    Some(pending_reply) => break Step::Forward(pending_reply),
                     None => self.log_slow_requests(node, &mut span, input),
                 }
                 continue;
@@ -439,7 +439,9 @@ impl Session {
                 request.give_up(&why, &mut self.state, out);
                 span.skip();
             }
-            Executed::Forwarded(fanout) => return Some(Step::Forward(fanout.followed(&self.state.order))),
+            Executed::Forwarded(pending_reply) => {
+                return Some(Step::Forward(pending_reply.followed(&self.state.order)));
+            }
             Executed::Blocked(blocked) => return Some(Step::Wait(blocked)),
             Executed::Refused => span.skip(),
             Executed::Replied { .. } | Executed::Traced { .. } | Executed::Queued => {
@@ -559,7 +561,7 @@ impl Session {
         self.client.is_paused.load(Relaxed)
     }
 
-    /// Releases the session's queued claim, its place in the queues of intents. Call this if the next request will
+    /// Releases the session's queued claim, its place in the queues of locks. Call this if the next request will
     /// not run soon, so that other jobs can proceed.
     pub fn release_claim(&mut self) {
         self.state.queued_claim = None;
@@ -598,7 +600,7 @@ impl Executed {
         match self {
             Executed::NotServing(_) => Some(Step::Pause),
             Executed::Waiting => Some(Step::Waiting),
-            Executed::Forwarded(fanout) => Some(Step::Forward(fanout.followed(&state.order))),
+            Executed::Forwarded(pending_reply) => Some(Step::Forward(pending_reply.followed(&state.order))),
             Executed::Blocked(blocked) => Some(Step::Wait(blocked)),
             Executed::Refused | Executed::Queued | Executed::Replied { .. } | Executed::Traced { .. } => None,
         }

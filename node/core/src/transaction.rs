@@ -1,7 +1,7 @@
 //! Transactions: the commands queued between `MULTI` and `EXEC`, and the keys guarded by `WATCH`.
 //!
 //! ```text
-//! EXEC ─► all keys are local           ─► takes their intents and runs in the session
+//! EXEC ─► all keys are local           ─► takes their locks and runs in the session
 //!      ─► all keys are on another node ─► forwarded as one request, and runs like that there
 //!      ─► keys are on several nodes    ─► a round ([`crate::round`])
 //! ```
@@ -26,13 +26,15 @@ pub(crate) use footprint::Footprint;
 pub(crate) use place::{RequestPlace, TransactionPlace, place_of, place_requests, samples_cluster};
 pub(crate) use run::{LocalTransaction, QueuedRequest};
 
-use crate::clients::memory::Charge;
-use crate::command::{self, Categories, Command, Find, Flags, Gateway, Handler, InternalFlags, KeySpec, Run};
 use crate::node::Node;
-use crate::view::View;
+use dcache_commands::{
+    self as command, Categories, Command, Find, Flags, Handler, InternalFlags, KeySpec, Routing, Run,
+};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress, parse_integer};
+use dcache_state::clients::memory::Charge;
+use dcache_state::view::View;
 use parking_lot::Mutex;
 use std::borrow::Cow;
 use std::cell::RefCell;
@@ -147,7 +149,7 @@ pub(crate) static ROW: LazyLock<Command> = LazyLock::new(|| {
         flags: Flags::WRITE,
         groups: Categories::TRANSACTION,
         keys: KEY,
-        gateway: Gateway::Single,
+        routing: Routing::Single,
         run: Run::Node(Handler::WholeTransaction),
         ..*exec
     }

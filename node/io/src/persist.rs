@@ -8,7 +8,7 @@
 //! ```
 //!
 //! Files are written in the background, and client requests never wait for them. `file.rs` defines the file format and
-//! `dir.rs` manages the files, through the trait in `disk.rs`. `replication/saving.rs` in `dcache-core` serializes a
+//! `dir.rs` manages the files, through the trait in `disk.rs`. `saving.rs` in `dcache-replication` serializes a
 //! partition while it is taking writes. `journal.rs` records flushes and invalidations. `retention.rs` decides when a
 //! file may be removed, and `split.rs` follows a split of the partitions. A file that cannot be read is never treated as
 //! missing; see `unreadable.rs`.
@@ -56,11 +56,11 @@ use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::Node;
-use dcache_core::replication::FoundFile;
 use dcache_protocol::control::DiskStats;
 use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
+use dcache_replication::FoundFile;
 use dir::StoreDir;
 use disk::{Disk, LocalDisk};
 use empty::EmptyRecords;

@@ -115,6 +115,7 @@ type Run = fn(&mut Context<'_>) -> Result<(), WireError>;
 fn command_of(name: &[u8], subcommand: Option<&[u8]>) -> Run {
     match (name, subcommand) {
         (b"DUMP", _) => dump::dump,
+        (b"SADD", _) => crate::set::sadd,
         (b"PFADD", _) => crate::hyperloglog::pfadd,
         (b"PFCOUNT", _) => crate::hyperloglog::pfcount,
         (b"RESTORE", _) => dump::restore,

@@ -24,7 +24,7 @@ mod stopped;
 
 /// The command table, from which the CLI generates documentation.
 pub use dcache_cluster::disk_recovery::RECOVERY_DELAY;
-pub use dcache_core::command as commands;
+pub use dcache_commands as commands;
 
 pub use config::yaml::{check_nothing_dropped, load_yaml, parse_yaml, read_config};
 pub use config::{CheckReport, Config, StartOptions, TlsOptions, check};

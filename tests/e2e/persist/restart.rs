@@ -270,10 +270,17 @@ fn first_start_with_a_key_keeps_the_invalidations() {
         let mut node = Node::start(&home, "n1", &[]);
         node.ok(&home, &["namespace", "set", "default", "--persist", "30d"]);
 
-        let mut client = RespClient::connect(&node.gateway);
-        for request in ["SET gone 1 TAGS 1 old", "SET kept 1 TAGS 1 new", "SAVE", "INVALIDATE TAG old"] {
-            assert_eq!(client.request(&request.split(' ').collect::<Vec<_>>()), "+OK\r\n", "{request}");
-        }
+        let run = |node: &Node, line: &str| {
+            let args: Vec<&str> = line.split(' ').collect();
+            assert_eq!(RespClient::connect(&node.gateway).request(&args), "+OK\r\n", "{line}");
+        };
+        run(&node, "SET gone 1 TAGS 1 old");
+        run(&node, "SET kept 1 TAGS 1 new");
+        stop(&mut node);
+
+        let mut node = Node::start(&home, "n1", &[]);
+        node.wait_until_ready();
+        run(&node, "INVALIDATE TAG old");
         send(signal, node.process.id());
         node.process.wait();
 

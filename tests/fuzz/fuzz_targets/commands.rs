@@ -7,7 +7,7 @@
 
 mod node;
 
-use dcache_core::command::{Arg, COMMANDS, Command};
+use dcache_commands::{Arg, COMMANDS, Command};
 use dcache_core::script::{LuaVm, Outside};
 use dcache_core::{ListenerKind, Session, Step};
 use dcache_protocol::resp::value::skip_value;
@@ -208,8 +208,8 @@ fuzz_target!(|input: &[u8]| {
         match advance.step {
             Step::NeedInput { .. } | Step::Close | Step::SendFile => break,
             Step::OutputFull => {}
-            Step::Forward(fanout) => {
-                if let Some(job) = fanout.job() {
+            Step::Forward(pending_reply) => {
+                if let Some(job) = pending_reply.job() {
                     node.submit(0, job, Arc::new(|| {}));
                     // A script that flushes restarts once.
                     for _ in 0..2 {
@@ -218,8 +218,8 @@ fuzz_target!(|input: &[u8]| {
                     }
                 }
                 let mut reply = Vec::new();
-                match fanout.finish(node, Vec::new(), &mut reply) {
-                    dcache_core::FanoutOutcome::Done(..) => out.append(&mut reply),
+                match pending_reply.finish(node, Vec::new(), &mut reply) {
+                    dcache_core::ReplyOutcome::Done(..) => out.append(&mut reply),
                     _ => break,
                 }
             }

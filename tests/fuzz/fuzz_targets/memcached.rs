@@ -90,8 +90,8 @@ fuzz_target!(|input: (u8, &[u8])| {
             Step::NeedInput { .. } | Step::Close | Step::SendFile => break,
             Step::OutputFull => out.clear(),
             // The reply to a failed SASL login is delayed.
-            Step::Forward(fanout) if is_binary && !fanout.delay.is_zero() => {
-                fanout.finish(node, Vec::new(), &mut out);
+            Step::Forward(pending_reply) if is_binary && !pending_reply.delay.is_zero() => {
+                pending_reply.finish(node, Vec::new(), &mut out);
             }
             Step::Forward(_) => panic!("a single node never forwards"),
             Step::Pause | Step::Waiting | Step::Wait(_) => panic!("a single node never waits"),

@@ -7,14 +7,14 @@
 
 mod node;
 
-use dcache_core::{FanoutOutcome, ListenerKind, Session, Step};
+use dcache_core::{ReplyOutcome, ListenerKind, Session, Step};
 use dcache_protocol::resp::value::skip_value;
 use libfuzzer_sys::fuzz_target;
 use node::{check_memory, node};
 use std::sync::Arc;
 
 fn requests(input: &[u8]) -> Vec<u8> {
-    let names: Vec<&str> = dcache_core::command::COMMANDS.iter().map(|command| command.name).collect();
+    let names: Vec<&str> = dcache_commands::COMMANDS.iter().map(|command| command.name).collect();
     let mut bytes = Vec::new();
     for line in input.split(|&b| b == b'\n') {
         let mut args: Vec<Vec<u8>> = line.split(|&b| b == b' ').map(<[u8]>::to_vec).collect();
@@ -50,11 +50,11 @@ fuzz_target!(|input: (bool, bool, &[u8])| {
             Step::NeedInput { .. } | Step::Close | Step::SendFile => break,
             Step::OutputFull => out.clear(),
             // This target has no script thread, so scripts are skipped.
-            Step::Forward(fanout) if fanout.job().is_some() => {}
-            Step::Forward(fanout) => {
-                assert!(fanout.sub_requests.is_empty(), "a single node never forwards");
+            Step::Forward(pending_reply) if pending_reply.job().is_some() => {}
+            Step::Forward(pending_reply) => {
+                assert!(pending_reply.sub_requests.is_empty(), "a single node never forwards");
                 // The reply to a wrong password is delayed.
-                assert!(matches!(fanout.finish(node, Vec::new(), &mut out), FanoutOutcome::Done(..)));
+                assert!(matches!(pending_reply.finish(node, Vec::new(), &mut out), ReplyOutcome::Done(..)));
             }
             // The node's clock is frozen, so a wait such as `CLIENT PAUSE` would never end.
             Step::Pause | Step::Waiting | Step::Wait(_) => break,

@@ -16,10 +16,12 @@
 use super::serve::WaitedKey;
 use super::{Arrival, KeyQueues, QueuePlace, WaiterRef, Waiters};
 use crate::node::Node;
-use crate::view::View;
 use dcache_keyspace::WaitsFor;
+use dcache_notifications::BlockedClients;
 use dcache_protocol::error::WireError;
 use dcache_protocol::{Incarnation, NodeId};
+use dcache_state::clients::Wake;
+use dcache_state::view::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::Ordering::Relaxed;
@@ -187,11 +189,6 @@ impl Waiters {
         put
     }
 
-    /// Removes a requester that has been served or has stopped waiting, so that the next waiter gets its turn.
-    pub fn withdraw(&self, node: NodeId, token: u64) {
-        self.queues.lock().give_up(self, node, token);
-    }
-
     /// Updates a requester's notification state. Returns whether to notify it now, and whether an element is reserved
     /// for it. `is_behind` is `true` if older waiters are ahead of it.
     fn record_notification(&self, node: NodeId, token: u64, is_behind: bool, now: Duration) -> (bool, bool) {
@@ -207,73 +204,6 @@ impl Waiters {
                 registration.is_late = late.is_some();
                 (true, late.is_none())
             }
-        }
-    }
-
-    /// Handles a notification from node `at` that it is a local waiter's turn. If the waiter no longer exists, that
-    /// node is informed.
-    pub fn has_turn(&self, token: u64, at: NodeId) {
-        let mut queues = self.queues.lock();
-        match queues.own.get(&token) {
-            Some(waiter) => waiter.retry(),
-            None => queues.is_gone(at, token),
-        }
-    }
-
-    /// Retries all waiters registered on node `at`, because a notification from that node was lost.
-    pub fn may_have_turns(&self, at: NodeId) {
-        let queues = self.queues.lock();
-        for waiter in queues.own.values() {
-            let is_registered = waiter.known_at.lock().contains(&at);
-            if is_registered {
-                waiter.retry();
-            }
-        }
-    }
-
-    /// Removes and returns the tokens of the departed waiters that `node` must be notified of.
-    pub fn take_gone(&self, node: NodeId) -> Vec<u64> {
-        self.queues.lock().gone.remove(&node).unwrap_or_default()
-    }
-
-    /// Returns the encoded tokens of the local waiters that are registered on `node`. Returns `None` if there are none
-    /// or the next listing is not due yet.
-    pub fn listing(&self, node: NodeId, now: Duration) -> Option<Vec<u8>> {
-        if self.own_count.load(Relaxed) == 0 {
-            return None;
-        }
-        let mut queues = self.queues.lock();
-        let listed_at = queues.walk.listed_at.get(&node);
-        if listed_at.is_some_and(|at| now.saturating_sub(*at) < LIST_INTERVAL) {
-            return None;
-        }
-        let there = queues.own.values().filter(|waiter| waiter.known_at.lock().contains(&node));
-        let tokens: Vec<u8> = there.flat_map(|waiter| waiter.token.to_le_bytes()).collect();
-        queues.walk.listed_at.insert(node, now);
-        (!tokens.is_empty()).then_some(tokens)
-    }
-
-    /// Refreshes the registrations of the waiters that another node lists as still blocked ([`Waiters::listing`]).
-    /// Returns the encoded tokens of those that are not registered here.
-    pub fn receive_listing(&self, node: NodeId, incarnation: Incarnation, tokens: &[u8], now: Duration) -> Vec<u8> {
-        let mut queues = self.queues.lock();
-        let mut missing = Vec::new();
-        for token in tokens_of(tokens) {
-            match queues.requesters.get_mut(&(node, token)).filter(|known| known.incarnation == incarnation) {
-                Some(registration) => registration.seen_at = now,
-                None => missing.extend(token.to_le_bytes()),
-            }
-        }
-        missing
-    }
-
-    /// Handles node `at`'s reply to this node's periodic list of waiters, by retrying the waiters that `at` does not
-    /// have registered.
-    pub fn receive_missing(&self, at: NodeId, tokens: &[u8]) {
-        let queues = self.queues.lock();
-        for waiter in tokens_of(tokens).filter_map(|token| queues.own.get(&token)) {
-            waiter.known_at.lock().remove(&at);
-            waiter.retry();
         }
     }
 
@@ -315,6 +245,73 @@ impl Waiters {
 
 fn tokens_of(bytes: &[u8]) -> impl Iterator<Item = u64> {
     bytes.as_chunks::<8>().0.iter().map(|bytes| u64::from_le_bytes(*bytes))
+}
+
+impl BlockedClients for Waiters {
+    fn set_wake(&self, wake: Wake) {
+        let _ = self.interests_wake.set(wake);
+    }
+
+    fn withdraw(&self, node: NodeId, token: u64) {
+        self.queues.lock().give_up(self, node, token);
+    }
+
+    fn has_turn(&self, token: u64, at: NodeId) {
+        let mut queues = self.queues.lock();
+        match queues.own.get(&token) {
+            Some(waiter) => waiter.retry(),
+            None => queues.is_gone(at, token),
+        }
+    }
+
+    fn may_have_turns(&self, at: NodeId) {
+        let queues = self.queues.lock();
+        for waiter in queues.own.values() {
+            let is_registered = waiter.known_at.lock().contains(&at);
+            if is_registered {
+                waiter.retry();
+            }
+        }
+    }
+
+    fn take_gone(&self, node: NodeId) -> Vec<u64> {
+        self.queues.lock().gone.remove(&node).unwrap_or_default()
+    }
+
+    fn listing(&self, node: NodeId, now: Duration) -> Option<Vec<u8>> {
+        if self.own_count.load(Relaxed) == 0 {
+            return None;
+        }
+        let mut queues = self.queues.lock();
+        let listed_at = queues.walk.listed_at.get(&node);
+        if listed_at.is_some_and(|at| now.saturating_sub(*at) < LIST_INTERVAL) {
+            return None;
+        }
+        let there = queues.own.values().filter(|waiter| waiter.known_at.lock().contains(&node));
+        let tokens: Vec<u8> = there.flat_map(|waiter| waiter.token.to_le_bytes()).collect();
+        queues.walk.listed_at.insert(node, now);
+        (!tokens.is_empty()).then_some(tokens)
+    }
+
+    fn receive_listing(&self, node: NodeId, incarnation: Incarnation, tokens: &[u8], now: Duration) -> Vec<u8> {
+        let mut queues = self.queues.lock();
+        let mut missing = Vec::new();
+        for token in tokens_of(tokens) {
+            match queues.requesters.get_mut(&(node, token)).filter(|known| known.incarnation == incarnation) {
+                Some(registration) => registration.seen_at = now,
+                None => missing.extend(token.to_le_bytes()),
+            }
+        }
+        missing
+    }
+
+    fn receive_missing(&self, at: NodeId, tokens: &[u8]) {
+        let queues = self.queues.lock();
+        for waiter in tokens_of(tokens).filter_map(|token| queues.own.get(&token)) {
+            waiter.known_at.lock().remove(&at);
+            waiter.retry();
+        }
+    }
 }
 
 impl Node {

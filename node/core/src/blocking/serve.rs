@@ -5,19 +5,20 @@
 //! turn, so chains of blocked moves complete. The process terminates because each step removes a waiter.
 
 use super::{Arrival, QueuePlace, Waiter, WaiterRef, Waiters};
-use crate::command::Command;
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, RunMode};
 use crate::node::Node;
-use crate::replication::reply_buffer::Checkpoint;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::view::View;
-use crate::{command, route, transaction};
+use crate::{route, transaction};
+use dcache_commands as command;
+use dcache_commands::Command;
 use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::slot_of;
+use dcache_replication::reply_buffer::Checkpoint;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::view::View;
 use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;

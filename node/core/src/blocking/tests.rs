@@ -1,8 +1,8 @@
 //! Single-node tests of blocking commands: ordering, value types, transactions, chained moves and the ways that a wait
 //! ends.
 
-use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster};
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -5,28 +5,28 @@
 
 use super::blocking;
 use super::serve::{Served, dispatch, with_forwarded};
-use crate::command::{self, Command, Gateway, keys_of};
-use crate::commit::message::Message;
-use crate::intent::Denial;
 use crate::isolation::Admission;
 use crate::job::{EncodedRequest, Job, JobState, Kind};
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round;
 use crate::round::tasks::RoundContext;
 use crate::script::PEER_WAITS;
 use crate::transaction::{self, Footprint};
 use crate::{memcached, route};
+use dcache_commands::{self as command, Command, Routing, keys_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_replication::commit::message::Message;
+use dcache_replication::commit_wait::CommitWait;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::locks::Denial;
 use std::sync::Arc;
 
 /// The way in which a forwarded request runs.
 enum Way<'a> {
-    /// The request needs no intents, or is about to be refused.
+    /// The request needs no locks, or is about to be refused.
     Now,
     Admitted(Admission<'a>),
     Job(&'static Command),
@@ -79,7 +79,7 @@ pub(super) fn admit_and_serve(
     served.unwrap_or(Served::Now(DataStatus::Replied))
 }
 
-/// Decides how a forwarded request runs, and takes its intents if it runs on this worker.
+/// Decides how a forwarded request runs, and takes its locks if it runs on this worker.
 fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Args<'_>) -> Way<'a> {
     let RoundContext { node, view, thread, .. } = *cx;
     let database = header.context.database;
@@ -95,7 +95,7 @@ fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Arg
             return blocking::move_job(node, view, header, requester, command, args).map_or(Way::Now, Way::Move);
         }
         Some(PeerCommand::Watch) if args.len() >= 2 => {
-            return Way::Admitted(node.admit_with(thread, &[node.intent_on(view, database, &args[1], true)]));
+            return Way::Admitted(node.admit_with(thread, &[node.lock_on(view, database, &args[1], true)]));
         }
         Some(PeerCommand::Memcached) if args.len() >= 3 => {
             return admit(memcached::row_of(&args[2], args.iter().skip(3)), args);
@@ -106,8 +106,8 @@ fn way_of<'a>(cx: &RoundContext<'a>, header: DataHeader, is_own: bool, args: Arg
     let Some(command) = command else { return Way::Now };
 
     let slots = || keys_of(command, args).map(|key| view.slot_in(database, key));
-    let is_script = command.gateway == Gateway::Script;
-    if is_script || matches!(command.gateway, Gateway::Split(_) | Gateway::SameSlot) {
+    let is_script = command.routing == Routing::Script;
+    if is_script || matches!(command.routing, Routing::Split(_) | Routing::SameSlot) {
         if !route::is_all_mine(view, command, args, database) {
             return job_or_refusal(command, is_own, slots().any(|slot| view.is_mine(slot)));
         }
@@ -129,7 +129,7 @@ fn way_of_transaction<'a>(cx: &RoundContext<'a>, database: u16, is_own: bool, ar
     let footprint = Footprint::of(node, view, (database, false), watched, requests);
 
     if footprint.is_inline(view) {
-        return Way::Admitted(node.admit_with(thread, &footprint.into_intents()));
+        return Way::Admitted(node.admit_with(thread, &footprint.into_locks()));
     }
     if footprint.ownership(view).all(|is_mine| is_mine) {
         return Way::Job(&transaction::ROW);

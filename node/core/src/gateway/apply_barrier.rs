@@ -10,13 +10,13 @@
 //!
 //! A node that does not recognize the command is not waited for.
 
-use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError};
+use super::{CompletedReply, ForwardError, PendingReply, ReplyPlan};
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_replication::reply_buffer::ReplyBuffer;
 use std::time::Duration;
 
 /// Initial polling delay. It doubles up to `AGAIN_AFTER_MAX`.
@@ -31,21 +31,26 @@ pub(super) struct Spread {
     again_after: Duration,
 }
 
-impl CompletedFanout<'_> {
+impl CompletedReply<'_> {
     /// Starts polling the other nodes, once this node has applied the change. Returns `None` if no other node is up.
-    pub(super) fn spread(&self, reply: Vec<u8>) -> Option<Fanout> {
+    pub(super) fn spread(&self, reply: Vec<u8>) -> Option<PendingReply> {
         let until = self.node.now() + self.node.failure_timeout().apply();
         self.query_all(Spread { reply, until, again_after: AGAIN_AFTER }, Duration::ZERO)
     }
 
-    fn query_all(&self, spread: Spread, delay: Duration) -> Option<Fanout> {
+    fn query_all(&self, spread: Spread, delay: Duration) -> Option<PendingReply> {
         let epoch = self.view.epoch().0.to_string();
         let others = self.view.nodes().iter().filter(|node| node.is_up && node.id != self.view.me);
         let origin = self.retried();
         let sub_requests: Vec<_> =
             others.map(|node| origin.sub_request(node.id, &[PeerCommand::Acts.word(), epoch.as_bytes()])).collect();
-        let plan = FanoutPlan::ApplyBarrier(spread);
-        (!sub_requests.is_empty()).then(|| Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, plan) })
+        let plan = ReplyPlan::ApplyBarrier(spread);
+        (!sub_requests.is_empty()).then(|| PendingReply {
+            sub_requests,
+            barrier: true,
+            delay,
+            ..PendingReply::new(origin, plan)
+        })
     }
 
     pub(super) fn settle_spread(
@@ -53,7 +58,7 @@ impl CompletedFanout<'_> {
         mut spread: Spread,
         replies: &[Result<Vec<u8>, ForwardError>],
         out: &mut ReplyBuffer,
-    ) -> Option<Fanout> {
+    ) -> Option<PendingReply> {
         out.commit_waits.clear();
         let is_late = replies.iter().flatten().any(|reply| reply.starts_with(b":0"));
         if is_late && self.node.now() < spread.until {

@@ -21,19 +21,13 @@ pub(crate) use group_read::{is_probed, probe_of};
 pub(crate) use owner::{end_move, handle_block, move_job, moves_in_round, parts_of};
 
 use super::merge::{malformed, read_length};
-use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
+use super::{ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyOutcome, ReplyPlan};
 use crate::blocking::{Blocked, Requester, WaitEnd, Waited};
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::wire_format::WireFormat;
-use crate::command::{Command, Find, Gateway, key_indexes};
 use crate::job::{Job, JobState};
-use crate::monitoring::stages::Stages;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
-use crate::sub_request::SubRequest;
 use crate::transaction::{with_args, with_call, with_request};
-use crate::view::{Owner, View};
+use dcache_commands::{Command, Find, Routing, key_indexes};
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
@@ -41,6 +35,12 @@ use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::wire_format::WireFormat;
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::sub_request::SubRequest;
+use dcache_state::view::{Owner, View};
 use owner::try_or_wait;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -97,7 +97,7 @@ struct WaitingFragment {
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "a box would cost every forwarded request an allocation")]
 pub(crate) enum NextAttempt {
-    Forward(Fanout),
+    Forward(PendingReply),
     Wait(Blocked),
     Done,
 }
@@ -132,7 +132,7 @@ pub(crate) fn pop_from_each_owner(
     origin: Origin,
     args: Args<'_>,
     out: &mut ReplyBuffer,
-) -> Result<Option<Fanout>, WireError> {
+) -> Result<Option<PendingReply>, WireError> {
     let name: &[u8] = if origin.command.name == "lmpop" { b"BLMPOP" } else { b"BZMPOP" };
     let argv: Vec<&[u8]> = [name, b"0"].into_iter().chain(args.iter().skip(1)).collect();
     let mut request = Vec::new();
@@ -141,7 +141,7 @@ pub(crate) fn pop_from_each_owner(
     let begun =
         with_request(&request, |command, args| begin(node, view, Origin { command, ..origin }, None, args, out));
     match begun.unwrap_or(Err(WireError::Syntax))? {
-        NextAttempt::Forward(fanout) => Ok(Some(fanout)),
+        NextAttempt::Forward(pending_reply) => Ok(Some(pending_reply)),
         NextAttempt::Wait(_) | NextAttempt::Done => Ok(None),
     }
 }
@@ -171,7 +171,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
 
     let trying = BlockingAttempt { mode, fragments, ..BlockingAttempt::new(Some(blocked), request.to_vec()) };
     match trying.resume(node, &view, origin, &mut out) {
-        Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
+        Ok(NextAttempt::Forward(pending_reply)) => Waited::Forward(pending_reply),
         Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
         Ok(NextAttempt::Done) => finished(node, origin, out),
         Err(error) => {
@@ -184,11 +184,11 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
 
 fn finished(node: &Node, origin: Origin, mut out: ReplyBuffer) -> Waited {
     match super::done(node, origin, WireFormat::Resp, Stages::default(), 0, &mut out, None) {
-        FanoutOutcome::Done(commit_waits, held) => {
+        ReplyOutcome::Done(commit_waits, held) => {
             node.on_requests_completed(held);
             Waited::Done(ReplyBuffer { commit_waits, ..out })
         }
-        FanoutOutcome::Again(_) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => Waited::Done(out),
+        ReplyOutcome::Again(_) | ReplyOutcome::Wait(_) | ReplyOutcome::HangUp => Waited::Done(out),
     }
 }
 
@@ -239,7 +239,7 @@ fn fragments_of(
 ) -> Result<VecDeque<WaitingFragment>, WireError> {
     let mut groups: Vec<(Option<NodeId>, Vec<usize>)> = Vec::new();
     // A move goes to the owner of its source.
-    for index in key_indexes(command, args).take(if command.gateway == Gateway::SameSlot { 1 } else { usize::MAX }) {
+    for index in key_indexes(command, args).take(if command.routing == Routing::SameSlot { 1 } else { usize::MAX }) {
         let owner = match view.owner(view.slot_in(database, args.get(index).unwrap_or_default())) {
             Owner::Me => None,
             Owner::Other(owner) => Some(owner.id),
@@ -387,8 +387,8 @@ impl BlockingAttempt {
                     .then(|| move_job(node, view, origin.header(), requester, command, args))?
             };
             if let Some(job) = with_request(&fragment.request, job).flatten() {
-                let plan = FanoutPlan::Blocking(Box::new(BlockingAttempt { job: Some(job), ..self }));
-                return Ok(NextAttempt::Forward(Fanout::new(origin, plan).with_barrier(Duration::ZERO)));
+                let plan = ReplyPlan::Blocking(Box::new(BlockingAttempt { job: Some(job), ..self }));
+                return Ok(NextAttempt::Forward(PendingReply::new(origin, plan).with_barrier(Duration::ZERO)));
             }
 
             let start = out.len();
@@ -426,12 +426,12 @@ impl BlockingAttempt {
     }
 
     /// Returns the fan-out that sends the current fragment to its owner. It takes the commit waits of `out`.
-    fn forward(self, origin: Origin, sub_request: SubRequest, out: &mut ReplyBuffer) -> Fanout {
-        let plan = FanoutPlan::Blocking(Box::new(self));
+    fn forward(self, origin: Origin, sub_request: SubRequest, out: &mut ReplyBuffer) -> PendingReply {
+        let plan = ReplyPlan::Blocking(Box::new(self));
         let commit_waits = std::mem::take(&mut out.commit_waits);
 
-        Fanout { sub_requests: vec![sub_request], barrier: true, commit_waits, ..Fanout::new(origin, plan) }
-            .may_take_long(origin.command.gateway == Gateway::SameSlot)
+        PendingReply { sub_requests: vec![sub_request], barrier: true, commit_waits, ..PendingReply::new(origin, plan) }
+            .may_take_long(origin.command.routing == Routing::SameSlot)
     }
 
     fn requester(&self, node: &Node) -> Requester {
@@ -506,8 +506,12 @@ impl BlockingAttempt {
                 }
                 // An empty fan-out acts as a timer: the request is planned again when it completes.
                 let trying = BlockingAttempt { mode: self.mode, ..BlockingAttempt::new(blocked, self.request) };
-                let plan = FanoutPlan::Blocking(Box::new(trying));
-                Ok(NextAttempt::Forward(Fanout { barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(origin, plan) }))
+                let plan = ReplyPlan::Blocking(Box::new(trying));
+                Ok(NextAttempt::Forward(PendingReply {
+                    barrier: true,
+                    delay: RETRY_INTERVAL,
+                    ..PendingReply::new(origin, plan)
+                }))
             }
         }
     }
@@ -546,7 +550,7 @@ impl BlockingAttempt {
         match reply {
             // Another client took the element of a move, so ask its owner again.
             Some(Ok(reply))
-                if origin.command.gateway == Gateway::SameSlot
+                if origin.command.routing == Routing::SameSlot
                     && self.blocked.is_some()
                     && super::merge::is_null(&reply) => {}
             // The retry delay has elapsed, so plan the request again.

@@ -1,15 +1,15 @@
 //! Requests that run locally and are broadcast to other nodes before the reply is sent, such as `PUBSUB`, `INFO` and
 //! `CLIENT LIST`.
 
-use super::{Fanout, FanoutPlan, ForwardError, Origin};
+use super::{ForwardError, Origin, PendingReply, ReplyPlan};
 use crate::handlers::info::joined;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::sub_request::{Broadcast, ReplyPolicy};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, parse_value};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::sub_request::{Broadcast, ReplyPolicy};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -20,22 +20,22 @@ pub(crate) struct BroadcastReply {
     policy: ReplyPolicy,
 }
 
-impl Fanout {
+impl PendingReply {
     /// Creates a fan-out that only delays `reply`, which depends on `commit_waits`, by `delay`.
-    pub(crate) fn late(origin: Origin, reply: ReplyBuffer, delay: Duration) -> Fanout {
+    pub(crate) fn late(origin: Origin, reply: ReplyBuffer, delay: Duration) -> PendingReply {
         let ReplyBuffer { bytes: reply, commit_waits } = reply;
-        let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: ReplyPolicy::Awaited });
-        Fanout { barrier: true, delay, commit_waits, ..Fanout::new(origin, plan) }
+        let plan = ReplyPlan::Broadcast(BroadcastReply { reply, policy: ReplyPolicy::Awaited });
+        PendingReply { barrier: true, delay, commit_waits, ..PendingReply::new(origin, plan) }
     }
 
-    pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> Fanout {
+    pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> PendingReply {
         // Some statistics depend on the client's selected database.
         let database = if broadcast.policy == ReplyPolicy::Stats { origin.context.database } else { 0 };
         let context = RequestContext::default().with_database(database);
         let sub_request = |(to, request)| super::SubRequest::new(to, context, request);
         let sub_requests = broadcast.requests.into_iter().map(sub_request);
-        let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: broadcast.policy });
-        Fanout { sub_requests: sub_requests.collect(), barrier: true, ..Fanout::new(origin, plan) }
+        let plan = ReplyPlan::Broadcast(BroadcastReply { reply, policy: broadcast.policy });
+        PendingReply { sub_requests: sub_requests.collect(), barrier: true, ..PendingReply::new(origin, plan) }
     }
 }
 

@@ -13,10 +13,10 @@
 //! SET k 1 ─► refused: no lease      GET k (follows) ─► refused      SET k 1 ─► OK      GET k ─► 1
 //! ```
 
-use super::{Fanout, FanoutPlan, scripts};
-use crate::clients::order::{OrderedTarget, RequestOrder};
+use super::{PendingReply, ReplyPlan, scripts};
 use crate::node::Node;
 use dcache_protocol::peer::DataStatus;
+use dcache_state::clients::order::{OrderedTarget, RequestOrder};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,24 +79,24 @@ impl RefusedChannels {
     }
 }
 
-impl Fanout {
+impl PendingReply {
     /// Registers this fan-out in `order`, so that the client's later requests can check for conflicts with it.
-    pub(crate) fn followed(mut self: Box<Self>, order: &Option<Arc<RequestOrder>>) -> Box<Fanout> {
+    pub(crate) fn followed(mut self: Box<Self>, order: &Option<Arc<RequestOrder>>) -> Box<PendingReply> {
         let only_node = match &self.sub_requests[..] {
             [sub_request] => OrderedTarget::Node(sub_request.to),
             _ => OrderedTarget::Several,
         };
         let place = match &self.plan {
-            FanoutPlan::Broadcast(_) => return self,
+            ReplyPlan::Broadcast(_) => return self,
             // A later script could publish from another node.
-            FanoutPlan::Receipt(_) => OrderedTarget::Subscribers,
-            FanoutPlan::Invalidate(_) => OrderedTarget::AllNodes,
-            FanoutPlan::Script(running) => match running.job.slots[..] {
+            ReplyPlan::Receipt(_) => OrderedTarget::Subscribers,
+            ReplyPlan::Invalidate(_) => OrderedTarget::AllNodes,
+            ReplyPlan::Script(running) => match running.job.slots[..] {
                 [slot] => OrderedTarget::Slot(slot),
                 _ => OrderedTarget::Several,
             },
-            FanoutPlan::Whole => only_node,
-            FanoutPlan::InOrder(_) => OrderedTarget::KeyOwners(self.origin.epoch),
+            ReplyPlan::Whole => only_node,
+            ReplyPlan::InOrder(_) => OrderedTarget::KeyOwners(self.origin.epoch),
             _ => OrderedTarget::Several,
         };
 
@@ -104,10 +104,10 @@ impl Fanout {
             order.as_ref().map(|order| order.begin(place, self.origin.command.is_read(), self.origin.only_key));
         let behind = underway.as_ref().and_then(|underway| underway.behind);
         let is_follower = match &self.plan {
-            FanoutPlan::Whole | FanoutPlan::Blocking(_) => {
+            ReplyPlan::Whole | ReplyPlan::Blocking(_) => {
                 only_node != OrderedTarget::Several && behind == Some(only_node)
             }
-            FanoutPlan::InOrder(_) => behind.is_some(),
+            ReplyPlan::InOrder(_) => behind.is_some(),
             _ => false,
         };
 
@@ -128,7 +128,7 @@ impl Fanout {
     /// Returns `true` if the sub-request at `index` must not run if an earlier request on its channel was refused.
     pub fn follows(&self, index: usize) -> bool {
         // A memcached retrieval can send several sub-requests to one node.
-        self.is_follower || (index > 0 && matches!(self.plan, FanoutPlan::InOrder(_)))
+        self.is_follower || (index > 0 && matches!(self.plan, ReplyPlan::InOrder(_)))
     }
 
     /// Makes the client's later requests wait for this fan-out. Call it as soon as a sub-request fails, because a later

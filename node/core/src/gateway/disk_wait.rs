@@ -1,6 +1,6 @@
 //! Delays the reply to a command such as `SAVE` until the disk has done its work. The client's later requests wait too.
 
-use super::{Fanout, FanoutPlan, Origin};
+use super::{Origin, PendingReply, ReplyPlan};
 use crate::handlers::saves::DiskWait;
 use crate::node::Node;
 use dcache_protocol::error::WireError;
@@ -18,24 +18,29 @@ pub(super) struct AwaitedDisk {
     delay: Duration,
 }
 
-impl Fanout {
+impl PendingReply {
     /// Creates a fan-out that polls `wait` until it has a reply.
-    pub(crate) fn awaiting_disk(origin: Origin, wait: DiskWait) -> Fanout {
-        AwaitedDisk { wait, delay: POLL_INTERVAL }.into_fanout(origin)
+    pub(crate) fn awaiting_disk(origin: Origin, wait: DiskWait) -> PendingReply {
+        AwaitedDisk { wait, delay: POLL_INTERVAL }.into_pending_reply(origin)
     }
 }
 
 impl AwaitedDisk {
-    fn into_fanout(self, origin: Origin) -> Fanout {
-        Fanout { barrier: true, delay: self.delay, ..Fanout::new(origin, FanoutPlan::Disk(Box::new(self))) }
+    fn into_pending_reply(self, origin: Origin) -> PendingReply {
+        PendingReply { barrier: true, delay: self.delay, ..PendingReply::new(origin, ReplyPlan::Disk(Box::new(self))) }
     }
 
     /// Writes the reply, or returns the fan-out for the next poll.
-    pub(super) fn settle(self, node: &Node, origin: Origin, out: &mut Vec<u8>) -> Result<Option<Fanout>, WireError> {
+    pub(super) fn settle(
+        self,
+        node: &Node,
+        origin: Origin,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<PendingReply>, WireError> {
         let client = origin.client(node);
         if !self.wait.poll(node, client.as_deref(), &mut Reply::new(out, origin.context.version))? {
             let delay = (self.delay * 2).min(POLL_INTERVAL_MAX);
-            return Ok(Some(AwaitedDisk { delay, ..self }.into_fanout(origin)));
+            return Ok(Some(AwaitedDisk { delay, ..self }.into_pending_reply(origin)));
         }
 
         if let DiskWait::Stopping(_) = self.wait

@@ -4,15 +4,15 @@
 //! know yet that it has gained slots. The gateway therefore sends the epoch that it planned with. A node on an earlier
 //! epoch, or one whose slots have changed since, runs nothing, and the request is retried on all nodes.
 
-use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, merge, own_request, scan};
-use crate::command::Gather;
+use super::{CompletedReply, ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan, merge, own_request, scan};
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::view::{View, ViewNode};
+use dcache_commands::Gather;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::value::encode_request;
+use dcache_replication::commit_wait::CommitWait;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::view::{View, ViewNode};
 use std::time::Duration;
 
 /// Time limit for retrying on all nodes because the epoch changed during the request. A node of release 0.2.0 also
@@ -38,7 +38,7 @@ pub(crate) fn everywhere(
     gather: Gather,
     args: Args<'_>,
     out: &mut Vec<u8>,
-) -> Result<Option<Fanout>, WireError> {
+) -> Result<Option<PendingReply>, WireError> {
     if gather == Gather::Cursor {
         return scan::scan(node, view, origin, args, out);
     }
@@ -47,9 +47,14 @@ pub(crate) fn everywhere(
 
 /// Plans memcached's `flush_all`, which replies `OK`. The fan-out is a barrier, so that later writes cannot overtake
 /// the flush.
-pub(crate) fn flush(node: &Node, view: &View, origin: Origin, out: &mut Vec<u8>) -> Result<Option<Fanout>, WireError> {
-    let fanout = begin(node, view, origin, Gather::Ok, &[b"FLUSHDB"], out)?;
-    Ok(fanout.map(|fanout| Fanout { barrier: true, ..fanout }))
+pub(crate) fn flush(
+    node: &Node,
+    view: &View,
+    origin: Origin,
+    out: &mut Vec<u8>,
+) -> Result<Option<PendingReply>, WireError> {
+    let pending_reply = begin(node, view, origin, Gather::Ok, &[b"FLUSHDB"], out)?;
+    Ok(pending_reply.map(|pending_reply| PendingReply { barrier: true, ..pending_reply }))
 }
 
 fn begin(
@@ -59,16 +64,16 @@ fn begin(
     gather: Gather,
     args: &[&[u8]],
     out: &mut Vec<u8>,
-) -> Result<Option<Fanout>, WireError> {
+) -> Result<Option<PendingReply>, WireError> {
     let mut request = Vec::new();
     encode_request(args, &mut request);
     let run_here =
         |args: &[&[u8]], commit_waits: &mut Vec<CommitWait>| origin.run_here(node, view, args, commit_waits).map(Some);
-    let fanout = plan(view, origin, gather, request, run_here)?;
-    if fanout.sub_requests.is_empty() && fanout.commit_waits.is_empty() {
-        return ReplyBuffer::with_parts(out, &mut Vec::new(), |out| fanout.settle(node, Vec::new(), out));
+    let pending_reply = plan(view, origin, gather, request, run_here)?;
+    if pending_reply.sub_requests.is_empty() && pending_reply.commit_waits.is_empty() {
+        return ReplyBuffer::with_parts(out, &mut Vec::new(), |out| pending_reply.settle(node, Vec::new(), out));
     }
-    Ok(Some(fanout))
+    Ok(Some(pending_reply))
 }
 
 /// Builds the fan-out. `run_here` runs the local part, and returns `None` if this node cannot serve it yet.
@@ -78,7 +83,7 @@ fn plan(
     gather: Gather,
     request: Vec<u8>,
     run_here: impl FnOnce(&[&[u8]], &mut Vec<CommitWait>) -> Result<Option<Vec<u8>>, WireError>,
-) -> Result<Fanout, WireError> {
+) -> Result<PendingReply, WireError> {
     let owners = view.owners_by_tag();
     let is_of_slots = is_of_slots(&origin, gather);
     let lacking = owners.iter().find(|owner| !view.is_reachable(owner) || (is_of_slots && owner.is_waited_for));
@@ -114,8 +119,8 @@ fn plan(
         }
     }
 
-    let plan = FanoutPlan::Everywhere(Box::new(Everywhere { gather, request, here, unreached }));
-    Ok(Fanout { sub_requests, commit_waits, ..Fanout::new(origin, plan) })
+    let plan = ReplyPlan::Everywhere(Box::new(Everywhere { gather, request, here, unreached }));
+    Ok(PendingReply { sub_requests, commit_waits, ..PendingReply::new(origin, plan) })
 }
 
 /// Returns whether the replies must cover every slot exactly once.
@@ -127,13 +132,13 @@ fn is_of_slots(origin: &Origin, gather: Gather) -> bool {
     }
 }
 
-impl CompletedFanout<'_> {
+impl CompletedReply<'_> {
     pub(super) fn settle_everywhere(
         &self,
         all: Everywhere,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let is_of_slots = is_of_slots(&self.origin, all.gather);
         let elapsed = self.node.now().saturating_sub(self.origin.started);
         let is_old = is_of_slots && self.origin.epoch != self.view.epoch() && elapsed < STABLE_EPOCH_TIMEOUT;
@@ -175,7 +180,7 @@ impl CompletedFanout<'_> {
         self.has_time() && (error == ForwardError::NotOwner || (is_lost && may_fail_over))
     }
 
-    fn retry_all(&self, all: Everywhere, out: &mut ReplyBuffer) -> Result<Option<Fanout>, WireError> {
+    fn retry_all(&self, all: Everywhere, out: &mut ReplyBuffer) -> Result<Option<PendingReply>, WireError> {
         out.commit_waits.clear();
         let origin = self.retried();
         let run_here = |argv: &[&[u8]], commit_waits: &mut Vec<CommitWait>| {

@@ -2,12 +2,12 @@
 
 use super::serve;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::sub_request::flush_request;
 use dcache_protocol::peer::{DataHeader, DataStatus};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::sub_request::flush_request;
 
 impl Node {
-    /// Runs a delayed `flush_all` if one is due. If a request holds intents, the flush is left for the next call.
+    /// Runs a delayed `flush_all` if one is due. If a request holds locks, the flush is left for the next call.
     pub(crate) fn flush_when_due(&self, worker: usize) {
         if !self.delayed_flush.is_due(self.now()) {
             return;

@@ -1,16 +1,16 @@
 //! Fan-out for memcached commands: concatenates the per-key replies in key order and appends the final line.
 
 use super::serve::dispatch;
-use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
+use super::{CompletedReply, ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan, own_request};
 use crate::memcached;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
-use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::NOTES_DATABASE;
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::view::{Owner, View};
 
 /// Maximum number of a request's keys that are prefetched.
 const PREFETCHED_MAX: usize = 128;
@@ -29,7 +29,7 @@ enum OrderedReply {
     OfSubRequest(usize),
 }
 
-impl Fanout {
+impl PendingReply {
     /// Issues one request per key, running the local ones immediately. `frame` is the argument template, whose second
     /// element is replaced by each key. Returns `None` if the complete response is already in `out`.
     pub(crate) fn in_order<'a>(
@@ -40,7 +40,7 @@ impl Fanout {
         mut frame: Vec<&'a [u8]>,
         tail: &'static str,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         // Check every key first, so that nothing runs if any slot is unavailable.
         let mut leading = 0;
         for (index, key) in keys.iter().enumerate() {
@@ -65,7 +65,7 @@ impl Fanout {
             return Ok(None);
         }
 
-        let mut fanout = Fanout { commit_waits, ..Fanout::new(origin, FanoutPlan::Whole) };
+        let mut pending_reply = PendingReply { commit_waits, ..PendingReply::new(origin, ReplyPlan::Whole) };
         let mut fragments = Vec::new();
         let mut local_bytes = out.len();
         if served > 0 {
@@ -78,7 +78,7 @@ impl Fanout {
             }
 
             frame[1] = key;
-            let fragment = fanout.place(node, view, &frame)?;
+            let fragment = pending_reply.place(node, view, &frame)?;
             local_bytes += fragment.bytes().len();
 
             // Coalesce adjacent local replies, because a client may request a million keys.
@@ -87,14 +87,14 @@ impl Fanout {
                 (fragment, _) => fragments.push(fragment),
             }
         }
-        if fanout.sub_requests.is_empty() && fanout.commit_waits.is_empty() {
+        if pending_reply.sub_requests.is_empty() && pending_reply.commit_waits.is_empty() {
             for fragment in &fragments {
                 out.extend_from_slice(fragment.bytes());
             }
             out.extend_from_slice(tail.as_bytes());
             return Ok(None);
         }
-        Ok(Some(Fanout { plan: FanoutPlan::InOrder(InOrder { fragments, tail }), ..fanout }))
+        Ok(Some(PendingReply { plan: ReplyPlan::InOrder(InOrder { fragments, tail }), ..pending_reply }))
     }
 
     fn place(&mut self, node: &Node, view: &View, request: &[&[u8]]) -> Result<OrderedReply, WireError> {
@@ -200,21 +200,21 @@ impl OrderedReply {
     }
 }
 
-impl CompletedFanout<'_> {
+impl CompletedReply<'_> {
     /// Assembles the response or plans a retry. A forwarding failure replaces the whole response with one error line.
     pub(super) fn settle_in_order(
         &self,
         responses: InOrder,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut ReplyBuffer,
-    ) -> Option<Fanout> {
+    ) -> Option<PendingReply> {
         let InOrder { fragments, tail } = responses;
         let held = std::mem::take(&mut out.commit_waits);
-        let mut again = Fanout {
+        let mut again = PendingReply {
             barrier: true,
             delay: RETRY_INTERVAL,
             commit_waits: held,
-            ..Fanout::new(self.retried(), FanoutPlan::Whole)
+            ..PendingReply::new(self.retried(), ReplyPlan::Whole)
         };
         let may_wait = self.has_time() || self.is_follower;
 
@@ -273,6 +273,6 @@ impl CompletedFanout<'_> {
             return None;
         }
 
-        Some(Fanout { plan: FanoutPlan::InOrder(InOrder { fragments: responses, tail }), ..again })
+        Some(PendingReply { plan: ReplyPlan::InOrder(InOrder { fragments: responses, tail }), ..again })
     }
 }

@@ -6,21 +6,14 @@
 //!      └──────────────┴── the membership or a key's primary has changed
 //! ```
 //!
-//! A round sends the invalidation records to every live node until all have confirmed them. [`crate::invalidation`]
+//! A round sends the invalidation records to every live node until all have confirmed them. [`dcache_replication::invalidation`]
 //! explains why the steps are needed.
 
 mod keys;
 
-use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin};
+use super::{CompletedReply, ForwardError, Origin, PendingReply, ReplyPlan};
 use crate::handlers::invalidate::Invalidates;
-use crate::invalidation::{UNSAVED, members_of, to_args};
 use crate::node::Node;
-use crate::replication::commit_wait::{CommitState, CommitWait};
-use crate::replication::disk_writes::{NOT_ON_DISK, Until};
-use crate::replication::invalidated::DeletionWait;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::sub_request::SubRequest;
-use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::{InvalidationTarget, LOGICAL_TIME_END};
 use dcache_protocol::NodeId;
@@ -28,6 +21,13 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
+use dcache_replication::commit_wait::{CommitState, CommitWait};
+use dcache_replication::disk_writes::{NOT_ON_DISK, Until};
+use dcache_replication::invalidated::DeletionWait;
+use dcache_replication::invalidation::{UNSAVED, members_of, to_args};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::sub_request::SubRequest;
+use dcache_state::view::View;
 use keys::NamedKeys;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -74,7 +74,7 @@ pub(super) struct InvalidationRounds {
 #[derive(Debug)]
 enum Stage {
     /// The named keys are being deleted by this split request.
-    Deleting(Box<FanoutPlan>),
+    Deleting(Box<ReplyPlan>),
     /// A round must be started. In the last round, every node has reported its clock and only confirms the records.
     Starting {
         is_last: bool,
@@ -86,10 +86,10 @@ enum Stage {
     SendingId,
 }
 
-impl Fanout {
+impl PendingReply {
     /// Returns a timeout for the sub-requests that is shorter than the link's own, if this fan-out needs one.
     pub fn early_timeout(&self) -> Option<Duration> {
-        let FanoutPlan::Invalidate(rounds) = &self.plan else { return None };
+        let ReplyPlan::Invalidate(rounds) = &self.plan else { return None };
         // Only the first attempt times out early, so that a slow node can still answer a retry.
         (rounds.attempts == 1 && matches!(rounds.stage, Stage::Recording { .. })).then_some(DETOUR_AFTER)
     }
@@ -101,7 +101,7 @@ impl Fanout {
         view: &View,
         origin: Origin,
         invalidates: Invalidates,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let is_alone = view.nodes().iter().all(|other| other.id == view.me);
         if is_alone && view.metadata.persists() && node.invalidator().is_invalidation_log_unreadable() {
             let reason = "this node cannot read its persisted files, so it cannot record an invalidation".into();
@@ -114,9 +114,9 @@ impl Fanout {
         match invalidates {
             Invalidates::Recorded { id: Some(id), .. } if node.invalidator().has_done(&id) => Ok(None),
             Invalidates::Recorded { targets, id } => {
-                let fanout = rounds(targets, id, None)?.advance(node, view, origin)?;
+                let pending_reply = rounds(targets, id, None)?.advance(node, view, origin)?;
                 // No barrier, so that pipelined invalidations can run concurrently.
-                Ok(fanout.map(|fanout| Fanout { barrier: false, ..fanout }))
+                Ok(pending_reply.map(|pending_reply| PendingReply { barrier: false, ..pending_reply }))
             }
             Invalidates::Keys(request) => {
                 let (named, targets) = NamedKeys::new(node, view, origin.context.database, &request);
@@ -159,13 +159,13 @@ impl InvalidationRounds {
     }
 
     /// Wraps a fan-out that deletes keys, so that the rounds follow it.
-    fn deleting(mut self, split: Fanout) -> Fanout {
+    fn deleting(mut self, split: PendingReply) -> PendingReply {
         self.stage = Stage::Deleting(Box::new(split.plan));
-        Fanout { plan: FanoutPlan::Invalidate(Box::new(self)), ..split }
+        PendingReply { plan: ReplyPlan::Invalidate(Box::new(self)), ..split }
     }
 
     /// Returns the plan that deletes the named keys, while it is in progress.
-    pub(super) fn deletion(&self) -> Option<&FanoutPlan> {
+    pub(super) fn deletion(&self) -> Option<&ReplyPlan> {
         match &self.stage {
             Stage::Deleting(plan) => Some(plan),
             _ => None,
@@ -174,7 +174,7 @@ impl InvalidationRounds {
 
     /// Runs the steps that need no reply from another node. Returns the next fan-out, or `None` if the invalidation is
     /// complete.
-    fn advance(mut self, node: &Node, view: &View, origin: Origin) -> Result<Option<Fanout>, WireError> {
+    fn advance(mut self, node: &Node, view: &View, origin: Origin) -> Result<Option<PendingReply>, WireError> {
         loop {
             if let Some(split) = self.keys.as_mut().and_then(|keys| keys.delete_again(view, origin)) {
                 return Ok(Some(self.deleting(split)));
@@ -294,7 +294,7 @@ impl InvalidationRounds {
         view: &View,
         origin: Origin,
         sub_requests: Vec<SubRequest>,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let delay = if sub_requests.is_empty() { self.again_after.max(AGAIN_AFTER) } else { self.again_after };
         if node.now() >= self.until && !delay.is_zero() {
             if sub_requests.is_empty() && lacks_lease(node, view) {
@@ -316,11 +316,11 @@ impl InvalidationRounds {
         }
         self.attempts += u32::from(!sub_requests.is_empty());
         self.again_after = (delay * 2).clamp(AGAIN_AFTER, AGAIN_AFTER_MAX);
-        Ok(Some(self.into_fanout(origin, sub_requests, delay)))
+        Ok(Some(self.into_pending_reply(origin, sub_requests, delay)))
     }
 
     /// Completes an invalidation that every live node has confirmed.
-    fn finish(mut self, node: &Node, view: &View, origin: Origin) -> Result<Option<Fanout>, WireError> {
+    fn finish(mut self, node: &Node, view: &View, origin: Origin) -> Result<Option<PendingReply>, WireError> {
         let now = node.now();
         if lacks_lease(node, view) {
             return self.retry(node, view, origin, Vec::new());
@@ -329,7 +329,7 @@ impl InvalidationRounds {
         if !remaining.is_zero() && !self.targets.iter().all(InvalidationTarget::is_tag) {
             // Poll, because the wait ends early if the node returns.
             self.until = now + node.failure_timeout().invalidation();
-            return Ok(Some(self.into_fanout(origin, Vec::new(), remaining.min(AGAIN_AFTER_MAX))));
+            return Ok(Some(self.into_pending_reply(origin, Vec::new(), remaining.min(AGAIN_AFTER_MAX))));
         }
         self.unsaved.extend(node.replication().disk_writes.is_failing().then_some(view.me));
         if !self.unsaved.is_empty() && !node.invalidator().is_saved_by_majority(view, |id| !self.unsaved.contains(&id))
@@ -341,7 +341,7 @@ impl InvalidationRounds {
         self.stage = Stage::SendingId;
         self.confirmed.clear();
         let sub_requests = self.sub_requests(view, origin);
-        Ok((!sub_requests.is_empty()).then(|| self.into_fanout(origin, sub_requests, Duration::ZERO)))
+        Ok((!sub_requests.is_empty()).then(|| self.into_pending_reply(origin, sub_requests, Duration::ZERO)))
     }
 
     /// Returns the outcome that the reply needs from this node's own disk.
@@ -351,8 +351,9 @@ impl InvalidationRounds {
         if is_saved_elsewhere { Until::Attempted } else { Until::Written }
     }
 
-    fn into_fanout(self, origin: Origin, sub_requests: Vec<SubRequest>, delay: Duration) -> Fanout {
-        Fanout { sub_requests, ..Fanout::new(origin, FanoutPlan::Invalidate(Box::new(self))) }.with_barrier(delay)
+    fn into_pending_reply(self, origin: Origin, sub_requests: Vec<SubRequest>, delay: Duration) -> PendingReply {
+        PendingReply { sub_requests, ..PendingReply::new(origin, ReplyPlan::Invalidate(Box::new(self))) }
+            .with_barrier(delay)
     }
 
     /// Processes the replies to the current round.
@@ -397,18 +398,18 @@ impl InvalidationRounds {
     }
 }
 
-impl CompletedFanout<'_> {
+impl CompletedReply<'_> {
     pub(super) fn settle_invalidation(
         &self,
         mut rounds: InvalidationRounds,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let is_complete = matches!(rounds.stage, Stage::SendingId);
         match std::mem::replace(&mut rounds.stage, Stage::Starting { is_last: false }) {
             Stage::SendingId => {}
             Stage::Deleting(plan) => {
-                let FanoutPlan::Split { merge, fragments } = *plan else { return Err(WireError::Syntax) };
+                let ReplyPlan::Split { merge, fragments } = *plan else { return Err(WireError::Syntax) };
                 let start = out.len();
                 if let Some(again) = self.settle_split(merge, fragments, replies, out)? {
                     return Ok(Some(rounds.deleting(again)));
@@ -434,6 +435,7 @@ impl CompletedFanout<'_> {
             let written = self.node.replication().disk_writes.wait(until, start..out.len());
             out.commit_waits.extend(written);
         }
-        Ok(next.map(|fanout| Fanout { commit_waits: std::mem::take(&mut out.commit_waits), ..fanout }))
+        Ok(next
+            .map(|pending_reply| PendingReply { commit_waits: std::mem::take(&mut out.commit_waits), ..pending_reply }))
     }
 }

@@ -3,8 +3,8 @@
 //! If any reply is an error, the first error is returned. Peers are trusted, but their replies may be malformed: an
 //! unexpected reply causes an error, never a panic.
 
-use crate::command::{Gather, Merge};
 use crate::node::Node;
+use dcache_commands::{Gather, Merge};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::skip_value;

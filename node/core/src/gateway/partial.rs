@@ -3,15 +3,15 @@
 //! Most errors promise that the request was not applied. That is untrue once one node has run its part of such a write,
 //! so any later error gets a suffix, whether it comes from this node or from another.
 
-use super::{Fanout, FanoutPlan, ForwardError, Origin};
-use crate::replication::reply_buffer::ReplyBuffer;
+use super::{ForwardError, Origin, PendingReply, ReplyPlan};
+use dcache_replication::reply_buffer::ReplyBuffer;
 
 const SUFFIX: &[u8] = b"; the command may have run on other nodes\r\n";
 
 /// The end of every error that already reports a partial run.
 const REPORTED: &[u8] = b" other nodes";
 
-impl Fanout {
+impl PendingReply {
     /// Records whether a part of this write may have run, given the `replies` to the current attempt.
     pub(super) fn note_partial_run(&mut self, replies: &[Result<Vec<u8>, ForwardError>]) {
         debug_assert!(self.origin.command.is_write(), "a read has no effect to report");
@@ -20,17 +20,17 @@ impl Fanout {
     }
 }
 
-impl FanoutPlan {
+impl ReplyPlan {
     fn may_have_run_in_part(&self, replies: &[Result<Vec<u8>, ForwardError>]) -> bool {
         match self {
             // A retry can run one fragment and then fail on the next, so the replies do not decide this.
-            FanoutPlan::Split { fragments, .. } => fragments.len() > 1,
-            FanoutPlan::InOrder(responses) => responses.is_split(),
-            FanoutPlan::Everywhere(all) => {
+            ReplyPlan::Split { fragments, .. } => fragments.len() > 1,
+            ReplyPlan::InOrder(responses) => responses.is_split(),
+            ReplyPlan::Everywhere(all) => {
                 let mut responses = all.here.iter().chain(replies.iter().flatten());
                 responses.any(|reply| !reply.starts_with(b"-") || reply.starts_with(b"-TIMEOUT "))
             }
-            FanoutPlan::Invalidate(rounds) => rounds.deletion().is_some_and(|plan| plan.may_have_run_in_part(replies)),
+            ReplyPlan::Invalidate(rounds) => rounds.deletion().is_some_and(|plan| plan.may_have_run_in_part(replies)),
             _ => false,
         }
     }

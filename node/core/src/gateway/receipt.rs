@@ -1,16 +1,16 @@
 //! Holds the reply to `PUBLISH`, `SUBSCRIBE` or `CLIENT TRACKING` until other nodes have acknowledged the request.
 //!
-//! The fan-out has no sub-requests, because [`crate::notifications::interests`] does the sending.
+//! The fan-out has no sub-requests, because [`dcache_notifications::interests`] does the sending.
 
 use super::broadcast::integer_of;
-use super::{Fanout, FanoutPlan, Origin};
+use super::{Origin, PendingReply, ReplyPlan};
 use crate::job::{Job, JobState};
 use crate::node::Node;
-use crate::notifications::receipt::{Awaited, Outcome, Purpose};
-use crate::notifications::tracking::NO_TARGET;
-use crate::replication::reply_buffer::ReplyBuffer;
+use dcache_notifications::receipt::{Awaited, Outcome, Purpose};
+use dcache_notifications::tracking::NO_TARGET;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_replication::reply_buffer::ReplyBuffer;
 use std::sync::Arc;
 
 /// A request that waits for its receipt.
@@ -21,9 +21,9 @@ pub(super) struct AwaitedReply {
     purpose: Purpose,
 }
 
-impl Fanout {
+impl PendingReply {
     /// Creates a fan-out that delays the local `reply` until the receipt is complete.
-    pub(crate) fn awaiting(origin: Origin, awaited: Awaited, reply: Vec<u8>) -> Fanout {
+    pub(crate) fn awaiting(origin: Origin, awaited: Awaited, reply: Vec<u8>) -> PendingReply {
         let Awaited { purpose, receipt } = awaited;
         let job = Job::signal(origin.started);
 
@@ -32,7 +32,7 @@ impl Fanout {
 
         // Messages share a queue, which keeps them in order.
         let barrier = !matches!(purpose, Purpose::CountedMessage | Purpose::Message);
-        Fanout { barrier, ..Fanout::new(origin, FanoutPlan::Receipt(AwaitedReply { job, purpose })) }
+        PendingReply { barrier, ..PendingReply::new(origin, ReplyPlan::Receipt(AwaitedReply { job, purpose })) }
     }
 }
 

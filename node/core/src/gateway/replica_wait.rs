@@ -17,15 +17,9 @@
 //! reply    for each partition: term, seq, replicas
 //! ```
 
-use super::{Fanout, FanoutPlan, ForwardError, Origin};
+use super::{ForwardError, Origin, PendingReply, ReplyPlan};
 use crate::handlers::saves::{AofWait, parse_waitaof};
 use crate::node::Node;
-use crate::replication::Reached;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::replication::unlogged;
-use crate::replication::written::{UnconfirmedWrites, WrittenPartitions};
-use crate::sub_request::SubRequest;
-use crate::view::{Owner, View};
 use dcache_keyspace::number;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{PeerCommand, RequestContext};
@@ -33,6 +27,12 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NodeId, PartitionId};
+use dcache_replication::Reached;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_replication::unlogged;
+use dcache_replication::written::{UnconfirmedWrites, WrittenPartitions};
+use dcache_state::sub_request::SubRequest;
+use dcache_state::view::{Owner, View};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub(crate) fn wait(
     origin: Origin,
     written: &mut WrittenPartitions,
     args: Args<'_>,
-) -> Result<Fanout, WireError> {
+) -> Result<PendingReply, WireError> {
     let arg = |index: usize| number::parse_integer(args.get(index).unwrap_or_default());
     let least = arg(1).ok_or(WireError::NotInteger)?;
     let timeout = match arg(2) {
@@ -90,7 +90,7 @@ pub(crate) fn wait(
     };
 
     let awaited = AwaitedReplicas::new(view, written, u64::try_from(least).unwrap_or(0), node.now() + timeout);
-    Ok(awaited.into_fanout(view, origin, Duration::ZERO))
+    Ok(awaited.into_pending_reply(view, origin, Duration::ZERO))
 }
 
 /// Plans `WAITAOF numlocal numreplicas timeout` in a cluster that has a write log.
@@ -100,7 +100,7 @@ pub(crate) fn wait_for_logs(
     origin: Origin,
     written: &mut WrittenPartitions,
     args: Args<'_>,
-) -> Result<Fanout, WireError> {
+) -> Result<PendingReply, WireError> {
     let AofWait { is_local, replicas, timeout } = parse_waitaof(args)?;
     written.unlogged.check(view, origin.client(node).as_deref())?;
 
@@ -108,7 +108,7 @@ pub(crate) fn wait_for_logs(
     let until = node.now() + timeout;
 
     let awaited = AwaitedReplicas { needs_sync: true, ..AwaitedReplicas::new(view, written, replicas, until) };
-    Ok(awaited.into_fanout(view, origin, Duration::ZERO))
+    Ok(awaited.into_pending_reply(view, origin, Duration::ZERO))
 }
 
 fn unpolled(writes: &UnconfirmedWrites) -> BTreeMap<PartitionId, Reached> {
@@ -138,7 +138,7 @@ impl AwaitedReplicas {
     }
 
     /// Builds a fan-out that polls the primaries of the remote partitions.
-    fn into_fanout(mut self, view: &View, origin: Origin, delay: Duration) -> Fanout {
+    fn into_pending_reply(mut self, view: &View, origin: Origin, delay: Duration) -> PendingReply {
         let mut by_owner: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
         for number in self.partitions.keys() {
             if let Owner::Other(owner) = view.owner(number.slots(view.metadata.partitions).first) {
@@ -156,7 +156,12 @@ impl AwaitedReplicas {
             sub_requests.push(origin.sub_request(owner, &args.iter().map(Vec::as_slice).collect::<Vec<_>>()));
             self.queried.push(numbers);
         }
-        Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::WaitForReplicas(self)) }
+        PendingReply {
+            sub_requests,
+            barrier: true,
+            delay,
+            ..PendingReply::new(origin, ReplyPlan::WaitForReplicas(self))
+        }
     }
 
     /// Writes the reply, or returns the fan-out for the next poll.
@@ -167,7 +172,7 @@ impl AwaitedReplicas {
         origin: Origin,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-    ) -> Option<Fanout> {
+    ) -> Option<PendingReply> {
         if self.can_never_confirm(view) {
             self.write_reply(&origin, None, out);
             if let Some(client) = origin.client(node) {
@@ -200,7 +205,7 @@ impl AwaitedReplicas {
             // A node that has not replied may have lost its replicas, so they are counted again.
             return Some(match are_others_synced {
                 true => self.into_sync(origin, syncing, Vec::new(), AGAIN_AFTER),
-                false => self.into_fanout(view, origin, AGAIN_AFTER_MAX),
+                false => self.into_pending_reply(view, origin, AGAIN_AFTER_MAX),
             });
         }
 
@@ -231,7 +236,7 @@ impl AwaitedReplicas {
 
         let delay = self.again_after.min(self.until - now);
         self.again_after = (self.again_after * 2).min(AGAIN_AFTER_MAX);
-        Some(self.into_fanout(view, origin, delay))
+        Some(self.into_pending_reply(view, origin, delay))
     }
 
     fn can_never_confirm(&self, view: &View) -> bool {
@@ -240,7 +245,7 @@ impl AwaitedReplicas {
     }
 
     /// Builds a fan-out that has every node sync its write log.
-    fn begin_sync(self, node: &Node, view: &View, origin: Origin, replicas: u64) -> Fanout {
+    fn begin_sync(self, node: &Node, view: &View, origin: Origin, replicas: u64) -> PendingReply {
         let log = &node.replication().write_log;
         let offset = log.end();
         log.request_sync(offset);
@@ -252,9 +257,20 @@ impl AwaitedReplicas {
         self.into_sync(origin, Syncing { replicas, offset }, sub_requests, Duration::ZERO)
     }
 
-    fn into_sync(mut self, origin: Origin, syncing: Syncing, sub_requests: Vec<SubRequest>, delay: Duration) -> Fanout {
+    fn into_sync(
+        mut self,
+        origin: Origin,
+        syncing: Syncing,
+        sub_requests: Vec<SubRequest>,
+        delay: Duration,
+    ) -> PendingReply {
         self.syncing = Some(syncing);
-        Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, FanoutPlan::WaitForReplicas(self)) }
+        PendingReply {
+            sub_requests,
+            barrier: true,
+            delay,
+            ..PendingReply::new(origin, ReplyPlan::WaitForReplicas(self))
+        }
     }
 
     /// Writes the reply. `replicas` is `None` if not even the primaries are known to have the writes.

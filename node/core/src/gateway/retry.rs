@@ -10,47 +10,47 @@ use super::admit::admit_and_serve;
 use super::serve::Served;
 use super::split::Split;
 use super::{
-    Fanout, FanoutPlan, ForwardError, Fragment, FragmentReply, Origin, RETRY_INTERVAL, SubRequest, blocking, merge,
-    own_request, scripts,
+    ForwardError, Fragment, FragmentReply, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan, SubRequest, blocking,
+    merge, own_request, scripts,
 };
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::order::InProgress;
-use crate::command::{Flags, Merge, keys_of};
 use crate::job::EncodedRequest;
 use crate::node::Node;
-use crate::replication::commit_wait::NOT_CONFIRMED_READ;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
 use crate::transaction::with_args;
-use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_commands::{Flags, Merge, keys_of};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::{DID_NOT_RUN, WireError, denies_running};
 use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::parse::{Limits, Parser};
+use dcache_replication::commit_wait::NOT_CONFIRMED_READ;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::order::InProgress;
+use dcache_state::view::View;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Context for processing the replies to a fan-out.
-pub(super) struct CompletedFanout<'a> {
+pub(super) struct CompletedReply<'a> {
     pub(super) node: &'a Node,
     pub(super) view: &'a View,
     pub(super) sub_requests: &'a [SubRequest],
     pub(super) origin: Origin,
-    /// See [`Fanout::is_follower`].
+    /// See [`PendingReply::is_follower`].
     pub(super) is_follower: bool,
-    /// See [`Fanout::is_overtaken`].
+    /// See [`PendingReply::is_overtaken`].
     pub(super) is_overtaken: bool,
 }
 
-impl CompletedFanout<'_> {
+impl CompletedReply<'_> {
     pub(super) fn settle_whole(
         &self,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         match replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable)) {
             // The other node has not yet applied a function library that was committed before this request.
             Ok(reply) if self.knows_function(&reply) => self.retry_whole(out),
@@ -74,7 +74,7 @@ impl CompletedFanout<'_> {
         }
     }
 
-    fn retry_whole(&self, out: &mut ReplyBuffer) -> Result<Option<Fanout>, WireError> {
+    fn retry_whole(&self, out: &mut ReplyBuffer) -> Result<Option<PendingReply>, WireError> {
         let request = &self.sub_requests[0].request;
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, request);
@@ -85,7 +85,7 @@ impl CompletedFanout<'_> {
         match route::route(self.view, ListenerKind::Gateway, command, args, database_and_slot, self.node.now())? {
             Route::Remote(to) => {
                 let takes_long = !self.sub_requests[0].extra_timeout.is_zero();
-                Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
+                Ok(Some(PendingReply::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }
             // The keys no longer have one owner.
             Route::Sequential if !command.flags.has(Flags::BLOCKING) => {
@@ -95,7 +95,7 @@ impl CompletedFanout<'_> {
                 let cx = RoundContext::new(self.node, self.view, worker);
                 let header = origin.header();
                 Ok(match admit_and_serve(&cx, (header, true), request, out) {
-                    Served::Later(job) => Some(Fanout::script(origin, job, true)),
+                    Served::Later(job) => Some(PendingReply::script(origin, job, true)),
                     Served::Now(DataStatus::Replied) => None,
                     Served::Now(DataStatus::NotOwner) => Some(self.retry_whole_locally()),
                 })
@@ -103,9 +103,14 @@ impl CompletedFanout<'_> {
         }
     }
 
-    fn retry_whole_locally(&self) -> Fanout {
+    fn retry_whole_locally(&self) -> PendingReply {
         let sub_requests = vec![self.readdress_to_self(0)];
-        Fanout { sub_requests, barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(self.retried(), FanoutPlan::Whole) }
+        PendingReply {
+            sub_requests,
+            barrier: true,
+            delay: RETRY_INTERVAL,
+            ..PendingReply::new(self.retried(), ReplyPlan::Whole)
+        }
     }
 
     /// Readdresses a sub-request to this node, which owns its slot but cannot serve it yet. This causes another retry.
@@ -119,7 +124,7 @@ impl CompletedFanout<'_> {
         fragments: Vec<Fragment>,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let mut replies: Vec<Option<Result<Vec<u8>, ForwardError>>> = replies.into_iter().map(Some).collect();
         let held = std::mem::take(&mut out.commit_waits);
         let origin = self.retried();
@@ -159,7 +164,7 @@ impl CompletedFanout<'_> {
             out.commit_waits = again.commit_waits;
             return Ok(None);
         }
-        Ok(Some(again.into_fanout(merge).with_barrier(delay)))
+        Ok(Some(again.into_pending_reply(merge).with_barrier(delay)))
     }
 
     /// Converts the fan-out's only sub-request to an `EncodedRequest`, so that it can run as a job on a local script
@@ -229,12 +234,12 @@ impl CompletedFanout<'_> {
     }
 }
 
-impl Fanout {
+impl PendingReply {
     /// Returns whether this is a read, and the client has sent a write to one of its keys since.
     #[cold]
     pub(super) fn reads_later_write(&self, node: &Node, underway: &InProgress) -> bool {
         let Origin { command, context, .. } = self.origin;
-        if !command.is_read() || !matches!(self.plan, FanoutPlan::Whole | FanoutPlan::Split { .. }) {
+        if !command.is_read() || !matches!(self.plan, ReplyPlan::Whole | ReplyPlan::Split { .. }) {
             return false;
         }
 
@@ -253,7 +258,7 @@ impl Fanout {
         // The sub-requests of other plans are not the client's command, or are never resent.
         let sends_command = matches!(
             self.plan,
-            FanoutPlan::Whole | FanoutPlan::Split { .. } | FanoutPlan::Everywhere(_) | FanoutPlan::InOrder(_)
+            ReplyPlan::Whole | ReplyPlan::Split { .. } | ReplyPlan::Everywhere(_) | ReplyPlan::InOrder(_)
         );
         let is_unanswered =
             replies.iter().any(|reply| matches!(reply, Err(ForwardError::LinkLost | ForwardError::TimedOut)));

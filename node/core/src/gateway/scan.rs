@@ -8,9 +8,8 @@
 //! thus takes at most one step per node, plus one per run with keys, even if ownership is fragmented.
 
 use super::merge::{malformed, read_length};
-use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
+use super::{CompletedReply, ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan};
 use crate::node::Node;
-use crate::view::{View, ViewNode};
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::scan::{COUNT_DEFAULT, COUNT_MAX, Cursor};
 use dcache_protocol::error::WireError;
@@ -18,6 +17,7 @@ use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{encode_request, skip_value};
 use dcache_protocol::{Epoch, NodeId, SLOTS, Slot};
+use dcache_state::view::{View, ViewNode};
 use std::collections::BTreeMap;
 
 /// A page that waits for the reply to one step.
@@ -69,7 +69,7 @@ pub(super) fn scan(
     origin: Origin,
     args: Args<'_>,
     out: &mut Vec<u8>,
-) -> Result<Option<Fanout>, WireError> {
+) -> Result<Option<PendingReply>, WireError> {
     let cursor = std::str::from_utf8(args.get(1).unwrap_or_default()).ok().and_then(|text| text.parse::<u64>().ok());
     let cursor = cursor.ok_or(WireError::InvalidCursor)?;
 
@@ -103,7 +103,7 @@ impl Page {
         view: &View,
         origin: Origin,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let version = origin.context.version;
         let mut parser = Parser::new(Limits::default());
         let request = self.request.clone();
@@ -165,10 +165,10 @@ impl Page {
         }
     }
 
-    fn forward(self, view: &View, origin: Origin, step: Step, argv: &[&[u8]]) -> Fanout {
+    fn forward(self, view: &View, origin: Origin, step: Step, argv: &[&[u8]]) -> PendingReply {
         let sub_requests = vec![origin.slot_sub_request(view, step.owner, argv)];
-        let plan = FanoutPlan::Cursor(Box::new(PendingPage { page: self, step }));
-        Fanout { sub_requests, barrier: true, ..Fanout::new(origin, plan) }
+        let plan = ReplyPlan::Cursor(Box::new(PendingPage { page: self, step }));
+        PendingReply { sub_requests, barrier: true, ..PendingReply::new(origin, plan) }
     }
 
     /// Adds the reply to a step. Returns `true` if that completes the client's reply, which is then in `out`.
@@ -218,14 +218,14 @@ impl Page {
     }
 }
 
-impl CompletedFanout<'_> {
+impl CompletedReply<'_> {
     /// Continues the scan with a node's reply or failure.
     pub(super) fn settle_page(
         &self,
         pending: PendingPage,
         reply: Result<Vec<u8>, ForwardError>,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let PendingPage { mut page, step } = pending;
 
         let error = match reply {

@@ -5,24 +5,24 @@
 //! EVALSHA, not cached   ─► all other nodes are asked for the source ─► found: run as EVAL; otherwise NOSCRIPT
 //! ```
 
-use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::{self, Gateway, InternalFlags};
+use super::{CompletedReply, ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan, own_request};
 use crate::job::{EncodedRequest, Job, JobState, Kind};
 use crate::memcached;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
 use crate::script::cache::{self, Sum};
 use crate::script::functions::NOT_FOUND;
 use crate::script::run::NOSCRIPT;
 use crate::transaction::{self, with_args};
 use dcache_cluster::metadata::libraries;
+use dcache_commands::{self as command, InternalFlags, Routing};
 use dcache_protocol::error::{DID_NOT_RUN, WireError};
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,17 +39,17 @@ pub(crate) struct ScriptSearch {
     request: EncodedRequest,
 }
 
-impl Fanout {
-    pub(crate) fn script(origin: Origin, job: Arc<Job>, barrier: bool) -> Fanout {
-        Fanout { barrier, ..Fanout::new(origin, FanoutPlan::Script(Running { job })) }
+impl PendingReply {
+    pub(crate) fn script(origin: Origin, job: Arc<Job>, barrier: bool) -> PendingReply {
+        PendingReply { barrier, ..PendingReply::new(origin, ReplyPlan::Script(Running { job })) }
     }
 
     /// Waits for pipelined requests. The fan-out has no reply of its own.
-    pub(crate) fn pipeline(origin: Origin, job: Arc<Job>) -> Fanout {
-        Fanout { barrier: true, ..Fanout::new(origin, FanoutPlan::Pipeline(job)) }
+    pub(crate) fn pipeline(origin: Origin, job: Arc<Job>) -> PendingReply {
+        PendingReply { barrier: true, ..PendingReply::new(origin, ReplyPlan::Pipeline(job)) }
     }
 
-    /// Returns whether [`Fanout::finish`] can be called as soon as the sub-requests complete, because no script job is
+    /// Returns whether [`PendingReply::finish`] can be called as soon as the sub-requests complete, because no script job is
     /// pending.
     pub fn is_ready(&self) -> bool {
         self.job().is_none_or(|job| job.reply.is_settled())
@@ -57,17 +57,17 @@ impl Fanout {
 
     /// Returns whether the request waits for replicas, which can take indefinitely.
     pub fn waits_for_replicas(&self) -> bool {
-        matches!(self.plan, FanoutPlan::WaitForReplicas(_))
+        matches!(self.plan, ReplyPlan::WaitForReplicas(_))
     }
 
     /// Returns the job that must run before the reply, if any. Pass it to [`Node::submit`].
     pub fn job(&self) -> Option<&Arc<Job>> {
         match &self.plan {
-            FanoutPlan::Script(running) => Some(&running.job),
-            FanoutPlan::Pipeline(job) => Some(job),
-            FanoutPlan::Receipt(awaited) => Some(&awaited.job),
-            FanoutPlan::Detour(detour) => Some(&detour.job),
-            FanoutPlan::Blocking(attempt) => attempt.job.as_ref(),
+            ReplyPlan::Script(running) => Some(&running.job),
+            ReplyPlan::Pipeline(job) => Some(job),
+            ReplyPlan::Receipt(awaited) => Some(&awaited.job),
+            ReplyPlan::Detour(detour) => Some(&detour.job),
+            ReplyPlan::Blocking(attempt) => attempt.job.as_ref(),
             _ => None,
         }
     }
@@ -76,25 +76,29 @@ impl Fanout {
 /// Additional timeout for a forwarded script. If the script runs longer, its outcome is reported as unconfirmed.
 pub(super) const EXTRA_TIMEOUT: Duration = Duration::from_secs(60);
 
-impl CompletedFanout<'_> {
-    pub(super) fn settle_script(&self, running: Running, out: &mut ReplyBuffer) -> Result<Option<Fanout>, WireError> {
+impl CompletedReply<'_> {
+    pub(super) fn settle_script(
+        &self,
+        running: Running,
+        out: &mut ReplyBuffer,
+    ) -> Result<Option<PendingReply>, WireError> {
         let Running { job } = running;
         let result = match self.node.result_of(self.origin.worker, &job) {
             Ok(result) => result,
-            Err(again) => return Ok(Some(Fanout::script(self.origin, again, true))),
+            Err(again) => return Ok(Some(PendingReply::script(self.origin, again, true))),
         };
 
         match result {
             JobState::Finished(made) => {
                 if is_unknown(&made.bytes)
-                    && let Some(fanout) = self.search(&job)
+                    && let Some(pending_reply) = self.search(&job)
                 {
-                    return Ok(Some(fanout));
+                    return Ok(Some(pending_reply));
                 }
 
                 // `CONFIG SET` can also change the cluster metadata, so it needs the apply barrier too.
                 let needs_consensus =
-                    self.origin.command.gateway == Gateway::Proposed || self.origin.command.name == "config|set";
+                    self.origin.command.routing == Routing::Proposed || self.origin.command.name == "config|set";
                 let is_spread = needs_consensus && !made.bytes.starts_with(b"-");
                 let reply = match self.origin.is_memcached {
                     true => memcached::memlimit_reply(&made.bytes).as_bytes().to_vec(),
@@ -117,7 +121,7 @@ impl CompletedFanout<'_> {
                 if let Kind::Parked(_) = job.kind {
                     let sub_requests = vec![self.origin.encoded_sub_request(self.view.me, job.request().bytes.clone())];
                     return Ok(Some(
-                        Fanout { sub_requests, ..Fanout::new(self.origin, FanoutPlan::Whole) }
+                        PendingReply { sub_requests, ..PendingReply::new(self.origin, ReplyPlan::Whole) }
                             .with_barrier(RETRY_INTERVAL),
                     ));
                 }
@@ -147,7 +151,7 @@ impl CompletedFanout<'_> {
         name.is_some_and(|name| libraries::find(&self.view.metadata.libraries, name).is_some())
     }
 
-    fn replan(&self, request: EncodedRequest) -> Result<Fanout, WireError> {
+    fn replan(&self, request: EncodedRequest) -> Result<PendingReply, WireError> {
         let origin = self.retried();
         let database = origin.context.database;
         let request = EncodedRequest { context: request.context.with_database(database), ..request };
@@ -155,7 +159,7 @@ impl CompletedFanout<'_> {
             let is_exec = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
             let command = if is_exec { &*transaction::ROW } else { command::resolve(args)? };
             let database_and_slot = (database, command.first_key(args).map(|key| self.view.slot_in(database, key)));
-            let is_tracked = request.tracks && !request.is_one_slot && command.gateway == Gateway::Script;
+            let is_tracked = request.tracks && !request.is_one_slot && command.routing == Routing::Script;
             let route = match is_exec || is_tracked {
                 true => Route::Local,
                 false => {
@@ -164,21 +168,21 @@ impl CompletedFanout<'_> {
             };
             if let Route::Remote(to) = route {
                 let origin = Origin { command: if is_exec { command } else { origin.command }, ..origin };
-                return Ok(Fanout::whole(origin, to, args).may_take_long(true));
+                return Ok(PendingReply::whole(origin, to, args).may_take_long(true));
             }
             // A transaction from the cluster port follows its slot, as a script does.
             let request = EncodedRequest { is_one_slot: request.is_one_slot && !is_exec, ..request.clone() };
-            Ok(Fanout::script(origin, Job::of(self.node, self.view, request, command, args), true))
+            Ok(PendingReply::script(origin, Job::of(self.node, self.view, request, command, args), true))
         });
         Ok(replanned.unwrap_or(Err(WireError::Syntax))?.with_barrier(RETRY_INTERVAL))
     }
 
     /// Asks all other nodes for the source of a script after a `NOSCRIPT` reply.
-    fn search(&self, job: &Job) -> Option<Fanout> {
+    fn search(&self, job: &Job) -> Option<PendingReply> {
         self.search_for(job.request().clone())
     }
 
-    pub(super) fn search_for(&self, request: EncodedRequest) -> Option<Fanout> {
+    pub(super) fn search_for(&self, request: EncodedRequest) -> Option<PendingReply> {
         let mut parser = Parser::new(Limits::default());
         let sum = {
             let args = own_request(&mut parser, &request.bytes);
@@ -191,11 +195,11 @@ impl CompletedFanout<'_> {
             others.map(|other| origin.sub_request(other.id, &[PeerCommand::Script.word(), &sum])).collect();
         // If the request ran on another node, the script may be in the local cache.
         let is_here = self.node.scripts.cache.lock().has(&sum);
-        let plan = FanoutPlan::Search(Box::new(ScriptSearch { sum, request }));
-        (!sub_requests.is_empty() || is_here).then(|| Fanout {
+        let plan = ReplyPlan::Search(Box::new(ScriptSearch { sum, request }));
+        (!sub_requests.is_empty() || is_here).then(|| PendingReply {
             sub_requests,
             barrier: true,
-            ..Fanout::new(origin, plan)
+            ..PendingReply::new(origin, plan)
         })
     }
 
@@ -204,7 +208,7 @@ impl CompletedFanout<'_> {
         search: ScriptSearch,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let text_of = |reply: &Vec<u8>| match parse_value(reply, &Limits::default()) {
             Ok(Some((Value::Bulk(text), _))) if cache::sum_of(&text) == search.sum => Some(text),
             _ => None,
@@ -222,7 +226,7 @@ impl CompletedFanout<'_> {
         let mut bytes = Vec::new();
         encode_request(&argv, &mut bytes);
         self.replan(EncodedRequest { bytes, ..search.request.clone() })
-            .map(|fanout| Some(Fanout { delay: Duration::ZERO, ..fanout }))
+            .map(|pending_reply| Some(PendingReply { delay: Duration::ZERO, ..pending_reply }))
     }
 }
 

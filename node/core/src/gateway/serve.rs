@@ -3,26 +3,26 @@
 
 use super::admit::admit_and_serve;
 use super::{apply_barrier, blocking, replica_wait, scripts, watched, zone};
-use crate::command::{self, Command};
-use crate::commit::message::Message;
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, RunMode};
 use crate::job::Job;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::scripts::ScriptRunner;
 use crate::round::tasks::RoundContext;
 use crate::script::LuaVm;
 use crate::transaction::{LocalTransaction, with_args};
-use crate::view::View;
 use crate::{memcached, route, transaction};
+use dcache_commands::{self as command, Command};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{DATABASES, Pins};
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand, RequestContext};
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::commit::message::Message;
+use dcache_replication::commit_wait::CommitWait;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::view::View;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -259,9 +259,9 @@ fn serve_transaction(
 /// Fails if the command needs its client's session.
 #[inline]
 fn check_forwardable(command: &Command) -> Result<(), WireError> {
-    use command::Gateway::{Broadcast, Local, Proposed, WaitForReplicas};
+    use command::Routing::{Broadcast, Local, Proposed, WaitForReplicas};
 
-    if matches!(command.gateway, Local | WaitForReplicas | Broadcast | Proposed) {
+    if matches!(command.routing, Local | WaitForReplicas | Broadcast | Proposed) {
         let text = format!("ERR '{}' runs on the node that receives it and cannot be forwarded", command.name);
         return Err(WireError::Other(text));
     }

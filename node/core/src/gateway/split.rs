@@ -1,14 +1,14 @@
 //! Splits a multi-key request by key owner, without making it atomic. This serves `INVALIDATE KEY` and
 //! zone reads.
 
-use super::{Destination, Fanout, FanoutPlan, Fragment, FragmentReply, Origin, SubRequest};
-use crate::command::{self, Merge};
+use super::{Destination, Fragment, FragmentReply, Origin, PendingReply, ReplyPlan, SubRequest};
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
 use crate::route;
-use crate::view::{Owner, View};
+use dcache_commands::{self as command, Merge};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
+use dcache_replication::commit_wait::CommitWait;
+use dcache_state::view::{Owner, View};
 
 /// Plans a request whose keys are on several nodes, and runs the local fragment immediately.
 pub(crate) fn split(
@@ -17,7 +17,7 @@ pub(crate) fn split(
     origin: Origin,
     merge: Merge,
     args: Args<'_>,
-) -> Result<Fanout, WireError> {
+) -> Result<PendingReply, WireError> {
     let keys = command::key_indexes(origin.command, args).count();
     if !(args.len() - 1).is_multiple_of(keys.max(1)) {
         return Err(command::wrong_arity(origin.command.name));
@@ -25,7 +25,7 @@ pub(crate) fn split(
     let mut split =
         Split { origin, is_again: false, sub_requests: Vec::new(), fragments: Vec::new(), commit_waits: Vec::new() };
     split.add(node, view, args, &(0..keys).collect::<Vec<usize>>())?;
-    Ok(split.into_fanout(merge))
+    Ok(split.into_pending_reply(merge))
 }
 
 /// Builder for the fan-out of a split request.
@@ -102,8 +102,12 @@ impl Split {
         Ok(is_late)
     }
 
-    pub(super) fn into_fanout(self, merge: Merge) -> Fanout {
-        let plan = FanoutPlan::Split { merge, fragments: self.fragments };
-        Fanout { sub_requests: self.sub_requests, commit_waits: self.commit_waits, ..Fanout::new(self.origin, plan) }
+    pub(super) fn into_pending_reply(self, merge: Merge) -> PendingReply {
+        let plan = ReplyPlan::Split { merge, fragments: self.fragments };
+        PendingReply {
+            sub_requests: self.sub_requests,
+            commit_waits: self.commit_waits,
+            ..PendingReply::new(self.origin, plan)
+        }
     }
 }

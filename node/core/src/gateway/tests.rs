@@ -10,7 +10,6 @@ mod replica_wait;
 mod scan;
 
 use super::*;
-use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::Served;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, id, key_of};
@@ -20,6 +19,7 @@ use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, parse_value};
 use dcache_protocol::{Consistency, Match, NamespaceSpec, NodeState, Placement};
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -53,12 +53,12 @@ fn take_down(cluster: &Cluster, number: usize) {
 }
 
 /// Sends a request and returns its unfinished fan-out.
-fn open(client: &mut Caller<'_>, args: &[&str]) -> Fanout {
+fn open(client: &mut Caller<'_>, args: &[&str]) -> PendingReply {
     let mut request = Vec::new();
     encode_request(args, &mut request);
     let mut out = Vec::new();
     match client.session.advance(&client.node, &request, &mut out).step {
-        Step::Forward(fanout) => *fanout,
+        Step::Forward(pending_reply) => *pending_reply,
         other => panic!("{other:?} {}", String::from_utf8_lossy(&out)),
     }
 }

@@ -1,21 +1,21 @@
 //! Latency accounting for fan-outs: breaks the time from request to reply into stages, for the slow log and tracing.
 
-use super::{Fanout, FanoutPlan, Origin, own_request};
-use crate::clients::traced::TracedRequest;
-use crate::clients::wire_format::WireFormat;
-use crate::command::{Flags, Gateway, keys_of};
+use super::{Origin, PendingReply, ReplyPlan, own_request};
 use crate::job::Job;
-use crate::monitoring::held::HeldRequest;
-use crate::monitoring::slow::Measurement;
-use crate::monitoring::stages::Stages;
 use crate::node::Node;
 use crate::transaction;
+use dcache_commands::{Flags, Routing, keys_of};
 use dcache_protocol::peer::ServedTimes;
 use dcache_protocol::resp::parse::{Limits, Parser};
 use dcache_protocol::resp::value::encode_request;
+use dcache_state::clients::traced::TracedRequest;
+use dcache_state::clients::wire_format::WireFormat;
+use dcache_state::monitoring::held::HeldRequest;
+use dcache_state::monitoring::slow::Measurement;
+use dcache_state::monitoring::stages::Stages;
 use std::time::Duration;
 
-impl Fanout {
+impl PendingReply {
     /// Records the time that a remote node reported for its sub-request. Only the longest is kept, because sub-requests
     /// run concurrently.
     pub fn served_in(&mut self, times: ServedTimes) {
@@ -30,14 +30,14 @@ impl Fanout {
     fn round(&self) -> Option<&Job> {
         self.job()
             .map(|job| &**job)
-            .filter(|_| matches!(self.origin.command.gateway, Gateway::Split(_) | Gateway::SameSlot))
+            .filter(|_| matches!(self.origin.command.routing, Routing::Split(_) | Routing::SameSlot))
     }
 
     /// Returns the time spent so far, by stage.
     pub(super) fn stages(&self, node: &Node) -> Stages {
         let took = node.now().saturating_sub(self.origin.started);
         let stages = match &self.plan {
-            FanoutPlan::Script(running) => running.job.stages(node.now()),
+            ReplyPlan::Script(running) => running.job.stages(node.now()),
             _ if self.sub_requests.is_empty() => Stages::run(took),
             _ => Stages::of_other(took, self.served),
         };
@@ -53,11 +53,11 @@ impl Fanout {
         }
         let first = self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default();
         let is_exec = std::ptr::eq(self.origin.command, &*transaction::ROW);
-        if matches!(self.plan, FanoutPlan::Whole) && !first.is_empty() && !is_exec && !self.origin.is_memcached {
+        if matches!(self.plan, ReplyPlan::Whole) && !first.is_empty() && !is_exec && !self.origin.is_memcached {
             return first;
         }
         let mut argv = vec![self.origin.command.name.as_bytes().to_vec()];
-        if matches!(self.plan, FanoutPlan::Split { .. }) {
+        if matches!(self.plan, ReplyPlan::Split { .. }) {
             for sub_request in self.sub_requests.iter().filter(|sub_request| !sub_request.request.is_empty()) {
                 let mut parser = Parser::new(Limits::default());
                 let args = own_request(&mut parser, &sub_request.request);
@@ -74,12 +74,12 @@ impl Fanout {
         if self.round().is_some() {
             return (stages.total() >= node.slow.bounds().took).then(|| self.args());
         }
-        if let FanoutPlan::Blocking(attempt) = &self.plan {
+        if let ReplyPlan::Blocking(attempt) = &self.plan {
             return (stages.total() >= node.slow.bounds().took).then(|| attempt.request.clone());
         }
         // A transaction is forwarded in an internal encoding that the client never sent.
         let is_clients =
-            matches!(self.plan, FanoutPlan::Whole) && !std::ptr::eq(self.origin.command, &*transaction::ROW);
+            matches!(self.plan, ReplyPlan::Whole) && !std::ptr::eq(self.origin.command, &*transaction::ROW);
         let is_slow = is_clients && stages.total() >= node.slow.bounds().took;
         is_slow.then(|| Some(self.sub_requests.first()?.request.clone()))?
     }

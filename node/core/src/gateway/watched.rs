@@ -1,18 +1,18 @@
 //! `WATCH` on remote keys: fetches a fingerprint of each key from its owner before replying to the client.
 
-use super::retry::CompletedFanout;
-use super::{Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
+use super::retry::CompletedReply;
+use super::{ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan};
 use crate::node::Node;
 use crate::route;
 use crate::transaction::WatchedKeys;
 use crate::transaction::number_of;
-use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
+use dcache_state::view::{Owner, View};
 
-impl Fanout {
-    pub(crate) fn watched(view: &View, origin: Origin, watched: WatchedKeys) -> Result<Fanout, WireError> {
+impl PendingReply {
+    pub(crate) fn watched(view: &View, origin: Origin, watched: WatchedKeys) -> Result<PendingReply, WireError> {
         let sub_request = |key: &[u8]| match view.owner(view.slot_in(origin.context.database, key)) {
             Owner::Other(owner) => Ok(origin.sub_request(owner.id, &[PeerCommand::Watch.word(), key])),
             Owner::Down(owner) => Err(route::down(view, owner)),
@@ -21,18 +21,18 @@ impl Fanout {
             Owner::Unassigned => Err(route::unassigned_slot()),
         };
         let sub_requests = watched.keys.iter().map(|key| sub_request(key)).collect::<Result<_, _>>()?;
-        Ok(Fanout { sub_requests, barrier: true, ..Fanout::new(origin, FanoutPlan::Watched(watched)) })
+        Ok(PendingReply { sub_requests, barrier: true, ..PendingReply::new(origin, ReplyPlan::Watched(watched)) })
     }
 }
 
-impl CompletedFanout<'_> {
+impl CompletedReply<'_> {
     /// Stores the fingerprints that have arrived, and requests those of keys that are changing owner again.
     pub(super) fn settle_watched(
         &self,
         mut watched: WatchedKeys,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let parse = |reply: &[u8]| std::str::from_utf8(reply.strip_prefix(b"+")?).ok()?.trim_end().parse::<u64>().ok();
         let failed = || WireError::TryAgain { reason: "not all watched keys could be read".into() };
         for (key, reply) in std::mem::take(&mut watched.keys).into_iter().zip(replies) {
@@ -54,7 +54,7 @@ impl CompletedFanout<'_> {
             out.extend_from_slice(b"+OK\r\n");
             return Ok(None);
         }
-        Ok(Some(Fanout::watched(self.view, self.origin, watched)?.with_barrier(RETRY_INTERVAL)))
+        Ok(Some(PendingReply::watched(self.view, self.origin, watched)?.with_barrier(RETRY_INTERVAL)))
     }
 
     /// Returns the fingerprint of a key that has moved to this node, unless another request holds the key.

@@ -4,14 +4,14 @@
 //! Writes are recorded when the primary's reply arrives, because a retried write can take effect long after it was
 //! first sent. `session/replica_read.rs` and `zone.rs` check the records.
 
-use super::{Fanout, ForwardError};
-use crate::command::{self, Command, Gateway, written_keys};
+use super::{ForwardError, PendingReply};
 use crate::node::Node;
 use crate::route;
 use crate::transaction::{self, with_args};
-use crate::view::View;
+use dcache_commands::{self as command, Command, Routing, written_keys};
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
+use dcache_state::view::View;
 
 /// Number of arguments of a [`PeerCommand::Block`] request that precede the client's command.
 const BLOCK_HEADER_ARGS: usize = 4;
@@ -46,7 +46,7 @@ impl Node {
     }
 }
 
-impl Fanout {
+impl PendingReply {
     /// Records the keys that the request may have written. Failed sub-requests count too, because their outcome may be
     /// unknown.
     #[cold]
@@ -54,7 +54,7 @@ impl Fanout {
         // A script can write keys that it has not declared. Only scripts and rounds have an extended timeout.
         let has_script =
             self.job().is_some() || self.sub_requests.iter().any(|sub_request| !sub_request.extra_timeout.is_zero());
-        let declares_keys = matches!(self.origin.command.gateway, Gateway::Split(_));
+        let declares_keys = matches!(self.origin.command.routing, Routing::Split(_));
         if has_script
             && !declares_keys
             && let Some(underway) = &self.underway

@@ -16,16 +16,16 @@ mod tests;
 pub(super) use detour::Detour;
 
 use super::split::Split;
-use super::{Fanout, Fragment, FragmentReply, Origin};
-use crate::command::{Command, Flags, Gateway, InternalFlags, Merge, keys_of};
+use super::{Fragment, FragmentReply, Origin, PendingReply};
 use crate::handlers::ClientState;
 use crate::node::Node;
 use crate::round::plan::owner_of;
-use crate::view::View;
 use dcache_cluster::lease::DRIFT_PER_MILLE;
 use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_commands::{Command, Flags, InternalFlags, Merge, Routing, keys_of};
 use dcache_protocol::NodeId;
 use dcache_protocol::resp::parse::Args;
+use dcache_state::view::View;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ impl<'a> ZoneReader<'a> {
 
     /// Plans `MGET` or `EXISTS` with one fragment per pair of primary and replica. Returns `None` if no replica would be
     /// used, or if the keys of this node are not available now.
-    pub fn split(&self, origin: Origin, merge: Merge, args: Args<'_>) -> Option<Fanout> {
+    pub fn split(&self, origin: Origin, merge: Merge, args: Args<'_>) -> Option<PendingReply> {
         let ZoneReader { node, view, database, .. } = *self;
         let mut groups: BTreeMap<_, Vec<usize>> = BTreeMap::new();
         for (place, key) in args.iter().skip(1).enumerate() {
@@ -107,7 +107,7 @@ impl<'a> ZoneReader<'a> {
             };
             split.fragments.push(Fragment { places, reply });
         }
-        Some(split.into_fanout(merge))
+        Some(split.into_pending_reply(merge))
     }
 
     fn source_of(&self, key: &[u8]) -> Option<Source> {
@@ -152,7 +152,7 @@ fn runs_on_replicas(command: &Command) -> bool {
         || matches!(command.name, "touch" | "memory|usage")
         || command.name.starts_with("object|");
     command.is_read()
-        && matches!(command.gateway, Gateway::Single | Gateway::Split(_) | Gateway::SameSlot)
+        && matches!(command.routing, Routing::Single | Routing::Split(_) | Routing::SameSlot)
         && !command.flags.has(Flags::BLOCKING)
         && !command.internal_flags.has(InternalFlags::BY_PATTERN)
         && !command.is_passed_on()

@@ -5,14 +5,10 @@
 //! [`super::docs`], because it describes the command table.
 
 use super::CommandContext;
-use crate::access::AclStore;
-use crate::access::acl_log::AclLogEntry;
-use crate::access::permissions::{Denied, Permissions, Scope, check_command};
-use crate::command::Renames;
 use crate::node::Node;
-use crate::view::View;
 use dcache_cluster::metadata::Command as Change;
 use dcache_cluster::metadata::users::{self, UserRoles, UserRules};
+use dcache_commands::Renames;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::control::UserRefusal;
@@ -24,6 +20,10 @@ use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::user::{
     DEFAULT_USER, RuleError, Selector, User, check_user_name, hash_rule, joined_rules, misfit,
 };
+use dcache_state::access::AclStore;
+use dcache_state::access::acl_log::AclLogEntry;
+use dcache_state::access::permissions::{Denied, Permissions, Scope, check_command};
+use dcache_state::view::View;
 use std::sync::Arc;
 
 fn other(text: impl Into<String>) -> WireError {

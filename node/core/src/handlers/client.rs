@@ -6,20 +6,20 @@
 
 use super::CommandContext;
 use super::pubsub::await_peers;
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::memory::Charge;
-use crate::clients::traced::TraceParent;
-use crate::clients::{Client, ID_TAG_SHIFT};
-use crate::command::name_of;
 use crate::node::pause::Pause;
-use crate::notifications::receipt::Purpose;
-use crate::notifications::tracking::{Mode, NO_TARGET, PREFIXES_MAX};
-use crate::sub_request::ReplyPolicy;
+use dcache_commands::name_of;
 use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
+use dcache_notifications::receipt::Purpose;
+use dcache_notifications::tracking::{Mode, NO_TARGET, PREFIXES_MAX};
 use dcache_protocol::error::WireError;
 use dcache_protocol::sort::ColdSort;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::memory::Charge;
+use dcache_state::clients::traced::TraceParent;
+use dcache_state::clients::{Client, ID_TAG_SHIFT};
+use dcache_state::sub_request::ReplyPolicy;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

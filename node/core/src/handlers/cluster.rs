@@ -5,7 +5,7 @@
 //! a master for some slots and a replica for others. A node that is down keeps its slots in these replies, because
 //! clients such as Jedis reject a slot table with gaps.
 //!
-//! The replies to `SLOTS`, `SHARDS` and `NODES` are encoded once per view ([`crate::view::topology`]), using only the
+//! The replies to `SLOTS`, `SHARDS` and `NODES` are encoded once per view ([`dcache_state::view::topology`]), using only the
 //! metadata. All nodes therefore return the same bytes within an epoch, apart from the `myself` flag in `NODES`. This
 //! matters because some clients compare the replies of several nodes.
 //!
@@ -13,13 +13,13 @@
 //! port presents a standalone server and rejects all of these commands.
 
 use super::CommandContext;
-use crate::clients::listener_kind::ListenerKind;
-use crate::view::{Owner, ViewNode};
 use dcache_keyspace::{help, number};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Epoch, NodeId, SLOTS, Slot, SlotRange, slot_of};
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::view::{Owner, ViewNode};
 use std::fmt::Write;
 
 /// Maximum number of keys that `CLUSTER GETKEYSINSLOT` returns, regardless of the requested count.
@@ -337,14 +337,14 @@ pub fn readwrite(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::gateway::FanoutOutcome;
+    use crate::gateway::ReplyOutcome;
     use crate::session::Step;
-    use crate::sub_request::ForwardError;
     use crate::tests::fixture::{self, Cluster, id, key_of};
-    use crate::view::HANDING_OVER;
     use dcache_protocol::NodeState;
     use dcache_protocol::resp::parse::Limits;
     use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+    use dcache_state::sub_request::ForwardError;
+    use dcache_state::view::HANDING_OVER;
     use std::sync::Arc;
 
     fn value_of(reply: &str) -> Value {
@@ -532,11 +532,13 @@ mod tests {
         let mut request = Vec::new();
         encode_request(&[&b"SET"[..], key.as_bytes(), b"v"], &mut request);
         let step = client.session.advance(&client.node, &request, &mut Vec::new()).step;
-        let Step::Forward(fanout) = step else { panic!("{step:?}") };
-        let early = vec![cluster.carry(&fanout.sub_requests[0])];
+        let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+        let early = vec![cluster.carry(&pending_reply.sub_requests[0])];
         assert_eq!(early, [Err(ForwardError::NotOwner)]);
         let mut reply = Vec::new();
-        let FanoutOutcome::Again(again) = fanout.finish(&client.node, early, &mut reply) else { panic!("{reply:?}") };
+        let ReplyOutcome::Again(again) = pending_reply.finish(&client.node, early, &mut reply) else {
+            panic!("{reply:?}")
+        };
         cluster.nodes[1].publish(all_moved(), None);
         cluster.finish(&client.node, again, &mut reply);
         assert_eq!(reply, b"+OK\r\n");
@@ -628,7 +630,7 @@ mod tests {
         fixture::lease_for(&client.node, HANDING_OVER);
         cluster.publish(&of_epoch(6, true));
         assert_eq!(client.call(&["GET", &key]), "$-1\r\n");
-        let next = crate::view::View::new(all_moved(), None, fixture::member(0), &Default::default(), None);
+        let next = dcache_state::view::View::new(all_moved(), None, fixture::member(0), &Default::default(), None);
         client.node.replicator().configure_replication(&next);
         let step = step_of(&mut client, &["GET", &key]);
         assert!(matches!(step, Step::Pause), "{step:?}");

@@ -10,14 +10,11 @@ use super::CommandContext;
 use super::client::is_cluster;
 use super::pubsub::broadcast;
 use super::saves::DiskWait;
-use crate::command::{COMMANDS, Command, Gateway};
 use crate::node::settings::{self, New, SettingKind, SettingRow, bytes_of};
 use crate::node::tuning::{self, TuningParameter};
 use crate::node::{Node, maxmemory};
-use crate::sub_request::Broadcast;
-use crate::sub_request::ReplyPolicy;
-use crate::view::View;
 use dcache_cluster::metadata::Command as ClusterCommand;
+use dcache_commands::{COMMANDS, Command, Routing};
 use dcache_keyspace::glob::{self, Case};
 use dcache_keyspace::help;
 use dcache_protocol::error::WireError;
@@ -28,6 +25,9 @@ use dcache_protocol::settings::SettingValues;
 use dcache_protocol::size::parse_size;
 use dcache_protocol::sort::{ColdCollect, ColdSort};
 use dcache_protocol::user::DEFAULT_USER;
+use dcache_state::sub_request::Broadcast;
+use dcache_state::sub_request::ReplyPolicy;
+use dcache_state::view::View;
 use saves::SaveParameters;
 
 /// A setting that `CONFIG GET` reports, and the way to change it.
@@ -92,7 +92,7 @@ fn settings<'a>(context: &CommandContext<'a>) -> Vec<ConfigParameter<'a>> {
         setting("replicaof", String::new(), "dcache cluster init"),
         setting("save", String::new(), NOT_ON_DISK),
         setting("slave-read-only", "yes".into(), "dcache cluster status"),
-        setting("tracking-table-max-keys", crate::notifications::tracking::KEYS_MAX.to_string(), NODE_START),
+        setting("tracking-table-max-keys", dcache_notifications::tracking::KEYS_MAX.to_string(), NODE_START),
     ];
 
     for parameter in tuning::PARAMETERS {
@@ -306,7 +306,7 @@ const OF_NAMESPACE: [&str; 2] = ["maxmemory", "maxmemory-policy"];
 
 /// Returns `true` if the request's change must be committed to the metadata log in a cluster at protocol level `level`.
 pub(crate) fn needs_consensus(command: &Command, args: Args<'_>, level: u16) -> bool {
-    command.gateway == Gateway::Proposed || is_one_change(command, args, level)
+    command.routing == Routing::Proposed || is_one_change(command, args, level)
 }
 
 /// Returns `true` if the request is a `CONFIG SET` that maps to a single metadata change, so that its reply can wait
@@ -441,7 +441,7 @@ pub fn config_resetstat(context: &mut CommandContext<'_>) -> Result<(), WireErro
         let id = usize::from(command.id);
         (command.id, (node.stats().command(id), node.stats().latencies(id)))
     });
-    let base = crate::monitoring::history::InfoBase {
+    let base = dcache_state::monitoring::history::InfoBase {
         traffic: node.traffic(),
         connections: node.clients().total(),
         rejected: node.clients().rejected(),
@@ -472,8 +472,8 @@ pub fn config_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::listener_kind::ListenerKind;
     use crate::tests::fixture::{self, Cluster};
+    use dcache_state::clients::listener_kind::ListenerKind;
     use std::time::Duration;
 
     #[test]

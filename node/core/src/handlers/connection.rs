@@ -5,14 +5,14 @@
 //! client's identity is managed in `access.rs`.
 
 use super::{CommandContext, acl, pubsub};
-use crate::access::AccessChecks;
-use crate::clients::listener_kind::ListenerKind;
 use crate::handlers::Replies;
 use dcache_keyspace::number;
 use dcache_protocol::REDIS_VERSION;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::user::DEFAULT_USER;
+use dcache_state::access::AccessChecks;
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Maximum length of a client name, library name or library version, in bytes.
@@ -267,7 +267,7 @@ pub fn client_no_touch(context: &mut CommandContext<'_>) -> Result<(), WireError
 }
 
 /// Handles `CLIENT MAINT_NOTIFICATIONS ON|OFF [option value ...]`, which enables or disables
-/// [`crate::notifications::topology`] pushes.
+/// [`dcache_notifications::topology`] pushes.
 ///
 /// The options select an address format and are ignored: the pushes use the addresses from `CLUSTER SLOTS`. The gateway
 /// port has no topology to report, so it treats the subcommand as unknown.

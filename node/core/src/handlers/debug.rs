@@ -89,8 +89,8 @@ pub fn debug_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::listener_kind::ListenerKind;
     use crate::tests::fixture::{self, Cluster};
+    use dcache_state::clients::listener_kind::ListenerKind;
     use std::time::Duration;
 
     #[test]

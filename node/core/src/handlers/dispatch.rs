@@ -4,8 +4,8 @@ use super::{
     CommandContext, acl, client, cluster, config, connection, debug, docs, function, info, invalidate, latency, memory,
     pubsub, saves, scan, scripting, server, sync, transaction,
 };
-use crate::command::Handler;
 use crate::memcached;
+use dcache_commands::Handler;
 use dcache_protocol::error::WireError;
 
 /// Returns the function that `handler` names.

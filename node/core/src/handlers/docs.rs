@@ -2,7 +2,7 @@
 //! in RESP2 and RESP3.
 
 use super::CommandContext;
-use crate::command::{
+use dcache_commands::{
     Arg, COMMANDS, Categories, Command, Find, KeySpec, Renames, actual_flags, key_indexes, lookup_subcommand,
 };
 use dcache_keyspace::glob::{self, Case};

@@ -5,13 +5,13 @@
 
 use super::CommandContext;
 use super::scripting::killed;
-use crate::clients::millis;
 use dcache_cluster::metadata::libraries::{Libraries, Library};
 use dcache_keyspace::glob::{self, Case};
 use dcache_keyspace::help;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_rdb::payload;
+use dcache_state::clients::millis;
 
 fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())

@@ -13,16 +13,16 @@ mod persistence;
 
 use super::server::served_keys;
 use super::{CommandContext, function};
-use crate::access::acl_log::DenialReason;
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::subscribed::SubscriptionKind;
-use crate::command::COMMANDS;
-use crate::monitoring::history::InfoBase;
+use dcache_commands::COMMANDS;
 use dcache_protocol::control::Traffic;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NamespaceSpec, NodeRecord, REDIS_VERSION, VERSION};
+use dcache_state::access::acl_log::DenialReason;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::subscribed::SubscriptionKind;
+use dcache_state::monitoring::history::InfoBase;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::atomic::Ordering::Relaxed;
@@ -117,7 +117,8 @@ fn server_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
 
 fn clients_section(context: &CommandContext<'_>, lines: &mut InfoLines) {
     let clients = context.node.clients().list();
-    let count = |is: &dyn Fn(&crate::clients::Client) -> bool| clients.iter().filter(|client| is(client)).count();
+    let count =
+        |is: &dyn Fn(&dcache_state::clients::Client) -> bool| clients.iter().filter(|client| is(client)).count();
     lines.add("connected_clients", clients.len());
     lines.add("cluster_connections", context.view.nodes().len().saturating_sub(1));
     lines.add("maxclients", context.node.clients().limit());

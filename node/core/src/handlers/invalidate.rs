@@ -1,7 +1,7 @@
 //! The `INVALIDATE` handler, which invalidates values by tag, key prefix or key.
 //!
 //! By the time the client gets its reply, the values are invalid on all nodes, or stale if `SOFT` was given. This
-//! module only parses the request; [`crate::invalidation`] carries it out.
+//! module only parses the request; [`dcache_replication::invalidation`] carries it out.
 
 use super::CommandContext;
 use dcache_engine::InvalidationTarget;

@@ -2,12 +2,12 @@
 //! latencies.
 
 use super::CommandContext;
-use crate::command::{COMMANDS, Command, lookup, lookup_subcommand};
-use crate::monitoring::slow::{SlowEntry, SlowLogKind};
-use crate::monitoring::stats::Latencies;
+use dcache_commands::{COMMANDS, Command, lookup, lookup_subcommand};
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
+use dcache_state::monitoring::slow::{SlowEntry, SlowLogKind};
+use dcache_state::monitoring::stats::Latencies;
 use std::time::Duration;
 
 fn other(text: impl Into<String>) -> WireError {
@@ -164,7 +164,7 @@ pub fn latency_graph(context: &mut CommandContext<'_>) -> Result<(), WireError> 
     Ok(())
 }
 
-fn most_of(latency: &crate::monitoring::slow::LatencySpikes) -> u64 {
+fn most_of(latency: &dcache_state::monitoring::slow::LatencySpikes) -> u64 {
     latency.samples.iter().map(|(_, ms)| *ms).max().unwrap_or(0)
 }
 

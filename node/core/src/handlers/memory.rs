@@ -121,8 +121,8 @@ pub fn memory_help(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::listener_kind::ListenerKind;
     use crate::tests::fixture::Cluster;
+    use dcache_state::clients::listener_kind::ListenerKind;
 
     #[test]
     fn memory_stats_reports_overhead_of_nonempty_databases() {

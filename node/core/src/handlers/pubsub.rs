@@ -6,16 +6,16 @@
 //! gateway port.
 
 use super::CommandContext;
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::subscribed::SubscriptionKind;
-use crate::command::Command;
-use crate::notifications::pubsub::{SubscriptionChange, confirmation};
-use crate::notifications::receipt::{Awaited, Purpose, Receipt};
-use crate::sub_request::Broadcast;
-use crate::sub_request::PeerRequests;
-use crate::sub_request::ReplyPolicy;
+use dcache_commands::Command;
 use dcache_keyspace::{help, unknown_subcommand_or_arity};
+use dcache_notifications::pubsub::{SubscriptionChange, confirmation};
+use dcache_notifications::receipt::{Awaited, Purpose, Receipt};
 use dcache_protocol::error::WireError;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::subscribed::SubscriptionKind;
+use dcache_state::sub_request::Broadcast;
+use dcache_state::sub_request::PeerRequests;
+use dcache_state::sub_request::ReplyPolicy;
 use std::sync::Arc;
 
 pub fn subscribe(context: &mut CommandContext<'_>) -> Result<(), WireError> {
@@ -53,7 +53,7 @@ fn begin(context: &mut CommandContext<'_>, kind: SubscriptionKind) -> Result<(),
 
 /// Returns the subscription count for a confirmation message. As in Redis, channels and patterns are counted together,
 /// and shard channels separately.
-fn count_of(client: &crate::clients::Client, kind: SubscriptionKind) -> usize {
+fn count_of(client: &dcache_state::clients::Client, kind: SubscriptionKind) -> usize {
     match kind {
         SubscriptionKind::Shard => client.subscriptions_of(SubscriptionKind::Shard),
         SubscriptionKind::Channel | SubscriptionKind::Pattern => {

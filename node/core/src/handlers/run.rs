@@ -9,20 +9,20 @@
 //! the client's node before a request is routed, because it may run elsewhere.
 
 use super::{CommandContext, dispatch};
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Gateway, InternalFlags, Run, keys_of, written_keys};
 use crate::handlers::ClientState;
 use crate::isolation::{check_pin_fence, is_refusal};
 use crate::node::Node;
-use crate::replication::disk_writes::Until;
-use crate::replication::guard::StrongKeys;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::view::View;
+use dcache_commands::{Command, InternalFlags, Routing, Run, keys_of, written_keys};
 use dcache_engine::Overdraft;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::disk_writes::Until;
+use dcache_replication::guard::StrongKeys;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::view::View;
 use std::time::Duration;
 
 /// Number of arguments from which a command with several keys prefetches them itself.
@@ -173,7 +173,7 @@ impl<'a> Invocation<'a> {
 
     #[inline]
     fn writes_one_entry(&self) -> bool {
-        self.command.gateway == Gateway::Single && self.command.name != "move"
+        self.command.routing == Routing::Single && self.command.name != "move"
     }
 
     #[inline(always)]
@@ -222,7 +222,7 @@ impl<'a> Invocation<'a> {
 
     #[inline(never)]
     fn run_several(&self, client: &mut ClientState, out: &mut ReplyBuffer) -> Result<(), WireError> {
-        if self.args.len() >= PREFETCHING_ARGS && matches!(self.command.gateway, Gateway::Split(_)) {
+        if self.args.len() >= PREFETCHING_ARGS && matches!(self.command.routing, Routing::Split(_)) {
             self.prefetch_keys();
         }
 

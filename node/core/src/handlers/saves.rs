@@ -4,14 +4,14 @@
 //! session polls.
 
 use super::{CommandContext, server};
-use crate::clients::Client;
 use crate::node::Node;
-use crate::saves::{SaveCause, Shutdown};
 use dcache_keyspace::number;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::{Consistency, Persist};
+use dcache_state::clients::Client;
+use dcache_state::saves::{SaveCause, Shutdown};
 use std::time::Duration;
 
 const IN_PROGRESS: &str = "Background save already in progress";
@@ -145,7 +145,7 @@ pub fn bgrewriteaof(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 /// Returns the Unix time of the last successful save in seconds, or that of the start, as Redis does.
 pub(super) fn last_save_time(node: &Node) -> u64 {
     let saves = node.saves();
-    let from_uptime = || node.wall_ms().saturating_sub(crate::clients::millis(node.uptime()));
+    let from_uptime = || node.wall_ms().saturating_sub(dcache_state::clients::millis(node.uptime()));
     let started_ms = *saves.started_unix_ms.get_or_init(from_uptime);
 
     saves.state().saved_unix_ms.unwrap_or(started_ms) / 1000

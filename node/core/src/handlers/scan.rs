@@ -4,14 +4,14 @@
 //! of another node. On the cluster port and in a pinned database, a call skips the slots of other nodes instead.
 
 use super::CommandContext;
-use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
-use crate::view::{Owner, View};
 use dcache_keyspace::key::parse_cursor;
 use dcache_keyspace::scan::{self as keyspace_scan, Cursor};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::{PartitionId, SLOTS, Slot, slot_in};
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::view::{Owner, View};
 
 /// Implements `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]` for this node's keys.
 pub(super) fn scan(context: &mut CommandContext<'_>) -> Result<(), WireError> {

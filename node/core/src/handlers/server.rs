@@ -199,9 +199,9 @@ pub fn swapdb(context: &mut CommandContext<'_>) -> Result<(), WireError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::clients::listener_kind::ListenerKind;
     use crate::handlers::info::tests::info_of;
     use crate::tests::fixture::{self, Cluster, UNIX_MS, key_of};
+    use dcache_state::clients::listener_kind::ListenerKind;
     use std::time::Duration;
 
     #[test]

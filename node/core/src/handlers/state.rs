@@ -4,32 +4,32 @@
 //! The information that other clients can see about a client is in `clients.rs`.
 
 use super::saves::DiskWait;
-use crate::access::acl_log::{DenialContext, DenialReason};
-use crate::access::permissions::Permissions;
-use crate::access::{Access, LoginAttempt, LoginDelay};
-use crate::clients::Client;
-use crate::clients::order::RequestOrder;
-use crate::clients::traced::TraceParent;
-use crate::command::{Command, Gateway, InternalFlags};
 use crate::handlers::invalidate::Invalidates;
 use crate::handlers::sync::FileRequest;
-use crate::intent::Claim;
 use crate::node::Node;
-use crate::notifications::receipt::Awaited;
-use crate::notifications::tracking::{Mode, WRITER_MIN};
-use crate::replication::written::WrittenPartitions;
-use crate::sub_request::Broadcast;
 use crate::transaction::Transaction;
 use crate::transaction::WatchedKeys;
 use crate::transaction::steps::UnfinishedExec;
-use crate::view::View;
+use dcache_commands::{Command, InternalFlags, Routing};
 use dcache_keyspace::{SplitMix, WaitsFor};
+use dcache_notifications::receipt::Awaited;
+use dcache_notifications::tracking::{Mode, WRITER_MIN};
 use dcache_protocol::Slot;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::token;
+use dcache_replication::written::WrittenPartitions;
+use dcache_state::access::acl_log::{DenialContext, DenialReason};
+use dcache_state::access::permissions::Permissions;
+use dcache_state::access::{Access, LoginAttempt, LoginDelay};
+use dcache_state::clients::Client;
+use dcache_state::clients::order::RequestOrder;
+use dcache_state::clients::traced::TraceParent;
+use dcache_state::locks::Claim;
+use dcache_state::sub_request::Broadcast;
+use dcache_state::view::View;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -45,7 +45,7 @@ pub struct ClientState {
     pub reads_replicas: bool,
     /// The reply mode set by `CLIENT REPLY`.
     pub replies: Replies,
-    /// The number of the last [`crate::notifications::topology`] push sent to the client, or `None` if it has not
+    /// The number of the last [`dcache_notifications::topology`] push sent to the client, or `None` if it has not
     /// enabled them.
     pub(crate) topology_pushes: Option<u64>,
     /// Whether to close the connection after the reply is written.
@@ -225,7 +225,7 @@ impl ClientState {
         target: (u16, Option<Slot>),
     ) {
         self.written.note(view, command, args, target);
-        if view.is_partly_logged() && command.gateway == Gateway::Script {
+        if view.is_partly_logged() && command.routing == Routing::Script {
             self.writer_id(node);
         }
     }

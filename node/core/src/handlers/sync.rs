@@ -7,8 +7,8 @@
 //! because it would otherwise request the full file over and over.
 
 use super::CommandContext;
-use crate::clients::listener_kind::ListenerKind;
 use dcache_protocol::error::WireError;
+use dcache_state::clients::listener_kind::ListenerKind;
 
 fn is(arg: &[u8], argument: &str) -> bool {
     arg.eq_ignore_ascii_case(argument.as_bytes())

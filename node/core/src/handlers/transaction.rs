@@ -1,10 +1,10 @@
 //! Handlers for `MULTI`, `DISCARD`, `WATCH` and `UNWATCH`. `EXEC` is implemented in [`crate::transaction`].
 
 use super::CommandContext;
-use crate::clients::memory::Charge;
-use crate::command;
 use crate::transaction::{Transaction, WatchedKeys, number_of};
+use dcache_commands as command;
 use dcache_protocol::error::WireError;
+use dcache_state::clients::memory::Charge;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -7,7 +7,7 @@
 //! and reports failures, except as [`WireFormat::fails_as_miss`] describes.
 
 use super::{NOT_NUMERIC, OUT_OF_MEMORY, TOO_LARGE, number_of};
-use crate::clients::wire_format::{FrameId, Status, WireFormat};
+use dcache_state::clients::wire_format::{FrameId, Status, WireFormat};
 
 /// The reply to a client that has not logged in. Its connection is then closed.
 pub(crate) const NO_SASL_LOGIN: &str = "CLIENT_ERROR unauthenticated: log in with SASL PLAIN\r\n";

@@ -4,12 +4,12 @@
 //! steps, and other clients are served in between.
 
 use super::{ItemMeta, NOTES_DATABASE};
-use crate::access::permissions::Permissions;
 use crate::node::Node;
-use crate::view::View;
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::text::escape_word;
+use dcache_state::access::permissions::Permissions;
+use dcache_state::view::View;
 use std::fmt::Write;
 
 /// Number of entries to scan per step.

@@ -5,12 +5,12 @@
 //! keys.
 
 use super::{VALUE_BYTES_MAX, VERSION};
-use crate::clients::listener_kind::ListenerKind;
-use crate::monitoring::memcached::{MemcachedCounter, NodeTotals};
 use crate::node::Node;
-use crate::view::View;
 use dcache_protocol::control::Traffic;
 use dcache_protocol::{Eviction, NamespaceSpec, Slot};
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::monitoring::memcached::{MemcachedCounter, NodeTotals};
+use dcache_state::view::View;
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -240,7 +240,7 @@ pub(crate) fn sizes() -> String {
 
 /// Builds the reply to `stats conns`, which lists the clients of the memcached port.
 pub(crate) fn connections(node: &Node) -> String {
-    let now_ms = crate::clients::millis(node.now());
+    let now_ms = dcache_state::clients::millis(node.now());
     let mut lines = StatLines::default();
     for client in node.clients().list().iter().filter(|client| client.listener_kind == ListenerKind::Memcached) {
         let id = client.id;

@@ -1,8 +1,8 @@
 //! Wire-level tests of the memcached text protocol.
 
-use crate::clients::listener_kind::ListenerKind;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::time::Duration;
 
 /// Sends each request in order and checks its reply. `|` stands for CRLF.
@@ -496,7 +496,7 @@ fn any_node_serves_any_key() {
     assert_eq!(other.memcached("flush_all|"), "OK|");
     assert_eq!(client.memcached(&format!("get {}|", keys[1])), "END|");
     assert!(cluster.nodes.iter().all(|node| node.items() == 0));
-    cluster.broken.borrow_mut().insert(fixture::id(1), crate::sub_request::ForwardError::Unreachable);
+    cluster.broken.borrow_mut().insert(fixture::id(1), dcache_state::sub_request::ForwardError::Unreachable);
     assert!(client.memcached(&format!("get {}|", keys[1])).starts_with("SERVER_ERROR CLUSTERDOWN "));
     cluster.broken.borrow_mut().clear();
     let mut moved = fixture::metadata(3);

@@ -6,8 +6,8 @@
 //! A node also announces that it is busy while a large write is on its way to a replica.
 
 use super::Node;
-use crate::time::Clock;
 use dcache_protocol::NodeId;
+use dcache_state::time::Clock;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
 use std::time::Duration;

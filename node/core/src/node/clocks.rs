@@ -1,4 +1,4 @@
-//! A node's current time, and the exchange of clock readings between nodes. See [`crate::time`] for the design.
+//! A node's current time, and the exchange of clock readings between nodes. See [`dcache_state::time`] for the design.
 
 use super::Node;
 use dcache_protocol::NodeId;

@@ -13,7 +13,7 @@ pub(crate) struct DelayedFlush(AtomicU64);
 
 impl DelayedFlush {
     pub fn set(&self, due: Duration) {
-        self.0.store(crate::clients::millis(due).max(1), Relaxed);
+        self.0.store(dcache_state::clients::millis(due).max(1), Relaxed);
     }
 
     pub fn cancel(&self) {
@@ -22,6 +22,6 @@ impl DelayedFlush {
 
     pub fn is_due(&self, now: Duration) -> bool {
         let due_ms = self.0.load(Relaxed);
-        due_ms != 0 && due_ms <= crate::clients::millis(now)
+        due_ms != 0 && due_ms <= dcache_state::clients::millis(now)
     }
 }

@@ -1,12 +1,12 @@
 //! A private node that holds the keys of saved files while they are read. See `replication/loading.rs`.
 
 use super::Node;
-use crate::config::Config;
-use crate::time::Clock;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::{Eviction, Incarnation, NamespaceSpec, NodeId, NodeRecord, namespace};
 use dcache_rdb::RdbKind;
 use dcache_rdb::file::{WholeKey, WholeValue};
+use dcache_state::config::Config;
+use dcache_state::time::Clock;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
 //! Counts the keys that a change of the namespaces or the pins would affect, before that change is made.
 
 use super::Node;
-use crate::view::View;
 use dcache_engine::NamespaceId;
 use dcache_keyspace::namespaces::Namespaces;
 use dcache_protocol::namespace::{DATABASES, KeyMove, KeyMoves, NamespaceSpecs, PINNED, Pinning, Relocated};
 use dcache_protocol::{PartitionId, SLOTS, Slot};
+use dcache_state::view::View;
 use std::collections::BTreeMap;
 
 /// Number of entries that are visited under one lock.
@@ -13,7 +13,7 @@ const STEP_ENTRIES: usize = 512;
 
 /// Waits for the requests that have started with an earlier view, and may therefore ignore a pin fence.
 ///
-/// Returns the slots that still have intents. Pass them to [`retain_locked`] until none are left.
+/// Returns the slots that still have locks. Pass them to [`retain_locked`] until none are left.
 pub fn await_earlier_batches(node: &Node) -> Vec<u16> {
     node.view.await_workers();
 
@@ -22,9 +22,9 @@ pub fn await_earlier_batches(node: &Node) -> Vec<u16> {
     slots
 }
 
-/// Removes the slots that have no intents now. The transactions and scripts that held them have ended.
+/// Removes the slots that have no locks now. The transactions and scripts that held them have ended.
 pub fn retain_locked(node: &Node, slots: &mut Vec<u16>) {
-    slots.retain(|slot| node.intents.are_used_in(*slot));
+    slots.retain(|slot| node.locks.are_used_in(*slot));
 }
 
 /// Counts the keys of this node's partitions by the namespace and the place that they would have under `specs` and

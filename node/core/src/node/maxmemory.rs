@@ -9,10 +9,10 @@
 //! or refuses writes, as it does after `maxmemory` was lowered.
 
 use super::Node;
-use crate::config::Config;
-use crate::view::View;
 use dcache_engine::{Engine, NamespaceId};
 use dcache_protocol::namespace::DEFAULT;
+use dcache_state::config::Config;
+use dcache_state::view::View;
 use parking_lot::Mutex;
 
 /// The share of the machine's memory that a node may use without `maxmemory`. Redis would grow until it is killed.

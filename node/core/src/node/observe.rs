@@ -1,19 +1,19 @@
-//! Records errors, traces, spans and samples in [`crate::monitoring`] as requests complete.
+//! Records errors, traces, spans and samples in [`dcache_state::monitoring`] as requests complete.
 
 use super::Node;
 use super::slow::without_values;
-use crate::clients::Client;
-use crate::clients::traced::TracedRequest;
-use crate::command::{Command, keys_of};
-use crate::monitoring::held::HeldRequest;
-use crate::monitoring::slow::{Bounds, Measurement, truncate_args};
-use crate::monitoring::spans::RequestSpan;
-use crate::monitoring::stages::{Stages, micros};
-use crate::monitoring::usage::sampler::{LookupResult, SampledKey, SampledRequest};
-use crate::view::View;
+use dcache_commands::{Command, keys_of};
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{SlowRequest, name_text};
+use dcache_state::clients::Client;
+use dcache_state::clients::traced::TracedRequest;
+use dcache_state::monitoring::held::HeldRequest;
+use dcache_state::monitoring::slow::{Bounds, Measurement, truncate_args};
+use dcache_state::monitoring::spans::RequestSpan;
+use dcache_state::monitoring::stages::{Stages, micros};
+use dcache_state::monitoring::usage::sampler::{LookupResult, SampledKey, SampledRequest};
+use dcache_state::view::View;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Node {

@@ -1,7 +1,7 @@
 //! `CLIENT PAUSE`, which delays writes or all client requests until a deadline.
 
-use crate::time::Clock;
 use dcache_keyspace::events::{Events, WatchReason};
+use dcache_state::time::Clock;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! Applies namespace settings to the engine, and reports the eviction policies that the engine chose.
 
-use crate::view::View;
 use dcache_engine::{Engine, KeptKeys, NamespaceConfig, NamespaceId, Policy, Refresh, Scope, TagHash};
 use dcache_protocol::control::{PolicyCandidate, PolicyChoice};
 use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::tag_rule::TagRule;
 use dcache_protocol::{Eviction, EvictionScope};
+use dcache_state::view::View;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -2,8 +2,8 @@
 
 use super::Node;
 use super::pause::Pause;
-use crate::saves::{SaveState, Saves};
 use dcache_keyspace::events::WatchReason;
+use dcache_state::saves::{SaveState, Saves};
 use std::time::Duration;
 
 /// Time after which the pause for a shutdown ends by itself.

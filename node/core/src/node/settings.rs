@@ -4,24 +4,24 @@
 //! names and can be changed with `CONFIG SET`. Bare numbers use the same units as in Redis, and a duration can also be
 //! given with a unit, such as `10ms`.
 
-use crate::clients::push::OutputLimit;
-use crate::monitoring::slow::{LENGTH_MAX, SlowLogKind};
 use crate::node::Node;
-use crate::notifications::interests::EVENTS_SETTING;
 use dcache_cluster::metadata::Metadata;
 use dcache_engine::Limit as Block;
 use dcache_keyspace::events::EventFilter;
+use dcache_notifications::interests::EVENTS_SETTING;
 use dcache_protocol::settings::{
     AUTO_REBALANCE, FAILBACK, FAILURE_TIMEOUT, KEY_NAMES, REBUILD_AFTER, SENTINEL_NAMES, SENTINEL_NAMES_DEFAULT,
     SNAPSHOT_SCHEDULE, Setting, SettingValues, Settings,
 };
 use dcache_protocol::size::{format_duration_ms, parse_duration_ms, parse_size};
 use dcache_protocol::snapshot::Schedule;
+use dcache_state::clients::push::OutputLimit;
+use dcache_state::monitoring::slow::{LENGTH_MAX, SlowLogKind};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The highest value of `acllog-max-len`.
-pub const ACL_LOG_LENGTH_MAX: u64 = crate::access::acl_log::LENGTH_MAX;
+pub const ACL_LOG_LENGTH_MAX: u64 = dcache_state::access::acl_log::LENGTH_MAX;
 
 /// The highest value of `slowlog-max-len`, and of the lengths of the other command logs.
 pub const SLOW_LOG_LENGTH_MAX: u64 = LENGTH_MAX;

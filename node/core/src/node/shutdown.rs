@@ -19,18 +19,18 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Refuses all further requests that need intents on this node, and ends those in progress. Call it every few
+    /// Refuses all further requests that need locks on this node, and ends those in progress. Call it every few
     /// milliseconds until it returns `true`, which it does at the latest 3 s after the first call.
     pub fn end_rounds(&self) -> bool {
         let now = self.now();
-        let waited = now.saturating_sub(self.intents.close(now));
+        let waited = now.saturating_sub(self.locks.close(now));
         if waited >= FINISH_TIMEOUT {
             self.rounds.promise_all();
             self.scripts.stop_all();
         }
 
-        // A participant logs its end before it releases its intents, so the intents are checked first.
-        let has_ended = !self.has_intents() && self.replication.are_rounds_settled();
+        // A participant logs its end before it releases its locks, so the locks are checked first.
+        let has_ended = !self.has_locks() && self.replication.are_rounds_settled();
         has_ended || waited >= FINISH_TIMEOUT + ABORT_TIMEOUT
     }
 }

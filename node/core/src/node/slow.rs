@@ -1,16 +1,16 @@
 //! Records slow requests, and redacts requests for display.
 
 use super::Node;
-use crate::clients::Client;
-use crate::command::{self, Command, Flags, shown_args};
 use crate::job::Job;
-use crate::monitoring::slow::{Measurement, SlowLogKind, length_of};
-use crate::monitoring::stages::Stages;
-use crate::monitoring::usage::groups;
+use dcache_commands::{self as command, Command, Flags, shown_args};
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::usage::name_text;
 use dcache_protocol::usage::{SlowLogReason, SlowRequest, SlowRequests};
+use dcache_state::clients::Client;
+use dcache_state::monitoring::slow::{Measurement, SlowLogKind, length_of};
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::monitoring::usage::groups;
 use std::time::Duration;
 
 /// Maximum number of bytes shown of each key in a request.

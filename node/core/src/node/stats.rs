@@ -2,17 +2,18 @@
 
 use super::Node;
 use super::policies::policy_choice;
-use crate::monitoring::history::CounterTotals;
-use crate::monitoring::jobs::Jobs;
-use crate::monitoring::lost_keys::LostKeyCounters;
-use crate::monitoring::stages::Stages;
-use crate::monitoring::stats;
-use crate::monitoring::stats::Latencies;
-use crate::{clients, command};
+use dcache_commands as command;
 use dcache_protocol::Slot;
 use dcache_protocol::control::{CommandSummary, NamespaceStats, NodeReport, Traffic};
 use dcache_protocol::history::HistorySample;
 use dcache_protocol::sort::ColdSort;
+use dcache_state::clients;
+use dcache_state::monitoring::history::CounterTotals;
+use dcache_state::monitoring::jobs::Jobs;
+use dcache_state::monitoring::lost_keys::LostKeyCounters;
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::monitoring::stats;
+use dcache_state::monitoring::stats::Latencies;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -3,12 +3,12 @@
 //! The accessors only take addresses: they lock nothing, clone nothing and read no clock.
 
 use super::Node;
-use crate::clients::Wake;
-use crate::invalidation::Invalidator;
-use crate::notifications::Notifier;
-use crate::replication::Replicator;
-use crate::sub_request::{ForwardError, SubRequest};
+use dcache_notifications::Notifier;
 use dcache_protocol::NodeId;
+use dcache_replication::Replicator;
+use dcache_replication::invalidation::Invalidator;
+use dcache_state::clients::Wake;
+use dcache_state::sub_request::{ForwardError, SubRequest};
 use std::sync::Arc;
 
 impl Node {
@@ -22,7 +22,7 @@ impl Node {
             config: &self.config,
             time: &self.time,
             views: &self.view,
-            intents: &self.intents,
+            locks: &self.locks,
             idleness: &self.idleness,
             clients: &self.clients,
             lost_keys: self.lost_keys(),
@@ -52,7 +52,7 @@ impl Node {
             interests: &self.interests,
             keyspace: &self.keyspace,
             clients: &self.clients,
-            blocking: &self.blocking,
+            blocking: &*self.blocking,
             lease: &self.lease,
             config: &self.config,
             time: &self.time,

@@ -1,11 +1,11 @@
 //! Tests for view changes, background work and node statistics.
 
 use super::*;
-use crate::clients::listener_kind::ListenerKind;
-use crate::replication::saving::SavingStep;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, Cluster, id, key_of, pass};
 use dcache_protocol::{Epoch, Eviction, Match, NamespaceSpec, NodeState, Persist, slot_of};
+use dcache_replication::saving::SavingStep;
+use dcache_state::clients::listener_kind::ListenerKind;
 use dcache_test_size::sized;
 
 const WHILE: Duration = Duration::from_millis(250);
@@ -333,9 +333,9 @@ fn latency_is_measured_by_node_clock() {
     let key = key_of(1, 3, 0);
     dcache_protocol::resp::value::encode_request(&["GET", &key], &mut request);
     let mut out = Vec::new();
-    let Step::Forward(fanout) = client.session.advance(node, &request, &mut out).step else { panic!("{out:?}") };
+    let Step::Forward(pending_reply) = client.session.advance(node, &request, &mut out).step else { panic!("{out:?}") };
     pass(Duration::from_millis(3));
-    cluster.finish(node, *fanout, &mut out);
+    cluster.finish(node, *pending_reply, &mut out);
     node.sample();
     let get = node.command_stats().into_iter().find(|stats| stats.name == "get").expect("called");
     assert!(

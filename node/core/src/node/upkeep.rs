@@ -12,8 +12,8 @@
 //! concentrates more keys in it. Dropping can pause and resume within a slot.
 
 use super::Node;
-use crate::view::View;
 use dcache_protocol::{SLOTS, Slot};
+use dcache_state::view::View;
 use parking_lot::Mutex;
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;

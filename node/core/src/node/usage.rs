@@ -1,14 +1,14 @@
-//! This node's data for the key, miss and error reports. [`crate::monitoring::usage`] merges the data of all nodes.
+//! This node's data for the key, miss and error reports. [`dcache_state::monitoring::usage`] merges the data of all nodes.
 
 use super::Node;
-use crate::monitoring::usage;
-use crate::monitoring::usage::sampler::WINDOW;
-use crate::view::View;
 use dcache_engine::{EntrySummary, KNOWN_MS, MissesAtSize};
 use dcache_protocol::Slot;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::misses::{MissCounts, NodeMisses, SampledCurve, SampledMisses, SampledPoint};
 use dcache_protocol::usage::{LargestKeys, SAMPLE_KEYS, SampledKeys, SampledUsage, StoredKey, UsageBy, name_text};
+use dcache_state::monitoring::usage;
+use dcache_state::monitoring::usage::sampler::WINDOW;
+use dcache_state::view::View;
 
 impl Node {
     /// Summarizes the sampled requests of this node's clients over the last minute.

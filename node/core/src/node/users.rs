@@ -1,15 +1,15 @@
 //! Records access denials and failed logins, and disconnects clients whose access is revoked or has expired.
 
 use super::Node;
-use crate::access::LoginAttempt;
-use crate::access::acl_log::{DenialContext, DenialReason};
-use crate::access::permissions::{Denied, Permissions};
-use crate::clients::Client;
-use crate::clients::subscribed::SubscriptionKind;
-use crate::command::{Command, name_of};
-use crate::monitoring::audited::Audited;
-use crate::view::View;
+use dcache_commands::{Command, name_of};
 use dcache_protocol::resp::parse::Args;
+use dcache_state::access::LoginAttempt;
+use dcache_state::access::acl_log::{DenialContext, DenialReason};
+use dcache_state::access::permissions::{Denied, Permissions};
+use dcache_state::clients::Client;
+use dcache_state::clients::subscribed::SubscriptionKind;
+use dcache_state::monitoring::audited::Audited;
+use dcache_state::view::View;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,32 +1,32 @@
 //! Atomic requests whose calls are all known in advance: `MSET`, `DEL`, `MGET`, and `EXEC` without scripts.
 //!
-//! The first attempt takes its intents on all nodes at once and never waits. After a conflict, the next one visits the
-//! nodes in order and queues for its intents on each, so it meets no further conflict. A transaction runs no call until it
+//! The first attempt takes its locks on all nodes at once and never waits. After a conflict, the next one visits the
+//! nodes in order and queues for its locks on each, so it meets no further conflict. A transaction runs no call until it
 //! has all of them, or a TTL that it sets on one node could end while it waits on the next.
 //!
-//! A read in eventual namespaces first runs without intents. Its result stands unless a round has committed a write to
+//! A read in eventual namespaces first runs without locks. Its result stands unless a round has committed a write to
 //! one of its slots while it ran.
 
 use super::coordinator::{Part, Round, may_be_torn, poll_batches};
 use super::plan::Plan;
 use super::retry::{AbortCause, Retries, check_still_awaited, not_repeated};
 use super::tasks::{RoundContext, Task};
-use crate::clients::memory::BufferCharge;
-use crate::command::{self, Command, Gateway, InternalFlags, keys_of};
-use crate::commit::Cut;
-use crate::commit::message::{Locking, Timing};
-use crate::intent::Holder;
 use crate::isolation::{Spread, Writes, may_not_fit};
 use crate::job::{Job, JobState};
-use crate::monitoring::stats::CommandOutcome;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_commands::{self as command, Command, InternalFlags, Routing, keys_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, PeerCommand};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::commit::Cut;
+use dcache_replication::commit::message::{Locking, Timing};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::memory::BufferCharge;
+use dcache_state::locks::Holder;
+use dcache_state::monitoring::stats::CommandOutcome;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -48,9 +48,9 @@ struct Attempt {
     plan: Plan,
     header: DataHeader,
     mode: (Locking, Timing),
-    /// The slots to queue for before any call runs. Empty once they are held, or if the calls take their own intents.
+    /// The slots to queue for before any call runs. Empty once they are held, or if the calls take their own locks.
     locks: Vec<Part>,
-    /// `None` for a read without intents.
+    /// `None` for a read without locks.
     round: Option<Round>,
     began: Duration,
     /// The expected memory of the replies if they are large, and a reference that counts this attempt as such.
@@ -330,7 +330,7 @@ impl Attempt {
     }
 
     fn merge_unlocked(&self, cx: &RoundContext<'_>) -> Option<ReplyBuffer> {
-        debug_assert!(!may_be_torn(cx, self.began, &self.plan.parts), "a read without intents overlaps no round");
+        debug_assert!(!may_be_torn(cx, self.began, &self.plan.parts), "a read without locks overlaps no round");
 
         let mut reply = ReplyBuffer::default();
         self.plan.merge(cx, self.header.context.version, &mut reply.bytes, |_, _| {})?;
@@ -356,7 +356,7 @@ fn count(cx: &RoundContext<'_>, command: &'static Command, reply: &[u8]) {
     if outcome == CommandOutcome::Failed {
         cx.node.record_error(cx.thread, reply, Some(command), None);
     }
-    if command.gateway != Gateway::Local {
+    if command.routing != Routing::Local {
         cx.node.stats().worker(cx.thread).record(usize::from(command.id), Duration::ZERO, outcome, 1);
     }
 }

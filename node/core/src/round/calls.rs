@@ -1,14 +1,10 @@
 //! Parses and runs the calls that a coordinator sends to their owner, and serves batches, which need no round.
 
 use super::tasks::RoundContext;
-use crate::command::{self, Categories, Command, Flags, Gateway};
-use crate::commit::Cut;
-use crate::commit::message::{Status, calls_in, is_compound};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, PREFETCHING_ARGS, RunMode};
-use crate::intent::Intent;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
+use dcache_commands::{self as command, Categories, Command, Flags, Routing};
 use dcache_engine::ValueRef;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
@@ -17,6 +13,10 @@ use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
+use dcache_replication::commit::Cut;
+use dcache_replication::commit::message::{Status, calls_in, is_compound};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::locks::Lock;
 use std::cell::RefCell;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -79,7 +79,7 @@ impl Calls {
                 Some(command) if kept.is_alike => command,
                 _ => {
                     let command = command::find_call(args).filter(|command| is_forwardable(command))?;
-                    calls.has_scripts |= command.gateway == Gateway::Script;
+                    calls.has_scripts |= command.routing == Routing::Script;
                     recent = command.is_named_alone(args.len()).then_some(command);
                     command
                 }
@@ -170,16 +170,16 @@ impl Calls {
         is_mine && cx.view.database(call.database % DATABASES) == call.database
     }
 
-    /// Returns the intent on the first key of a call, which is at `place`.
+    /// Returns the lock on the first key of a call, which is at `place`.
     #[inline]
-    pub fn first_intent(&self, cx: &RoundContext<'_>, call: &ParsedCall, place: KeyPlace) -> Intent {
-        // An intent covers the same name in every database.
+    pub fn first_lock(&self, cx: &RoundContext<'_>, call: &ParsedCall, place: KeyPlace) -> Lock {
+        // A lock covers the same name in every database.
         let key = match place.database {
             0 => place.hash,
             _ => cx.node.engine().hash(0, call.command.first_key(self.args(call)).unwrap_or_default()),
         };
 
-        Intent { slot: place.slot.number(), key, is_shared: call.command.is_read() }
+        Lock { slot: place.slot.number(), key, is_shared: call.command.is_read() }
     }
 
     /// Prepares to run a call.
@@ -279,19 +279,19 @@ fn returned_bytes(cx: &RoundContext<'_>, call: &ParsedCall, slot: Slot, key: &[u
 impl ParsedCall {
     #[inline]
     pub fn is_script(&self) -> bool {
-        self.command.gateway == Gateway::Script
+        self.command.routing == Routing::Script
     }
 
     /// Returns the place of the call's key if its command always has exactly one.
     #[inline]
     pub fn only_place(&self) -> Option<KeyPlace> {
-        self.place.filter(|_| self.command.gateway == Gateway::Single)
+        self.place.filter(|_| self.command.routing == Routing::Single)
     }
 }
 
 fn is_forwardable(command: &Command) -> bool {
-    use Gateway::{Everywhere, SameSlot, Script, Sequential, Single, Split};
-    matches!(command.gateway, Single | Split(_) | SameSlot | Sequential | Everywhere(_) | Script)
+    use Routing::{Everywhere, SameSlot, Script, Sequential, Single, Split};
+    matches!(command.routing, Single | Split(_) | SameSlot | Sequential | Everywhere(_) | Script)
 }
 
 /// Returns the state in which a client's calls run, or `None` if this node's metadata is too old for them.
@@ -347,13 +347,13 @@ pub(super) fn run_batch(
     for call in calls.prefetched(cx).take_while(|call| calls.is_mine(cx, call)) {
         let ParsedCall { command, database, .. } = *call;
         let args = calls.args(call);
-        let intents = std::iter::once(()).flat_map(|()| node.intents_of(cx.view, command, args, database));
+        let locks = std::iter::once(()).flat_map(|()| node.locks_of(cx.view, command, args, database));
         let only_slot = call.only_place().map(|place| place.slot.number());
         if only_slot.is_none() && calls.is_large_unit(cx, std::slice::from_ref(call), now_ms) {
             break;
         }
 
-        let Some(_key_guard) = node.intents.enter(cx.thread, only_slot, intents) else { break };
+        let Some(_key_guard) = node.locks.enter(cx.thread, only_slot, locks) else { break };
 
         let has_replied = put_reply(&mut state, out, |state, out| {
             calls.invocation(cx.call_site(now_ms), call, RunMode::Standalone).run(state, out)

@@ -15,16 +15,16 @@
 use super::plan::by_owner;
 use super::samples::Selection;
 use super::scratch::{Change, Computed, Dumped, ScratchOutcome, Values};
-use crate::command::{Command, Gateway, InternalFlags, key, keys_of, read_keys, string};
 use crate::gateway::blocking::{is_probed, join_streams, probe_of, reads_streams, requests_per_owner};
 use crate::node::{Node, ScratchNode};
-use crate::view::View;
+use dcache_commands::{Command, InternalFlags, Routing, key, keys_of, read_keys, string};
 use dcache_keyspace::internal::{MISS, PEEK, PUT, REMOVE};
 use dcache_keyspace::late_fill_error;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+use dcache_state::view::View;
 use std::collections::BTreeSet;
 
 /// Runs encoded requests in a database, in one round trip, and returns their encoded replies.
@@ -68,7 +68,7 @@ impl Composed<'_, '_> {
                 reply.integer((is_copied == Some(true)).into());
             }
             _ if is_probed(self.command) => self.read_group(out)?,
-            _ if self.command.gateway == Gateway::Sequential => self.try_each_owner(out)?,
+            _ if self.command.routing == Routing::Sequential => self.try_each_owner(out)?,
             _ if self.command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) => reply.raw(&self.set_with_tags()?),
             _ => reply.raw(&self.compute()?),
         }

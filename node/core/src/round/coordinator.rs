@@ -12,15 +12,15 @@ use super::inquiry::{Inquiry, holder_of};
 use super::participant::Participant;
 use super::retry::AbortCause;
 use super::tasks::{Confirmation, RemoteCall, RoundContext, Task};
-use crate::commit::message::{Locking, Message, Response, Status, Step, Timing, Work, calls_in};
-use crate::commit::{Anchor, ChainId, Cut, Deciders, RoundId};
-use crate::intent::Holder;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::sub_request::ForwardError;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{NodeId, PartitionId};
+use dcache_replication::commit::message::{Locking, Message, Response, Status, Step, Timing, Work, calls_in};
+use dcache_replication::commit::{Anchor, ChainId, Cut, Deciders, RoundId};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::locks::Holder;
+use dcache_state::sub_request::ForwardError;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -332,7 +332,7 @@ impl Round {
         is_done
     }
 
-    /// Runs the local participant's step. Returns `None` while it waits for intents.
+    /// Runs the local participant's step. Returns `None` while it waits for locks.
     fn prepare_local(
         &mut self,
         cx: &RoundContext<'_>,
@@ -527,7 +527,7 @@ impl Round {
 
     /// Sends the outcome, once, to each remote participant that does not know it.
     fn announce_outcome(&mut self, cx: &RoundContext<'_>, cut: Cut) {
-        // `KEYS` and `SCAN` take no intents, so the changes must be undone before the client can run either.
+        // `KEYS` and `SCAN` take no locks, so the changes must be undone before the client can run either.
         let is_final = matches!(self.abort_cause, Some(AbortCause::Changed | AbortCause::Failed(_)));
         let awaits_undo = self.is_tentative && (is_final || self.has_scripts);
         let silent = match self.abort_cause {
@@ -563,7 +563,7 @@ impl Round {
     fn poll_close(&mut self, cx: &RoundContext<'_>, cut: Cut) -> Option<Cut> {
         match &mut self.stage {
             Stage::Ending(_, confirmation) if self.remotes.iter().all(|remote| remote.call.is_none()) => {
-                debug_assert!(self.local.claim.is_released(), "an ended participant holds no intents");
+                debug_assert!(self.local.claim.is_released(), "an ended participant holds no locks");
 
                 let is_durable = confirmation.as_mut().map_or(Some(true), |confirmation| confirmation.poll(cx))?;
 

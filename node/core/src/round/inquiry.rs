@@ -3,9 +3,9 @@
 use super::relay::RelayedQueries;
 use super::tasks::{RemoteCall, RoundContext};
 use super::{PROBE_TIMEOUT, RETRY_INTERVAL};
-use crate::commit::message::Message;
-use crate::commit::{Anchor, Cut, Deciders, RoundId, Tally};
 use dcache_protocol::NodeId;
+use dcache_replication::commit::message::Message;
+use dcache_replication::commit::{Anchor, Cut, Deciders, RoundId, Tally};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -121,7 +121,7 @@ impl Pings {
         ping.repeat(cx, node)
     }
 
-    /// Returns whether `node` has stopped answering. New rounds wait for it before they take any intent.
+    /// Returns whether `node` has stopped answering. New rounds wait for it before they take any lock.
     pub fn is_silent(&self, cx: &RoundContext<'_>, node: NodeId) -> bool {
         self.0.lock().get_mut(&node).is_some_and(|ping| {
             ping.collect();

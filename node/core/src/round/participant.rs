@@ -1,34 +1,34 @@
-//! One node's participant in a round: its intents, and the calls that it has deferred or run tentatively.
+//! One node's participant in a round: its locks, and the calls that it has deferred or run tentatively.
 
 use super::calls::{Calls, ParsedCall, REPLY_BYTES_MAX, put_reply, state_of};
 use super::scripts::ScriptCall;
 use super::tasks::{RoundContext, Task};
 use crate::blocking::WaitedKey;
-use crate::command::keys_of;
-use crate::commit::clock::FrozenClock;
-use crate::commit::message::{Locking, Status, Timing, Work, is_compound, put_bytes};
-use crate::commit::{Anchor, Cut, RoundId};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode, run_beyond_reply_limit};
-use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
 use crate::isolation::{after_partial_run, check_pin_fence, is_refusal};
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
-use crate::replication::groups::Group;
-use crate::replication::guard::StrongKeys;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::replication::undo::{Ending, UndoLog};
-use crate::replication::write_log::unit::Unit;
 use crate::transaction::number_of;
-use crate::view::View;
+use dcache_commands::keys_of;
 use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::{KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{PartitionId, Slot};
+use dcache_replication::commit::clock::FrozenClock;
+use dcache_replication::commit::message::{Locking, Status, Timing, Work, is_compound, put_bytes};
+use dcache_replication::commit::{Anchor, Cut, RoundId};
+use dcache_replication::commit_wait::CommitWait;
+use dcache_replication::groups::Group;
+use dcache_replication::guard::StrongKeys;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_replication::undo::{Ending, UndoLog};
+use dcache_replication::write_log::unit::Unit;
+use dcache_state::locks::{Claim, Denial, Grant, Holder, Lock, OnConflict};
+use dcache_state::view::View;
 use std::collections::BTreeSet;
 
-/// The number of partitions for which a step makes room at once, if it has that many intents.
+/// The number of partitions for which a step makes room at once, if it has that many locks.
 const TENURES_RESERVED: usize = 32;
 
 /// The size of a short reply with its length prefix, such as `+OK` or a counter.
@@ -37,7 +37,7 @@ const SHORT_REPLY_BYTES: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Participant {
     pub claim: Claim,
-    /// Whether the last step is waiting for its intents.
+    /// Whether the last step is waiting for its locks.
     is_waiting: bool,
     /// The partitions in use, in ascending order, each with this node's tenure at its first use.
     tenures: Vec<(PartitionId, u64)>,
@@ -65,7 +65,7 @@ pub(crate) struct Participant {
 impl Participant {
     pub fn new(cx: &RoundContext<'_>, holder: Holder) -> Participant {
         Participant {
-            claim: cx.node.intents.claim(cx.thread, holder),
+            claim: cx.node.locks.claim(cx.thread, holder),
             is_waiting: false,
             tenures: Vec::new(),
             stamped: Vec::new(),
@@ -186,7 +186,7 @@ impl Participant {
         found.ok().is_none_or(|at| tenures[at].1 == node.replication().tenure(partition))
     }
 
-    /// Records that the participant uses a slot on which it has an intent.
+    /// Records that the participant uses a slot on which it has a lock.
     pub fn touch(&mut self, node: &Node, view: &View, slot: u16) {
         let Some(partition) = Slot::new(slot).filter(|slot| view.is_mine(*slot)).map(|slot| view.partition_of(slot))
         else {
@@ -213,7 +213,7 @@ impl Participant {
         if self.is_intact(cx.node) { Ok(()) } else { Err(WireError::NotServing) }
     }
 
-    /// Takes the intents of `work`, checks it, and runs or defers its calls. Returns `None` if the claim is waiting; the
+    /// Takes the locks of `work`, checks it, and runs or defers its calls. Returns `None` if the claim is waiting; the
     /// same step must then be repeated. After any status but `Ready`, the round must abort.
     pub fn step(
         &mut self,
@@ -274,11 +274,11 @@ impl Participant {
             Locking::Overtake => OnConflict::Overtake,
         };
 
-        let intents = intents_for(cx, work, &calls)?;
-        let grant = resumed.unwrap_or_else(|| self.claim.acquire(&intents, on_conflict));
+        let locks = locks_for(cx, work, &calls)?;
+        let grant = resumed.unwrap_or_else(|| self.claim.acquire(&locks, on_conflict));
         self.is_waiting = grant == Grant::Waiting;
         match grant {
-            Grant::Granted => node.intents.await_announced(cx.thread),
+            Grant::Granted => node.locks.await_announced(cx.thread),
             Grant::Waiting => return Ok(None),
             Grant::Denied(Denial::Conflict | Denial::TimedOut) => return Ok(Some(Status::Conflict)),
             Grant::Denied(denial) => return Err(denial.into()),
@@ -288,13 +288,13 @@ impl Participant {
             return Err(WireError::NotServing);
         }
 
-        self.tenures.reserve(intents.len().min(TENURES_RESERVED));
-        for intent in &intents {
-            self.touch(node, cx.view, intent.slot);
+        self.tenures.reserve(locks.len().min(TENURES_RESERVED));
+        for lock in &locks {
+            self.touch(node, cx.view, lock.slot);
         }
         let are_independent = calls.are_independent();
         if !are_independent {
-            self.stamped.extend(intents.iter().filter(|intent| !intent.is_shared).map(|intent| intent.slot));
+            self.stamped.extend(locks.iter().filter(|lock| !lock.is_shared).map(|lock| lock.slot));
         }
         if !self.is_intact(node) || !self.is_served(node) || !self.is_current(cx) {
             return Err(WireError::NotServing);
@@ -334,7 +334,7 @@ impl Participant {
         state: &mut ClientState,
         out: &mut Vec<u8>,
     ) -> Result<Status, WireError> {
-        // A step that only takes intents may come long before the script starts.
+        // A step that only takes locks may come long before the script starts.
         let Some(first) = calls.list.first() else { return Ok(Status::Ready(Cut::COMMIT)) };
 
         let now_ms = *self.now_ms.get_or_insert(now_ms);
@@ -401,21 +401,21 @@ impl Participant {
         refusal.filter(|_| timing == Timing::Tentative).map_or(Ok(()), Err)
     }
 
-    /// Takes the intents of a pipeline's leading calls, drops the other calls, and returns the first dropped index.
+    /// Takes the locks of a pipeline's leading calls, drops the other calls, and returns the first dropped index.
     fn take_prefix(&mut self, cx: &RoundContext<'_>, calls: &mut Calls, now_ms: u64) -> Cut {
-        let mut intents = Vec::with_capacity(calls.list.len());
+        let mut locks = Vec::with_capacity(calls.list.len());
         let fitting = &calls.list[..calls.count_fitting(cx, now_ms)];
         for call in fitting.iter().take_while(|call| calls.is_mine(cx, call)) {
             let Some(place) = call.place else { break };
-            intents.push(calls.first_intent(cx, call, place));
+            locks.push(calls.first_lock(cx, call, place));
         }
 
-        let held = self.claim.acquire_prefix(&intents);
+        let held = self.claim.acquire_prefix(&locks);
         let held = if cx.node.replication().is_numbered_as(cx.view) { held } else { 0 };
-        cx.node.intents.await_announced(cx.thread);
+        cx.node.locks.await_announced(cx.thread);
         self.tenures.reserve(held);
-        for intent in &intents[..held] {
-            self.touch(cx.node, cx.view, intent.slot);
+        for lock in &locks[..held] {
+            self.touch(cx.node, cx.view, lock.slot);
         }
 
         // A participant cannot end while it uses a paused partition, so the replies to all its calls would be lost.
@@ -471,7 +471,7 @@ impl Participant {
         }
     }
 
-    /// Ends the round in its anchor's partition and releases the intents there, if that log has the commit record.
+    /// Ends the round in its anchor's partition and releases the locks there, if that log has the commit record.
     ///
     /// The replicas may not have the record yet. If a failover loses it, it also loses all later changes to these keys.
     pub fn release_anchor(&mut self, cx: &RoundContext<'_>) {
@@ -492,7 +492,7 @@ impl Participant {
         node.stats().worker(cx.thread).released_anchors.add(1);
     }
 
-    /// Applies the round's outcome and releases the intents. Appends the replies of the deferred calls before `cut`.
+    /// Applies the round's outcome and releases the locks. Appends the replies of the deferred calls before `cut`.
     /// Returns `false` if a partition accepts no changes at the moment, in which case it must be called again.
     pub fn end(&mut self, cx: &RoundContext<'_>, cut: Cut, has_deciders: bool, out: &mut Vec<u8>) -> bool {
         let node = cx.node;
@@ -540,7 +540,7 @@ impl Participant {
         }
 
         if !self.ready.is_empty() {
-            let _key_guard = node.intents.act_for(cx.thread, &self.claim);
+            let _key_guard = node.locks.act_for(cx.thread, &self.claim);
             node.wake_blocked(cx.view, cx.thread, &mut self.ready);
         }
 
@@ -562,7 +562,7 @@ impl Participant {
         let node = cx.node;
         let site = cx.call_site(node.time.entry_ms(cx.now));
         let tenures = (!self.is_intact(node)).then_some(&self.tenures[..]);
-        let _key_guard = node.intents.act_for(cx.thread, &self.claim);
+        let _key_guard = node.locks.act_for(cx.thread, &self.claim);
 
         out.reserve(calls.list.len() * SHORT_REPLY_BYTES);
 
@@ -614,7 +614,7 @@ fn run_committed(
             .all(|key| Participant::holds(tenures, node, view.partition_of(view.slot_in(database, key))))
     });
 
-    // The lease was checked when the intents were taken. Losing it since must not split the round.
+    // The lease was checked when the locks were taken. Losing it since must not split the round.
     let is_guarded = call.place.is_none() || node.spread_of(view, command, args, database).strong.is_some();
     let mode = if is_guarded { RunMode::Admitted } else { RunMode::Committed };
     let invocation = calls.invocation(site, call, mode).prepared();
@@ -658,32 +658,32 @@ impl Task for Participant {
     }
 }
 
-/// Returns the intents that a step needs. Fails if this node does not own all of its slots and keys.
-fn intents_for(cx: &RoundContext<'_>, work: Work<&[u8]>, calls: &Calls) -> Result<Vec<Intent>, WireError> {
+/// Returns the locks that a step needs. Fails if this node does not own all of its slots and keys.
+fn locks_for(cx: &RoundContext<'_>, work: Work<&[u8]>, calls: &Calls) -> Result<Vec<Lock>, WireError> {
     let node = cx.node;
-    let mut intents = Vec::with_capacity(calls.list.len());
-    intents.extend(work.slots().map(Intent::on_slot));
-    intents.extend(work.watched().map(|(database, key, _)| node.intent_on(cx.view, database, key, true)));
+    let mut locks = Vec::with_capacity(calls.list.len());
+    locks.extend(work.slots().map(Lock::on_slot));
+    locks.extend(work.watched().map(|(database, key, _)| node.lock_on(cx.view, database, key, true)));
 
-    let is_mine = |intent: &Intent| Slot::new(intent.slot).is_some_and(|slot| cx.view.is_mine(slot));
-    if !intents.iter().all(is_mine) || !calls.list.iter().all(|call| calls.is_mine(cx, call)) {
+    let is_mine = |lock: &Lock| Slot::new(lock.slot).is_some_and(|slot| cx.view.is_mine(slot));
+    if !locks.iter().all(is_mine) || !calls.list.iter().all(|call| calls.is_mine(cx, call)) {
         return Err(WireError::NotServing);
     }
 
     for call in &calls.list {
         if let Some(place) = call.only_place() {
-            intents.push(calls.first_intent(cx, call, place));
+            locks.push(calls.first_lock(cx, call, place));
             continue;
         }
 
-        let declared = node.intents_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine);
+        let declared = node.locks_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine);
         if call.is_script() {
-            intents.extend(declared.map(|intent| Intent::on_slot(intent.slot)));
+            locks.extend(declared.map(|lock| Lock::on_slot(lock.slot)));
         } else {
-            intents.extend(declared);
+            locks.extend(declared);
         }
     }
-    Ok(intents)
+    Ok(locks)
 }
 
 /// Fails if a step may write to a clean partition. All such partitions are then marked dirty together.

@@ -2,18 +2,18 @@
 
 use super::coordinator::Part;
 use super::tasks::RoundContext;
-use crate::command::{Command, Gateway, Gather, Merge, keys_of};
-use crate::commit::message::{Call, Work, calls_in, take_bytes};
 use crate::gateway::merge;
 use crate::node::Node;
 use crate::route::{self, Route};
 use crate::transaction::with_call;
-use crate::view::{View, ViewNode};
+use dcache_commands::{Command, Gather, Merge, Routing, keys_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{NodeId, Slot};
+use dcache_replication::commit::message::{Call, Work, calls_in, take_bytes};
+use dcache_state::view::{View, ViewNode};
 use std::ops::Range;
 
 /// The work of each node for a sequence of commands.
@@ -113,16 +113,16 @@ impl Plan {
             Call { index, database, request }.encode(&mut Part::work_of(&mut self.parts, node).calls)
         };
 
-        let sources = match (command.gateway, route::implied_slot(command, database)) {
-            (Gateway::Local, _) => Sources::None,
-            (Gateway::Everywhere(gather), None) => {
+        let sources = match (command.routing, route::implied_slot(command, database)) {
+            (Routing::Local, _) => Sources::None,
+            (Routing::Everywhere(gather), None) => {
                 let owners = all_owners(view)?;
                 for owner in owners.iter() {
                     call(owner.id, request);
                 }
                 Sources::All(gather, owners.iter().map(|owner| owner.id).collect())
             }
-            (Gateway::Split(merge), _) => {
+            (Routing::Split(merge), _) => {
                 let groups = by_owner(view, database, command, args)?;
                 let width = usize::from(command.keys[0].step);
                 let mut fragment = Vec::with_capacity(args.len());

@@ -4,14 +4,14 @@ use super::PROBE_AFTER;
 use super::inquiry::Inquiry;
 use super::serve::Chain;
 use super::tasks::{RemoteCall, RoundContext, Task};
-use crate::commit::message::{Message, Status};
-use crate::commit::{Anchor, Cut, Deciders, RoundId, Vote};
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::replication::round_records::CommitCleanup;
-use crate::replication::undo::{Ending, Stamps};
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::{PartitionId, SLOTS};
+use dcache_replication::commit::message::{Message, Status};
+use dcache_replication::commit::{Anchor, Cut, Deciders, RoundId, Vote};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_replication::round_records::CommitCleanup;
+use dcache_replication::undo::{Ending, Stamps};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Node {
         let mut recovery = self.rounds.recovery.lock();
 
         self.adopt_inherited_rounds(&mut recovery);
-        if self.has_intents() {
+        if self.has_locks() {
             self.watch_quiet_coordinators(now);
         }
 

@@ -5,9 +5,9 @@
 
 use super::RETRY_INTERVAL;
 use super::tasks::{RemoteCall, RoundContext};
-use crate::commit::message::{Message, Status};
-use crate::commit::{Anchor, RoundId};
 use dcache_protocol::NodeId;
+use dcache_replication::commit::message::{Message, Status};
+use dcache_replication::commit::{Anchor, RoundId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,12 +2,12 @@
 
 use super::tasks::RoundContext;
 use super::{PROBE_TIMEOUT, RETRY_INTERVAL};
-use crate::commit::message::{Response, Status};
-use crate::intent::Denial;
 use crate::job::Job;
-use crate::sub_request::ForwardError;
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
+use dcache_replication::commit::message::{Response, Status};
+use dcache_state::locks::Denial;
+use dcache_state::sub_request::ForwardError;
 use std::time::Duration;
 
 /// The reason why a round was aborted. Nothing has taken effect.

@@ -12,10 +12,10 @@
 
 use super::compose::{Composed, encoded, wrapped};
 use super::scratch::{Computed, Dumped, ScratchOutcome, Values};
-use crate::command::{Command, keys_of, read_keys};
 use crate::gateway::merge::malformed;
 use crate::node::ScratchNode;
 use crate::transaction::with_args;
+use dcache_commands::{Command, keys_of, read_keys};
 use dcache_keyspace::dump::sample::members_of;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;

@@ -4,12 +4,10 @@
 //! any single node.
 
 use super::compose::{decoded, encoded, wrapped};
-use crate::command::{Command, InternalFlags, sort, written_keys};
-use crate::config::Config;
 use crate::gateway::serve;
 use crate::node::{Node, ScratchNode};
-use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_cluster::metadata::Metadata;
+use dcache_commands::{Command, InternalFlags, sort, written_keys};
 use dcache_keyspace::events::{EventClass, EventFilter, HELD_MAX, KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
@@ -18,6 +16,8 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::Value;
 use dcache_protocol::{Eviction, NodeRecord, NodeState};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::config::Config;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,7 @@
 
 use super::participant::Participant;
 use super::tasks::RoundContext;
-use crate::command::Command;
+use dcache_commands::Command;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::Args;
 

@@ -3,19 +3,19 @@
 use super::calls::run_batch;
 use super::participant::Participant;
 use super::tasks::RoundContext;
-use crate::commit::message::{Locking, Message, Status, Step, Timing, calls_in};
-use crate::commit::{Anchor, Ballot, ChainId, Cut, Deciders, RoundId, Vote};
-use crate::intent::Holder;
 use crate::job::Job;
-use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_protocol::peer::DataHeader;
+use dcache_replication::commit::message::{Locking, Message, Status, Step, Timing, calls_in};
+use dcache_replication::commit::{Anchor, Ballot, ChainId, Cut, Deciders, RoundId, Vote};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::locks::Holder;
 use parking_lot::{Mutex, RwLock};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The chains that this node has seen. LOCK: a chain is locked before the engine, the partitions and the intents.
+/// The chains that this node has seen. LOCK: a chain is locked before the engine, the partitions and the locks.
 #[derive(Default)]
 pub(super) struct Ledger(pub RwLock<BTreeMap<ChainId, Arc<Mutex<Chain>>>>);
 
@@ -49,7 +49,7 @@ pub(super) struct RemoteParticipant {
     pub is_watched: bool,
 }
 
-/// Handles a message and appends the response. If the message must wait for intents, appends nothing and returns a job
+/// Handles a message and appends the response. If the message must wait for locks, appends nothing and returns a job
 /// that repeats it.
 pub(crate) fn serve(
     cx: &RoundContext<'_>,
@@ -240,7 +240,7 @@ impl Chain {
         if let Vote::Decided(cut) = self.ballot.vote
             && let Some(held) = self.held.take_if(|held| held.participant.end(cx, cut, true, out))
         {
-            debug_assert!(held.participant.claim.is_released(), "an ended participant holds no intents");
+            debug_assert!(held.participant.claim.is_released(), "an ended participant holds no locks");
 
             out.commit_waits.extend(&held.participant.commit_waits);
             if held.participant.has_ended_intact {

@@ -1,21 +1,21 @@
 //! The tasks that drive rounds, and their requests to other nodes.
 //!
 //! A task is a state machine that belongs to one worker. It is polled when a reply arrives, when it is granted its
-//! intents, and every 10 ms. The I/O layer calls [`Node::poll_rounds`] and sends the requests that it returns.
+//! locks, and every 10 ms. The I/O layer calls [`Node::poll_rounds`] and sends the requests that it returns.
 
 use super::Rounds;
 use super::scripts::ScriptRunner;
-use crate::clients::Wake;
-use crate::clients::listener_kind::ListenerKind;
-use crate::commit::message::{Message, Response};
 use crate::handlers::run::CallSite;
 use crate::node::Node;
-use crate::replication::commit_wait::{CommitWait, HeldReplies};
-use crate::replication::reply_buffer::ReplyBuffer;
-use crate::sub_request::{ForwardError, SubRequest};
-use crate::view::View;
 use dcache_protocol::NodeId;
 use dcache_protocol::peer::{DataHeader, RequestContext};
+use dcache_replication::commit::message::{Message, Response};
+use dcache_replication::commit_wait::{CommitWait, HeldReplies};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::Wake;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::sub_request::{ForwardError, SubRequest};
+use dcache_state::view::View;
 use parking_lot::Mutex;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;

@@ -7,11 +7,11 @@ mod refusals;
 mod scripts;
 mod undo;
 
-use crate::clients::listener_kind::ListenerKind::Gateway;
-use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Caller, Cluster, hold, id, key_of};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::level::level_first;
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
+use dcache_state::sub_request::ForwardError;
 use std::time::Duration;
 
 /// Returns one key of each node.
@@ -35,7 +35,7 @@ fn move_partitions(cluster: &Cluster, from: usize, to: usize) {
 }
 
 fn await_release(cluster: &Cluster) {
-    cluster.run_until(|| cluster.nodes.iter().all(|node| !node.has_intents() && !node.has_open_rounds(0)));
+    cluster.run_until(|| cluster.nodes.iter().all(|node| !node.has_locks() && !node.has_open_rounds(0)));
 }
 
 #[test]
@@ -233,8 +233,8 @@ fn pipeline_is_cut_at_a_held_key() {
     let (mut client, held) = (cluster.client(0, Gateway), hold(&cluster.nodes[2], &c));
     let input = format!("INCR {b}\r\nINCR {a}\r\nINCR {c}\r\nINCR {a}\r\nINCR {b}\r\n");
     let advance = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new());
-    let crate::Step::Forward(fanout) = advance.step else { panic!("{advance:?}") };
-    assert_eq!(client.finish(*fanout), "");
+    let crate::Step::Forward(pending_reply) = advance.step else { panic!("{advance:?}") };
+    assert_eq!(client.finish(*pending_reply), "");
     assert_eq!(cluster.client(1, Gateway).request(&format!("MGET {a} {b}")), "*2|$1|1|$1|1|");
     drop(held);
     assert_eq!(client.send(input.as_bytes()), b":1\r\n:1\r\n:1\r\n:2\r\n:2\r\n");
@@ -271,11 +271,11 @@ fn restarted_script_takes_effect_and_publishes_once() {
     let script = "redis.call('publish', 'done', 'x') local n = {} \
         for i, key in ipairs(ARGV) do n[i] = redis.call('incr', key) end return n";
     let held = hold(&cluster.nodes[2], &c);
-    let fanout = client.start(&["EVAL", script, "0", &a, &b, &c]);
+    let pending_reply = client.start(&["EVAL", script, "0", &a, &b, &c]);
     cluster.run_until(|| client.node.stats().totals().round_retries == 1);
     assert_eq!((subscriber.pushes(), cluster.nodes[0].items(), cluster.nodes[1].items()), (String::new(), 0, 0));
     drop(held);
-    assert_eq!(client.finish(fanout), "*3|:1|:1|:1|");
+    assert_eq!(client.finish(pending_reply), "*3|:1|:1|:1|");
     assert_eq!(subscriber.pushes(), "*3|$7|message|$4|done|$1|x|");
     await_release(&cluster);
 }

@@ -4,9 +4,9 @@
 //! its other commands need not wait for each other's replies.
 
 use super::execute::Execution;
-use crate::command::{Command, Gateway};
 use crate::route::Route;
 use crate::transaction::{QueuedRequest, with_request};
+use dcache_commands::{Command, Routing};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use std::collections::VecDeque;
@@ -46,7 +46,7 @@ impl Execution<'_> {
 
     /// Returns the route of a command that only needs the owners of its keys, or `None` for any other.
     fn plain_route(&self, command: &'static Command, args: Args<'_>) -> Option<Route<'_>> {
-        if !matches!(command.gateway, Gateway::Single | Gateway::Split(_)) || command.first_key(args).is_none() {
+        if !matches!(command.routing, Routing::Single | Routing::Split(_)) || command.first_key(args).is_none() {
             return None;
         }
 

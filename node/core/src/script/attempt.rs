@@ -8,28 +8,28 @@
 //! ```
 //!
 //! A job occupies a thread only while it runs, and then never waits for another job. Jobs therefore cannot deadlock,
-//! either on intents or on threads. The exception is a job without undo data, which waits until a timeout.
+//! either on locks or on threads. The exception is a job without undo data, which waits until a timeout.
 
 use super::in_round::Confinement;
 use super::publish::Messages;
 use super::{PEER_WAITS, Scripts};
-use crate::command::{Gateway, keys_of};
-use crate::commit::Cut;
-use crate::commit::message::{Locking, Timing};
-use crate::intent::{Denial, Grant, Intent, OnConflict};
 use crate::isolation::LARGE_BYTES;
 use crate::job::{Job, JobState};
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::coordinator::{Part, Round};
 use crate::round::plan::{Plan, all_owners};
 use crate::round::retry::{AbortCause, Retries, check_still_awaited};
 use crate::round::tasks::{RoundContext, Task};
 use crate::transaction::with_request;
+use dcache_commands::{Routing, keys_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
+use dcache_replication::commit::Cut;
+use dcache_replication::commit::message::{Locking, Timing};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::locks::{Denial, Grant, Lock, OnConflict};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -128,15 +128,15 @@ impl Attempt {
         let grant = match attempt.held[..] {
             [] => Grant::Granted,
             [slot] if on_conflict == OnConflict::Fail && claim.try_thin(slot) => Grant::Granted,
-            [slot] => claim.acquire(&[Intent::on_slot(slot)], on_conflict),
-            _ => claim.acquire(&attempt.held.iter().copied().map(Intent::on_slot).collect::<Vec<_>>(), on_conflict),
+            [slot] => claim.acquire(&[Lock::on_slot(slot)], on_conflict),
+            _ => claim.acquire(&attempt.held.iter().copied().map(Lock::on_slot).collect::<Vec<_>>(), on_conflict),
         };
         (attempt, grant)
     }
 
     /// Prepares to run, once the attempt holds its slots.
     pub(super) fn begin(&mut self, cx: &RoundContext<'_>) {
-        cx.node.intents.await_announced(cx.thread);
+        cx.node.locks.await_announced(cx.thread);
         for slot in &self.held {
             self.round.local.touch(cx.node, cx.view, *slot);
         }
@@ -217,7 +217,7 @@ impl Attempt {
     /// Adds the attempt's round trips to the stats, if the job is a single script.
     fn record_remote_calls(&self, cx: &RoundContext<'_>, job: &Job) {
         with_request(&job.request().bytes, |command, args| {
-            if command.gateway == Gateway::Script {
+            if command.routing == Routing::Script {
                 cx.node.scripts.remote_calls.record(keys_of(command, args), self.remote_calls, cx.now);
             }
         });
@@ -302,7 +302,7 @@ impl Ending {
             round.finish(cx, Cut::COMMIT);
         }
 
-        // Both must happen before the intents are released, or later requests could overtake them.
+        // Both must happen before the locks are released, or later requests could overtake them.
         let ended = round.poll_outcome(cx).and_then(|cut| {
             match cut {
                 Cut::ABORT => job.leave_queue(),

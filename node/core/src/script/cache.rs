@@ -5,8 +5,8 @@
 
 use super::declared::names_its_keys;
 use super::loop_free::is_straight;
-use crate::clients::memory::{Charge, ClientMemory};
 use data_encoding::HEXLOWER;
+use dcache_state::clients::memory::{Charge, ClientMemory};
 use sha1::{Digest, Sha1};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -300,7 +300,7 @@ mod tests {
 
     #[test]
     fn evaluated_scripts_are_evicted_but_loaded_ones_stay() {
-        let mut cache = Cache::new(&ClientMemory::for_tests());
+        let mut cache = Cache::new(dcache_state::clients::Clients::new(1, 64 << 20).memory());
         let loaded = sum_of(b"return 'loaded'");
         cache.add(loaded, b"return 'loaded'", true);
         let text = |n: usize| format!("return {n}").into_bytes();
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn lookup_by_source_follows_eviction_and_flush() {
-        let mut cache = Cache::new(&ClientMemory::for_tests());
+        let mut cache = Cache::new(dcache_state::clients::Clients::new(1, 64 << 20).memory());
         for text in [b"return 1", b"return 2"] {
             cache.add(sum_of(text), text, false);
         }
@@ -341,7 +341,7 @@ mod tests {
 
     #[test]
     fn total_script_size_is_bounded() {
-        let mut cache = Cache::new(&ClientMemory::for_tests());
+        let mut cache = Cache::new(dcache_state::clients::Clients::new(1, 64 << 20).memory());
         let mut text = b"while".to_vec();
         text.resize(SCRIPT_BYTES_MAX, b' ');
 

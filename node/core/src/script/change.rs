@@ -12,16 +12,13 @@ use super::machine::LuaVm;
 use super::repeats::Repeats;
 use super::run::ScriptOutcome;
 use super::{Scripts, WakeCell};
-use crate::access::AclStore;
-use crate::clients::Wake;
-use crate::command::Command;
 use crate::job::{EncodedRequest, Job, JobState, Kind};
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use dcache_cluster::metadata::Command as Change;
 use dcache_cluster::metadata::libraries::{
     LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_BYTES_MAX, Libraries, Library, Restore, exists,
 };
+use dcache_commands::Command;
 use dcache_protocol::Epoch;
 use dcache_protocol::FailureTimeout;
 use dcache_protocol::error::WireError;
@@ -30,6 +27,9 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::sort::ColdCollect;
 use dcache_rdb::payload;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::access::AclStore;
+use dcache_state::clients::Wake;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};

@@ -1,7 +1,7 @@
 //! Conversion of Lua values to RESP replies, following Redis's rules.
 
-use super::heap;
-use super::library::reply_error;
+use dcache_lua::error::reply_error;
+use dcache_lua::heap;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::{Lua, Result, Table, Value};
 

@@ -7,7 +7,7 @@
 //! order.
 
 use super::loop_free::{LuaToken, tokens};
-use crate::command::{self, Command, Find, InternalFlags};
+use dcache_commands::{self as command, Command, Find, InternalFlags};
 
 /// Returns whether the source shows that every call after the first write uses only declared keys.
 pub(super) fn names_its_keys(text: &[u8]) -> bool {

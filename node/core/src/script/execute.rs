@@ -6,13 +6,8 @@
 
 use super::attempt::Attempt;
 use super::machine::{ScriptHost, stopped};
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Gateway, InternalFlags, keys_of, written_keys};
-use crate::commit::Deciders;
-use crate::commit::message::{Locking, Timing};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
-use crate::intent::{Denial, Grant, Intent, OnConflict};
 use crate::isolation::{Spread, after_partial_run, is_refusal, may_anchor};
 use crate::job::{AbortReason, Job};
 use crate::round::compose::Composed;
@@ -21,11 +16,16 @@ use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
 use crate::route::{self, Route};
 use crate::transaction::with_call;
-use crate::view::View;
+use dcache_commands::{Command, InternalFlags, Routing, keys_of, written_keys};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
+use dcache_replication::commit::Deciders;
+use dcache_replication::commit::message::{Locking, Timing};
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::locks::{Denial, Grant, Lock, OnConflict};
+use dcache_state::view::View;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -313,7 +313,7 @@ impl<'a> Execution<'a> {
 
     fn acquire(&mut self, slot: u16, at: usize) -> Result<(), WireError> {
         let node = &*self.host.node;
-        let wanted = [Intent::on_slot(slot)];
+        let wanted = [Lock::on_slot(slot)];
         let can_undo = self.attempt.can_undo(self.job);
         let mut grant = self.attempt.round.local.claim.acquire(&wanted, OnConflict::Overtake);
 
@@ -336,7 +336,7 @@ impl<'a> Execution<'a> {
         self.attempt.held.insert(at, slot);
         match grant {
             Grant::Granted if node.replication().is_numbered_as(self.view) => {
-                node.intents.await_announced(self.host.worker)
+                node.locks.await_announced(self.host.worker)
             }
             Grant::Granted | Grant::Denied(Denial::Draining) => return self.fail(AbortCause::NotServing(self.view.me)),
             _ => return self.fail(AbortCause::Conflict),
@@ -366,8 +366,8 @@ impl<'a> Execution<'a> {
         route::implied_slot(command, database).map_or(Ok(()), |slot| self.hold(slot))?;
 
         if command.is_write() && view.has_replicas() {
-            match (place, command.gateway) {
-                (Some(place), Gateway::Single) => {
+            match (place, command.routing) {
+                (Some(place), Routing::Single) => {
                     self.use_written_key(database, command.first_key(args).unwrap_or_default(), place.slot)?;
                 }
                 _ => {

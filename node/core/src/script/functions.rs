@@ -4,10 +4,11 @@
 //! The libraries are stored in the cluster metadata ([`dcache_cluster::metadata::libraries`]). Each Lua state loads a
 //! library when one of its functions is first called, and reloads it after it changes.
 
-use super::library::{reply_error, text_of};
+use super::library::text_of;
 use super::machine::{Interpreter, LuaVm, ScriptHost, ScriptRules, ScriptTarget};
 use super::run::{Ready, count_of_keys};
 use dcache_cluster::metadata::libraries::{self, FUNCTIONS_MAX, Function, FunctionFlag, Libraries, Library, is_name};
+use dcache_lua::error::reply_error;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use mlua::{Lua, MultiValue, Result, Table, Value};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,18 +1,18 @@
 //! Runs the scripts of a pipeline as tentative calls of a round, on the worker that serves the round's participant.
 //!
-//! A script borrows the participant, so its intents, undo data and events are those of the round. It is confined to the
+//! A script borrows the participant, so its locks, undo data and events are those of the round. It is confined to the
 //! partition of its declared keys, and has as much time as any script on a worker. If it needs more than that, or publishes
 //! a message, the round aborts. The pipeline's session then runs the script as a job of its own.
 
 use super::attempt::Attempt;
 use super::machine::LuaVm;
 use super::run::{ScriptOutcome, script_of};
-use crate::command::keys_of;
 use crate::job::{EncodedRequest, Job, Kind};
 use crate::node::Node;
 use crate::round::participant::Participant;
 use crate::round::scripts::{ScriptCall, ScriptRunner, StepScripts};
 use crate::round::tasks::{RemoteCall, RoundContext};
+use dcache_commands::keys_of;
 use dcache_protocol::PartitionId;
 use dcache_protocol::peer::DataHeader;
 use std::cell::RefCell;

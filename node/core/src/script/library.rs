@@ -6,57 +6,13 @@
 use super::cache::sum_of;
 use super::machine::{NO_ARGUMENT, ScriptHost};
 use super::{convert, stack};
+use dcache_lua::error::{Raised, reply_error};
 use dcache_protocol::resp::reply::Version;
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
 /// Maximum length of a `redis.log` message. Redis has the same limit.
 const LOG_BYTES_MAX: usize = 1024;
-
-/// Maximum size of the output of one library call.
-pub(super) const MADE_BYTES_MAX: usize = 64 << 20;
-
-/// An error raised by a library function.
-#[derive(Clone, Debug)]
-pub(super) enum Raised {
-    /// The table `{err = text}`.
-    Reply(Vec<u8>),
-    /// A plain string.
-    Text(Vec<u8>),
-}
-
-impl std::fmt::Display for Raised {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Raised::Reply(text) | Raised::Text(text)) = self;
-        f.write_str(&String::from_utf8_lossy(text))
-    }
-}
-
-impl std::error::Error for Raised {}
-
-/// Returns an error that Lua sees as the table `{err = text}`.
-pub(super) fn reply_error(text: &str) -> Error {
-    Error::external(Raised::Reply(text.into()))
-}
-
-/// Returns a string error prefixed with the caller's source position, like `luaL_error`.
-pub(super) fn error_at(lua: &Lua, text: &str) -> Error {
-    let place = lua.inspect_stack(1, |debug| {
-        let line = debug.current_line()?;
-        Some(format!("{}:{line}: ", debug.source().short_src.as_deref().unwrap_or("?")))
-    });
-    Error::external(Raised::Text((place.flatten().unwrap_or_default() + text).into_bytes()))
-}
-
-/// Returns a string error without a source position.
-pub(super) fn raised(text: &str) -> Error {
-    Error::external(Raised::Text(text.into()))
-}
-
-/// Returns a "bad argument" error, like `luaL_argerror`.
-pub(super) fn argument_error(lua: &Lua, index: usize, function: &str, text: &str) -> Error {
-    error_at(lua, &format!("bad argument #{index} to '{function}' ({text})"))
-}
 
 /// Converts a library error into the value that Lua code sees.
 pub(super) fn revealed(lua: &Lua, error: &Error) -> Result<Value> {
@@ -94,7 +50,7 @@ pub(super) fn text_of(value: &Value) -> Option<Vec<u8>> {
     match value {
         Value::String(text) => Some(text.as_bytes().to_vec()),
         Value::Integer(number) => Some(number.to_string().into_bytes()),
-        Value::Number(number) => Some(super::lualib::format::general(*number, 14).into_bytes()),
+        Value::Number(number) => Some(dcache_lua::format::general(*number, 14).into_bytes()),
         _ => None,
     }
 }

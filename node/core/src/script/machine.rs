@@ -20,21 +20,23 @@ use super::cache::{SHORT, Sum};
 use super::convert::ReplyFields;
 use super::execute::Execution;
 use super::functions::{self, LoadedLibrary, Loading};
-use super::heap::{self, Heap};
-use super::library::{self, reply_error};
-use super::lualib::{bits, json, msgpack, random, strings, structs};
+use super::library::{self};
 use super::stack::{Launcher, ScriptArgs};
-use crate::clients::Wake;
-use crate::clients::memory::{ClientMemory, EXHAUSTED};
+use super::{random, strings};
 use crate::handlers::ClientState;
 use crate::job::{AbortReason, Job};
 use crate::node::Node;
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
-use crate::view::{CachedView, View};
 use dcache_lua as _;
+use dcache_lua::error::reply_error;
+use dcache_lua::heap::{self, Heap};
+use dcache_lua::{bits, json, msgpack, structs};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_state::clients::Wake;
+use dcache_state::clients::memory::{ClientMemory, EXHAUSTED};
+use dcache_state::view::{CachedView, View};
 use mlua::state::{GcIncParams, GcMode};
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, Result, StdLib, Table, Value, VmState};
 use request::ScriptRequest;
@@ -681,7 +683,7 @@ fn write_failure(value: &Value, name: &str, reply: &mut Reply<'_>) -> Result<()>
         Ok(match table.raw_get::<Value>(field)? {
             Value::String(text) => text.as_bytes().to_vec(),
             Value::Integer(number) => number.to_string().into_bytes(),
-            Value::Number(number) => super::lualib::format::general(number, 14).into_bytes(),
+            Value::Number(number) => dcache_lua::format::general(number, 14).into_bytes(),
             _ => Vec::new(),
         })
     };

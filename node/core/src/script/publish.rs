@@ -5,21 +5,21 @@
 //! it asks the nodes that may have some, once per channel.
 
 use super::execute::{Execution, Target};
-use crate::clients::memory::Charge;
-use crate::clients::subscribed::SubscriptionKind;
-use crate::command::Command;
-use crate::commit::message::Timing;
 use crate::gateway::broadcast::{BroadcastReply, integer_of};
 use crate::job::{Job, JobState};
-use crate::notifications::receipt::Receipt;
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
-use crate::sub_request::{ForwardError, PeerRequests, SubRequest};
+use dcache_commands::Command;
 use dcache_keyspace::events::KeyEvent;
+use dcache_notifications::receipt::Receipt;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::commit::message::Timing;
+use dcache_state::clients::memory::Charge;
+use dcache_state::clients::subscribed::SubscriptionKind;
+use dcache_state::sub_request::{ForwardError, PeerRequests, SubRequest};
 use std::sync::Arc;
 
 /// Maximum size of the messages that wait for a commit.

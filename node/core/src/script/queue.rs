@@ -1,4 +1,4 @@
-//! The jobs that hold their intents and wait for a script thread, and the number of threads to keep awake.
+//! The jobs that hold their locks and wait for a script thread, and the number of threads to keep awake.
 
 use super::THREADS_MAX;
 use crate::job::Job;

@@ -84,11 +84,11 @@ impl Recent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::memory::ClientMemory;
     use crate::script::cache::sum_of;
+    use dcache_state::clients::Clients;
 
     fn scripts_with(text: &[u8]) -> Scripts {
-        let scripts = Scripts::new(1, 1, &ClientMemory::for_tests());
+        let scripts = Scripts::new(1, 1, Clients::new(1, 64 << 20).memory());
         scripts.cache.lock().add(sum_of(text), text, false);
         scripts
     }

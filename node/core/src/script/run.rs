@@ -8,30 +8,30 @@ use super::cache::{self, Script};
 use super::machine::{LuaVm, RunningScript, ScriptRules, ScriptTarget, first_line};
 use super::recent::{self, Name};
 use super::stack::ScriptArgs;
-use crate::access::Access;
-use crate::clients::memory::BufferCharge;
-use crate::clients::subscribed::SubscriptionKind;
-use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::handlers::ClientState;
 use crate::handlers::config::needs_consensus;
-use crate::intent::{Grant, OnConflict};
 use crate::job::{EncodedRequest, Job, JobState};
-use crate::monitoring::slow::Measurement;
-use crate::monitoring::stages::Stages;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::retry::AbortCause;
 use crate::round::tasks::RoundContext;
 use crate::route;
 use crate::transaction::{self, LocalTransaction, QueuedRequest, with_args};
-use crate::view::View;
 use dcache_cluster::metadata::libraries::{self, FunctionFlag};
+use dcache_commands::{self as command, Command, InternalFlags, Routing};
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::access::Access;
+use dcache_state::clients::memory::BufferCharge;
+use dcache_state::clients::subscribed::SubscriptionKind;
+use dcache_state::locks::{Grant, OnConflict};
+use dcache_state::monitoring::slow::Measurement;
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::view::View;
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
@@ -101,7 +101,7 @@ pub(crate) fn is_read_only(node: &Node, view: &View, command: &Command, args: Ar
             let function = found.and_then(|(_, library, name)| library.functions.get(name));
             function.is_some_and(|function| function.flags.contains(&FunctionFlag::NoWrites))
         }
-        _ if command.gateway == Gateway::Script => script_of(node, command, args)
+        _ if command.routing == Routing::Script => script_of(node, command, args)
             .is_some_and(|script| first_line(&script.text).is_ok_and(|(rules, _)| rules.is_read_only)),
         _ => false,
     }
@@ -176,7 +176,7 @@ impl LuaVm {
         (grant == Grant::Granted && attempt.held.len() == job.slots.len()).then_some(attempt)
     }
 
-    /// Runs an attempt that holds its intents. Returns `true` if the job has its result.
+    /// Runs an attempt that holds its locks. Returns `true` if the job has its result.
     fn run_attempt(
         &mut self,
         node: &Node,
@@ -268,7 +268,7 @@ impl LuaVm {
         }
 
         match command::resolve(args) {
-            Ok(command) if command.gateway == Gateway::Script => {
+            Ok(command) if command.routing == Routing::Script => {
                 let started = job.began();
                 let came = self.run_script(node, job, job.script.as_ref(), request.context.database, command, args);
                 LuaVm::note_duration(node, job, command, args, started);
@@ -358,16 +358,16 @@ impl LuaVm {
     ) -> Result<(), WireError> {
         let QueuedRequest { command, args, database, .. } = *queued;
         let request = job.request();
-        self.host.execution(job, &mut state_of(request, database), |execution| match command.gateway {
-            Gateway::Script if command.internal_flags.has(InternalFlags::BY_DIGEST) => execution.fetch_script(&args[1]),
-            Gateway::Script => Ok(()),
-            Gateway::Broadcast if let Some(kind) = SubscriptionKind::published_by(command) => {
+        self.host.execution(job, &mut state_of(request, database), |execution| match command.routing {
+            Routing::Script if command.internal_flags.has(InternalFlags::BY_DIGEST) => execution.fetch_script(&args[1]),
+            Routing::Script => Ok(()),
+            Routing::Broadcast if let Some(kind) = SubscriptionKind::published_by(command) => {
                 execution.publish(kind, &args[1], &args[2], out)
             }
             _ => execution.run(command, args, out),
         })?;
 
-        match (command.gateway == Gateway::Script).then(|| self.run_script(node, job, None, database, command, args)) {
+        match (command.routing == Routing::Script).then(|| self.run_script(node, job, None, database, command, args)) {
             Some(ScriptOutcome::Replied(bytes)) => out.extend_from_slice(&bytes),
             Some(ScriptOutcome::Refused(error)) => return Err(error),
             // Scripts never change the metadata.

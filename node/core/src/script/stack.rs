@@ -125,7 +125,7 @@ unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
 
         // A command counts as one instruction, so the usual interval could let thousands of slow ones pass.
         if host.is_ending() {
-            super::heap::hook_sooner(state);
+            dcache_lua::heap::hook_sooner(state);
         }
 
         let mut reply = (*host.reply.as_ptr()).as_slice();

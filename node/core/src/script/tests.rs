@@ -6,10 +6,10 @@ mod random;
 mod turns;
 
 use super::{LuaVm, Outside, STACK_BYTES};
-use crate::clients::listener_kind::ListenerKind;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of, pass};
 use dcache_protocol::resp::value::encode_request;
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -266,8 +266,8 @@ fn request_on_script_slot_waits_then_gets_busy() {
     let node = Arc::clone(&cluster.nodes[0]);
     let (mut one, mut two) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let (_, step, _) = begin(&mut one, &["EVAL", "return redis.call('set', KEYS[1], 'by a script')", "1", "k"]);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
-    let job = fanout.job().expect("a job").clone();
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+    let job = pending_reply.job().expect("a job").clone();
     node.submit(0, &job, Arc::new(|| {}));
 
     let (rest, step, out) = begin(&mut two, &["GET", "k"]);
@@ -286,11 +286,11 @@ fn request_on_script_slot_waits_then_gets_busy() {
     assert_eq!(out, b"$11\r\nby a script\r\n");
 
     // Simulate a script that starts and never finishes.
-    drop(fanout);
+    drop(pending_reply);
     one.session.advance(&node, &behind, &mut Vec::new());
     let (_, step, _) = begin(&mut one, &["EVAL", "return 1", "1", "k"]);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
-    let job = fanout.job().expect("a job").clone();
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+    let job = pending_reply.job().expect("a job").clone();
     node.submit(0, &job, Arc::new(|| {}));
     let taken = node.scripts().queue.take().expect("the job is runnable");
     node.scripts().begin(0, &taken, node.now());
@@ -316,15 +316,15 @@ fn time_limit_undoes_script_despite_pcall() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let script = "redis.call('set', KEYS[1], 1) while true do pcall(function() while true do end end) end";
     let (_, step, _) = begin(&mut client, &["EVAL", script, "1", "k"]);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
-    let job = fanout.job().expect("a job").clone();
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+    let job = pending_reply.job().expect("a job").clone();
     node.submit(0, &job, Arc::new(|| {}));
     // Request the abort in advance, because the script will occupy this thread.
     job.end_by(crate::job::AbortReason::TimeLimit);
     let mut machine = LuaVm::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
     while machine.run_next() {}
     let mut out = Vec::new();
-    cluster.finish(&node, *fanout, &mut out);
+    cluster.finish(&node, *pending_reply, &mut out);
     let reply = String::from_utf8_lossy(&out);
     assert!(reply.starts_with("-ERR Script stopped: it ran longer than script-time-max"), "{reply}");
     assert_eq!(client.request("GET k"), "$-1|");
@@ -480,8 +480,8 @@ fn no_script_escapes_the_time_limit() {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let script = format!("redis.log(redis.LOG_WARNING, 'begun') return {call}");
         let (_, step, _) = begin(&mut client, &["EVAL", &script, "0"]);
-        let Step::Forward(fanout) = step else { panic!("{step:?}") };
-        let job = fanout.job().expect("a script");
+        let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+        let job = pending_reply.job().expect("a script");
         node.submit(0, job, Arc::new(|| {}));
         let outside = Outside { pause: |_| (), log: |_, _| pass(Duration::from_secs(60)) };
         let mut machine = LuaVm::new(node, 0, outside);

@@ -1,20 +1,20 @@
-//! Requests of a script that take no intents on other nodes, and are forwarded like those of a client.
+//! Requests of a script that take no locks on other nodes, and are forwarded like those of a client.
 //!
 //! These are `KEYS`, `SCAN`, `RANDOMKEY` and `DBSIZE`, and the search for a script's source.
 
 use super::cache::{self, Script};
 use super::execute::Execution;
-use crate::command::Command;
-use crate::gateway::{self, FanoutOutcome, Origin};
+use crate::gateway::{self, Origin, ReplyOutcome};
 use crate::route::Route;
-use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::with_args;
+use dcache_commands::Command;
 use dcache_keyspace::scan::COUNT_DEFAULT;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+use dcache_state::sub_request::{ForwardError, SubRequest};
 use std::time::Duration;
 
 /// Delay before retrying a call that did not run because its slot was busy or moving.
@@ -113,7 +113,7 @@ impl Execution<'_> {
     fn forward(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let node = &*self.host.node;
         let view = self.view;
-        let _key_guard = node.intents.act_for(self.host.worker, &self.attempt.round.local.claim);
+        let _key_guard = node.locks.act_for(self.host.worker, &self.attempt.round.local.claim);
         let origin = Origin {
             command,
             worker: self.host.worker,
@@ -135,22 +135,22 @@ impl Execution<'_> {
             _ => return self.execute(target, command, args, out),
         };
 
-        while let Some(fanout) = next.take() {
+        while let Some(pending_reply) = next.take() {
             // The keys have moved to this node, where the script must take them itself.
-            if fanout.job().is_some() {
+            if pending_reply.job().is_some() {
                 return Err(WireError::NotServing);
             }
 
-            self.sleep(fanout.delay)?;
-            let replies = self.carry(&fanout.sub_requests)?;
-            match fanout.finish(node, replies, out) {
-                FanoutOutcome::Done(commit_waits, held) => {
+            self.sleep(pending_reply.delay)?;
+            let replies = self.carry(&pending_reply.sub_requests)?;
+            match pending_reply.finish(node, replies, out) {
+                ReplyOutcome::Done(commit_waits, held) => {
                     // The commit waits delay the script's reply, not this call.
                     node.on_requests_completed(held);
                     self.attempt.round.local.commit_waits.extend(commit_waits);
                 }
-                FanoutOutcome::Again(again) => next = Some(again),
-                FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
+                ReplyOutcome::Again(again) => next = Some(again),
+                ReplyOutcome::Wait(_) | ReplyOutcome::HangUp => {
                     return Err(WireError::NotConfirmed {
                         reason: "the connection to the key's owner was lost".into(),
                     });

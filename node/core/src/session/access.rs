@@ -8,20 +8,20 @@
 
 use super::Session;
 use super::request::{Executed, Request};
-use crate::access::acl_log::DenialContext;
-use crate::access::permissions::{Denied, Scope};
-use crate::access::{AccessChecks, denied_text, sort_text};
-use crate::command::{Command, Flags, InternalFlags};
-use crate::gateway::Fanout;
+use crate::gateway::PendingReply;
 use crate::handlers::ClientState;
-use crate::monitoring::audited::AuditedRequest;
-use crate::monitoring::stats::CommandOutcome;
-use crate::replication::reply_buffer::Checkpoint;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::transaction;
-use crate::view::View;
+use dcache_commands::{Command, Flags, InternalFlags};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
+use dcache_replication::reply_buffer::Checkpoint;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::access::acl_log::DenialContext;
+use dcache_state::access::permissions::{Denied, Scope};
+use dcache_state::access::{AccessChecks, denied_text, sort_text};
+use dcache_state::monitoring::audited::AuditedRequest;
+use dcache_state::monitoring::stats::CommandOutcome;
+use dcache_state::view::View;
 use std::sync::atomic::Ordering::Relaxed;
 
 const NO_LOGIN: &str = "NOAUTH Authentication required.";
@@ -62,13 +62,13 @@ impl Request<'_> {
                 // The request did not run.
                 CommandOutcome::Rejected => {}
             },
-            Executed::Forwarded(fanout) => fanout.audit(audited()),
+            Executed::Forwarded(pending_reply) => pending_reply.audit(audited()),
             // The request did not run, or will run later.
             _ => {}
         }
     }
 
-    /// Holds back the reply to a request that contained a login, if [`crate::access::failed_logins`] requires it. The
+    /// Holds back the reply to a request that contained a login, if [`dcache_state::access::failed_logins`] requires it. The
     /// reply starts at offset `start` of `out`, and its commit waits at index `held`.
     #[cold]
     pub(super) fn delay_login(
@@ -81,7 +81,7 @@ impl Request<'_> {
         let Executed::Replied { command, .. } = executed else { return executed };
         let Some(delay) = state.access.login_delay.take() else { return executed };
         let origin = self.origin(command, state);
-        Executed::Forwarded(Box::new(Fanout::late(origin, out.split_off_reply(start), delay.duration)))
+        Executed::Forwarded(Box::new(PendingReply::late(origin, out.split_off_reply(start), delay.duration)))
     }
 
     /// Returns whether the client lacks permission for this request, without logging or replying.

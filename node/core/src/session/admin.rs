@@ -1,14 +1,14 @@
 //! Administrative hooks on the request path: `CLIENT PAUSE`, `DEBUG SLEEP`, `MONITOR` and logging of large requests.
 
 use super::request::Request;
-use crate::clients::Client;
-use crate::command::shown_args;
-use crate::command::{self, Command, InternalFlags};
 use crate::handlers::ClientState;
-use crate::monitoring::slow::Measurement;
 use crate::{script, transaction};
+use dcache_commands::shown_args;
+use dcache_commands::{self as command, Command, InternalFlags};
 use dcache_keyspace::events::WatchReason;
 use dcache_protocol::resp::parse::Args;
+use dcache_state::clients::Client;
+use dcache_state::monitoring::slow::Measurement;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 

@@ -1,16 +1,16 @@
 //! Admits a client's request to its local keys ([`crate::isolation`]), and turns requests into jobs.
 
 use super::{ClientState, Executed, Request};
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Gateway, InternalFlags};
-use crate::gateway::Fanout;
-use crate::intent::Denial;
+use crate::gateway::PendingReply;
 use crate::isolation::Admission;
 use crate::job::{EncodedRequest, Job};
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::transaction::{Footprint, Transaction};
+use dcache_commands::{Command, InternalFlags, Routing};
 use dcache_protocol::error::WireError;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::locks::Denial;
 use std::sync::Arc;
 
 impl<'a> Request<'a> {
@@ -58,7 +58,7 @@ impl<'a> Request<'a> {
             denial => denial.into(),
         };
         self.give_up(&error, state, out);
-        Executed::Replied { command, outcome: crate::monitoring::stats::CommandOutcome::Rejected }
+        Executed::Replied { command, outcome: dcache_state::monitoring::stats::CommandOutcome::Rejected }
     }
 
     /// Returns `None` if the request uses no local key on this thread.
@@ -70,17 +70,17 @@ impl<'a> Request<'a> {
         if let Some(transaction) = state.transaction.as_ref().filter(|transaction| transaction.is_open) {
             let will_run = command.internal_flags.has(InternalFlags::EXEC) && !transaction.has_failed;
             let footprint = will_run.then(|| self.footprint(state, transaction))?;
-            return footprint.is_inline(view).then(|| node.admit_with(worker, &footprint.into_intents()));
+            return footprint.is_inline(view).then(|| node.admit_with(worker, &footprint.into_locks()));
         }
 
-        let is_local = match command.gateway {
-            Gateway::Single => self.place(command, state).is_some_and(|place| view.is_mine(place.slot)),
-            Gateway::Split(_) | Gateway::SameSlot | Gateway::Sequential => {
+        let is_local = match command.routing {
+            Routing::Single => self.place(command, state).is_some_and(|place| view.is_mine(place.slot)),
+            Routing::Split(_) | Routing::SameSlot | Routing::Sequential => {
                 view.owns_everything() || route::is_all_mine(view, command, args, database)
             }
-            Gateway::Everywhere(_) => command.is_write() || route::implied_slot(command, database).is_some(),
+            Routing::Everywhere(_) => command.is_write() || route::implied_slot(command, database).is_some(),
             // `WATCH` must not see a tentative value.
-            Gateway::Broadcast => !command.keys.is_empty(),
+            Routing::Broadcast => !command.keys.is_empty(),
             _ => false,
         };
         is_local.then(|| node.admit(view, worker, command, args, database))
@@ -100,10 +100,10 @@ impl<'a> Request<'a> {
     }
 
     /// Creates the job for a script, or for a command that this node runs as a round.
-    pub(super) fn job(&self, command: &'static Command, state: &ClientState) -> Fanout {
+    pub(super) fn job(&self, command: &'static Command, state: &ClientState) -> PendingReply {
         let job = Job::of(self.node, self.view, self.encoded_request(self.args.encoded(), state), command, self.args);
         let has_keys = command.first_key(self.args).is_some();
-        Fanout::script(self.origin(command, state), job, !has_keys)
+        PendingReply::script(self.origin(command, state), job, !has_keys)
     }
 
     pub(super) fn encoded_request(&self, bytes: Vec<u8>, state: &ClientState) -> EncodedRequest {

@@ -10,13 +10,13 @@
 //! runs. If the session stops partway, because the output is full or a request was forwarded, the next call resumes the
 //! batch. The input must then start at the first request that has not run; the batch keeps no other reference to it.
 
-use crate::command::{self, Command, Gateway};
 use crate::node::Node;
-use crate::view::View;
+use dcache_commands::{self as command, Command, Routing};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::Slot;
 use dcache_protocol::namespace::Pins;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress, ProtocolError};
+use dcache_state::view::View;
 use std::sync::Arc;
 
 /// Maximum number of requests per batch: enough to hide memory latency, but few enough that prefetched data stays in
@@ -210,7 +210,7 @@ impl Batch {
     /// Returns whether the batch is a single write that splits by key, such as `MSET`.
     #[inline]
     pub fn is_one_split_write(&self) -> bool {
-        let is_split_write = |command: &Command| matches!(command.gateway, Gateway::Split(_)) && command.is_write();
+        let is_split_write = |command: &Command| matches!(command.routing, Routing::Split(_)) && command.is_write();
         matches!(&self.requests[..], [only] if only.command.is_some_and(is_split_write))
     }
 

@@ -3,21 +3,21 @@
 
 use super::{Executed, Request};
 use crate::blocking::{Arrival, Blocked, WaitRequest, keys_of};
-use crate::command::{Command, Flags, Gateway};
-use crate::gateway::Fanout;
+use crate::gateway::PendingReply;
 use crate::gateway::blocking::{NextAttempt, begin, moves_in_round};
 use crate::handlers::ClientState;
 use crate::handlers::run::RunMode;
-use crate::monitoring::stats::CommandOutcome;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::Route;
+use dcache_commands::{Command, Flags, Routing};
 use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::monitoring::stats::CommandOutcome;
 
 /// Returns whether `command` can block its client on keys.
 pub(super) fn may_wait(command: &Command) -> bool {
     command.flags.has(Flags::BLOCKING)
-        && matches!(command.gateway, Gateway::Single | Gateway::SameSlot | Gateway::Sequential)
+        && matches!(command.routing, Routing::Single | Routing::SameSlot | Routing::Sequential)
 }
 
 impl Request<'_> {
@@ -70,14 +70,14 @@ impl Request<'_> {
         let origin = self.origin(command, state);
         if let (false, Some(node)) = (state.may_wait, node) {
             self.stats.forwarded.add(1);
-            return Ok(Executed::Forwarded(Box::new(Fanout::whole(origin, node, self.args))));
+            return Ok(Executed::Forwarded(Box::new(PendingReply::whole(origin, node, self.args))));
         }
 
         let blocked = if state.may_wait { self.blocked(command, state)? } else { None };
         match begin(self.node, self.view, origin, blocked, self.args, out)? {
-            NextAttempt::Forward(fanout) => {
-                self.stats.forwarded.add(fanout.sub_requests.len() as u64);
-                Ok(Executed::Forwarded(Box::new(fanout)))
+            NextAttempt::Forward(pending_reply) => {
+                self.stats.forwarded.add(pending_reply.sub_requests.len() as u64);
+                Ok(Executed::Forwarded(Box::new(pending_reply)))
             }
             NextAttempt::Wait(blocked) => Ok(Executed::Blocked(blocked)),
             NextAttempt::Done => Ok(Executed::Replied { command, outcome: CommandOutcome::Replied }),

@@ -3,13 +3,13 @@
 use super::Session;
 use super::request::{Executed, Request};
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::session::batch::ParsedRequest;
 use crate::transaction::steps::ExecStep;
 use crate::transaction::{self};
-use crate::view::View;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::view::View;
 use std::time::Duration;
 
 impl Session {

@@ -14,24 +14,24 @@ mod read;
 mod shown;
 
 use super::{Advance, OUTPUT_BYTES_MAX, Session, Step};
-use crate::clients::millis;
-use crate::clients::order::OrderedTarget;
-use crate::clients::wire_format::{FrameId, REQUEST_MAGIC, WireFormat};
-use crate::command::Command;
 use crate::gateway::zone::ZoneReader;
-use crate::gateway::{Fanout, Origin};
+use crate::gateway::{Origin, PendingReply};
 use crate::memcached::binary::{Operation, PendingResponse, convert_reply};
 use crate::memcached::dump::Dump;
 use crate::memcached::{BAD_EXPIRY, BAD_FORMAT, KEY_BYTES_MAX, TOO_LARGE, VERSION, error_line, row_of};
-use crate::monitoring::memcached::MemcachedCounter;
-use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
-use crate::view::View;
+use dcache_commands::Command;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::encoding::from_base64;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
+use dcache_state::clients::millis;
+use dcache_state::clients::order::OrderedTarget;
+use dcache_state::clients::wire_format::{FrameId, REQUEST_MAGIC, WireFormat};
+use dcache_state::monitoring::memcached::MemcachedCounter;
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::monitoring::stats::CommandOutcome;
+use dcache_state::view::View;
 use read::{MemcachedRequest, NextInInput, is_silent};
 use shown::CompletedRequest;
 use std::sync::atomic::Ordering::Relaxed;
@@ -82,7 +82,7 @@ struct KeyCommand<'a> {
 )]
 enum RequestOutcome {
     Done,
-    Forward(Fanout),
+    Forward(PendingReply),
     /// Nothing ran, and the request must be retried.
     NotServing(WireError),
     Close,
@@ -176,15 +176,15 @@ impl Session {
                     out.extend_from_slice(error_line(&why).as_bytes());
                 }
                 RequestOutcome::Done | RequestOutcome::Close => {}
-                RequestOutcome::Forward(mut fanout) => {
+                RequestOutcome::Forward(mut pending_reply) => {
                     if let Some(frame) = &request.frame {
-                        fanout.respond_in_binary(PendingResponse { id: frame.id, key: frame.key.to_vec() });
+                        pending_reply.respond_in_binary(PendingResponse { id: frame.id, key: frame.key.to_vec() });
                     }
-                    stats.forwarded.add(fanout.sub_requests.len() as u64);
+                    stats.forwarded.add(pending_reply.sub_requests.len() as u64);
                     consumed += length;
                     self.reading.skipped = request.excess;
                     self.paused_since = None;
-                    break Step::Forward(Box::new(fanout).followed(&self.state.order));
+                    break Step::Forward(Box::new(pending_reply).followed(&self.state.order));
                 }
             }
             self.note_error(node, &out[start..]);
@@ -342,13 +342,13 @@ impl Session {
             return RequestOutcome::NotServing(node.scripts.busy_error());
         };
         let start = out.len();
-        let planned = Fanout::in_order(node, view, origin, keys, frame, tail, out);
+        let planned = PendingReply::in_order(node, view, origin, keys, frame, tail, out);
         drop(key_guard);
         match planned {
-            Ok(Some(fanout)) if node.replication().allows_replica_reads() && row.is_read() => {
-                return RequestOutcome::Forward(self.read_in_zone(node, view, command, row, fanout));
+            Ok(Some(pending_reply)) if node.replication().allows_replica_reads() && row.is_read() => {
+                return RequestOutcome::Forward(self.read_in_zone(node, view, command, row, pending_reply));
             }
-            Ok(Some(fanout)) => return RequestOutcome::Forward(fanout),
+            Ok(Some(pending_reply)) => return RequestOutcome::Forward(pending_reply),
             Ok(None) => {}
             Err(why @ (WireError::NotServing | WireError::NoLease)) => {
                 out.truncate(start);
@@ -387,14 +387,14 @@ impl Session {
         view: &View,
         command: &KeyCommand<'_>,
         row: &Command,
-        fanout: Fanout,
-    ) -> Fanout {
+        pending_reply: PendingReply,
+    ) -> PendingReply {
         let keys = || (0, command.keys.iter().copied());
         match ZoneReader::new(node, view, &self.state, row, keys()) {
-            Some(reader) if command.name == b"get" && !fanout.barrier => reader.divert(fanout),
+            Some(reader) if command.name == b"get" && !pending_reply.barrier => reader.divert(pending_reply),
             _ => {
                 node.count_cross_zone_reads(view, self.worker, keys());
-                fanout
+                pending_reply
             }
         }
     }

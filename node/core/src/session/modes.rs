@@ -2,17 +2,17 @@
 //! traced.
 
 use super::request::{Executed, Request};
-use crate::clients::Client;
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::traced::{TraceParent, TracedRequest};
-use crate::command::{Command, Flags, Gateway, InternalFlags, keys_of};
 use crate::handlers::ClientState;
-use crate::monitoring::stats::CommandOutcome;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
 use crate::transaction::{Transaction, selected_by, with_request};
+use dcache_commands::{Command, Flags, InternalFlags, Routing, keys_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::Client;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::traced::{TraceParent, TracedRequest};
+use dcache_state::monitoring::stats::CommandOutcome;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -81,9 +81,9 @@ impl Request<'_> {
                 }
                 Executed::Traced { command, outcome, request }
             }
-            Executed::Forwarded(mut fanout) => {
-                fanout.trace(request);
-                Executed::Forwarded(fanout)
+            Executed::Forwarded(mut pending_reply) => {
+                pending_reply.trace(request);
+                Executed::Forwarded(pending_reply)
             }
             Executed::Blocked(blocked) => {
                 blocked.trace(*request);
@@ -207,8 +207,8 @@ impl Request<'_> {
         let runs_elsewhere = || {
             keys_of(command, self.args).any(|key| !self.view.is_mine(self.view.slot_in(state.context.database, key)))
         };
-        let may_read = match command.gateway {
-            Gateway::Script => runs_elsewhere(),
+        let may_read = match command.routing {
+            Routing::Script => runs_elsewhere(),
             _ => command.is_read(),
         };
         if may_read && state.tracking.as_ref().is_some_and(|mode| mode.remembers()) {
@@ -220,7 +220,7 @@ impl Request<'_> {
     /// namespaces are exempt, because their scripts must not need round trips. Pin rules are not: they are on by default,
     /// and must not weaken tracking.
     pub(super) fn is_tracked_script(&self, command: &'static Command, state: &ClientState) -> bool {
-        command.gateway == Gateway::Script
+        command.routing == Routing::Script
             && state.tracks_request()
             && !self.is_one_slot(command)
             && state.context.database & dcache_protocol::namespace::PINNED == 0

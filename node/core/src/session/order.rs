@@ -14,14 +14,14 @@
 //! waits, because `pipeline.rs` forwards them together.
 
 use super::request::Request;
-use crate::clients::order::{OrderedTarget, RequestOrder};
-use crate::clients::subscribed::SubscriptionKind;
-use crate::command::{Command, Flags, Gateway, InternalFlags};
 use crate::handlers::ClientState;
 use crate::route;
 use crate::transaction;
-use crate::view::Owner;
+use dcache_commands::{Command, Flags, InternalFlags, Routing};
 use dcache_protocol::Slot;
+use dcache_state::clients::order::{OrderedTarget, RequestOrder};
+use dcache_state::clients::subscribed::SubscriptionKind;
+use dcache_state::view::Owner;
 use std::sync::Arc;
 
 impl Request<'_> {
@@ -53,7 +53,7 @@ impl Request<'_> {
         if SubscriptionKind::published_by(command).is_some() {
             return OrderedTarget::Subscribers;
         }
-        if let Some(place) = self.place(command, state).filter(|_| command.gateway == Gateway::Single) {
+        if let Some(place) = self.place(command, state).filter(|_| command.routing == Routing::Single) {
             return match self.view.owner(place.slot) {
                 Owner::Other(node) => OrderedTarget::Node(node.id),
                 _ => OrderedTarget::Several,
@@ -63,7 +63,7 @@ impl Request<'_> {
         let owner = |slot: &u16| Slot::new(*slot).map(|slot| self.view.owner(slot));
         match (&slots[..], slots.first().and_then(owner)) {
             ([slot, others @ ..], Some(Owner::Me))
-                if command.gateway == Gateway::Script && others.iter().all(|other| other == slot) =>
+                if command.routing == Routing::Script && others.iter().all(|other| other == slot) =>
             {
                 OrderedTarget::Slot(*slot)
             }
@@ -77,6 +77,6 @@ impl Request<'_> {
 
 /// Returns whether a command affects only its own connection, so that no other client can observe when it ran.
 fn is_of_connection(command: &Command) -> bool {
-    let is_plain = command.gateway == Gateway::Local && !command.flags.has(Flags::ADMIN);
+    let is_plain = command.routing == Routing::Local && !command.flags.has(Flags::ADMIN);
     is_plain && command.docs.group == "connection" || command.internal_flags.has(InternalFlags::TRANSACTION)
 }

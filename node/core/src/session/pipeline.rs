@@ -9,25 +9,25 @@ use super::plain::Common;
 use super::request::Request;
 use super::survey::{Unit, Way};
 use super::{OUTPUT_BYTES_MAX, Replies, Session, Step};
-use crate::command::{Command, Gateway, keys_of};
-use crate::commit::message::{CALL_HEADER_BYTES, Call, unit_index};
-use crate::gateway::{self, Fanout};
+use crate::gateway::{self, PendingReply};
 use crate::job::{Job, JobState};
-use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::round::coordinator::Part;
 use crate::round::pipeline::{Needs, PipelineReplies, Run, UNITS_MAX};
 use crate::round::plan::{Plan, Unread};
 use crate::round::tasks::RoundContext;
-use crate::sub_request::ForwardError;
-use crate::view::View;
+use dcache_commands::{Command, Routing, keys_of};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::RequestContext;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::commit::message::{CALL_HEADER_BYTES, Call, unit_index};
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::monitoring::stats::CommandOutcome;
+use dcache_state::sub_request::ForwardError;
+use dcache_state::view::View;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -254,7 +254,7 @@ impl Session {
 
         self.pipelining.sent = Some(sent);
         self.batch.put_back();
-        Some(Step::Forward(Box::new(Fanout::pipeline(origin, job))))
+        Some(Step::Forward(Box::new(PendingReply::pipeline(origin, job))))
     }
 
     /// Encodes the calls of a run, and records the partitions that they may write to.
@@ -423,7 +423,7 @@ impl Session {
                     sent.results[at].fill(Forwarded::NotRun);
                 }
                 // A script may write keys that it does not declare.
-                _ if commands.clone().any(|(command, _)| command.gateway == Gateway::Script && command.may_write()) => {
+                _ if commands.clone().any(|(command, _)| command.routing == Routing::Script && command.may_write()) => {
                     break;
                 }
                 _ => written.extend(commands.filter(|(command, _)| command.may_write()).flat_map(hashes)),
@@ -453,7 +453,7 @@ impl Session {
 
             if command.is_write() && notes_writes {
                 node.note_remote_write(view, command, args(), self.state.context.database, self.state.context.client);
-            } else if command.gateway == Gateway::Script {
+            } else if command.routing == Routing::Script {
                 self.note_script_writes(common, command, args(), sent.since + stages.node);
             }
 

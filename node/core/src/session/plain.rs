@@ -7,19 +7,19 @@
 use super::request::{Executed, Request};
 use super::span::Span;
 use super::{OUTPUT_BYTES_MAX, Replies, Session};
-use crate::access::AccessChecks;
-use crate::access::permissions::Scope;
-use crate::command::{Command, Flags, Gateway, InternalFlags, Run};
 use crate::handlers::CommandContext;
 use crate::handlers::run::RunMode;
-use crate::monitoring::slow::Bounds;
-use crate::monitoring::stats::{CommandOutcome, WorkerStats};
-use crate::monitoring::usage::sampler::WorkerSampler;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::session::batch::ParsedRequest;
-use crate::view::View;
+use dcache_commands::{Command, Run};
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::access::AccessChecks;
+use dcache_state::access::permissions::Scope;
+use dcache_state::monitoring::slow::Bounds;
+use dcache_state::monitoring::stats::{CommandOutcome, WorkerStats};
+use dcache_state::monitoring::usage::sampler::WorkerSampler;
+use dcache_state::view::View;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -31,19 +31,6 @@ pub(super) struct Common<'a> {
     pub stats: &'a WorkerStats,
     pub sampler: &'a WorkerSampler,
     pub bounds: Bounds,
-}
-
-impl Command {
-    /// Returns whether the command qualifies for the fast path: its only key is the first argument, and it involves
-    /// only that key's owner.
-    #[inline]
-    pub(super) fn is_plain(&self) -> bool {
-        let has_key = matches!(self.keys, [spec] if spec.is_first_argument());
-        let is_special = self.flags.has(Flags::BLOCKING)
-            || self.flags.has(Flags::ADMIN)
-            || self.internal_flags != InternalFlags::NONE;
-        self.gateway == Gateway::Single && has_key && !is_special
-    }
 }
 
 /// Returns whether a request runs `command` on a key of this node.
@@ -92,7 +79,7 @@ impl Session {
         let Common { node, view, stats, sampler, bounds } = *common;
         let database = self.state.context.database;
         let client = &*self.client;
-        let announcement = node.intents.announcement(self.worker);
+        let announcement = node.locks.announcement(self.worker);
 
         let (first, _) = self.batch.request(&input[*consumed..]);
         let Some(command) = first.command.filter(|command| command.is_plain()) else { return false };
@@ -123,7 +110,7 @@ impl Session {
             }
 
             if clean.is_some_and(|clean| clean.contains(place.slot))
-                || !node.intents.enter_free(announcement, place.slot.number())
+                || !node.locks.enter_free(announcement, place.slot.number())
             {
                 announcement.leave();
                 return false;

@@ -4,15 +4,15 @@
 //! replica is known to have that write. This holds for all connections to this node, so it covers connection pools.
 
 use super::request::{Executed, Request};
-use crate::command::{self, Command, Gateway, InternalFlags};
-use crate::gateway::Fanout;
+use crate::gateway::PendingReply;
 use crate::gateway::zone::ZoneReader;
 use crate::handlers::ClientState;
 use crate::handlers::run::RunMode;
-use crate::monitoring::stats::CommandOutcome;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::Route;
+use dcache_commands::{self as command, Command, InternalFlags, Routing};
 use dcache_protocol::PartitionId;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::monitoring::stats::CommandOutcome;
 use std::cell::LazyCell;
 use std::time::Duration;
 
@@ -67,17 +67,19 @@ impl Request<'_> {
         state: &mut ClientState,
         out: &mut ReplyBuffer,
     ) -> Option<Executed> {
-        let fanout = match (reader.source(command, self.args), route, command.gateway) {
+        let pending_reply = match (reader.source(command, self.args), route, command.routing) {
             (Some(source), ..) if source.node == self.view.me => {
                 let read = self.invocation(command, state, RunMode::Unowned);
                 let has_run = self.node.read_replicas(&read, source.max_lag, state, out);
                 return has_run.then_some(Executed::Replied { command, outcome: CommandOutcome::Replied });
             }
-            (Some(_), Route::Remote(primary), _) => Fanout::whole(self.origin(command, state), primary, self.args),
-            (.., Gateway::Split(merge)) => reader.split(self.origin(command, state), merge, self.args)?,
+            (Some(_), Route::Remote(primary), _) => {
+                PendingReply::whole(self.origin(command, state), primary, self.args)
+            }
+            (.., Routing::Split(merge)) => reader.split(self.origin(command, state), merge, self.args)?,
             _ => return None,
         };
-        Some(Executed::Forwarded(Box::new(reader.divert(fanout))))
+        Some(Executed::Forwarded(Box::new(reader.divert(pending_reply))))
     }
 
     /// Returns the partition whose local replica may serve this request, subject to a freshness check. The request must

@@ -3,11 +3,11 @@
 //! While a node's buffers are full, this decides which clients must wait. It is not used otherwise.
 
 use super::{OUTPUT_BYTES_MAX, Session};
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, keys_of};
-use crate::view::View;
+use dcache_commands::{Categories, Command, Flags, InternalFlags, Routing, keys_of};
 use dcache_engine::Kind;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::view::View;
 
 /// Size above which a request or reply counts as large and may have to wait for buffer space.
 pub const LARGE_BYTES: usize = 256 << 10;
@@ -60,8 +60,8 @@ impl Session {
     }
 
     fn expected_reply_to(&self, view: &View, command: &'static Command, args: Args<'_>) -> ReplySize {
-        let runs_others = command.gateway == Gateway::Script || command.internal_flags.has(InternalFlags::EXEC);
-        if runs_others || matches!(command.gateway, Gateway::Everywhere(_)) {
+        let runs_others = command.routing == Routing::Script || command.internal_flags.has(InternalFlags::EXEC);
+        if runs_others || matches!(command.routing, Routing::Everywhere(_)) {
             return ReplySize::Unknown;
         }
         if command.is_absolute(args) || (command.groups.has(Categories::KEYSPACE) && command.name != "dump") {

@@ -3,29 +3,29 @@
 //! Special client modes are in `modes.rs`, transactions in `transaction.rs`, and blocking commands in `blocking.rs`.
 
 use super::blocking;
-use crate::access::AccessChecks;
 use crate::blocking::Blocked;
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::traced::TracedRequest;
-use crate::command::{self, Command, Gateway, InternalFlags, Renames};
 use crate::gateway::replica_wait;
-use crate::gateway::{self, Fanout, Origin};
+use crate::gateway::{self, Origin, PendingReply};
 use crate::handlers::ClientState;
 use crate::handlers::config::needs_consensus;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
-use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
-use crate::replication::disk_writes::Until;
-use crate::replication::reply_buffer::{Checkpoint, ReplyBuffer};
 use crate::route::{self, Route};
 use crate::session::batch::ParsedRequest;
-use crate::sub_request::{Broadcast, ReplyPolicy};
-use crate::view::{Owner, View};
+use dcache_commands::{self as command, Command, InternalFlags, Renames, Routing};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use dcache_replication::disk_writes::Until;
+use dcache_replication::reply_buffer::{Checkpoint, ReplyBuffer};
+use dcache_state::access::AccessChecks;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::traced::TracedRequest;
+use dcache_state::monitoring::stats::{CommandOutcome, WorkerStats};
+use dcache_state::sub_request::{Broadcast, ReplyPolicy};
+use dcache_state::view::{Owner, View};
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -61,7 +61,7 @@ pub(super) enum Executed {
     Queued,
     /// The request matches no entry in the command table.
     Refused,
-    Forwarded(Box<Fanout>),
+    Forwarded(Box<PendingReply>),
     /// The command found no data, and the client blocks.
     Blocked(Blocked),
     /// Nothing ran, because the slot is moving or this node has no lease.
@@ -146,9 +146,9 @@ impl Request<'_> {
 
         let executed = match result {
             Ok(None) => Executed::Replied { command, outcome: CommandOutcome::Replied },
-            Ok(Some(fanout)) => {
-                self.stats.forwarded.add(fanout.sub_requests.len() as u64);
-                Executed::Forwarded(Box::new(fanout))
+            Ok(Some(pending_reply)) => {
+                self.stats.forwarded.add(pending_reply.sub_requests.len() as u64);
+                Executed::Forwarded(Box::new(pending_reply))
             }
             Err(error) => self.reply_error(command, error, state, out),
         };
@@ -210,18 +210,18 @@ impl Request<'_> {
         route: Route<'_>,
         state: &mut ClientState,
         out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         match route {
-            _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats | Gateway::Clients)
+            _ if matches!(command.routing, Routing::Broadcast | Routing::Stats | Routing::Clients)
                 && !needs_consensus(command, self.args, self.view.metadata.level) =>
             {
                 self.run_and_broadcast(command, state, out)
             }
-            _ if command.gateway == Gateway::WaitForReplicas && self.view.has_replicas() => {
+            _ if command.routing == Routing::WaitForReplicas && self.view.has_replicas() => {
                 let origin = self.origin(command, state);
                 replica_wait::wait(self.node, self.view, origin, &mut state.written, self.args).map(Some)
             }
-            Route::Local if matches!(command.gateway, Gateway::Script | Gateway::Proposed | Gateway::Broadcast) => {
+            Route::Local if matches!(command.routing, Routing::Script | Routing::Proposed | Routing::Broadcast) => {
                 Ok(Some(self.job(command, state)))
             }
             Route::Local if self.node.needs_round(self.view, command, self.args, state.context.database) => {
@@ -243,7 +243,7 @@ impl Request<'_> {
             _ if self.is_tracked_script(command, state) => {
                 Ok(Some(self.job(command, state).with_barrier(Duration::ZERO)))
             }
-            Route::Remote(node) => Ok(Some(Fanout::whole(self.origin(command, state), node, self.args))),
+            Route::Remote(node) => Ok(Some(PendingReply::whole(self.origin(command, state), node, self.args))),
             Route::Split(_) => Ok(Some(self.job(command, state))),
             Route::Everywhere(gather) => {
                 gateway::everywhere(self.node, self.view, self.origin(command, state), gather, self.args, out)
@@ -251,7 +251,7 @@ impl Request<'_> {
             Route::Together => {
                 route::to_main_owner(self.view, command, self.args, state.context.database).map(|route| match route {
                     Route::Remote(node) => {
-                        Some(Fanout::whole(self.origin(command, state), node, self.args).may_take_long(true))
+                        Some(PendingReply::whole(self.origin(command, state), node, self.args).may_take_long(true))
                     }
                     _ => Some(self.job(command, state)),
                 })
@@ -273,10 +273,10 @@ impl Request<'_> {
         state: &mut ClientState,
         out: &mut ReplyBuffer,
         start: Checkpoint,
-    ) -> Option<Fanout> {
+    ) -> Option<PendingReply> {
         let wait = state.disk_wait.take()?;
         out.rollback(start);
-        Some(Fanout::awaiting_disk(self.origin(command, state), *wait))
+        Some(PendingReply::awaiting_disk(self.origin(command, state), *wait))
     }
 
     /// Handles an error from running the command: writes it as the reply, unless the request must be retried.
@@ -301,7 +301,7 @@ impl Request<'_> {
         command: &'static Command,
         state: &mut ClientState,
         out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         if command.internal_flags.has(InternalFlags::EXEC)
             && state.transaction.as_ref().is_some_and(|transaction| transaction.is_open)
         {
@@ -323,38 +323,39 @@ impl Request<'_> {
         state.disk_wait = None;
         self.invocation(command, state, RunMode::Unowned).run(state, out)?;
 
-        if let Some(fanout) = self.await_disk(command, state, out, checkpoint) {
-            return Ok(Some(fanout));
+        if let Some(pending_reply) = self.await_disk(command, state, out, checkpoint) {
+            return Ok(Some(pending_reply));
         }
 
         if let Some(watch_request) = state.watch_request.take() {
             // The waits refer to the discarded reply. No value has been read, so the next one needs none.
             out.rollback(checkpoint);
-            return Fanout::watched(self.view, self.origin(command, state), *watch_request).map(Some);
+            return PendingReply::watched(self.view, self.origin(command, state), *watch_request).map(Some);
         }
 
         if let Some(invalidates) = state.invalidates.take() {
             let reply = out.split_off(start);
-            let fanout = Fanout::invalidate(self.node, self.view, self.origin(command, state), invalidates)?;
-            if fanout.is_none() {
+            let pending_reply =
+                PendingReply::invalidate(self.node, self.view, self.origin(command, state), invalidates)?;
+            if pending_reply.is_none() {
                 out.extend_from_slice(&reply);
                 let written = self.node.replication().disk_writes.wait(Until::Written, start..out.len());
                 out.commit_waits.extend(written);
             }
-            return Ok(fanout);
+            return Ok(pending_reply);
         }
 
         if let Some(awaited) = state.awaited.take() {
             let reply = out.split_off(start);
-            return Ok(Some(Fanout::awaiting(self.origin(command, state), *awaited, reply)));
+            return Ok(Some(PendingReply::awaiting(self.origin(command, state), *awaited, reply)));
         }
 
-        if command.gateway == Gateway::Stats {
+        if command.routing == Routing::Stats {
             state.broadcast = self.request_cluster_stats();
         }
         let Some(broadcast) = state.broadcast.take() else { return Ok(None) };
         let reply = out.split_off(start);
-        Ok(Some(Fanout::notify(self.origin(command, state), *broadcast, reply)))
+        Ok(Some(PendingReply::notify(self.origin(command, state), *broadcast, reply)))
     }
 
     /// Returns a broadcast of this request to all other live nodes, if the client should get cluster-wide statistics.
@@ -463,9 +464,9 @@ impl Request<'_> {
     /// Returns the hash of the request's key, if it can use no other.
     #[inline]
     fn only_key(&self, command: &Command, state: &ClientState) -> Option<u64> {
-        let has_one_key = match command.gateway {
-            Gateway::Single => command.name != "move",
-            Gateway::Split(_) => self.args.len() == 2,
+        let has_one_key = match command.routing {
+            Routing::Single => command.name != "move",
+            Routing::Split(_) => self.args.len() == 2,
             _ => false,
         };
 

@@ -1,19 +1,19 @@
 //! Runs short scripts within their client's batch, and writes their replies in place.
 //!
-//! Only a script that must wait, or restart on a script thread, becomes a [`Fanout`].
+//! Only a script that must wait, or restart on a script thread, becomes a [`PendingReply`].
 
 use super::plain::Common;
 use super::request::Request;
 use super::span::Span;
 use super::{Replies, Session};
-use crate::access::AccessChecks;
-use crate::command::{Command, Gateway};
-use crate::gateway::Fanout;
+use crate::gateway::PendingReply;
 use crate::job::Job;
-use crate::monitoring::stats::CommandOutcome;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route::{self, Route};
+use dcache_commands::{Command, Routing};
 use dcache_protocol::resp::parse::Args;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::access::AccessChecks;
+use dcache_state::monitoring::stats::CommandOutcome;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -30,7 +30,7 @@ impl Session {
         let Common { node, view, stats, .. } = *common;
         let state = &mut self.state;
         let (parsed, args, bytes) = self.batch.remaining(input).next()?;
-        let command = parsed.command.filter(|command| command.gateway == Gateway::Script)?;
+        let command = parsed.command.filter(|command| command.routing == Routing::Script)?;
 
         let listener_kind = self.listener_kind;
         let worker = self.worker;
@@ -64,7 +64,7 @@ impl Session {
         (LocalScript { command, job }, reply): (LocalScript, Option<ReplyBuffer>),
         (input, consumed): (&[u8], &mut usize),
         out: &mut ReplyBuffer,
-    ) -> Option<Box<Fanout>> {
+    ) -> Option<Box<PendingReply>> {
         let state = &self.state;
         let started = span.since;
 
@@ -75,13 +75,13 @@ impl Session {
         let Some(reply) = reply else {
             let origin = Request { started, ..self.request_of(common, parsed, args) }.origin(command, state);
             let has_started = job.has_started();
-            let fanout =
-                Box::new(Fanout::script(origin, job, command.first_key(args).is_none())).followed(&state.order);
+            let pending_reply =
+                Box::new(PendingReply::script(origin, job, command.first_key(args).is_none())).followed(&state.order);
             // A job that restarts has left the queue of its slot, so later scripts could overtake it.
             if has_started {
-                fanout.hold_back_later_requests();
+                pending_reply.hold_back_later_requests();
             }
-            return Some(fanout);
+            return Some(pending_reply);
         };
 
         let start = out.checkpoint();

@@ -1,17 +1,17 @@
 //! Request timing. Up to 16 consecutive requests with the same command share one pair of clock reads, and slow requests
 //! go to the slow log.
 
-use crate::clients::Client;
-use crate::clients::traced::TracedRequest;
-use crate::clients::wire_format::WireFormat;
-use crate::command::{Command, Gateway, InternalFlags};
-use crate::monitoring::held::{HeldRequest, kept_request};
-use crate::monitoring::slow::{Bounds, Measurement};
-use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
+use dcache_commands::{Command, InternalFlags, Routing};
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
+use dcache_replication::commit_wait::CommitWait;
+use dcache_state::clients::Client;
+use dcache_state::clients::traced::TracedRequest;
+use dcache_state::clients::wire_format::WireFormat;
+use dcache_state::monitoring::held::{HeldRequest, kept_request};
+use dcache_state::monitoring::slow::{Bounds, Measurement};
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::monitoring::stats::{CommandOutcome, WorkerStats};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,7 +119,7 @@ impl<'a> Span<'a> {
         self.at = at;
         self.command = Some(command);
         self.count += 1;
-        if command.gateway != Gateway::Single || self.count >= self.count_max || !command.is_steady() {
+        if command.routing != Routing::Single || self.count >= self.count_max || !command.is_steady() {
             self.end();
         }
     }

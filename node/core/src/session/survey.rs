@@ -7,17 +7,17 @@
 use super::Session;
 use super::batch::ParsedRequest;
 use super::plain::Common;
-use crate::access::AccessChecks;
-use crate::access::permissions::{Permissions, Scope};
-use crate::command::{Categories, Command, Gateway, InternalFlags, keys_of};
 use crate::isolation::{Spread, Writes, may_not_fit};
 use crate::node::Node;
 use crate::round::pipeline::{BYTES_MAX, Needs};
 use crate::round::plan::owner_of;
 use crate::script::run::cached_script_of;
-use crate::view::View;
+use dcache_commands::{Categories, Command, InternalFlags, Routing, keys_of};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{NodeId, Slot};
+use dcache_state::access::AccessChecks;
+use dcache_state::access::permissions::{Permissions, Scope};
+use dcache_state::view::View;
 use std::sync::Arc;
 
 /// A request that has been parsed ahead, with its arguments and its bytes.
@@ -131,7 +131,7 @@ impl Survey<'_> {
             return None;
         }
 
-        if command.gateway == Gateway::Script {
+        if command.routing == Routing::Script {
             return self.add_script(command, args, parsed.place?.slot);
         }
 
@@ -305,7 +305,7 @@ impl Survey<'_> {
             self.units.truncate(leading);
         }
 
-        // A batch waits for no replica, and takes no intents.
+        // A batch waits for no replica, and takes no locks.
         let ends_batch = |unit: &Unit| unit.is_strong || (needs_locks && unit.is_compound);
         let count = self.units.iter().position(ends_batch).unwrap_or(self.units.len());
         if count < 2 || self.units[..count].iter().all(|unit| unit.owner == Some(self.view.me)) {
@@ -327,13 +327,13 @@ impl Survey<'_> {
 }
 
 fn is_split(command: &Command) -> bool {
-    matches!(command.gateway, Gateway::Split(_))
+    matches!(command.routing, Routing::Split(_))
 }
 
 /// Returns whether a request gives only one key to a command that takes a list of them, as `DEL key` or `PFCOUNT key` do.
 #[inline]
 fn has_one_of_many_keys(command: &Command, args: Args<'_>) -> bool {
-    let is_combining_read = command.gateway == Gateway::SameSlot && command.is_read();
+    let is_combining_read = command.routing == Routing::SameSlot && command.is_read();
     args.len() == 2 && (is_split(command) || is_combining_read)
 }
 

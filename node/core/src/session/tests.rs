@@ -9,9 +9,9 @@ mod tracking;
 mod waits;
 
 use super::*;
-use crate::monitoring::stats::CommandOutcome;
 use crate::tests::fixture::{self, Cluster};
 use dcache_protocol::resp::value::encode_request;
+use dcache_state::monitoring::stats::CommandOutcome;
 
 fn request(args: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -1,9 +1,9 @@
 //! TLS support for sessions: marks a connection as encrypted and authenticates the client by its certificate.
 
 use super::Session;
-use crate::clients::tls::ByTls;
 use crate::node::Node;
 use dcache_protocol::tls::Certificate;
+use dcache_state::clients::tls::ByTls;
 
 impl Session {
     /// Marks the connection as encrypted, and logs in the user that the client certificate names, if any. Call once,

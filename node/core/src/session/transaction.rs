@@ -6,21 +6,21 @@
 
 use super::access::is_queued_refused;
 use super::request::Request;
-use crate::access::AccessChecks;
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Gateway};
-use crate::gateway::{Fanout, Origin};
+use crate::gateway::{Origin, PendingReply};
 use crate::handlers::ClientState;
 use crate::handlers::run::RunMode;
 use crate::job::Job;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::session::batch::ParsedRequest;
 use crate::transaction::steps::{PartialReply, UnfinishedExec};
 use crate::transaction::{self, LocalTransaction, RequestPlace, Transaction, TransactionPlace};
+use dcache_commands::{Command, Routing};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::value::encode_request;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::access::AccessChecks;
+use dcache_state::clients::listener_kind::ListenerKind;
 
 impl Request<'_> {
     /// Handles `EXEC`: runs the queued requests unless a watched key has changed.
@@ -30,7 +30,7 @@ impl Request<'_> {
         command: &'static Command,
         state: &mut ClientState,
         out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let Some(transaction) = state.transaction.take() else { return Ok(None) };
         if transaction.has_failed {
             state.end_transaction();
@@ -61,14 +61,14 @@ impl Request<'_> {
 
         let together = || together_of(&transaction, &request_places);
         let is_whole = request_places.iter().all(|request_place| *request_place == RequestPlace::Together);
-        let fanout = match &place {
+        let pending_reply = match &place {
             TransactionPlace::Remote(there) => {
                 let args = transaction::to_args(&there.key, there.database, &transaction.watched, together());
                 let args: Vec<&[u8]> = args.iter().map(AsRef::as_ref).collect();
                 let mut origin = self.origin(&transaction::ROW, state);
                 origin.context.database = there.database;
                 origin.is_silent &= is_whole;
-                Fanout::forward_args(origin, there.node, &args).may_take_long(footprint.needs_thread)
+                PendingReply::forward_args(origin, there.node, &args).may_take_long(footprint.needs_thread)
             }
             _ => {
                 let mut bytes = Vec::new();
@@ -78,16 +78,16 @@ impl Request<'_> {
                 );
                 let job = Job::of_transaction(self.encoded_request(bytes, state), &footprint, self.started);
                 let origin = Origin { is_silent: is_whole && state.replies.is_silent(), ..self.origin(command, state) };
-                Fanout::script(origin, job, true)
+                PendingReply::script(origin, job, true)
             }
         };
 
         if is_whole {
-            return Ok(Some(fanout));
+            return Ok(Some(pending_reply));
         }
         let kept = PartialReply::default();
         state.unfinished_exec = Some(UnfinishedExec::behind(&kept, transaction.requests, request_places, state));
-        Ok(Some(fanout.keeping(&kept)))
+        Ok(Some(pending_reply.keeping(&kept)))
     }
 
     /// Records the writes of the transaction, for `WAIT` and `WAITAOF`.
@@ -142,13 +142,13 @@ impl Request<'_> {
         request_places
     }
 
-    /// Runs a transaction in the client's own session, which holds its intents.
+    /// Runs a transaction in the client's own session, which holds its locks.
     fn run_inline(
         &self,
         transaction: Box<Transaction>,
         state: &mut ClientState,
         out: &mut ReplyBuffer,
-    ) -> Result<Option<Fanout>, WireError> {
+    ) -> Result<Option<PendingReply>, WireError> {
         let request_places = self.request_places(&TransactionPlace::Local, true, state, &transaction);
         let start = out.checkpoint();
         let ran = {
@@ -175,8 +175,8 @@ impl Request<'_> {
                     request.remember(command, state, &client);
                 }
 
-                let mode = match command.gateway {
-                    Gateway::Broadcast | Gateway::Stats | Gateway::Clients => RunMode::Unowned,
+                let mode = match command.routing {
+                    Routing::Broadcast | Routing::Stats | Routing::Clients => RunMode::Unowned,
                     _ => RunMode::Admitted,
                 };
                 let ran = request.invocation(command, state, mode).deferring_events().run(state, out);

@@ -1,10 +1,10 @@
 //! Tests the class that each command gives a string, which decides whether the string may be evicted.
 
-use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{Cluster, key_of};
 use dcache_engine::Class;
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::slot_of;
+use dcache_state::clients::listener_kind::ListenerKind;
 
 /// Requests that write the key `$`, each with the resulting class. The content suggests the other class for some.
 const WRITES: [(&str, Class); 17] = [

@@ -1,7 +1,7 @@
 //! Tests of the memory that clients share. Each node has 64 MiB, and so 32 MiB for its clients.
 
 use super::fixture::{Caller, Cluster};
-use crate::clients::listener_kind::ListenerKind::Gateway;
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
 
 const MIB: usize = 1 << 20;
 

@@ -1,25 +1,24 @@
-//! Test fixture: a manual clock, metadata builders, and in-process clusters that forward requests by function call.
+//! Test fixture: in-process clusters that forward requests by function call.
 
 mod rounds;
 
+pub use dcache_fixture::*;
+
 use crate::Settled;
 use crate::blocking::{Blocked, Waited};
-use crate::clients::listener_kind::ListenerKind;
-use crate::config::Config;
 use crate::gateway::Served;
-use crate::gateway::{Fanout, FanoutOutcome};
-use crate::intent::{Claim, Holder, Intent, OnConflict};
+use crate::gateway::{PendingReply, ReplyOutcome};
 use crate::node::Node;
 use crate::session::{Session, Step};
-use crate::sub_request::ForwardError;
-use crate::sub_request::SubRequest;
-use crate::time::Clock;
-use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::{ChangeRefused, Metadata};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::resp::value::encode_request;
-use dcache_protocol::{Addresses, Epoch, Incarnation, NodeId, NodeRecord, slot_of};
+use dcache_protocol::{Epoch, NodeId, slot_of};
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::locks::{Claim, Holder, Lock, OnConflict};
+use dcache_state::sub_request::ForwardError;
+use dcache_state::sub_request::SubRequest;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -27,121 +26,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Initial wall clock time of every test, in Unix milliseconds.
-pub const UNIX_MS: u64 = 1_700_000_000_000;
-
-pub const PARTITIONS: u16 = 16;
-
-thread_local! {
-    static ELAPSED: Cell<Duration> = const { Cell::new(Duration::from_secs(100)) };
-    static WALL_AHEAD_MS: Cell<i64> = const { Cell::new(0) };
-}
-
-/// Advances this test's monotonic and wall clocks.
-pub fn pass(time: Duration) {
-    ELAPSED.set(ELAPSED.get() + time);
-}
-
-/// Offsets this test's wall clock by `ms`, leaving its monotonic clock unchanged.
-pub fn set_clock_ahead(ms: i64) {
-    WALL_AHEAD_MS.set(ms);
-}
-
-pub fn clock() -> Clock {
-    let unix_ms = || (UNIX_MS + ELAPSED.get().as_millis() as u64 - 100_000).saturating_add_signed(WALL_AHEAD_MS.get());
-    Clock { monotonic: || ELAPSED.get(), unix_ms }
-}
-
-pub fn id(number: usize) -> NodeId {
-    NodeId(0x1111 * (number as u64 + 1))
-}
-
-pub fn record(number: usize) -> NodeRecord {
-    let address = |port: u16| format!("10.0.0.{}:{port}", number + 1);
-    NodeRecord {
-        zone: "z1".into(),
-        addresses: Addresses {
-            gateway: address(6379),
-            cluster: address(7400),
-            control: address(7401),
-            peers: address(7402),
-        },
-        memory_bytes: 64 << 20,
-        ..NodeRecord::new(id(number), Incarnation(77 + number as u64), format!("n{}", number + 1))
-    }
-}
-
-pub fn member(number: usize) -> Member {
-    Member { node: id(number), incarnation: record(number).incarnation }
-}
-
-/// Returns a partition with node `number` as its primary and no replicas.
-pub fn held_by(number: usize) -> Configuration {
-    let member = member(number);
-    let config = Configuration::new(vec![member.node]);
-    Configuration { generation: 1, term: 1, version: 1, primary: Some(member), in_sync: vec![member], ..config }
-}
-
-/// Returns a partition with one in-sync replica, whose primary has not started serving yet.
-pub fn copied(primary: usize, other: usize) -> Configuration {
-    let config = Configuration::new(vec![id(primary), id(other)]);
-    let in_sync = vec![member(primary), member(other)];
-    Configuration { generation: 2, term: 2, version: 2, primary: Some(member(primary)), in_sync, ..config }
-}
-
-/// Returns the metadata of a cluster whose `nodes` nodes own contiguous, nearly equal blocks of partitions.
-pub fn metadata(nodes: usize) -> Metadata {
-    let held = |partition: usize| held_by(partition * nodes / usize::from(PARTITIONS));
-    Metadata {
-        cluster_id: Some(NodeId(0xc1)),
-        name: "test".into(),
-        partitions: PARTITIONS,
-        epoch: Epoch(5),
-        nodes: (0..nodes).map(|number| (id(number), record(number))).collect(),
-        table: (0..usize::from(PARTITIONS)).map(held).collect(),
-        ..Metadata::standalone(record(0))
-    }
-}
-
-pub fn config(number: usize) -> Config {
-    Config {
-        id: id(number),
-        incarnation: record(number).incarnation,
-        workers: 1,
-        replication_streams: 1,
-        memory_bytes: 64 << 20,
-        clock: clock(),
-        clients_max: 100,
-        seed: number as u64,
-        hash_seed: None,
-        fill_secret,
-        process_id: 4242,
-        memory_ceiling_bytes: None,
-        renames: Default::default(),
-    }
-}
-
-/// Fills `bytes` with values that differ between calls but are the same in every test run.
-fn fill_secret(bytes: &mut [u8]) {
-    thread_local!(static FILLED: Cell<u8> = const { Cell::new(0) });
-    bytes.iter_mut().for_each(|byte| *byte = FILLED.replace(FILLED.get().wrapping_add(101)));
-}
-
 pub fn node(number: usize, metadata: &Metadata) -> Arc<Node> {
     Arc::new(Node::new(config(number), Arc::new(metadata.clone())))
 }
 
-/// Returns a key owned by node `number` in a cluster of `nodes`. Each `salt` gives a different key.
-pub fn key_of(number: usize, nodes: usize, salt: usize) -> String {
-    let metadata = metadata(nodes);
-    let owned = |key: &String| metadata.holder_of(slot_of(key.as_bytes())).is_some_and(|node| node.id == id(number));
-    (0..).map(|n| format!("key:{n}")).filter(owned).nth(salt).expect("the key sequence is infinite")
-}
-
 /// Takes a whole slot, or queues for it, until the claim is dropped.
 pub fn hold(node: &Node, key: &str) -> Claim {
-    let mut claim = node.intents.claim(0, Holder::Round);
-    claim.acquire(&[Intent::on_slot(slot_of(key.as_bytes()).number())], OnConflict::Queue);
+    let mut claim = node.locks.claim(0, Holder::Round);
+    claim.acquire(&[Lock::on_slot(slot_of(key.as_bytes()).number())], OnConflict::Queue);
     claim
 }
 
@@ -266,27 +158,27 @@ impl Cluster {
     }
 
     /// Drives a fan-out to completion. Returns the waiter if the client ends up blocked.
-    pub fn finish(&self, node: &Arc<Node>, mut fanout: Fanout, out: &mut Vec<u8>) -> Option<Blocked> {
+    pub fn finish(&self, node: &Arc<Node>, mut pending_reply: PendingReply, out: &mut Vec<u8>) -> Option<Blocked> {
         for attempt in 0.. {
-            pass(fanout.delay);
-            assert!(attempt == 0 || fanout.barrier, "later requests must not overtake a retry");
-            let is_late = !fanout.delay.is_zero();
+            pass(pending_reply.delay);
+            assert!(attempt == 0 || pending_reply.barrier, "later requests must not overtake a retry");
+            let is_late = !pending_reply.delay.is_zero();
             assert!(
-                is_late || fanout.sub_requests.iter().all(|part| part.to != node.config().id),
+                is_late || pending_reply.sub_requests.iter().all(|part| part.to != node.config().id),
                 "a sub-request to the node itself must be delayed"
             );
-            if let Some(job) = fanout.job().filter(|job| !job.reply.is_settled()) {
+            if let Some(job) = pending_reply.job().filter(|job| !job.reply.is_settled()) {
                 self.run_job(node, job);
             }
-            let replies = fanout.sub_requests.iter().map(|part| self.carry(part)).collect();
-            match fanout.finish(node, replies, out) {
-                FanoutOutcome::Done(..) => return None,
-                FanoutOutcome::Wait(blocked) => return Some(blocked),
-                FanoutOutcome::HangUp => {
+            let replies = pending_reply.sub_requests.iter().map(|part| self.carry(part)).collect();
+            match pending_reply.finish(node, replies, out) {
+                ReplyOutcome::Done(..) => return None,
+                ReplyOutcome::Wait(blocked) => return Some(blocked),
+                ReplyOutcome::HangUp => {
                     out.extend_from_slice(b"(hung up)");
                     return None;
                 }
-                FanoutOutcome::Again(again) => fanout = again,
+                ReplyOutcome::Again(again) => pending_reply = again,
             }
         }
         None
@@ -335,7 +227,9 @@ impl<'a> Caller<'a> {
                 }
                 Step::OutputFull => {}
                 Step::Pause => pass(crate::session::PAUSE),
-                Step::Forward(fanout) => self.blocked = self.cluster.finish(&self.node, *fanout, &mut replies),
+                Step::Forward(pending_reply) => {
+                    self.blocked = self.cluster.finish(&self.node, *pending_reply, &mut replies)
+                }
                 Step::Wait(blocked) => self.blocked = Some(blocked),
                 Step::Waiting => {
                     let before = self.woken.load(Relaxed);
@@ -365,7 +259,7 @@ impl<'a> Caller<'a> {
                     out.extend(reply.bytes);
                     break;
                 }
-                Waited::Forward(fanout) => match self.cluster.finish(&self.node, fanout, &mut out) {
+                Waited::Forward(pending_reply) => match self.cluster.finish(&self.node, pending_reply, &mut out) {
                     Some(blocked) => blocked,
                     None => break,
                 },

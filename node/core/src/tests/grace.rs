@@ -1,9 +1,9 @@
 //! Tests of expired keys in a namespace with a stale-while-revalidate window.
 
 use super::fixture::{self, Cluster, pass};
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::transcript::play;
+use crate::tests::transcript::play;
 use dcache_protocol::{Match, NamespaceSpec};
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::time::Duration;
 
 /// Returns a cluster in which keys with the prefix `p:` have a one-minute stale-while-revalidate window and a

@@ -2,8 +2,8 @@
 //! client's fill.
 
 use super::fixture::{Caller, Cluster, key_of, pass};
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::transcript::play;
+use crate::tests::transcript::play;
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::time::Duration;
 
 /// Returns the lease token in a reply, which is 0 if another client holds the lease.

@@ -1,12 +1,6 @@
-//! Tests that expiry, saves and shutdown respect the requests that hold intents.
+//! Tests that expiry, saves and shutdown respect the requests that hold locks.
 
-use crate::clients::listener_kind::ListenerKind::Gateway;
-use crate::commit::message::{Call, Locking, Status, Timing, Work};
-use crate::commit::{ChainId, Cut, RoundId};
-use crate::intent::{Denial, Grant, Holder, Intent, OnConflict};
 use crate::node::Node;
-use crate::replication::effect::{self, Effect};
-use crate::replication::saving::{Saving, SavingStep};
 use crate::round::participant::Participant;
 use crate::round::tasks::RoundContext;
 use crate::tests::fixture::{self, Cluster, hold, key_of, pass};
@@ -14,6 +8,12 @@ use dcache_cluster::failover::Configuration;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{PartitionId, slot_of};
+use dcache_replication::commit::message::{Call, Locking, Status, Timing, Work};
+use dcache_replication::commit::{ChainId, Cut, RoundId};
+use dcache_replication::effect::{self, Effect};
+use dcache_replication::saving::{Saving, SavingStep};
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
+use dcache_state::locks::{Denial, Grant, Holder, Lock, OnConflict};
 use std::time::Duration;
 
 /// Runs maintenance for some seconds, and returns the number of keys left.
@@ -49,8 +49,8 @@ fn keys_expire_in_a_constantly_held_slot() {
     cluster.client(0, Gateway).run("SET k v PX 10");
 
     for number in 0..5 {
-        let mut script = node.intents.claim(0, Holder::Script(number));
-        script.acquire(&[Intent::on_slot(slot_of(b"k").number())], OnConflict::Queue);
+        let mut script = node.locks.claim(0, Holder::Script(number));
+        script.acquire(&[Lock::on_slot(slot_of(b"k").number())], OnConflict::Queue);
         items_after(node, 1);
     }
 
@@ -178,7 +178,7 @@ fn shutdown_admits_only_requests_in_progress() {
     let mut running = hold(node, "k");
     assert!(!node.end_rounds());
 
-    let further = Intent::on_slot(slot_of(b"further").number());
+    let further = Lock::on_slot(slot_of(b"further").number());
     assert_eq!(running.acquire(&[further], OnConflict::Overtake), Grant::Granted);
     assert_eq!(hold(node, "new").grant(), Grant::Denied(Denial::Draining));
     assert_eq!(cluster.client(0, Gateway).request("SET new v"), "+OK|");
@@ -211,11 +211,11 @@ fn shutdown_aborts_a_round_that_cannot_finish() {
     let _blocker = hold(&cluster.nodes[2], &second);
     let mut client = cluster.client(0, Gateway);
     let _mset = client.start(&["MSET", &own, "1", &first, "1", &second, "1"]);
-    cluster.run_until(|| cluster.nodes[1].has_intents());
+    cluster.run_until(|| cluster.nodes[1].has_locks());
 
     let begun = client.node.now();
     cluster.run_until(|| cluster.nodes[1].end_rounds());
     assert!(client.node.now() - begun >= Duration::from_secs(2));
-    assert!(!cluster.nodes[1].has_intents());
+    assert!(!cluster.nodes[1].has_locks());
     assert_eq!(cluster.nodes[1].items(), 0);
 }

@@ -1,10 +1,10 @@
 //! Sends the same commands by every path. Their replies and side effects must not depend on the path.
 
 use super::fixture::{self, Caller, Cluster, PARTITIONS, pass};
-use crate::clients::listener_kind::ListenerKind::Gateway;
 use dcache_cluster::failover::Configuration;
 use dcache_protocol::namespace::{DEFAULT, Reads};
 use dcache_protocol::slot_of;
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
 use std::time::Duration;
 
 const GATEWAY: usize = 0;

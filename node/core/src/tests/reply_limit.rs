@@ -1,8 +1,8 @@
 //! Tests that a reply which repeats values fails at the node's limit, locally and through a gateway.
 
 use super::fixture::{Caller, Cluster, key_of};
-use crate::clients::listener_kind::ListenerKind;
 use dcache_protocol::error::WireError;
+use dcache_state::clients::listener_kind::ListenerKind;
 
 const VALUE_BYTES: usize = 512 << 10;
 

@@ -2,19 +2,19 @@
 
 use super::place::samples_cluster;
 use super::try_each;
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Gateway, Gather, InternalFlags, keys_of};
-use crate::intent::Intent;
 use crate::isolation::{Spread, Writes};
 use crate::node::Node;
 use crate::route::{self, Route};
-use crate::view::View;
+use dcache_commands::{Gather, InternalFlags, Routing, keys_of};
 use dcache_protocol::Slot;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::locks::Lock;
+use dcache_state::view::View;
 use std::time::Duration;
 
 #[derive(Debug, Default)]
 pub(crate) struct Footprint {
-    pub intents: Vec<Intent>,
+    pub locks: Vec<Lock>,
     pub spread: Spread,
     pub writes: bool,
     /// Whether a request is a script, needs values from several nodes, or is a cluster-wide `SCAN` or `RANDOMKEY`.
@@ -37,11 +37,11 @@ impl Footprint {
     ) -> Footprint {
         let mut all = Footprint::default();
         for (database, key, _) in watched {
-            all.intents.push(node.intent_on(view, database, key, true));
+            all.locks.push(node.lock_on(view, database, key, true));
             all.spread.add(node, view, database, key);
         }
 
-        let is_watched = !all.intents.is_empty();
+        let is_watched = !all.locks.is_empty();
 
         // A request that cannot be parsed fails when it runs.
         let _ = try_each(view, database, requests.clone(), |queued| {
@@ -53,21 +53,21 @@ impl Footprint {
                 command.internal_flags.has(InternalFlags::FLUSHES) && route::implied_slot(command, database).is_none();
             all.flushes |= flushes;
             all.writes |= command.may_write();
-            if command.gateway != Gateway::Broadcast && !flushes {
-                all.intents.extend(node.intents_of(view, command, args, database));
+            if command.routing != Routing::Broadcast && !flushes {
+                all.locks.extend(node.locks_of(view, command, args, database));
                 for key in keys_of(command, args) {
                     all.spread.add(node, view, database, key);
                 }
             }
 
             let route = || route::route(view, ListenerKind::Gateway, command, args, (database, None), Duration::ZERO);
-            match command.gateway {
-                Gateway::Script => all.needs_thread = true,
+            match command.routing {
+                Routing::Script => all.needs_thread = true,
                 _ if is_one_slot => {}
-                Gateway::SameSlot | Gateway::Sequential => {
+                Routing::SameSlot | Routing::Sequential => {
                     all.needs_thread |= matches!(route(), Ok(Route::Together | Route::Sequential))
                 }
-                Gateway::Everywhere(Gather::Sum | Gather::Ok | Gather::Concat) => {
+                Routing::Everywhere(Gather::Sum | Gather::Ok | Gather::Concat) => {
                     all.covers_nodes |= route::is_everywhere(view, command, database);
                 }
                 _ => all.needs_thread |= samples_cluster(view, command, database),
@@ -88,8 +88,8 @@ impl Footprint {
     }
 
     fn may_write_several_partitions(&self, view: &View) -> bool {
-        let written = self.intents.iter().filter(|intent| !intent.is_shared);
-        let mut partitions = written.filter_map(|intent| Slot::new(intent.slot)).map(|slot| view.partition_of(slot));
+        let written = self.locks.iter().filter(|lock| !lock.is_shared);
+        let mut partitions = written.filter_map(|lock| Slot::new(lock.slot)).map(|slot| view.partition_of(slot));
 
         let first = partitions.next();
         partitions.any(|partition| Some(partition) != first)
@@ -97,17 +97,17 @@ impl Footprint {
 
     /// Returns, for each key, whether this node owns it.
     pub fn ownership(&self, view: &View) -> impl Iterator<Item = bool> {
-        self.intents.iter().map(|intent| Slot::new(intent.slot).is_some_and(|slot| view.is_mine(slot)))
+        self.locks.iter().map(|lock| Slot::new(lock.slot).is_some_and(|slot| view.is_mine(slot)))
     }
 
-    /// Returns whether the transaction can run at once on a worker of this node, given its intents.
+    /// Returns whether the transaction can run at once on a worker of this node, given its locks.
     pub fn is_inline(&self, view: &View) -> bool {
         let needs_round = self.covers_nodes || self.has_spread_writes || (self.writes && self.spread.needs_anchor());
         !self.needs_thread && !needs_round && self.ownership(view).all(|is_mine| is_mine)
     }
 
-    /// Returns the intents for running inline.
-    pub fn into_intents(self) -> Vec<Intent> {
-        if self.flushes { Slot::all().map(|slot| Intent::on_slot(slot.number())).collect() } else { self.intents }
+    /// Returns the locks for running inline.
+    pub fn into_locks(self) -> Vec<Lock> {
+        if self.flushes { Slot::all().map(|slot| Lock::on_slot(slot.number())).collect() } else { self.locks }
     }
 }

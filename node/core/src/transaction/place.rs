@@ -10,16 +10,16 @@
 //! because a watched key changed.
 
 use super::{Transaction, selected_by, with_request};
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::subscribed::SubscriptionKind;
-use crate::command::{self, Command, Gateway, Gather, InternalFlags};
 use crate::handlers::config::needs_consensus;
 use crate::isolation::LARGE_BYTES;
 use crate::route;
-use crate::view::{Owner, View};
+use dcache_commands::{self as command, Command, Gather, InternalFlags, Routing};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::clients::subscribed::SubscriptionKind;
+use dcache_state::view::{Owner, View};
 
 /// The node that runs a transaction's requests with keys: this node, one other node, or several nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,13 +68,13 @@ pub(crate) fn place_of(
     let mut selected_database = database;
     for request in &transaction.requests {
         with_request(request, |command, args| {
-            if matches!(command.gateway, Gateway::Everywhere(_) | Gateway::Script) {
+            if matches!(command.routing, Routing::Everywhere(_) | Routing::Script) {
                 databases.push(selected_database);
             }
             has_sample |= listener_kind != ListenerKind::Cluster && samples_cluster(view, command, selected_database);
             if route::implied_slot(command, selected_database).is_some() {
                 keys.push((selected_database, Box::default()));
-            } else if command.gateway != Gateway::Broadcast {
+            } else if command.routing != Routing::Broadcast {
                 keys.extend(command::keys_of(command, args).map(|key| (selected_database, Box::from(key))));
             }
             selected_database = selected_by(view, command, args).unwrap_or(selected_database);
@@ -116,7 +116,7 @@ pub(crate) fn place_of(
 /// Returns whether a request is a `SCAN` or `RANDOMKEY` that covers other nodes. Its transaction runs on a script thread,
 /// one request after the other, so that it sees exactly the writes that precede it.
 pub(crate) fn samples_cluster(view: &View, command: &Command, database: u16) -> bool {
-    matches!(command.gateway, Gateway::Everywhere(Gather::Cursor | Gather::Any))
+    matches!(command.routing, Routing::Everywhere(Gather::Cursor | Gather::Any))
         && command.internal_flags.has(InternalFlags::OF_DATABASE)
         && route::is_everywhere(view, command, database)
 }
@@ -143,7 +143,7 @@ pub(crate) fn place_requests(
     requests: &[Vec<u8>],
 ) -> Vec<RequestPlace> {
     // A script's messages are sent at the commit, so the others must be too, or they would be overtaken.
-    let is_script = |request: &Vec<u8>| with_request(request, |command, _| command.gateway == Gateway::Script);
+    let is_script = |request: &Vec<u8>| with_request(request, |command, _| command.routing == Routing::Script);
     let commits_messages = !is_with_client && requests.iter().any(|request| is_script(request) == Some(true));
 
     let defers_messages = is_with_client && view.nodes().len() == 1 && may_undo_a_message(view, requests);
@@ -153,11 +153,11 @@ pub(crate) fn place_requests(
         let of = selected_database;
         selected_database = selected_by(view, command, args).unwrap_or(selected_database);
 
-        match command.gateway {
+        match command.routing {
             _ if samples_cluster(view, command, of) => RequestPlace::Together,
             _ if commits_messages && SubscriptionKind::published_by(command).is_some() => RequestPlace::Together,
             _ if defers_messages && SubscriptionKind::published_by(command).is_some() => RequestPlace::Apart,
-            Gateway::Everywhere(gather)
+            Routing::Everywhere(gather)
                 if listener_kind != ListenerKind::Cluster && route::is_everywhere(view, command, of) =>
             {
                 match gather {
@@ -165,18 +165,18 @@ pub(crate) fn place_requests(
                     Gather::Cursor | Gather::Any | Gather::Most | Gather::AnyOk => RequestPlace::Apart,
                 }
             }
-            Gateway::Proposed | Gateway::WaitForReplicas => RequestPlace::Apart,
+            Routing::Proposed | Routing::WaitForReplicas => RequestPlace::Apart,
             _ if needs_consensus(command, args, view.metadata.level) => RequestPlace::Apart,
-            Gateway::Local
+            Routing::Local
                 if command.internal_flags.has(InternalFlags::SELECT)
                     && !is_with_client
                     && !matches!(place, TransactionPlace::Remote(_)) =>
             {
                 RequestPlace::Select
             }
-            Gateway::Local if !is_with_client => RequestPlace::Apart,
+            Routing::Local if !is_with_client => RequestPlace::Apart,
             // These commands contact other nodes before replying, which the atomic part cannot do.
-            Gateway::Broadcast | Gateway::Stats | Gateway::Clients if !is_with_client || view.nodes().len() > 1 => {
+            Routing::Broadcast | Routing::Stats | Routing::Clients if !is_with_client || view.nodes().len() > 1 => {
                 RequestPlace::Apart
             }
             _ => RequestPlace::Together,

@@ -9,21 +9,21 @@
 //! `place.rs` decides where a transaction runs.
 
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
-use crate::clients::Client;
-use crate::command::{Command, Gateway, Gather, InternalFlags, keys_of, written_keys};
 use crate::handlers::run::run_beyond_reply_limit;
 use crate::isolation::{LARGE_BYTES, is_refusal, is_undone};
-use crate::monitoring::slow::Measurement;
-use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
-use crate::view::View;
+use dcache_commands::{Command, Gather, InternalFlags, Routing, keys_of, written_keys};
 use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::Client;
+use dcache_state::monitoring::slow::Measurement;
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::monitoring::stats::CommandOutcome;
+use dcache_state::view::View;
 use std::cell::OnceCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -264,7 +264,7 @@ impl LocalTransaction<'_> {
             if command.internal_flags.has(InternalFlags::FLUSHES) && replication.check_flush(view).is_err() {
                 return false;
             }
-            if command.gateway == Gateway::Everywhere(Gather::Cursor) && !self.can_scan(command, database) {
+            if command.routing == Routing::Everywhere(Gather::Cursor) && !self.can_scan(command, database) {
                 return false;
             }
             if self.node.hides_tagged() && !self.runs_without_lease(command, args, database) {
@@ -272,7 +272,7 @@ impl LocalTransaction<'_> {
             }
 
             let slots = keys_of(command, args).map(|key| view.slot_in(database, key));
-            command.gateway == Gateway::Broadcast || slots.chain(route::implied_slot(command, database)).all(serves)
+            command.routing == Routing::Broadcast || slots.chain(route::implied_slot(command, database)).all(serves)
         };
         self.watched.iter().all(|(database, key, _)| serves(view.slot_in(*database, key))) && self.all(is_served)
     }
@@ -280,7 +280,7 @@ impl LocalTransaction<'_> {
     #[cold]
     fn runs_without_lease(&self, command: &'static Command, args: Args<'_>, database: u16) -> bool {
         let request = self.node.replicator().guard(self.view, self.node.now(), command, args, database, None);
-        command.gateway == Gateway::Broadcast || request.check_without_lease().is_ok()
+        command.routing == Routing::Broadcast || request.check_without_lease().is_ok()
     }
 
     /// Returns whether this node serves every partition of its own that a `SCAN` may read.

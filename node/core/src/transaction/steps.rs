@@ -4,12 +4,12 @@
 //! one array.
 
 use super::{RequestPlace, with_request};
-use crate::command::Gateway;
 use crate::handlers::{ClientState, Replies};
-use crate::replication::commit_wait::CommitWait;
-use crate::replication::reply_buffer::ReplyBuffer;
+use dcache_commands::Routing;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::skip_value;
+use dcache_replication::commit_wait::CommitWait;
+use dcache_replication::reply_buffer::ReplyBuffer;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -112,7 +112,7 @@ impl AtomicRun {
 
         for (request, place) in &self.requests {
             let Some(command) = with_request(request, |command, _| command) else { continue };
-            let may_read = command.is_read() || command.gateway == Gateway::Script;
+            let may_read = command.is_read() || command.routing == Routing::Script;
 
             match place {
                 RequestPlace::Together if follows_tracking && may_read => return true,

@@ -2,8 +2,8 @@
 
 mod together;
 
-use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
+use dcache_state::clients::listener_kind::ListenerKind;
 
 fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
     for (request, expected) in script {
@@ -239,9 +239,9 @@ fn transaction_stays_atomic_while_its_slot_moves() {
     let mut out = Vec::new();
     let node = client.node.clone();
     let advance = client.session.advance(&node, request.as_bytes(), &mut out);
-    let crate::Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
+    let crate::Step::Forward(pending_reply) = advance.step else { panic!("{:?}", advance.step) };
     cluster.nodes[0].publish(std::sync::Arc::new(moved), None);
-    cluster.finish(&node, *fanout, &mut out);
+    cluster.finish(&node, *pending_reply, &mut out);
     assert_eq!(String::from_utf8_lossy(&out), "*2\r\n+OK\r\n:2\r\n");
     assert_eq!(client.request(&format!("GET {key}")), "$1|2|");
 }

@@ -6,10 +6,10 @@
 use crate::data::worker::Worker;
 use crate::event_loop::{self, sleep, timeout};
 use crate::state::api_queue::ApiRequest;
-use dcache_core::clients::Wake;
-use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::session::PAUSE;
-use dcache_core::{Fanout, FanoutOutcome, ForwardError, HeldRequest, Session, Step, SubRequest};
+use dcache_core::{ForwardError, HeldRequest, PendingReply, ReplyOutcome, Session, Step, SubRequest};
+use dcache_replication::commit_wait::{CommitWait, HeldReplies};
+use dcache_state::clients::Wake;
 use futures_util::future::join_all;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -53,8 +53,8 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
         worker.flush_replication();
         match advance.step {
             Step::Pause | Step::Waiting => sleep(PAUSE).await,
-            Step::Forward(fanout) => {
-                let waits = carry(worker, *fanout, &mut out, &wakeup, &wake).await;
+            Step::Forward(pending_reply) => {
+                let waits = carry(worker, *pending_reply, &mut out, &wakeup, &wake).await;
                 if !session.has_unfinished_work() {
                     return confirmed(worker, out, waits, &wakeup, &wake).await;
                 }
@@ -67,32 +67,38 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
 /// The commit waits that hold back a reply, and the requests that complete when it is released.
 type ReplyWait = (Vec<CommitWait>, Vec<HeldRequest>);
 
-/// Sends the sub-requests of `fanout` to other nodes, repeats until the fan-out is finished, and appends the reply to
+/// Sends the sub-requests of `pending_reply` to other nodes, repeats until the fan-out is finished, and appends the reply to
 /// `out`.
-async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>, wakeup: &Notify, wake: &Wake) -> ReplyWait {
+async fn carry(
+    worker: &Rc<Worker>,
+    mut pending_reply: PendingReply,
+    out: &mut Vec<u8>,
+    wakeup: &Notify,
+    wake: &Wake,
+) -> ReplyWait {
     loop {
-        sleep(fanout.delay).await;
-        if let Some(job) = fanout.job() {
+        sleep(pending_reply.delay).await;
+        if let Some(job) = pending_reply.job() {
             worker.run_script(job, wake);
         }
-        while !fanout.is_ready() {
+        while !pending_reply.is_ready() {
             wakeup.notified().await;
         }
 
-        let channel = fanout.client();
+        let channel = pending_reply.client();
         let request = async |sub_request: &SubRequest| match sub_request.to == worker.shared.id {
             // `NotOwner` causes the request to be routed again, because this node may now be the primary.
             true => Err(ForwardError::NotOwner),
             false => worker.links.request(sub_request, channel, worker).await,
         };
-        let replies = join_all(fanout.sub_requests.iter().map(request)).await;
+        let replies = join_all(pending_reply.sub_requests.iter().map(request)).await;
 
-        let outcome = fanout.finish(&worker.shared.core, replies, out);
+        let outcome = pending_reply.finish(&worker.shared.core, replies, out);
         worker.flush_replication();
         match outcome {
-            FanoutOutcome::Again(again) => fanout = again,
-            FanoutOutcome::Done(commit_waits, held) => return (commit_waits, held),
-            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => return ReplyWait::default(),
+            ReplyOutcome::Again(again) => pending_reply = again,
+            ReplyOutcome::Done(commit_waits, held) => return (commit_waits, held),
+            ReplyOutcome::Wait(_) | ReplyOutcome::HangUp => return ReplyWait::default(),
         }
     }
 }

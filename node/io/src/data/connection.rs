@@ -39,9 +39,9 @@ use crate::net::stream::Stream;
 use crate::state::Shared;
 use crate::state::buffers::BufferAccount;
 use crate::sys::waker::TaskNotify;
-use dcache_core::clients::Wake;
 use dcache_core::session::{LARGE_BYTES, PAUSE};
 use dcache_core::{ListenerKind, Session, Step};
+use dcache_state::clients::Wake;
 use pressure::CROWDED_READ_BYTES;
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -606,8 +606,13 @@ impl Connection {
                         self.account.set(input.len() + self.outbox.unwritten_bytes());
                     }
                 }
-                Step::Forward(fanout) => {
-                    self.outbox.push(self.worker.links.send(fanout, self.notify.clone(), &self.wake, &self.worker));
+                Step::Forward(pending_reply) => {
+                    self.outbox.push(self.worker.links.send(
+                        pending_reply,
+                        self.notify.clone(),
+                        &self.wake,
+                        &self.worker,
+                    ));
                 }
                 Step::Wait(blocked) => self.outbox.wait(blocked),
                 Step::Pause => {

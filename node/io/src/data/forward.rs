@@ -23,14 +23,14 @@ use crate::event_loop;
 use crate::net::stream::Stream;
 use crate::state::zone_traffic::PeerBytes;
 use crate::sys::waker::TaskNotify;
-use dcache_core::clients::Wake;
-use dcache_core::clients::memory::BufferCharge;
 use dcache_core::gateway::{SCRIPTS, request_id};
-use dcache_core::{Fanout, ForwardError, RemoteCall, SubRequest};
+use dcache_core::{ForwardError, PendingReply, RemoteCall, SubRequest};
 use dcache_protocol::NodeId;
 use dcache_protocol::peer::{
     DataHeader, DataReply, DataStatus, FRAME_BYTES_MAX, LinkKind, ServedTimes, decode_data_reply,
 };
+use dcache_state::clients::Wake;
+use dcache_state::clients::memory::BufferCharge;
 use frames::{consume, malformed};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
@@ -67,8 +67,8 @@ const RETIRE_RETRY_DELAY: Duration = Duration::from_secs(1);
 type SubReply = Result<Vec<u8>, ForwardError>;
 
 /// A fan-out whose sub-requests are in flight.
-pub struct OpenFanout {
-    fanout: Option<Box<Fanout>>,
+pub struct OpenReply {
+    pending_reply: Option<Box<PendingReply>>,
     replies: Vec<Option<SubReply>>,
     missing: usize,
     /// The bytes of replies that may still be collected. `None` once they have exceeded the limit of one reply.
@@ -77,10 +77,10 @@ pub struct OpenFanout {
     notify: Arc<TaskNotify>,
 }
 
-impl OpenFanout {
+impl OpenReply {
     /// Returns `true` if every sub-request has a result and the fan-out is ready to finish.
     pub fn is_complete(&self) -> bool {
-        self.missing == 0 && self.fanout.as_deref().is_some_and(Fanout::is_ready)
+        self.missing == 0 && self.pending_reply.as_deref().is_some_and(PendingReply::is_ready)
     }
 
     /// Returns `true` if the client's later requests must wait for this fan-out.
@@ -88,14 +88,14 @@ impl OpenFanout {
         self.is_barrier
     }
 
-    /// See [`Fanout::waits_for_replicas`].
+    /// See [`PendingReply::waits_for_replicas`].
     pub fn waits_for_replicas(&self) -> bool {
-        self.fanout.as_deref().is_some_and(Fanout::waits_for_replicas)
+        self.pending_reply.as_deref().is_some_and(PendingReply::waits_for_replicas)
     }
 
     /// Returns the memory held by the replies received so far, in bytes.
     pub fn held_bytes(&self) -> usize {
-        let collected = self.fanout.as_deref().map_or(0, Fanout::held_bytes);
+        let collected = self.pending_reply.as_deref().map_or(0, PendingReply::held_bytes);
         collected + self.replies.iter().flatten().flatten().map(Vec::capacity).sum::<usize>()
     }
 
@@ -104,30 +104,30 @@ impl OpenFanout {
     /// # Panics
     ///
     /// Panics if the fan-out is incomplete or has already been taken.
-    pub fn take(&mut self) -> (Box<Fanout>, Vec<SubReply>, Arc<TaskNotify>) {
-        let fanout = self.fanout.take().expect("a fan-out is taken only once");
+    pub fn take(&mut self) -> (Box<PendingReply>, Vec<SubReply>, Arc<TaskNotify>) {
+        let pending_reply = self.pending_reply.take().expect("a fan-out is taken only once");
         let replies = std::mem::take(&mut self.replies).into_iter();
         let replies = replies.map(|reply| reply.expect("a completed fan-out has all its replies")).collect();
-        (fanout, replies, self.notify.clone())
+        (pending_reply, replies, self.notify.clone())
     }
 
     /// Stores the fan-out after its sub-requests have been sent, and wakes the client if it is already complete.
     ///
     /// A fan-out is complete immediately if it has no sub-requests, all of them failed, or its script ran on this
     /// worker. No later reply would wake the client in those cases.
-    fn sent(&mut self, fanout: Box<Fanout>) {
+    fn sent(&mut self, pending_reply: Box<PendingReply>) {
         if self.replies.iter().flatten().any(Result::is_err) {
-            fanout.hold_back_later_requests();
+            pending_reply.hold_back_later_requests();
         }
-        self.fanout = Some(fanout);
+        self.pending_reply = Some(pending_reply);
         if self.is_complete() {
             self.notify.notify();
         }
     }
 
     fn served_in(&mut self, times: ServedTimes) {
-        if let Some(fanout) = &mut self.fanout {
-            fanout.served_in(times);
+        if let Some(pending_reply) = &mut self.pending_reply {
+            pending_reply.served_in(times);
         }
     }
 
@@ -151,9 +151,9 @@ impl OpenFanout {
             && place.is_none()
         {
             if reply.is_err()
-                && let Some(fanout) = &self.fanout
+                && let Some(pending_reply) = &self.pending_reply
             {
-                fanout.hold_back_later_requests();
+                pending_reply.hold_back_later_requests();
             }
 
             *place = Some(reply);
@@ -172,26 +172,26 @@ pub struct Links {
 }
 
 impl Links {
-    /// Sends all sub-requests of `fanout`. Those that cannot be sent fail immediately. `wake` is called when
+    /// Sends all sub-requests of `pending_reply`. Those that cannot be sent fail immediately. `wake` is called when
     /// the fan-out's job has finished.
     pub fn send(
         &self,
-        fanout: Box<Fanout>,
+        pending_reply: Box<PendingReply>,
         notify: Arc<TaskNotify>,
         wake: &Wake,
         worker: &Rc<Worker>,
-    ) -> Rc<RefCell<OpenFanout>> {
-        let count = fanout.sub_requests.len();
-        let open = Rc::new(RefCell::new(OpenFanout {
-            is_barrier: fanout.barrier,
-            fanout: None,
+    ) -> Rc<RefCell<OpenReply>> {
+        let count = pending_reply.sub_requests.len();
+        let open = Rc::new(RefCell::new(OpenReply {
+            is_barrier: pending_reply.barrier,
+            pending_reply: None,
             replies: (0..count).map(|_| None).collect(),
             missing: count,
             budget_bytes: Some(worker.shared.core.reply_bytes_max()),
             notify,
         }));
 
-        if let Some(timeout) = fanout.early_timeout() {
+        if let Some(timeout) = pending_reply.early_timeout() {
             let open = Rc::downgrade(&open);
             event_loop::spawn(async move {
                 event_loop::sleep(timeout).await;
@@ -203,17 +203,17 @@ impl Links {
             });
         }
 
-        if fanout.delay.is_zero() {
-            self.send_sub_requests(&fanout, &open, wake, worker);
-            open.borrow_mut().sent(fanout);
+        if pending_reply.delay.is_zero() {
+            self.send_sub_requests(&pending_reply, &open, wake, worker);
+            open.borrow_mut().sent(pending_reply);
         } else {
             let open = open.clone();
             let wake = wake.clone();
             let worker = worker.clone();
             event_loop::spawn(async move {
-                event_loop::sleep(fanout.delay).await;
-                worker.links.send_sub_requests(&fanout, &open, &wake, &worker);
-                open.borrow_mut().sent(fanout);
+                event_loop::sleep(pending_reply.delay).await;
+                worker.links.send_sub_requests(&pending_reply, &open, &wake, &worker);
+                open.borrow_mut().sent(pending_reply);
             });
         }
         open
@@ -223,15 +223,15 @@ impl Links {
     /// node's own requests, is unordered.
     pub async fn request(&self, sub_request: &SubRequest, channel: u64, worker: &Rc<Worker>) -> SubReply {
         let notify = Arc::new(TaskNotify::default());
-        let open = Rc::new(RefCell::new(OpenFanout {
-            fanout: None,
+        let open = Rc::new(RefCell::new(OpenReply {
+            pending_reply: None,
             replies: vec![None],
             missing: 1,
             budget_bytes: Some(usize::MAX),
             is_barrier: false,
             notify: notify.clone(),
         }));
-        self.link(sub_request.to, worker).send(sub_request, Sender::Fanout(open.clone(), 0), channel, false);
+        self.link(sub_request.to, worker).send(sub_request, Sender::PendingReply(open.clone(), 0), channel, false);
 
         poll_fn(|context| {
             notify.attach(context);
@@ -248,19 +248,25 @@ impl Links {
         self.link(call.sub_request.to, worker).send(&call.sub_request, Sender::Call(call.clone()), SCRIPTS, false);
     }
 
-    fn send_sub_requests(&self, fanout: &Fanout, open: &Rc<RefCell<OpenFanout>>, wake: &Wake, worker: &Rc<Worker>) {
-        if let Some(job) = fanout.job() {
+    fn send_sub_requests(
+        &self,
+        pending_reply: &PendingReply,
+        open: &Rc<RefCell<OpenReply>>,
+        wake: &Wake,
+        worker: &Rc<Worker>,
+    ) {
+        if let Some(job) = pending_reply.job() {
             worker.run_script(job, wake);
         }
-        for (index, sub_request) in fanout.sub_requests.iter().enumerate() {
+        for (index, sub_request) in pending_reply.sub_requests.iter().enumerate() {
             match sub_request.to == worker.shared.id {
                 // `NotOwner` causes the request to be routed again, because this node may now be the primary.
                 true => open.borrow_mut().set_reply(index, Err(ForwardError::NotOwner)),
                 false => self.link(sub_request.to, worker).send(
                     sub_request,
-                    Sender::Fanout(open.clone(), index),
-                    fanout.client(),
-                    fanout.follows(index),
+                    Sender::PendingReply(open.clone(), index),
+                    pending_reply.client(),
+                    pending_reply.follows(index),
                 ),
             }
         }
@@ -292,14 +298,14 @@ struct OpenSubRequest {
 /// The recipient of a sub-request's reply.
 enum Sender {
     /// A fan-out, and the sub-request's index in it.
-    Fanout(Rc<RefCell<OpenFanout>>, usize),
+    PendingReply(Rc<RefCell<OpenReply>>, usize),
     Call(Arc<RemoteCall>),
 }
 
 impl Sender {
     fn set_reply(&self, reply: SubReply) {
         match self {
-            Sender::Fanout(fanout, index) => fanout.borrow_mut().set_reply(*index, reply),
+            Sender::PendingReply(pending_reply, index) => pending_reply.borrow_mut().set_reply(*index, reply),
             Sender::Call(call) => call.settle(reply),
         }
     }
@@ -369,9 +375,9 @@ impl Link {
             // If no request matches, the reply arrived after its deadline and is dropped.
             if let Some(sub_request) = place.and_then(|place| open.remove(place)) {
                 if let Some(times) = times
-                    && let Sender::Fanout(fanout, _) = &sub_request.sender
+                    && let Sender::PendingReply(pending_reply, _) = &sub_request.sender
                 {
-                    fanout.borrow_mut().served_in(times);
+                    pending_reply.borrow_mut().served_in(times);
                 }
                 sub_request.sender.set_reply(reply);
                 return;
@@ -611,9 +617,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fanout_stops_collecting_at_the_reply_limit() {
-        let mut fanout = OpenFanout {
-            fanout: None,
+    fn pending_reply_stops_collecting_at_the_reply_limit() {
+        let mut pending_reply = OpenReply {
+            pending_reply: None,
             replies: vec![None; 100],
             missing: 100,
             budget_bytes: Some(1000),
@@ -621,20 +627,20 @@ mod tests {
             notify: Arc::default(),
         };
         for index in 0..100 {
-            fanout.set_reply(index, Ok(vec![0; 400]));
+            pending_reply.set_reply(index, Ok(vec![0; 400]));
         }
 
-        assert_eq!(fanout.held_bytes(), 1200);
-        assert_eq!(fanout.replies[3], Some(Err(ForwardError::TooLarge)));
-        assert_eq!(fanout.missing, 0);
+        assert_eq!(pending_reply.held_bytes(), 1200);
+        assert_eq!(pending_reply.replies[3], Some(Err(ForwardError::TooLarge)));
+        assert_eq!(pending_reply.missing, 0);
     }
 
     #[test]
     fn overdue_script_does_not_break_link() {
         let link = Link { forward_timeout: dcache_protocol::FailureTimeout::DEFAULT.forward(), ..Link::default() };
-        let fanout = Rc::new(RefCell::new(OpenFanout {
+        let pending_reply = Rc::new(RefCell::new(OpenReply {
             budget_bytes: Some(usize::MAX),
-            fanout: None,
+            pending_reply: None,
             replies: vec![None, None],
             missing: 2,
             is_barrier: false,
@@ -645,13 +651,13 @@ mod tests {
             id: index as u64,
             deadline: now,
             ends_at: 0,
-            sender: Sender::Fanout(fanout.clone(), index),
+            sender: Sender::PendingReply(pending_reply.clone(), index),
         };
         link.patient.borrow_mut().push_back(sub_request(0));
         assert!(link.expire(now));
-        assert_eq!(fanout.borrow().missing, 1);
+        assert_eq!(pending_reply.borrow().missing, 1);
         link.open.borrow_mut().push_back(sub_request(1));
         assert!(!link.expire(now), "an overdue reply blocks all replies behind it");
-        assert_eq!(fanout.borrow().missing, 0);
+        assert_eq!(pending_reply.borrow().missing, 0);
     }
 }

@@ -1,6 +1,6 @@
 //! Sends pub/sub and client tracking traffic to other nodes.
 //!
-//! The messages come from `notifications/interests.rs` in `dcache-core`. The first worker sends them over its data
+//! The messages come from `interests.rs` in `dcache-notifications`. The first worker sends them over its data
 //! links, with at most one request in flight per node.
 
 use crate::data::worker::Worker;

@@ -5,10 +5,10 @@
 //!
 //! Any thread with data to send takes the link's lock and writes as much as the socket accepts. A task on one worker
 //! opens the connection, writes the remainder, and detects when the stream breaks. Messages for a disconnected node are
-//! dropped, because the state machines in `dcache-core` retransmit anything that is not acknowledged.
+//! dropped, because the state machines in `dcache-cluster` retransmit anything that is not acknowledged.
 //!
 //! While a message takes long to arrive, its receiver sends single bytes in the other direction. They show the sender
-//! that the stream is making progress (`replication/transfers.rs` in `dcache-core`).
+//! that the stream is making progress (`transfers.rs` in `dcache-replication`).
 
 use crate::data::forward::Frames;
 use crate::data::worker::Worker;
@@ -17,11 +17,11 @@ use crate::net::stream::Stream;
 use crate::state::replica_links::ReplicationLink;
 use crate::sys::sockets;
 use dcache_cluster::failover::Member;
-use dcache_core::replication::queue::StreamId;
-use dcache_core::replication::transfers::PROGRESS_INTERVAL;
 use dcache_protocol::level::SAFE_DEFAULTS;
 use dcache_protocol::peer::{LinkKind, ReplicationHello};
 use dcache_protocol::{Incarnation, NodeId};
+use dcache_replication::queue::StreamId;
+use dcache_replication::transfers::PROGRESS_INTERVAL;
 use std::collections::BTreeMap;
 use std::io;
 use std::rc::{Rc, Weak};

@@ -3,13 +3,13 @@
 //! A forwarded request, or a reply that is waiting for replicas, keeps its position in the queue until it completes.
 //! `connection.rs` writes the replies to the socket.
 
-use crate::data::forward::OpenFanout;
+use crate::data::forward::OpenReply;
 use crate::data::worker::Worker;
 use crate::sys::waker::TaskNotify;
-use dcache_core::clients::Wake;
-use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
-use dcache_core::replication::reply_buffer::ReplyBuffer;
-use dcache_core::{Blocked, FanoutOutcome, HeldRequest, Node, Waited};
+use dcache_core::{Blocked, HeldRequest, Node, ReplyOutcome, Waited};
+use dcache_replication::commit_wait::{CommitWait, HeldReplies};
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::clients::Wake;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -97,7 +97,7 @@ impl Default for Outbox {
 
 enum OutboxEntry {
     Bytes(Vec<u8>),
-    Open(Rc<RefCell<OpenFanout>>),
+    Open(Rc<RefCell<OpenReply>>),
     /// Replies that are held until their writes are committed, and the time at which they were first held.
     Held(HeldReplies, Instant),
     /// A blocking command that is waiting for keys.
@@ -178,10 +178,10 @@ impl Outbox {
         }
     }
 
-    pub fn push(&mut self, fanout: Rc<RefCell<OpenFanout>>) {
+    pub fn push(&mut self, pending_reply: Rc<RefCell<OpenReply>>) {
         self.open += 1;
         self.forwarded += 1;
-        self.push_entry(OutboxEntry::Open(fanout));
+        self.push_entry(OutboxEntry::Open(pending_reply));
     }
 
     pub fn wait(&mut self, blocked: Blocked) {
@@ -251,7 +251,7 @@ impl Outbox {
     /// Returns `true` if the last entry is a barrier, which must complete before the client's next request runs.
     pub fn is_barred(&self) -> bool {
         match self.queue.back() {
-            Some(OutboxEntry::Open(fanout)) => fanout.borrow().is_barrier(),
+            Some(OutboxEntry::Open(pending_reply)) => pending_reply.borrow().is_barrier(),
             Some(OutboxEntry::Waiting(_)) => true,
             _ => false,
         }
@@ -259,8 +259,8 @@ impl Outbox {
 
     /// Returns `true` if push messages must wait for the last reply. That reply may hold a value that they invalidate.
     pub fn delays_pushes(&self) -> bool {
-        let Some(OutboxEntry::Open(fanout)) = self.queue.back() else { return false };
-        fanout.borrow().is_barrier() && !fanout.borrow().waits_for_replicas()
+        let Some(OutboxEntry::Open(pending_reply)) = self.queue.back() else { return false };
+        pending_reply.borrow().is_barrier() && !pending_reply.borrow().waits_for_replicas()
     }
 
     /// Converts completed entries to bytes, starting at the front. Stops at the first incomplete entry, because nothing
@@ -299,10 +299,10 @@ impl Outbox {
                     }
 
                     let came = open.borrow().held_bytes();
-                    let (fanout, replies, notify) = open.borrow_mut().take();
+                    let (pending_reply, replies, notify) = open.borrow_mut().take();
                     let mut bytes = std::mem::take(&mut self.reply);
-                    match fanout.finish(&worker.shared.core, replies, &mut bytes) {
-                        FanoutOutcome::Done(commit_waits, _)
+                    match pending_reply.finish(&worker.shared.core, replies, &mut bytes) {
+                        ReplyOutcome::Done(commit_waits, _)
                             if commit_waits.is_empty() && self.may_join(index, &bytes) =>
                         {
                             self.forwarded -= 1;
@@ -310,7 +310,7 @@ impl Outbox {
                             self.join(index, bytes);
                             worker.flush_replication();
                         }
-                        FanoutOutcome::Done(commit_waits, held) => {
+                        ReplyOutcome::Done(commit_waits, held) => {
                             self.forwarded -= 1;
                             self.note_forwarded(came);
                             if !is_last {
@@ -318,21 +318,21 @@ impl Outbox {
                             }
                             self.set_reply(index, bytes, (commit_waits, held), worker, wake);
                         }
-                        FanoutOutcome::Again(fanout) => {
-                            let is_script = fanout.job().is_some();
+                        ReplyOutcome::Again(pending_reply) => {
+                            let is_script = pending_reply.job().is_some();
                             self.queue[index] =
-                                OutboxEntry::Open(worker.links.send(Box::new(fanout), notify, wake, worker));
+                                OutboxEntry::Open(worker.links.send(Box::new(pending_reply), notify, wake, worker));
                             // A script may have run inline, so check its entry again.
                             if !is_script {
                                 return;
                             }
                         }
                         // The keys may already be available, so the next iteration polls this entry.
-                        FanoutOutcome::Wait(blocked) => {
+                        ReplyOutcome::Wait(blocked) => {
                             self.forwarded -= 1;
                             self.queue[index] = OutboxEntry::Waiting(blocked);
                         }
-                        FanoutOutcome::HangUp => return self.cut_at(index),
+                        ReplyOutcome::HangUp => return self.cut_at(index),
                     }
                 }
                 // A blocking command is a barrier, so it is always the last entry.
@@ -344,9 +344,9 @@ impl Outbox {
                             self.set_reply(index, bytes, (commit_waits, Vec::new()), worker, wake);
                             continue;
                         }
-                        Waited::Forward(fanout) => {
+                        Waited::Forward(pending_reply) => {
                             self.forwarded += 1;
-                            OutboxEntry::Open(worker.links.send(Box::new(fanout), notify.clone(), wake, worker))
+                            OutboxEntry::Open(worker.links.send(Box::new(pending_reply), notify.clone(), wake, worker))
                         }
                         Waited::Pending(blocked) => OutboxEntry::Waiting(blocked),
                     };
@@ -428,7 +428,7 @@ impl Outbox {
             .iter()
             .map(|entry| match entry {
                 OutboxEntry::Bytes(bytes) => bytes.capacity(),
-                OutboxEntry::Open(fanout) => fanout.borrow().held_bytes(),
+                OutboxEntry::Open(pending_reply) => pending_reply.borrow().held_bytes(),
                 OutboxEntry::Held(held, _) => held.bytes.capacity(),
                 OutboxEntry::Waiting(blocked) => blocked.bytes(),
             })

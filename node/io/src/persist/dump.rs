@@ -1,9 +1,9 @@
-//! Writes the RDB file of a standalone node, for Redis's saves. `replication/dump.rs` in `dcache-core` makes its contents.
+//! Writes the RDB file of a standalone node, for Redis's saves. `dump.rs` in `dcache-replication` makes its contents.
 
 use super::Store;
 use super::checkpoint::Occasion;
 use super::disk::WritableFile;
-use dcache_core::replication::dump::{Dump, DumpStep};
+use dcache_replication::dump::{Dump, DumpStep};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::FileExt;

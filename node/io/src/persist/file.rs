@@ -402,7 +402,7 @@ mod tests {
     /// A replica wrote the sample while a script had changed `a` from `old` to `new`.
     #[test]
     fn stored_file_undoes_its_open_round() {
-        use dcache_core::replication::effect::{Effect, decode_with_undo};
+        use dcache_replication::effect::{Effect, decode_with_undo};
 
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/partition-files/open-round.part");
         let mut values = Vec::new();

@@ -9,8 +9,8 @@
 //! brings no flushed key back either.
 
 use super::dir::split::split_map;
-use dcache_core::replication::effect::filter_chunk;
 use dcache_protocol::PartitionId;
+use dcache_replication::effect::filter_chunk;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -17,9 +17,9 @@ use super::dir::KEPT_DIR;
 use super::empty::EMPTY_FILE;
 use super::write_log::manifest::MANIFEST_FILE;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_core::clients::Wake;
-use dcache_core::replication::persistence_hook::PersistenceHook;
 use dcache_protocol::{PartitionId, SlotRange};
+use dcache_replication::persistence_hook::PersistenceHook;
+use dcache_state::clients::Wake;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
@@ -70,7 +70,7 @@ impl Queue {
     }
 }
 
-/// The hook through which `dcache-core` reports discarded partitions and invalidations to the store.
+/// The hook through which `dcache-replication` reports discarded partitions and invalidations to the store.
 pub(super) struct StoreHook(pub Weak<Store>);
 
 impl PersistenceHook for StoreHook {
@@ -236,9 +236,9 @@ mod tests {
     use super::*;
     use crate::persist::fixture::{FlakyDisk, TIMEOUT, serve, start_on};
     use dcache_cluster::metadata::Metadata;
-    use dcache_core::replication::commit_wait::HeldReplies;
-    use dcache_core::{FanoutOutcome, ListenerKind, Session, Step};
+    use dcache_core::{ListenerKind, ReplyOutcome, Session, Step};
     use dcache_protocol::{Consistency, Persist};
+    use dcache_replication::commit_wait::HeldReplies;
     use std::path::Path;
 
     fn start(disk: Option<Arc<FlakyDisk>>, dir: &Path, count: u64) -> (Arc<Store>, Metadata) {
@@ -265,8 +265,8 @@ mod tests {
         let mut out = Vec::new();
         let advance = session.advance(core, format!("INVALIDATE TAG {tag}\r\n").as_bytes(), &mut out);
         let mut waits = advance.commit_waits;
-        if let Step::Forward(fanout) = advance.step {
-            let FanoutOutcome::Done(more, _) = fanout.finish(core, Vec::new(), &mut out) else {
+        if let Step::Forward(pending_reply) = advance.step {
+            let ReplyOutcome::Done(more, _) = pending_reply.finish(core, Vec::new(), &mut out) else {
                 panic!("a standalone node needs one round");
             };
             waits.extend(more);

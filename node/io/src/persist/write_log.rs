@@ -24,7 +24,7 @@ pub(super) mod segment;
 use super::Store;
 use super::disk::FileWriter;
 use crate::event_loop::unpark_later;
-use dcache_core::replication::write_log::{Batch, Durability, WriteLog};
+use dcache_replication::write_log::{Batch, Durability, WriteLog};
 use manifest::Manifest;
 use parking_lot::Mutex;
 use segment::{SegmentId, SegmentWriter};

@@ -12,9 +12,9 @@
 
 use super::Shared;
 use dcache_core::Node;
-use dcache_core::clients::Client;
-use dcache_core::clients::memory::{BufferCharge, ClientMemory};
 use dcache_core::session::LARGE_BYTES;
+use dcache_state::clients::Client;
+use dcache_state::clients::memory::{BufferCharge, ClientMemory};
 use parking_lot::Mutex;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -4,7 +4,7 @@
 
 use super::zone_traffic::PeerBytes;
 use crate::net::stream::Stream;
-use dcache_core::replication::queue::{ReplicationQueue, StreamId, empty};
+use dcache_replication::queue::{ReplicationQueue, StreamId, empty};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::future::poll_fn;

@@ -13,10 +13,10 @@
 use crate::sys::process::unix_ms;
 use crate::sys::threads;
 use crate::telemetry::options::AuditTo;
-use dcache_core::clients::Client;
 use dcache_protocol::Role;
 use dcache_protocol::text::escape_json;
 use dcache_protocol::time::rfc3339;
+use dcache_state::clients::Client;
 use serde::Serialize;
 use std::collections::HashMap;
 use std::fs::{self, File};

@@ -353,7 +353,7 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
         Gauge,
         "Predicted miss ratio with 0.25 to 4 times the current memory, estimated from sampled keys.",
     );
-    for curve in dcache_core::monitoring::usage::curves(misses) {
+    for curve in dcache_state::monitoring::usage::curves(misses) {
         for point in &curve.points {
             let labels = [("namespace", &*curve.namespace), ("memory", &*point.times.to_string())];
             metric.add(&labels, point.miss_ratio.share);

@@ -8,7 +8,6 @@ use super::error::{Failure, Query};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, wrap};
 use axum::extract::{Extension, State};
-use dcache_core::monitoring::usage::Question;
 use dcache_protocol::Role;
 use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
@@ -16,6 +15,7 @@ use dcache_protocol::history::ClusterHistory;
 use dcache_protocol::misses::Misses;
 use dcache_protocol::trace::{TraceFilter, TracedRequests, WORD_BYTES_MAX};
 use dcache_protocol::usage::{KeySample, LIMIT_MAX, LargestKeys, SlowLogReason, SlowRequests, Usage, UsageBy};
+use dcache_state::monitoring::usage::Question;
 use serde::Deserialize;
 
 /// Default number of rows in a response.

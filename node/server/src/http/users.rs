@@ -11,13 +11,13 @@ use crate::cluster::Cluster;
 use axum::extract::{Extension, State};
 use dcache_cluster::metadata::Command;
 use dcache_cluster::metadata::users::{Account, all, changed, find};
-use dcache_core::access::permissions::check_command;
-use dcache_core::monitoring::usage::groups;
 use dcache_protocol::control::{
     ErrorCode, List, UserChange, UserCheckRequest, UserCheckResult, UserExport, UserRefusal, UserStatus,
 };
 use dcache_protocol::user::{hash_rule, joined_rules};
 use dcache_protocol::{Epoch, Role};
+use dcache_state::access::permissions::check_command;
+use dcache_state::monitoring::usage::groups;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

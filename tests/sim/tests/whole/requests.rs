@@ -8,12 +8,14 @@ use crate::process::{Process, Signal};
 use crate::world::World;
 use dcache_core::gateway::{SCRIPTS, request_id};
 use dcache_core::job::Job;
-use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
-use dcache_core::replication::reply_buffer::ReplyBuffer;
 use dcache_core::script::LuaVm;
 use dcache_core::session::PAUSE;
-use dcache_core::{Blocked, Fanout, FanoutOutcome, ForwardError, Served, Session, Settled, Step, SubRequest, Waited};
+use dcache_core::{
+    Blocked, ForwardError, PendingReply, ReplyOutcome, Served, Session, Settled, Step, SubRequest, Waited,
+};
 use dcache_protocol::peer::DataStatus;
+use dcache_replication::commit_wait::{CommitWait, HeldReplies};
+use dcache_replication::reply_buffer::ReplyBuffer;
 use futures_util::future::join_all;
 use std::pin::pin;
 use std::rc::Rc;
@@ -28,7 +30,7 @@ type Reply = Result<Vec<u8>, ForwardError>;
 
 /// A request that has no reply yet.
 enum Pending {
-    Forwarded(Box<Fanout>),
+    Forwarded(Box<PendingReply>),
     Blocked(Blocked),
 }
 
@@ -85,9 +87,10 @@ impl Process {
                 Step::Pause => sleep(PAUSE).await,
                 Step::Waiting => woken.wait().await,
                 Step::OutputFull => full_buffers.push((std::mem::take(&mut out), std::mem::take(&mut commit_waits))),
-                Step::Forward(fanout) => {
-                    commit_waits
-                        .extend(self.complete(world, Pending::Forwarded(fanout), woken, &mut on_wake, &mut out).await?);
+                Step::Forward(pending_reply) => {
+                    commit_waits.extend(
+                        self.complete(world, Pending::Forwarded(pending_reply), woken, &mut on_wake, &mut out).await?,
+                    );
                 }
                 Step::Wait(blocked) => {
                     commit_waits
@@ -160,11 +163,11 @@ impl Process {
     ) -> Option<Vec<CommitWait>> {
         loop {
             pending = match pending {
-                Pending::Forwarded(fanout) => match self.finish_forwarded(world, *fanout, out).await {
-                    FanoutOutcome::Done(commit_waits, _) => return Some(commit_waits),
-                    FanoutOutcome::Again(again) => Pending::Forwarded(Box::new(again)),
-                    FanoutOutcome::Wait(blocked) => Pending::Blocked(blocked),
-                    FanoutOutcome::HangUp => return None,
+                Pending::Forwarded(pending_reply) => match self.finish_forwarded(world, *pending_reply, out).await {
+                    ReplyOutcome::Done(commit_waits, _) => return Some(commit_waits),
+                    ReplyOutcome::Again(again) => Pending::Forwarded(Box::new(again)),
+                    ReplyOutcome::Wait(blocked) => Pending::Blocked(blocked),
+                    ReplyOutcome::HangUp => return None,
                 },
                 Pending::Blocked(blocked) => match self.with(|core| blocked.poll(core)) {
                     Waited::Done(ReplyBuffer { bytes, commit_waits }) => {
@@ -172,9 +175,9 @@ impl Process {
                         out.extend(self.settle(world, bytes, commit_waits).await?);
                         return Some(Vec::new());
                     }
-                    Waited::Forward(fanout) => {
+                    Waited::Forward(pending_reply) => {
                         on_wake();
-                        Pending::Forwarded(Box::new(fanout))
+                        Pending::Forwarded(Box::new(pending_reply))
                     }
                     Waited::Pending(blocked) => {
                         let left = blocked.deadline().map(|at| at.saturating_sub(self.with(|_| net::monotonic())));
@@ -188,20 +191,30 @@ impl Process {
         }
     }
 
-    async fn finish_forwarded(&self, world: &Rc<World>, fanout: Fanout, out: &mut Vec<u8>) -> FanoutOutcome {
-        sleep(fanout.delay).await;
-        if let Some(job) = fanout.job() {
+    async fn finish_forwarded(
+        &self,
+        world: &Rc<World>,
+        pending_reply: PendingReply,
+        out: &mut Vec<u8>,
+    ) -> ReplyOutcome {
+        sleep(pending_reply.delay).await;
+        if let Some(job) = pending_reply.job() {
             self.run_job(world, job).await;
         }
 
         let forward = |sub_request: &SubRequest| {
             let usual = world.setting.failure_timeout.forward() + sub_request.extra_timeout;
-            self.forward(world, sub_request.clone(), fanout.client(), fanout.early_timeout().unwrap_or(usual))
+            self.forward(
+                world,
+                sub_request.clone(),
+                pending_reply.client(),
+                pending_reply.early_timeout().unwrap_or(usual),
+            )
         };
-        let replies = join_all(fanout.sub_requests.iter().map(forward)).await;
+        let replies = join_all(pending_reply.sub_requests.iter().map(forward)).await;
         world.net.awake(self.index).await;
 
-        let outcome = self.with(|core| fanout.finish(core, replies, out));
+        let outcome = self.with(|core| pending_reply.finish(core, replies, out));
         self.schedule_flush();
         outcome
     }

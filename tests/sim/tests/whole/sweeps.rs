@@ -464,8 +464,8 @@ mod mutants {
         for (rule, consistency, invariant) in [
             (Rule::ParticipantsAskDeciders, Consistency::Eventual, "only the deciders end a ready participant"),
             (Rule::InheritedRoundsAreUndone, Consistency::Strong, "an inherited round"),
-            (Rule::SwitchoversDrain, Consistency::Eventual, "no request holds intents at a switchover"),
-            (Rule::ReadsCheckStamps, Consistency::Eventual, "a read without intents overlaps no round"),
+            (Rule::SwitchoversDrain, Consistency::Eventual, "no request holds locks at a switchover"),
+            (Rule::ReadsCheckStamps, Consistency::Eventual, "a read without locks overlaps no round"),
             (Rule::PromisesAreKept, Consistency::Eventual, "a commit overrides no promise"),
         ] {
             break_rule(Some(rule));

@@ -4,7 +4,7 @@
 //! strong namespace, nodes also crash and fail over.
 //!
 //! Two events void the guarantees, so later reads are not checked: a failover in an eventual namespace, and the loss of
-//! all in-sync nodes of a partition. The cluster must still release its intents and serve all keys again.
+//! all in-sync nodes of a partition. The cluster must still release its locks and serve all keys again.
 //! With a write log, the latter voids nothing; see `transfers/outages.rs`.
 
 pub mod outages;
@@ -45,7 +45,7 @@ const MGET_CLIENTS: usize = 2;
 
 const FAULTS: usize = 4;
 
-/// Time after healing by which all intents must be released.
+/// Time after healing by which all locks must be released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time after which a request or the cluster's recovery counts as stuck.
@@ -137,10 +137,10 @@ impl Scenario {
         self.is_healed.set(true);
 
         let processes = || world.nodes().filter_map(|node| world.process(node));
-        let is_idle = || processes().all(|process| !process.core.has_intents() && !process.core.has_open_rounds(0));
+        let is_idle = || processes().all(|process| !process.core.has_locks() && !process.core.has_open_rounds(0));
         wait_until(RELEASE_TIMEOUT, || clients.iter().all(|client| client.is_finished()) && is_idle()).await;
-        if let Some(process) = processes().find(|process| process.core.has_intents()) {
-            world.violate(format!("node {} has intents {RELEASE_TIMEOUT:?} after healing", process.index));
+        if let Some(process) = processes().find(|process| process.core.has_locks()) {
+            world.violate(format!("node {} has locks {RELEASE_TIMEOUT:?} after healing", process.index));
         }
         for task in join_all(clients.into_iter().chain([operator])).await {
             task.expect("no task panics");

@@ -4,7 +4,7 @@ use super::reader::{PartReader, is_named};
 use crate::import::requests::{ImportFilter, ImportRequests};
 use crate::import::source::{gzip, read_rdb, unreadable};
 use dcache_app::error::{CliError, Result};
-use dcache_node::commands::{self, Gateway, Renames};
+use dcache_node::commands::{self, Renames, Routing};
 use dcache_protocol::resp::parse::Args;
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -58,7 +58,7 @@ impl TouchedKeys {
         // `SORT` can read the keys that its patterns describe.
         let is_renamed = super::original_name(renames, &args[0]).is_some();
         let Some(command) = commands::find(args).filter(|_| !is_renamed) else { return false };
-        if command.keys.is_empty() || command.gateway == Gateway::Script || command.name == "sort" {
+        if command.keys.is_empty() || command.routing == Routing::Script || command.name == "sort" {
             return false;
         }
 

@@ -11,17 +11,17 @@
 //! ```
 
 use super::{BlockingAttempt, Mode, NextAttempt, reads_streams};
-use crate::command::Command;
-use crate::gateway::{Fanout, FanoutPlan, Origin};
+use crate::gateway::{Origin, PendingReply, ReplyPlan};
 use crate::job::{EncodedRequest, Job, JobState};
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::transaction::{with_args, with_request};
-use crate::view::View;
+use dcache_commands::Command;
 use dcache_keyspace::internal::XPROBE;
 use dcache_keyspace::stream::read::has_block_option;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::value::encode_request;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::view::View;
 use std::time::Duration;
 
 /// Returns whether the command is `XREADGROUP`.
@@ -48,8 +48,8 @@ impl BlockingAttempt {
         let job = with_request(&self.request, |command, args| Job::of(node, view, request, command, args));
         let job = job.ok_or(WireError::Syntax)?;
 
-        let plan = FanoutPlan::Blocking(Box::new(BlockingAttempt { job: Some(job), ..self }));
-        Ok(NextAttempt::Forward(Fanout::new(origin, plan).with_barrier(Duration::ZERO)))
+        let plan = ReplyPlan::Blocking(Box::new(BlockingAttempt { job: Some(job), ..self }));
+        Ok(NextAttempt::Forward(PendingReply::new(origin, plan).with_barrier(Duration::ZERO)))
     }
 
     /// Resumes with the result of the round.

@@ -5,20 +5,21 @@
 
 use super::{NOTHING, YIELDED};
 use crate::blocking::Requester;
-use crate::command::{self, Command, Flags, Gateway};
 use crate::gateway::merge::is_null;
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, RunMode};
 use crate::job::{EncodedRequest, Job, JobState, Mover};
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::route;
 use crate::transaction::with_request;
-use crate::view::View;
+use dcache_commands::{self as command, Command, Flags, Routing};
 use dcache_engine::Kind;
+use dcache_notifications::BlockedClients;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{DataHeader, RequestContext};
 use dcache_protocol::resp::parse::Args;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::view::View;
 use std::sync::Arc;
 
 /// Returns whether a blocking command moves an element from a local key, and needs a round to do so.
@@ -29,7 +30,7 @@ pub(crate) fn moves_in_round(
     args: Args<'_>,
     database: u16,
 ) -> bool {
-    let is_local_move = command.gateway == Gateway::SameSlot && view.is_mine(view.slot_in(database, &args[1]));
+    let is_local_move = command.routing == Routing::SameSlot && view.is_mine(view.slot_in(database, &args[1]));
     is_local_move
         && (!route::is_all_mine(view, command, args, database) || node.needs_round(view, command, args, database))
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::tests::fixture::{self, Caller, Cluster, held_by, id, key_of};
-use dcache_cluster::metadata::Metadata;
+use dcache_notifications::BlockedClients;
 use dcache_protocol::{Epoch, NodeState};
 use std::sync::Arc;
 
@@ -586,7 +586,7 @@ fn block_peer_command_rejects_clients_and_malformed_requests() {
     ] {
         let mut request = Vec::new();
         encode_request(&args, &mut request);
-        let sub_request = crate::sub_request::SubRequest::new(id(1), Default::default(), request);
+        let sub_request = dcache_state::sub_request::SubRequest::new(id(1), Default::default(), request);
         let reply = cluster.carry(&sub_request).expect("a reply");
         assert_eq!(reply.first(), Some(&b'-'), "{args:?}");
     }

@@ -3,15 +3,15 @@
 //! The deletion is an ordinary split request. In an eventual namespace, a failover can undo it until the replicas have
 //! it, so the keys of a partition whose primary changes during the invalidation are deleted again.
 
-use crate::command::{self, Merge};
-use crate::gateway::{Fanout, FanoutPlan, Fragment, FragmentReply, Origin, own_request};
+use crate::gateway::{Fragment, FragmentReply, Origin, PendingReply, ReplyPlan, own_request};
 use crate::node::Node;
-use crate::replication::invalidated::DeletionWait;
-use crate::view::View;
+use dcache_commands::{self as command, Merge};
 use dcache_engine::{InvalidationTarget, KeyHash};
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser};
+use dcache_replication::invalidated::DeletionWait;
+use dcache_state::view::View;
 
 /// The keys of an `INVALIDATE KEY` request.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl NamedKeys {
     }
 
     /// Returns a fan-out that deletes the keys whose primary has changed, or `None` if there are none.
-    pub fn delete_again(&mut self, view: &View, origin: Origin) -> Option<Fanout> {
+    pub fn delete_again(&mut self, view: &View, origin: Origin) -> Option<PendingReply> {
         let mut request: Vec<&[u8]> = vec![&self.command];
         for (key, slot, term) in &mut self.eventual {
             let current = view.metadata.of_slot(*slot).term;
@@ -72,13 +72,13 @@ impl NamedKeys {
 
         // The first deletion has already run.
         let origin = Origin { is_partial: true, ..origin };
-        let fanout = Fanout::new(origin, FanoutPlan::Split { merge: Merge::Ok, fragments });
-        Some(Fanout { sub_requests, ..fanout }.with_barrier(super::AGAIN_AFTER))
+        let pending_reply = PendingReply::new(origin, ReplyPlan::Split { merge: Merge::Ok, fragments });
+        Some(PendingReply { sub_requests, ..pending_reply }.with_barrier(super::AGAIN_AFTER))
     }
 }
 
 /// Plans an encoded `UNLINK` or `STALE` request, and runs its local part.
-pub(super) fn delete(node: &Node, view: &View, origin: Origin, request: &[u8]) -> Result<Fanout, WireError> {
+pub(super) fn delete(node: &Node, view: &View, origin: Origin, request: &[u8]) -> Result<PendingReply, WireError> {
     let mut parser = Parser::new(Limits::default());
     let args = own_request(&mut parser, request);
     crate::gateway::split(node, view, Origin { command: command::resolve(args)?, ..origin }, Merge::Ok, args)

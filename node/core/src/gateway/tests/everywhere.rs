@@ -11,11 +11,13 @@ fn nodes_with_stale_epoch_are_retried() {
         // Only the gateway has the new metadata.
         let metadata = moved(2);
         cluster.nodes[0].publish(Arc::new(metadata.clone()), None);
-        let fanout = open(&mut client, request);
-        let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
+        let pending_reply = open(&mut client, request);
+        let replies: Vec<_> = pending_reply.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
         assert!(replies.iter().all(|reply| *reply == Err(ForwardError::NotOwner)), "{request:?}: {replies:?}");
         let mut out = Vec::new();
-        let FanoutOutcome::Again(again) = fanout.finish(&client.node, replies, &mut out) else { panic!("{request:?}") };
+        let ReplyOutcome::Again(again) = pending_reply.finish(&client.node, replies, &mut out) else {
+            panic!("{request:?}")
+        };
         assert!(again.delay > std::time::Duration::ZERO);
         cluster.publish(&metadata);
         let before: u64 = [0, 2].iter().map(|n| cluster.nodes[*n].items()).sum();
@@ -35,11 +37,11 @@ fn nodes_with_stale_epoch_are_retried() {
 fn epoch_change_during_request_triggers_retry() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
-    let fanout = open(&mut client, &["DBSIZE"]);
-    let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
+    let pending_reply = open(&mut client, &["DBSIZE"]);
+    let replies: Vec<_> = pending_reply.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
     assert!(replies.iter().all(Result::is_ok));
     cluster.publish(&moved(2));
-    let FanoutOutcome::Again(again) = fanout.finish(&client.node, replies, &mut Vec::new()) else {
+    let ReplyOutcome::Again(again) = pending_reply.finish(&client.node, replies, &mut Vec::new()) else {
         panic!("slots moved")
     };
     assert_eq!(again.sub_requests.iter().map(|sub_request| sub_request.to).collect::<Vec<_>>(), [id(2)]);
@@ -73,10 +75,11 @@ fn memcached_flush_succeeds_only_when_all_nodes_flush() {
     assert!(client.memcached("flush_all|").starts_with("SERVER_ERROR TRYAGAIN Hash slot is changing hands"));
     cluster.publish(&moved(2));
     assert_eq!(client.memcached("flush_all|"), "OK|");
-    let Step::Forward(fanout) = client.session.advance(&client.node, b"flush_all\r\n", &mut Vec::new()).step else {
+    let Step::Forward(pending_reply) = client.session.advance(&client.node, b"flush_all\r\n", &mut Vec::new()).step
+    else {
         panic!("other nodes have keys too")
     };
-    assert!(fanout.barrier, "later writes must not overtake the flush");
+    assert!(pending_reply.barrier, "later writes must not overtake the flush");
 }
 
 #[test]
@@ -144,10 +147,10 @@ fn failed_write_reports_that_its_local_part_ran() {
 fn refused_flush_reports_that_other_nodes_flushed() {
     let cluster = Cluster::new(2);
     let mut client = gateway(&cluster);
-    let fanout = open(&mut client, &["FLUSHDB"]);
+    let pending_reply = open(&mut client, &["FLUSHDB"]);
 
     let mut out = Vec::new();
-    fanout.finish(&client.node, vec![Ok(b"-CLUSTERDOWN no lease\r\n".to_vec())], &mut out);
+    pending_reply.finish(&client.node, vec![Ok(b"-CLUSTERDOWN no lease\r\n".to_vec())], &mut out);
 
     assert_eq!(String::from_utf8_lossy(&out), "-CLUSTERDOWN no lease; the command may have run on other nodes\r\n");
 }
@@ -164,11 +167,11 @@ fn failed_deletion_reports_that_its_local_part_ran() {
         let cluster = Cluster::new(3);
         let mut client = gateway(&cluster);
         cluster.lease();
-        let fanout = open(&mut client, &["INVALIDATE", "KEY", &mine, &there]);
+        let pending_reply = open(&mut client, &["INVALIDATE", "KEY", &mine, &there]);
         take_down(&cluster, 1);
 
         let mut out = Vec::new();
-        fanout.finish(&client.node, vec![reply], &mut out);
+        pending_reply.finish(&client.node, vec![reply], &mut out);
 
         assert_eq!(String::from_utf8_lossy(&out), format!("{error}; the command may have run on other nodes\r\n"));
     }

@@ -1,17 +1,17 @@
 //! Tests of gateway failures and retries: down nodes, moving slots and malformed replies.
 
 use super::*;
-use crate::commit::message::{Status, put_bytes};
-use crate::replication::commit_wait::NOT_CONFIRMED;
+use dcache_replication::commit::message::{Status, put_bytes};
+use dcache_replication::commit_wait::NOT_CONFIRMED;
 
 /// Like [`open`], but splits a multi-key command into fragments, as zone reads and `INVALIDATE KEY` do.
-fn open_split(client: &mut Caller<'_>, args: &[&str]) -> Fanout {
-    let fanout = open(client, args);
-    let command::Gateway::Split(merge) = fanout.origin.command.gateway else { return fanout };
+fn open_split(client: &mut Caller<'_>, args: &[&str]) -> PendingReply {
+    let pending_reply = open(client, args);
+    let command::Routing::Split(merge) = pending_reply.origin.command.routing else { return pending_reply };
 
     let mut request = Vec::new();
     encode_request(args, &mut request);
-    let plan = |args: Args<'_>| split(&client.node, &client.node.view(), fanout.origin, merge, args);
+    let plan = |args: Args<'_>| split(&client.node, &client.node.view(), pending_reply.origin, merge, args);
     crate::transaction::with_args(&request, plan).expect("one request").expect("all owners are up")
 }
 
@@ -19,11 +19,11 @@ fn open_split(client: &mut Caller<'_>, args: &[&str]) -> Fanout {
 ///
 /// A round retries at once after a timeout, and a broken node reports one without any time passing. Under
 /// [`Cluster::run_until`], the retry window would therefore never end.
-fn finish_in_steps(client: &mut Caller<'_>, fanout: Fanout) -> String {
+fn finish_in_steps(client: &mut Caller<'_>, pending_reply: PendingReply) -> String {
     let cluster = client.cluster;
     let deadline = client.node.now() + 2 * client.node.failure_timeout().gateway_retry();
 
-    while !fanout.is_ready() {
+    while !pending_reply.is_ready() {
         assert!(client.node.now() < deadline, "the request has outlived its retry window");
 
         fixture::pass(std::time::Duration::from_millis(10));
@@ -33,7 +33,7 @@ fn finish_in_steps(client: &mut Caller<'_>, fanout: Fanout) -> String {
         cluster.hop();
     }
 
-    client.finish(fanout)
+    client.finish(pending_reply)
 }
 
 #[test]
@@ -160,8 +160,8 @@ fn forwarding_errors_state_whether_request_ran() {
                 vec!["EXISTS", &mine, &there, &other],
                 vec!["MSET", &mine, "v", &there, "v", &other, "v"],
             ] {
-                let fanout = client.start(&args);
-                let reply = finish_in_steps(&mut client, fanout);
+                let pending_reply = client.start(&args);
+                let reply = finish_in_steps(&mut client, pending_reply);
 
                 assert!(reply.starts_with(down) && reply.contains("node n2"), "{error:?} {args:?}: {reply}");
                 assert_eq!(reply.matches('|').count(), 1, "{error:?} {args:?}: only the error is sent: {reply}");
@@ -191,7 +191,7 @@ fn unanswered_commit_is_reported_as_unconfirmed() {
             let mut client = gateway(&cluster);
             cluster.lease();
 
-            let fanout = client.start(&["MSET", &mine, "v", &there, "v"]);
+            let pending_reply = client.start(&["MSET", &mine, "v", &there, "v"]);
             let calls = client.node.poll_rounds(0);
             let [call] = &calls[..] else { panic!("expected one call: {calls:?}") };
             if has_arrived {
@@ -200,7 +200,7 @@ fn unanswered_commit_is_reported_as_unconfirmed() {
             call.settle(Err(error));
             cluster.broken.borrow_mut().insert(id(1), error);
 
-            assert_eq!(finish_in_steps(&mut client, fanout), unconfirmed, "{error:?}");
+            assert_eq!(finish_in_steps(&mut client, pending_reply), unconfirmed, "{error:?}");
             assert_eq!(cluster.nodes[1].items(), u64::from(has_arrived), "{error:?}");
 
             // Once the owner answers again, the gateway's part follows the owner's.
@@ -217,20 +217,20 @@ fn request_follows_moved_slot() {
         let cluster = Cluster::new(3);
         let mut client = gateway(&cluster);
         let key = key_of(1, 3, 0);
-        let fanout = open(&mut client, &["SET", &key, "v"]);
-        assert!(!fanout.barrier);
+        let pending_reply = open(&mut client, &["SET", &key, "v"]);
+        assert!(!pending_reply.barrier);
         cluster.publish(&moved(to));
-        let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
+        let replies: Vec<_> = pending_reply.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
         assert_eq!(replies, [Err(ForwardError::NotOwner)]);
         let mut out = Vec::new();
-        match fanout.finish(&client.node, replies, &mut out) {
-            FanoutOutcome::Done(..) => assert_eq!(to, 0, "the request runs locally if this node now owns the slot"),
-            FanoutOutcome::Again(again) => {
+        match pending_reply.finish(&client.node, replies, &mut out) {
+            ReplyOutcome::Done(..) => assert_eq!(to, 0, "the request runs locally if this node now owns the slot"),
+            ReplyOutcome::Again(again) => {
                 assert!(again.barrier);
                 assert_eq!(again.sub_requests[0].to, id(2));
                 cluster.finish(&client.node, again, &mut out);
             }
-            FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => panic!("SET neither blocks nor closes the connection"),
+            ReplyOutcome::Wait(_) | ReplyOutcome::HangUp => panic!("SET neither blocks nor closes the connection"),
         }
         assert_eq!(out, b"+OK\r\n");
         assert_eq!(client.call(&["GET", &key]), "$1\r\nv\r\n");
@@ -244,26 +244,27 @@ fn rejected_request_is_retried_until_window_ends() {
     let key = key_of(1, 3, 0);
     let text = |out: &[u8]| String::from_utf8_lossy(out).into_owned();
     let mut out = Vec::new();
-    let again = |fanout: Fanout, error: ForwardError, out: &mut Vec<u8>| match fanout.finish(
+    let again = |pending_reply: PendingReply, error: ForwardError, out: &mut Vec<u8>| match pending_reply.finish(
         &client.node,
         vec![Err(error)],
         out,
     ) {
-        FanoutOutcome::Again(again) => Some(again),
-        FanoutOutcome::Done(..) | FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => None,
+        ReplyOutcome::Again(again) => Some(again),
+        ReplyOutcome::Done(..) | ReplyOutcome::Wait(_) | ReplyOutcome::HangUp => None,
     };
-    let fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &["SET", &key, "v"]);
-    let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("a request that did not run is retried");
-    assert_eq!((fanout.delay, fanout.barrier), (RETRY_INTERVAL, true));
+    let pending_reply = open(&mut cluster.client(0, ListenerKind::Gateway), &["SET", &key, "v"]);
+    let pending_reply =
+        again(pending_reply, ForwardError::NotOwner, &mut out).expect("a request that did not run is retried");
+    assert_eq!((pending_reply.delay, pending_reply.barrier), (RETRY_INTERVAL, true));
     cluster.publish(&moved(2));
-    let fanout = again(fanout, ForwardError::NotOwner, &mut out).expect("a second retry");
+    let pending_reply = again(pending_reply, ForwardError::NotOwner, &mut out).expect("a second retry");
     assert_eq!(
-        (fanout.delay, fanout.sub_requests[0].to),
+        (pending_reply.delay, pending_reply.sub_requests[0].to),
         (std::time::Duration::ZERO, id(2)),
         "a newer view skips the retry delay"
     );
     fixture::pass(dcache_protocol::FailureTimeout::DEFAULT.gateway_retry());
-    assert!(again(fanout, ForwardError::NotOwner, &mut out).is_none());
+    assert!(again(pending_reply, ForwardError::NotOwner, &mut out).is_none());
     assert_eq!(text(&out), "-TRYAGAIN Hash slot is changing hands: node n3 did not run the request\r\n");
 }
 
@@ -291,20 +292,21 @@ fn retry_waits_until_local_node_serves_slot() {
         let cluster = Cluster::new(3);
         let client = gateway(&cluster);
         let mut out = Vec::new();
-        let mut fanout = open_split(&mut cluster.client(0, ListenerKind::Gateway), &line);
+        let mut pending_reply = open_split(&mut cluster.client(0, ListenerKind::Gateway), &line);
         promised_to_me(&cluster);
         for attempt in 0..3 {
-            let replies: Vec<_> = fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
-            fanout = match fanout.finish(&client.node, replies, &mut out) {
-                FanoutOutcome::Again(again) => again,
+            let replies: Vec<_> =
+                pending_reply.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
+            pending_reply = match pending_reply.finish(&client.node, replies, &mut out) {
+                ReplyOutcome::Again(again) => again,
                 _ => panic!("{line:?}, attempt {attempt}: {}", String::from_utf8_lossy(&out)),
             };
-            assert!(fanout.barrier, "{line:?}");
-            assert!(attempt == 0 || fanout.delay == RETRY_INTERVAL, "{line:?}: the view has not changed");
+            assert!(pending_reply.barrier, "{line:?}");
+            assert!(attempt == 0 || pending_reply.delay == RETRY_INTERVAL, "{line:?}: the view has not changed");
         }
         fixture::lease(&client.node);
         client.node.replicator().tick_replicas(0, 1, &|| false, &|| false);
-        assert!(cluster.finish(&client.node, fanout, &mut out).is_none());
+        assert!(cluster.finish(&client.node, pending_reply, &mut out).is_none());
         assert_eq!(String::from_utf8_lossy(&out), reply, "{line:?}");
     }
 }
@@ -317,8 +319,8 @@ fn round_waits_until_local_node_serves_slot() {
     {
         let cluster = Cluster::new(3);
         let mut client = gateway(&cluster);
-        let fanout = client.start(&line);
-        let job = Arc::clone(fanout.job().expect("a job"));
+        let pending_reply = client.start(&line);
+        let job = Arc::clone(pending_reply.job().expect("a job"));
         promised_to_me(&cluster);
 
         let until = client.node.now() + 3 * RETRY_INTERVAL;
@@ -330,7 +332,7 @@ fn round_waits_until_local_node_serves_slot() {
             cluster.replicate();
             job.reply.is_settled()
         });
-        assert_eq!(client.finish(fanout), reply, "{line:?}");
+        assert_eq!(client.finish(pending_reply), reply, "{line:?}");
     }
 }
 
@@ -351,8 +353,8 @@ fn memcached_retry_waits_until_local_node_serves_slot() {
                 promised_to_me(&cluster);
             }
             let mut out = Vec::new();
-            let fanout = match client.session.advance(&client.node, line.as_bytes(), &mut out).step {
-                Step::Forward(fanout) => Some(fanout),
+            let pending_reply = match client.session.advance(&client.node, line.as_bytes(), &mut out).step {
+                Step::Forward(pending_reply) => Some(pending_reply),
                 // Nothing ran, so the same input is sent again below.
                 Step::Pause if !is_before => None,
                 other => panic!("{line:?}: {other:?} {}", String::from_utf8_lossy(&out)),
@@ -360,18 +362,18 @@ fn memcached_retry_waits_until_local_node_serves_slot() {
             if is_before {
                 promised_to_me(&cluster);
             }
-            let fanout = fanout.map(|fanout| {
+            let pending_reply = pending_reply.map(|pending_reply| {
                 let replies: Vec<_> =
-                    fanout.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
-                match fanout.finish(&client.node, replies, &mut out) {
-                    FanoutOutcome::Again(again) => again,
+                    pending_reply.sub_requests.iter().map(|sub_request| cluster.carry(sub_request)).collect();
+                match pending_reply.finish(&client.node, replies, &mut out) {
+                    ReplyOutcome::Again(again) => again,
                     _ => panic!("{line:?}: {}", String::from_utf8_lossy(&out)),
                 }
             });
             fixture::lease(&client.node);
             client.node.replicator().tick_replicas(0, 1, &|| false, &|| false);
-            match fanout {
-                Some(fanout) => assert!(cluster.finish(&client.node, fanout, &mut out).is_none()),
+            match pending_reply {
+                Some(pending_reply) => assert!(cluster.finish(&client.node, pending_reply, &mut out).is_none()),
                 None => out = client.send(line.as_bytes()),
             }
             assert_eq!(String::from_utf8_lossy(&out), reply, "{line:?}");
@@ -410,8 +412,8 @@ fn failover_repeats_only_ordinary_reads() {
         let strong = format!("s:{{{key}}}");
         let retries = |args: &str, error: ForwardError| {
             let args: Vec<&str> = args.split(' ').collect();
-            let fanout = open(&mut cluster.client(0, ListenerKind::Gateway), &args);
-            matches!(fanout.finish(&client.node, vec![Err(error)], &mut Vec::new()), FanoutOutcome::Again(_))
+            let pending_reply = open(&mut cluster.client(0, ListenerKind::Gateway), &args);
+            matches!(pending_reply.finish(&client.node, vec![Err(error)], &mut Vec::new()), ReplyOutcome::Again(_))
         };
         for (request, may_run_twice) in [
             (format!("GET {key}"), true),
@@ -458,7 +460,7 @@ fn failed_repeat_does_not_deny_the_first_attempt() {
 
         let first = open(&mut client, &["GET", &key_of(1, 3, 0)]);
         let outcome = first.finish(&client.node, vec![Err(ForwardError::LinkLost)], &mut out);
-        let FanoutOutcome::Again(repeat) = outcome else { panic!("{outcome:?}") };
+        let ReplyOutcome::Again(repeat) = outcome else { panic!("{outcome:?}") };
         fixture::pass(client.node.failure_timeout().gateway_retry());
         repeat.finish(&client.node, vec![Err(last)], &mut out);
 
@@ -484,7 +486,7 @@ fn repeated_read_never_follows_a_write_to_its_key() {
         let read = open(&mut client, &["GET", &key]);
         let _later = open(&mut client, &later);
         let outcome = read.finish(&client.node, vec![Err(ForwardError::LinkLost)], &mut Vec::new());
-        assert_eq!(matches!(outcome, FanoutOutcome::Again(_)), is_repeated, "{later:?}");
+        assert_eq!(matches!(outcome, ReplyOutcome::Again(_)), is_repeated, "{later:?}");
     }
 }
 
@@ -497,9 +499,9 @@ fn lost_pipeline_repeats_only_its_trailing_reads() {
     let input = format!("GET {key}\r\nSET {key} 1\r\nSET {key} 2\r\nGET {key}\r\n");
 
     let step = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new()).step;
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
     cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
-    assert_eq!(client.finish(*fanout), "");
+    assert_eq!(client.finish(*pending_reply), "");
     cluster.broken.borrow_mut().clear();
 
     let replies = String::from_utf8(client.send(input.as_bytes())).expect("text");
@@ -515,8 +517,8 @@ fn round_does_not_repeat_an_amplified_read() {
     let [there, other] = [1, 2].map(|node| key_of(node, 3, 0));
 
     cluster.broken.borrow_mut().insert(id(1), ForwardError::LinkLost);
-    let fanout = client.start(&["MGET", &there, &there, &other]);
-    let reply = finish_in_steps(&mut client, fanout);
+    let pending_reply = client.start(&["MGET", &there, &there, &other]);
+    let reply = finish_in_steps(&mut client, pending_reply);
     assert_eq!(reply, format!("-{}|", crate::round::retry::not_repeated()));
 }
 
@@ -535,7 +537,7 @@ fn unanswered_flush_is_not_repeated() {
     let Step::Forward(first) = step else { panic!("{step:?}") };
     let outcome = first.finish(&client.node, vec![Err(ForwardError::LinkLost)], &mut out);
 
-    assert!(matches!(outcome, FanoutOutcome::Done(..)), "{outcome:?}");
+    assert!(matches!(outcome, ReplyOutcome::Done(..)), "{outcome:?}");
     assert!(out.starts_with(b"SERVER_ERROR TIMEOUT "), "{}", String::from_utf8_lossy(&out));
 }
 
@@ -551,7 +553,7 @@ fn unknown_outcome_of_script_or_transaction_hangs_up() {
 
         let mut out = Vec::new();
         let outcome = open(&mut client, args).finish(&client.node, vec![reply], &mut out);
-        let hangs_up = matches!(outcome, FanoutOutcome::HangUp);
+        let hangs_up = matches!(outcome, ReplyOutcome::HangUp);
         assert_eq!(out.is_empty(), hangs_up, "{args:?}");
         hangs_up
     };
@@ -591,17 +593,19 @@ fn split_request_retries_only_moved_keys() {
         let mut request = vec!["INVALIDATE", "KEY"];
         request.extend(keys.iter().map(String::as_str));
 
-        let fanout = open(&mut client, &request);
+        let pending_reply = open(&mut client, &request);
         cluster.publish(&moved(to));
         for key in keys.iter().filter(|key| ![&keys[0], &keys[3]].contains(key)) {
             gateway(&cluster).call(&["SET", key, "v"]);
         }
-        let first = fanout.sub_requests.clone();
+        let first = pending_reply.sub_requests.clone();
         let replies: Vec<_> = first.iter().map(|sub_request| cluster.carry(sub_request)).collect();
         assert_eq!(replies.iter().filter(|reply| reply.is_err()).count(), 1);
 
         let mut out = Vec::new();
-        let FanoutOutcome::Again(again) = fanout.finish(&client.node, replies, &mut out) else { panic!("{out:?}") };
+        let ReplyOutcome::Again(again) = pending_reply.finish(&client.node, replies, &mut out) else {
+            panic!("{out:?}")
+        };
         for sent in &first {
             let is_resent = again.sub_requests.iter().any(|next| next.request == sent.request);
             assert_eq!(is_resent, sent.to == id(1) && to == 2, "to node {to}: {sent:?}");
@@ -620,13 +624,13 @@ fn round_follows_moved_keys() {
         let mut client = gateway(&cluster);
         let [a, b, c] = [0, 1, 2].map(|n| key_of(n, 3, 0));
 
-        let fanout = client.start(&["MSET", &a, "1", &b, "2", &c, "3"]);
+        let pending_reply = client.start(&["MSET", &a, "1", &b, "2", &c, "3"]);
         for call in client.node.poll_rounds(0) {
             cluster.publish(&moved(to));
             call.settle(cluster.carry(&call.sub_request));
         }
 
-        assert_eq!(client.finish(fanout), "+OK|");
+        assert_eq!(client.finish(pending_reply), "+OK|");
         assert_eq!(client.request(&format!("MGET {a} {b} {c}")), "*3|$1|1|$1|2|$1|3|");
     }
 }
@@ -696,10 +700,10 @@ fn malformed_peer_reply_returns_error() {
     let [mine, there] = [0, 1].map(|n| key_of(n, 3, 0));
     for args in [vec!["MGET", &mine, &there], vec!["DEL", &mine, &there], vec!["DBSIZE"], vec!["KEYS", "*"]] {
         for expected in [&b""[..], b"*1\r\n", b"*2\r\n$1\r\na", b"$1\r\nx\r\n", b"*99999999\r\n", b"+"] {
-            let fanout = open_split(&mut client, &args);
-            let replies = fanout.sub_requests.iter().map(|_| Ok(expected.to_vec())).collect();
+            let pending_reply = open_split(&mut client, &args);
+            let replies = pending_reply.sub_requests.iter().map(|_| Ok(expected.to_vec())).collect();
             let mut out = Vec::new();
-            assert!(matches!(fanout.finish(&client.node, replies, &mut out), FanoutOutcome::Done(..)));
+            assert!(matches!(pending_reply.finish(&client.node, replies, &mut out), ReplyOutcome::Done(..)));
             assert!(out.starts_with(b"-ERR malformed reply from another node"), "{args:?} {expected:?}");
         }
     }
@@ -711,14 +715,20 @@ fn malformed_peer_reply_returns_error() {
         b"*2\r\n:0\r\n*0\r\n",
         b"*1\r\n*0\r\n",
     ] {
-        let fanout = open(&mut client, &["SCAN", &cursor]);
+        let pending_reply = open(&mut client, &["SCAN", &cursor]);
         let mut out = Vec::new();
-        assert!(matches!(fanout.finish(&client.node, vec![Ok(expected.to_vec())], &mut out), FanoutOutcome::Done(..)));
+        assert!(matches!(
+            pending_reply.finish(&client.node, vec![Ok(expected.to_vec())], &mut out),
+            ReplyOutcome::Done(..)
+        ));
         assert!(out.starts_with(b"-ERR malformed reply from another node"), "{expected:?}");
     }
-    let fanout = open_split(&mut client, &["MGET", &mine, &there]);
+    let pending_reply = open_split(&mut client, &["MGET", &mine, &there]);
     let mut out = Vec::new();
-    assert!(matches!(fanout.finish(&client.node, Vec::new(), &mut out), FanoutOutcome::Done(..)), "too few replies");
+    assert!(
+        matches!(pending_reply.finish(&client.node, Vec::new(), &mut out), ReplyOutcome::Done(..)),
+        "too few replies"
+    );
     assert!(out.starts_with(b"-CLUSTERDOWN"));
 }
 
@@ -734,12 +744,12 @@ fn malformed_batch_reply_repeats_the_read() {
             put_bytes(malformed, &mut response);
             Status::Ran(u32::MAX).encode(&mut response);
 
-            let fanout = client.start(&[command, &mine, &there]);
+            let pending_reply = client.start(&[command, &mine, &there]);
             for call in (0..3).flat_map(|_| client.node.poll_rounds(0)) {
                 call.settle(Ok(response.clone()));
             }
 
-            assert_eq!(client.finish(fanout), expected, "{command} {malformed:?}");
+            assert_eq!(client.finish(pending_reply), expected, "{command} {malformed:?}");
         }
     }
 }

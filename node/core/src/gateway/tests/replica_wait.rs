@@ -34,9 +34,9 @@ fn change_primary(cluster: &Cluster, metadata: &mut Metadata, key: &str, switcho
 
 /// Sends a write, which every node acknowledges.
 fn write(client: &mut Caller<'_>, args: &[&str]) {
-    let fanout = open(client, args);
-    let replies = fanout.sub_requests.iter().map(|_| Ok(b"+OK\r\n".to_vec())).collect();
-    assert!(matches!(fanout.finish(&client.node, replies, &mut Vec::new()), FanoutOutcome::Done(..)), "{args:?}");
+    let pending_reply = open(client, args);
+    let replies = pending_reply.sub_requests.iter().map(|_| Ok(b"+OK\r\n".to_vec())).collect();
+    assert!(matches!(pending_reply.finish(&client.node, replies, &mut Vec::new()), ReplyOutcome::Done(..)), "{args:?}");
 }
 
 /// Returns the number of partitions that a poll asks about.
@@ -45,7 +45,7 @@ fn polled(sub_request: &SubRequest) -> usize {
 }
 
 /// Answers a poll with one replica in `term` for each partition. Returns the reply to `WAIT`, unless it polls again.
-fn answer(client: &Caller<'_>, wait: Fanout, term: u64) -> Option<String> {
+fn answer(client: &Caller<'_>, wait: PendingReply, term: u64) -> Option<String> {
     let reply_to = |sub_request: &SubRequest| {
         let count = polled(sub_request);
         let counts = format!(":{term}\r\n:7\r\n:1\r\n").repeat(count);
@@ -54,13 +54,13 @@ fn answer(client: &Caller<'_>, wait: Fanout, term: u64) -> Option<String> {
     let replies = wait.sub_requests.iter().map(reply_to).map(Ok).collect();
 
     let mut out = Vec::new();
-    let is_done = matches!(wait.finish(&client.node, replies, &mut out), FanoutOutcome::Done(..));
+    let is_done = matches!(wait.finish(&client.node, replies, &mut out), ReplyOutcome::Done(..));
     is_done.then(|| String::from_utf8_lossy(&out).trim_end().to_string())
 }
 
 fn wait(client: &mut Caller<'_>, term: u64) -> Option<String> {
-    let fanout = open(client, &["WAIT", "1", "0"]);
-    answer(client, fanout, term)
+    let pending_reply = open(client, &["WAIT", "1", "0"]);
+    answer(client, pending_reply, term)
 }
 
 #[test]
@@ -84,9 +84,9 @@ fn failover_during_wait_counts_no_replica() {
     let mut client = gateway(&cluster);
     write(&mut client, &["SET", "a", "v"]);
 
-    let fanout = open(&mut client, &["WAIT", "1", "0"]);
+    let pending_reply = open(&mut client, &["WAIT", "1", "0"]);
     change_primary(&cluster, &mut metadata, "a", 0, 1);
-    assert_eq!(answer(&client, fanout, TERM + 1).as_deref(), Some(":0"));
+    assert_eq!(answer(&client, pending_reply, TERM + 1).as_deref(), Some(":0"));
 }
 
 #[test]
@@ -142,8 +142,8 @@ fn scripts_and_flushes_cover_every_partition() {
         let mut client = gateway(&cluster);
         write(&mut client, args);
 
-        let fanout = open(&mut client, &["WAIT", "1", "0"]);
-        assert_eq!(fanout.sub_requests.iter().map(polled).sum::<usize>(), partitions, "{args:?}");
+        let pending_reply = open(&mut client, &["WAIT", "1", "0"]);
+        assert_eq!(pending_reply.sub_requests.iter().map(polled).sum::<usize>(), partitions, "{args:?}");
     }
 }
 
@@ -159,9 +159,9 @@ fn pipelined_writes_are_recorded_when_sent() {
     let [call] = &calls[..] else { panic!("expected one batch: {calls:?}") };
     let mut response = Vec::new();
     for _ in 0..2 {
-        crate::commit::message::put_bytes(b"+OK\r\n", &mut response);
+        dcache_replication::commit::message::put_bytes(b"+OK\r\n", &mut response);
     }
-    crate::commit::message::Status::Ran(u32::MAX).encode(&mut response);
+    dcache_replication::commit::message::Status::Ran(u32::MAX).encode(&mut response);
     call.settle(Ok(response));
     client.node.poll_rounds(0);
 

@@ -4,16 +4,16 @@
 //! pipeline would each wait for their own round trip to another zone.
 
 use super::{Source, ZoneReader, replica};
-use crate::command::{Command, keys_of};
-use crate::gateway::{Fanout, FanoutPlan};
+use crate::gateway::{PendingReply, ReplyPlan};
 use crate::handlers::ClientState;
 use crate::job::{Job, JobState};
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::{RemoteCall, RoundContext, Task};
-use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::with_args;
+use dcache_commands::{Command, keys_of};
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::value::encode_request;
+use dcache_replication::reply_buffer::ReplyBuffer;
+use dcache_state::sub_request::{ForwardError, SubRequest};
 use parking_lot::Mutex;
 use std::mem;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ type SubReply = Result<Vec<u8>, ForwardError>;
 pub struct Detour {
     /// Completes when every sub-request has a result.
     pub(in crate::gateway) job: Arc<Job>,
-    plan: FanoutPlan,
+    plan: ReplyPlan,
     reads: Arc<Mutex<Vec<Read>>>,
 }
 
@@ -57,20 +57,25 @@ struct DetourTask {
 
 impl ZoneReader<'_> {
     /// Makes a read try replicas before its primaries. None of its sub-requests may be addressed to this node.
-    pub fn divert(&self, mut fanout: Fanout) -> Fanout {
-        let command = fanout.origin.command;
+    pub fn divert(&self, mut pending_reply: PendingReply) -> PendingReply {
+        let command = pending_reply.origin.command;
         let plan = |request: SubRequest| {
             let source = with_args(&request.request, |args| self.source(command, args)).flatten();
             Read { request, stage: Stage::Planned(source) }
         };
-        let reads = Arc::new(Mutex::new(fanout.sub_requests.drain(..).map(plan).collect()));
+        let reads = Arc::new(Mutex::new(pending_reply.sub_requests.drain(..).map(plan).collect()));
         let job = Job::signal(self.now);
-        self.node.rounds.spawn(fanout.origin.worker, DetourTask { job: job.clone(), command, reads: reads.clone() });
-        Fanout { plan: FanoutPlan::Detour(Box::new(Detour { job, plan: fanout.plan, reads })), ..fanout }
+        self.node
+            .rounds
+            .spawn(pending_reply.origin.worker, DetourTask { job: job.clone(), command, reads: reads.clone() });
+        PendingReply {
+            plan: ReplyPlan::Detour(Box::new(Detour { job, plan: pending_reply.plan, reads })),
+            ..pending_reply
+        }
     }
 }
 
-impl Fanout {
+impl PendingReply {
     /// Returns the memory held by the fan-out's requests and by the replies that it has collected itself, in bytes.
     #[inline]
     pub fn held_bytes(&self) -> usize {
@@ -78,14 +83,14 @@ impl Fanout {
         let requests = forwarded + self.job().map_or(0, |job| job.request().bytes.len());
 
         match &self.plan {
-            FanoutPlan::Detour(detour) => {
+            ReplyPlan::Detour(detour) => {
                 let bytes = |read: &Read| if let Stage::Done(Ok(reply)) = &read.stage { reply.capacity() } else { 0 };
                 requests + detour.reads.lock().iter().map(bytes).sum::<usize>()
             }
-            FanoutPlan::Split { fragments, .. } => {
+            ReplyPlan::Split { fragments, .. } => {
                 requests + fragments.iter().map(|fragment| fragment.reply.held_bytes()).sum::<usize>()
             }
-            FanoutPlan::InOrder(replies) => requests + replies.held_bytes(),
+            ReplyPlan::InOrder(replies) => requests + replies.held_bytes(),
             _ => requests,
         }
     }
@@ -93,9 +98,9 @@ impl Fanout {
     /// Restores the plan and the sub-requests that were diverted, and returns their results.
     #[inline(never)]
     pub(in crate::gateway) fn end_detour(&mut self) -> Vec<SubReply> {
-        let FanoutPlan::Detour(detour) = &mut self.plan else { return Vec::new() };
+        let ReplyPlan::Detour(detour) = &mut self.plan else { return Vec::new() };
         let reads = mem::take(&mut *detour.reads.lock());
-        self.plan = mem::replace(&mut detour.plan, FanoutPlan::Whole);
+        self.plan = mem::replace(&mut detour.plan, ReplyPlan::Whole);
         let restore = |Read { request, stage }| {
             self.sub_requests.push(request);
             if let Stage::Done(reply) = stage { reply } else { Err(ForwardError::TimedOut) }

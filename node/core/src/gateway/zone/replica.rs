@@ -1,17 +1,17 @@
 //! The replica's side of a zone read: runs it if the replica is fresh enough, and refuses it otherwise.
 
 use super::runs_on_replicas;
-use crate::command::{self, keys_of};
 use crate::handlers::ClientState;
 use crate::handlers::run::{CallSite, Invocation, RunMode};
 use crate::memcached;
 use crate::node::Node;
-use crate::replication::reply_buffer::ReplyBuffer;
 use crate::round::tasks::RoundContext;
 use crate::transaction::with_args;
+use dcache_commands::{self as command, keys_of};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
+use dcache_replication::reply_buffer::ReplyBuffer;
 use std::time::Duration;
 
 impl Node {

@@ -1,13 +1,13 @@
 //! Tests of zone reads. The gateway and the replica share a zone, and the primary of every partition is in another.
 
 use crate::Step;
-use crate::clients::listener_kind::ListenerKind::{Gateway, Memcached};
-use crate::commit::message::take_bytes;
-use crate::sub_request::{ForwardError, SubRequest};
 use crate::tests::fixture::{self, Cluster, id, pass};
 use dcache_cluster::failover::Configuration;
 use dcache_protocol::namespace::{DEFAULT, Reads};
 use dcache_protocol::resp::value::encode_request;
+use dcache_replication::commit::message::take_bytes;
+use dcache_state::clients::listener_kind::ListenerKind::{Gateway, Memcached};
+use dcache_state::sub_request::{ForwardError, SubRequest};
 use std::time::Duration;
 
 const GATEWAY: usize = 0;

@@ -3,8 +3,8 @@
 mod logins;
 mod namespaces;
 
-use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::time::Duration;
 
 const SECRET: &str = "2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";

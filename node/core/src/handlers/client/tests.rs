@@ -1,8 +1,7 @@
 //! Tests of listing, killing, pausing and monitoring clients, and of client tracking.
 
-use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
-use dcache_cluster::metadata::Metadata;
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// Connects three clients and sends `line` from the first. Returns the reply and which clients are still connected.
@@ -144,7 +143,7 @@ fn gateway_pauses_clients_of_all_nodes() {
     assert_eq!(third.request("SET k v"), "+OK|");
     assert!((third.node.now() - begun).as_millis() >= 100);
 
-    cluster.broken.borrow_mut().insert(fixture::id(1), crate::sub_request::ForwardError::TimedOut);
+    cluster.broken.borrow_mut().insert(fixture::id(1), dcache_state::sub_request::ForwardError::TimedOut);
     assert!(first.request("CLIENT PAUSE 100 WRITE").starts_with("-TRYAGAIN"));
 }
 
@@ -434,7 +433,7 @@ fn remote_keys_are_tracked_through_any_gateway() {
     its.for_each(|partition| *partition = fixture::held_by(2));
     cluster.publish(&moved);
     assert_eq!(reader.pushes(), invalidated(&key), "moving the slot invalidates the key");
-    cluster.broken.borrow_mut().insert(fixture::id(1), crate::sub_request::ForwardError::TimedOut);
+    cluster.broken.borrow_mut().insert(fixture::id(1), dcache_state::sub_request::ForwardError::TimedOut);
     let mut late = cluster.client(2, ListenerKind::Gateway);
     assert_eq!(late.request("CLIENT TRACKING ON"), "+OK|", "the keys of a silent node are invalidated instead");
 }
@@ -502,7 +501,7 @@ fn lost_invalidation_is_sent_again() {
     reader.run("CLIENT TRACKING ON");
     let key = key_of(1, 2, 0);
     reader.run(&format!("GET {key}"));
-    cluster.broken.borrow_mut().insert(fixture::id(0), crate::sub_request::ForwardError::LinkLost);
+    cluster.broken.borrow_mut().insert(fixture::id(0), dcache_state::sub_request::ForwardError::LinkLost);
     let mut writer = cluster.client(1, ListenerKind::Gateway);
     writer.run(&format!("SET {key} v"));
     cluster.exchange_interests();
@@ -582,6 +581,6 @@ fn gateway_lists_and_kills_clients_of_all_nodes() {
     assert_eq!([second.request("PING"), third.request("PING")], ["", "+PONG|"]);
     assert_eq!(admin.request("CLIENT KILL 192.0.2.2:1"), "-ERR No such client|");
     assert_eq!([admin.request("CLIENT KILL 192.0.2.2:40000"), third.request("PING")], ["+OK|", ""]);
-    cluster.broken.borrow_mut().insert(cluster.nodes[1].config().id, crate::sub_request::ForwardError::TimedOut);
+    cluster.broken.borrow_mut().insert(cluster.nodes[1].config().id, dcache_state::sub_request::ForwardError::TimedOut);
     assert!(admin.run("CLIENT KILL TYPE pubsub").starts_with("-TRYAGAIN"));
 }

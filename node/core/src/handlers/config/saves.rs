@@ -3,9 +3,9 @@
 //! They belong to the process. Only the settings of the default namespace that they imply are stored in the metadata.
 
 use crate::handlers::CommandContext;
-use crate::saves::{SavePoint, SaveSettings};
 use dcache_engine::NamespaceId;
 use dcache_protocol::{NamespaceSpec, Persist};
+use dcache_state::saves::{SavePoint, SaveSettings};
 
 pub(super) const NAMES: [&str; 4] = ["appendfsync", "appendonly", "save", "stop-writes-on-bgsave-error"];
 

@@ -1,10 +1,11 @@
 //! Tests of `COMMAND`: replies recorded from Redis, and coverage of every row in the command table.
 
-use crate::clients::listener_kind::ListenerKind;
-use crate::command::{COMMANDS, Command, transcript::play};
 use crate::tests::fixture::Cluster;
+use crate::tests::transcript::play;
+use dcache_commands::{COMMANDS, Command};
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, parse_value};
+use dcache_state::clients::listener_kind::ListenerKind;
 
 #[test]
 fn replies_match_redis() {

@@ -207,9 +207,9 @@ fn parts(values: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::listener_kind::ListenerKind;
     use crate::handlers::info::tests::info_of;
     use crate::tests::fixture::{Cluster, key_of};
+    use dcache_state::clients::listener_kind::ListenerKind;
 
     #[test]
     fn stats_of_several_nodes_are_merged() {

@@ -2,7 +2,7 @@
 
 use super::InfoLines;
 use crate::handlers::{CommandContext, saves};
-use crate::saves::Runs;
+use dcache_state::saves::Runs;
 use std::time::Duration;
 
 pub(super) fn persistence_section(context: &CommandContext<'_>, lines: &mut InfoLines) {

@@ -1,7 +1,7 @@
 //! Tests of the slow log, the command logs and latency monitoring.
 
-use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::Cluster;
+use dcache_state::clients::listener_kind::ListenerKind;
 
 #[test]
 fn slow_requests_are_logged_newest_first() {

@@ -1,10 +1,10 @@
 //! Wire-level pub/sub tests, on one node and across nodes.
 
-use crate::clients::listener_kind::ListenerKind;
-use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Cluster, key_of};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::Epoch;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::sub_request::ForwardError;
 
 #[test]
 fn pubsub_replies_match_redis_in_both_protocols() {

@@ -1,8 +1,8 @@
 //! Wire-level tests of the memcached binary protocol. The expected statuses and messages are those of memcached 1.6.
 
-use crate::clients::listener_kind::ListenerKind;
-use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::sub_request::ForwardError;
 use std::time::Duration;
 
 pub(crate) const GET: u8 = 0x00;

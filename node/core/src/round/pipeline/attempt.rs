@@ -2,18 +2,20 @@
 
 use super::Run;
 use super::queues::COMMIT_TIME_MAX;
-use crate::command::Gateway;
-use crate::commit::Cut;
-use crate::commit::message::{Call, Locking, Response, Status, Timing};
-use crate::commit::message::{append_shifted, calls_in, is_compound, take_bytes, unit_index, units_before};
-use crate::intent::Holder;
 use crate::round::coordinator::{Part, Round};
 use crate::round::plan::{Plan, owner_of};
 use crate::round::retry::{AbortCause, Retries};
 use crate::round::tasks::{Confirmation, RemoteCall, RoundContext};
 use crate::transaction::with_call;
+use dcache_commands::Routing;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::{PartitionId, Slot};
+use dcache_replication::commit::Cut;
+use dcache_replication::commit::message::{Call, Locking, Response, Status, Timing};
+use dcache_replication::commit::message::{
+    append_shifted, calls_in, is_compound, take_bytes, unit_index, units_before,
+};
+use dcache_state::locks::Holder;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +28,7 @@ pub(super) struct Attempt {
     runs: usize,
     units: usize,
     is_strong: bool,
-    /// The slots to queue for before any call runs. Empty once they are held, or if the calls take their own intents.
+    /// The slots to queue for before any call runs. Empty once they are held, or if the calls take their own locks.
     locks: Vec<Part>,
     /// Number of runs for all of whose slots the round has queued, if it takes slots first.
     queued_runs: Option<usize>,
@@ -320,7 +322,7 @@ fn anchor_of(cx: &RoundContext<'_>, runs: &[Run], hot_slot: Option<Slot>) -> Opt
 /// Returns whether a command of a compound unit has failed. A script runs on one node, so its error is a reply like any other.
 fn has_compound_error(part: &Part) -> bool {
     let mut replies = part.replies();
-    let is_script = |call: Call<'_>| with_call(call.request, |command, _| command.gateway) == Some(Gateway::Script);
+    let is_script = |call: Call<'_>| with_call(call.request, |command, _| command.routing) == Some(Routing::Script);
 
     calls_in(&part.work.calls).any(|call| {
         let has_failed = take_bytes(&mut replies).is_some_and(|reply| reply.starts_with(b"-"));

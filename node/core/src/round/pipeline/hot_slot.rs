@@ -4,11 +4,11 @@
 //! therefore skip the attempt that would fail, and their round queues for no other slot.
 
 use super::Run;
-use crate::commit::message::calls_in;
 use crate::route;
 use crate::transaction::with_call;
-use crate::view::View;
 use dcache_protocol::Slot;
+use dcache_replication::commit::message::calls_in;
+use dcache_state::view::View;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 

@@ -2,8 +2,8 @@
 
 use super::refusals::nodes_without_eviction;
 use super::{keys, pipeline};
-use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::tests::fixture::{Cluster, hold};
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
 use std::time::Duration;
 
 /// Lua that takes 20 ms.

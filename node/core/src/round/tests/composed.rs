@@ -1,9 +1,8 @@
 //! Compares commands whose keys are on several nodes with the same commands on one node.
 
 use super::keys;
-use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::tests::fixture::{Caller, Cluster};
-use dcache_cluster::metadata::Metadata;
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
 use std::collections::BTreeMap;
 
 /// Requests that run one after the other. `@a`, `@b` and `@c` stand for keys of different nodes.

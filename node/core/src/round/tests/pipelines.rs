@@ -2,22 +2,22 @@
 
 use super::{await_release, keys, pipeline, round_trips};
 use crate::Step;
-use crate::clients::listener_kind::ListenerKind::{self, Gateway};
-use crate::gateway::Fanout;
+use crate::gateway::PendingReply;
 use crate::node::Node;
-use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Caller, Cluster, hold, id, key_of};
 use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::{Consistency, slot_of};
+use dcache_state::clients::listener_kind::ListenerKind::{self, Gateway};
+use dcache_state::sub_request::ForwardError;
 use std::time::Duration;
 
 /// A pipeline whose first run is in progress.
 pub(super) struct Started<'a> {
     client: Caller<'a>,
     input: String,
-    pub fanout: Box<Fanout>,
+    pub pending_reply: Box<PendingReply>,
 }
 
 impl<'a> Started<'a> {
@@ -29,15 +29,15 @@ impl<'a> Started<'a> {
     pub fn with_client(mut client: Caller<'a>, lines: &str) -> Started<'a> {
         let input = lines.replace('|', "\r\n") + "\r\n";
         let advance = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new());
-        let Step::Forward(fanout) = advance.step else { panic!("{advance:?}") };
+        let Step::Forward(pending_reply) = advance.step else { panic!("{advance:?}") };
 
         assert_eq!(advance.consumed, 0, "{lines}");
-        Started { client, input, fanout }
+        Started { client, input, pending_reply }
     }
 
     /// Returns all replies, with `|` for each CRLF.
     pub fn finish(mut self) -> String {
-        self.client.finish(*self.fanout);
+        self.client.finish(*self.pending_reply);
 
         let replies = String::from_utf8_lossy(&self.client.send(self.input.as_bytes())).replace("\r\n", "|");
         if self.client.closed { replies + "(closed)" } else { replies }
@@ -112,7 +112,7 @@ fn replicated_runs_take_two_round_trips() {
         let started = Started::new(&cluster, &lines);
         cluster.run_until(|| {
             cluster.replicate();
-            started.fanout.is_ready()
+            started.pending_reply.is_ready()
         });
 
         assert_eq!(started.finish(), on_one_node(&lines), "{consistency:?} {unit}");
@@ -278,7 +278,7 @@ fn local_transaction_joins_the_hot_slot_queue() {
     let finish = |started: Started<'_>| {
         cluster.run_until(|| {
             cluster.replicate();
-            started.fanout.is_ready()
+            started.pending_reply.is_ready()
         });
         started.finish()
     };
@@ -348,7 +348,7 @@ fn queued_round_releases_its_anchor_before_the_outcome() {
     for (anchor, other) in [(&a, &c), (&b, &c)] {
         let cluster = replicated(Consistency::Eventual);
         let owner = &cluster.nodes[usize::from(anchor == &b)];
-        let is_held = |node: &Node, key: &str| node.intents.are_used_in(slot_of(key.as_bytes()).number());
+        let is_held = |node: &Node, key: &str| node.locks.are_used_in(slot_of(key.as_bytes()).number());
 
         let held = hold(owner, anchor);
         let started = Started::new(&cluster, &format!("MULTI|INCR {anchor}|SET {other} 1|EXEC"));
@@ -365,7 +365,7 @@ fn queued_round_releases_its_anchor_before_the_outcome() {
 
         cluster.run_until(|| {
             cluster.replicate();
-            started.fanout.is_ready()
+            started.pending_reply.is_ready()
         });
         assert!(started.finish().ends_with("*2|:1|+OK|"));
     }
@@ -445,7 +445,7 @@ fn large_replies_cut_a_round_between_units() {
     let unit = format!("MULTI|INCR {a}|MGET {b} {c}|EXEC");
 
     let clients = [0, 1].map(|_| Started::new(&cluster, &[&unit[..]; 3].join("|")));
-    cluster.run_until(|| clients[0].fanout.is_ready() && clients[1].fanout.is_ready());
+    cluster.run_until(|| clients[0].pending_reply.is_ready() && clients[1].pending_reply.is_ready());
     let ran = cluster.client(0, Gateway).request(&format!("GET {a}"));
     assert!(["$1|2|", "$1|4|"].contains(&&*ran), "each round runs two units: {ran}");
 
@@ -465,7 +465,7 @@ fn large_compound_read_leaves_its_run() {
             assert_eq!(cluster.client(1, Gateway).call(&["SET", &b, &"x".repeat(40 << 10)]), "+OK\r\n");
 
             let started = Started::new(&cluster, &lines);
-            cluster.run_until(|| started.fanout.is_ready());
+            cluster.run_until(|| started.pending_reply.is_ready());
             let before = round_trips(&cluster);
 
             assert_eq!(started.finish().matches("|$40960|").count(), 30);
@@ -495,7 +495,7 @@ fn repeated_mset_overwrites_no_later_write() {
 
     cluster.hop();
     cluster.broken.borrow_mut().insert(id(2), ForwardError::LinkLost);
-    cluster.run_until(|| started.fanout.is_ready());
+    cluster.run_until(|| started.pending_reply.is_ready());
     cluster.broken.borrow_mut().clear();
 
     let replies = started.finish();

@@ -1,13 +1,13 @@
 //! A write that the node refuses undoes the whole script or transaction, wherever its keys are.
 
-use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::gateway::Served;
-use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Cluster, key_of};
 use dcache_protocol::Eviction;
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::value::encode_request;
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
+use dcache_state::sub_request::ForwardError;
 use std::sync::Arc;
 
 const NODES: usize = 2;

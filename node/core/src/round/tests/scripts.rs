@@ -2,11 +2,11 @@
 
 use super::pipelines::{Started, on_one_node, repeated, replicated};
 use super::{await_release, keys, pipeline, round_trips};
-use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::script::cache::sum_of;
-use crate::sub_request::ForwardError;
 use crate::tests::fixture::{Cluster, id, key_of};
 use dcache_protocol::Consistency;
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
+use dcache_state::sub_request::ForwardError;
 
 const INCREMENT: &str = "return redis.call('INCR', KEYS[1])";
 
@@ -48,7 +48,7 @@ fn replicated_scripts_take_two_round_trips() {
         let started = Started::new(&cluster, &lines);
         cluster.run_until(|| {
             cluster.replicate();
-            started.fanout.is_ready()
+            started.pending_reply.is_ready()
         });
 
         assert_eq!(started.finish(), ":1|".repeat(50), "{consistency:?}");
@@ -168,7 +168,7 @@ fn repeated_read_sees_no_later_script() {
     for node in [1, 2] {
         cluster.broken.borrow_mut().insert(id(node), ForwardError::LinkLost);
     }
-    cluster.run_until(|| started.fanout.is_ready());
+    cluster.run_until(|| started.pending_reply.is_ready());
     cluster.broken.borrow_mut().clear();
 
     let replies = started.finish();
@@ -188,9 +188,9 @@ fn aborted_writes_are_undone_before_scripts_rerun() {
         cluster.set_stopped(1, true);
         while cluster.hop() {}
         cluster.poll_rounds();
-        assert!(!started.fanout.is_ready(), "{error:?}");
+        assert!(!started.pending_reply.is_ready(), "{error:?}");
 
         cluster.set_stopped(1, false);
-        cluster.run_until(|| started.fanout.is_ready());
+        cluster.run_until(|| started.pending_reply.is_ready());
     }
 }

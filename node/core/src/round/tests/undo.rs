@@ -1,16 +1,16 @@
 //! Runs every write command tentatively on every type and size of value, and undoes it.
 
-use crate::clients::listener_kind::ListenerKind::Gateway;
-use crate::command::{self, Flags};
-use crate::commit::message::{Call, Locking, Status, Timing, Work};
-use crate::intent::Holder;
-use crate::replication::undo::UndoLog;
 use crate::round::participant::Participant;
 use crate::round::tasks::RoundContext;
 use crate::tests::fixture::{Caller, Cluster};
 use crate::transaction::number_of;
+use dcache_commands::{self as command, Flags};
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::value::encode_request;
+use dcache_replication::commit::message::{Call, Locking, Status, Timing, Work};
+use dcache_replication::undo::UndoLog;
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
+use dcache_state::locks::Holder;
 use dcache_test_size::sized;
 use std::collections::BTreeSet;
 

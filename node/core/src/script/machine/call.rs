@@ -1,16 +1,16 @@
 //! `redis.call`: checks that a script may run a command, runs it, and counts it.
 
 use super::{Argument, RESTART, RunningScript, ScriptHost, ScriptRequest, ScriptRules};
-use crate::clients::subscribed::SubscriptionKind;
-use crate::command::{self, Command, Flags, Gateway, InternalFlags};
 use crate::job::AbortReason;
-use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::CommandOutcome;
 use crate::route::Route;
 use crate::script::execute::Execution;
+use dcache_commands::{self as command, Command, Flags, InternalFlags, Routing};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_state::clients::subscribed::SubscriptionKind;
+use dcache_state::monitoring::stages::Stages;
+use dcache_state::monitoring::stats::CommandOutcome;
 use std::time::Duration;
 
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
@@ -168,10 +168,10 @@ impl ScriptHost {
 }
 
 fn refusal(command: &Command, rules: ScriptRules) -> Option<String> {
-    let is_broadcast = command.gateway == Gateway::Broadcast && !command.internal_flags.has(InternalFlags::MESSAGES);
+    let is_broadcast = command.routing == Routing::Broadcast && !command.internal_flags.has(InternalFlags::MESSAGES);
     if command.flags.has(Flags::NOSCRIPT)
         || is_broadcast
-        || matches!(command.gateway, Gateway::Script | Gateway::Proposed)
+        || matches!(command.routing, Routing::Script | Routing::Proposed)
     {
         return Some("ERR This Redis command is not allowed from script".into());
     }

@@ -1,11 +1,11 @@
 //! ACL checks for scripts. A script has the permissions of the user who runs it.
 
 use super::{Argument, RunningScript, ScriptHost};
-use crate::access::acl_log::DenialContext;
-use crate::access::permissions::Scope;
-use crate::access::{denied_text, sort_text};
-use crate::command::Command;
+use dcache_commands::Command;
 use dcache_protocol::resp::parse::Args;
+use dcache_state::access::acl_log::DenialContext;
+use dcache_state::access::permissions::Scope;
+use dcache_state::access::{denied_text, sort_text};
 
 impl ScriptHost {
     /// Returns the error message if the script's user may not run this command.

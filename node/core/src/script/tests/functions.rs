@@ -1,12 +1,12 @@
 //! Tests of function libraries on one node and in a cluster: listing, errors and limits.
 
 use super::begin;
-use crate::clients::listener_kind::ListenerKind;
-use crate::gateway::FanoutOutcome;
+use crate::gateway::ReplyOutcome;
 use crate::job::{AbortReason, Job};
 use crate::script::{BUSY_WITH_FUNCTION, LuaVm, Outside};
 use crate::session::Step;
 use crate::tests::fixture::{Caller, Cluster, key_of, pass};
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -105,10 +105,10 @@ fn fcall_retries_node_that_lacks_new_library() {
     cluster.nodes[1].publish(behind, None);
     let key = key_of(1, 2, 0);
     let (_, step, _) = begin(&mut client, &["FCALL", "f", "1", &key]);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
     let mut out = Vec::new();
-    let replies = fanout.sub_requests.iter().map(|part| cluster.carry(part)).collect();
-    let FanoutOutcome::Again(again) = fanout.finish(&cluster.nodes[0], replies, &mut out) else {
+    let replies = pending_reply.sub_requests.iter().map(|part| cluster.carry(part)).collect();
+    let ReplyOutcome::Again(again) = pending_reply.finish(&cluster.nodes[0], replies, &mut out) else {
         panic!("expected a retry, because the gateway knows the function")
     };
     assert!(out.is_empty());
@@ -264,8 +264,8 @@ fn transactions_call_functions_and_change_libraries() {
 /// Submits a request's job without running it.
 fn job_of(client: &mut Caller<'_>, args: &[&str]) -> Arc<Job> {
     let (_, step, _) = begin(client, args);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
-    let job = fanout.job().expect("a job").clone();
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+    let job = pending_reply.job().expect("a job").clone();
     client.node.submit(0, &job, Arc::new(|| {}));
     job
 }

@@ -1,13 +1,13 @@
 //! Tests of scripts that run on a worker: eligibility, ordering and fallback to a script thread.
 
 use super::{begin, eval};
-use crate::clients::listener_kind::ListenerKind;
 use crate::job::Job;
 use crate::node::Node;
 use crate::script::{LuaVm, Outside};
 use crate::session::Step;
 use crate::tests::fixture::{Caller, Cluster, hold, pass};
 use dcache_protocol::resp::value::encode_request;
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +18,8 @@ const OUTSIDE: Outside = Outside { pause: |_| panic!("a worker must not block"),
 fn job_of(cluster: &Cluster, args: &[&str]) -> Arc<Job> {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (_, step, _) = begin(&mut client, args);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
-    Arc::clone(fanout.job().expect("a script"))
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+    Arc::clone(pending_reply.job().expect("a script"))
 }
 
 /// Tries to run a job on a worker. Returns the reply, or `None` if the job needs a script thread.
@@ -114,10 +114,10 @@ fn restarted_script_is_not_overtaken() {
     (0..4).for_each(|_| make_known(&cluster, script, "k"));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (_, step) = advance(&mut client, &[&["EVAL", script, "1", "k", "1e5"]]);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
     let (_, step) = advance(&mut client, &[&["EVAL", script, "1", "k"]]);
     assert!(matches!(step, Step::Waiting), "{step:?}");
-    assert_eq!(run_on_a_thread(&cluster, fanout.job().expect("a script")), ":65\r\n");
+    assert_eq!(run_on_a_thread(&cluster, pending_reply.job().expect("a script")), ":65\r\n");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn worker_declines_script_on_busy_slot() {
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
     assert_eq!(run_here(&cluster, &job), None, "another job is ahead in the queue");
     drop(held);
-    assert!(!node.has_intents(), "the declined job holds nothing");
+    assert!(!node.has_locks(), "the declined job holds nothing");
     assert_eq!(run_on_a_thread(&cluster, &job), ":17\r\n", "a script thread runs the declined job");
     assert_eq!(run_here(&cluster, &job_of(&cluster, &["EVAL", script, "1", "k"])).as_deref(), Some(":18\r\n"));
 }

@@ -1,8 +1,8 @@
 //! Tests of `math.random` and `math.randomseed`.
 
 use super::eval;
-use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::tests::fixture::Cluster;
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
 use std::collections::BTreeSet;
 
 const DRAW: &str = "return math.random(1000000000)";

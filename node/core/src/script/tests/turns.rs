@@ -1,21 +1,21 @@
 //! Tests of ordering between scripts and flushes, retried fragments, undeclared keys and slot moves.
 
 use super::{begin, eval};
-use crate::clients::listener_kind::ListenerKind;
-use crate::gateway::FanoutOutcome;
+use crate::gateway::ReplyOutcome;
 use crate::gateway::Served;
 use crate::gateway::tests::pinned::pinning;
 use crate::job::Job;
 use crate::node::Node;
 use crate::script::{LuaVm, Outside};
 use crate::session::Step;
-use crate::sub_request::ForwardError;
 use crate::tests::fixture::{self, Cluster, PARTITIONS, held_by, hold, key_of};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::{DataHeader, DataStatus};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Epoch, Slot, slot_in, slot_of};
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::sub_request::ForwardError;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -65,9 +65,9 @@ fn keyless_script_follows_pinned_database() {
     let Step::Forward(function) = step else { panic!("{step:?}") };
     // The database moves to another node after the jobs are created but before they run.
     cluster.publish(&after);
-    for fanout in [script, function] {
+    for pending_reply in [script, function] {
         let mut out = Vec::new();
-        cluster.finish(&cluster.nodes[owner], *fanout, &mut out);
+        cluster.finish(&cluster.nodes[owner], *pending_reply, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), ":1\r\n");
     }
     assert_eq!(cluster.nodes[owner].engine().count(inside), 0, "nothing is written on the old owner");
@@ -106,8 +106,8 @@ fn flush_from_any_source_waits_for_scripts() {
     let (mut one, mut two) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let mut three = cluster.client(0, ListenerKind::Memcached);
     let (_, step, _) = begin(&mut one, &["EVAL", "return redis.call('set', KEYS[1], 'v')", "1", "k"]);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
-    let job = fanout.job().expect("a job").clone();
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+    let job = pending_reply.job().expect("a job").clone();
     node.submit(0, &job, Arc::new(|| {}));
     let mut out = Vec::new();
     let advance = three.session.advance(&node, b"flush_all\r\n", &mut out);
@@ -135,22 +135,22 @@ fn locally_retried_fragment_waits_for_scripts() {
     client.call(&["SET", &here, "v"]);
     cluster.lease();
     let (_, step, _) = begin(&mut client, &["INVALIDATE", "KEY", &here, &there]);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
+    let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
     cluster.publish(&moved(&node.view().metadata, slot_of(there.as_bytes()), 0));
     let mut other = cluster.client(0, ListenerKind::Gateway);
     let (_, step, _) = begin(&mut other, &["EVAL", "return redis.call('set', KEYS[1], 'v')", "1", &there]);
     let Step::Forward(script) = step else { panic!("{step:?}") };
     node.submit(0, script.job().expect("a job"), Arc::new(|| {}));
     let mut out = Vec::new();
-    let again = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut out);
-    let FanoutOutcome::Again(again) = again else { panic!("the fragment ran before the script: {again:?}") };
+    let again = pending_reply.finish(&node, vec![Err(ForwardError::NotOwner)], &mut out);
+    let ReplyOutcome::Again(again) = again else { panic!("the fragment ran before the script: {again:?}") };
     assert!(matches!(&again.sub_requests[..], [waiting] if waiting.to == node.config().id), "{again:?}");
 
     let mut machine = machine(&node);
     while machine.run_next() {}
     let replies = again.sub_requests.iter().map(|_| Err(ForwardError::NotOwner)).collect();
     assert_eq!(node.items(), 1, "the script has set its key");
-    let FanoutOutcome::Again(recording) = again.finish(&node, replies, &mut out) else { panic!("{out:?}") };
+    let ReplyOutcome::Again(recording) = again.finish(&node, replies, &mut out) else { panic!("{out:?}") };
     assert_eq!(node.items(), 0, "the fragment ran after the script");
 
     cluster.finish(&node, recording, &mut out);
@@ -198,13 +198,13 @@ fn slot_move_during_script_retries_or_returns_tryagain() {
         let key = key_of(0, 3, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let (_, step, _) = begin(&mut client, &["EVAL", script, "1", &key]);
-        let Step::Forward(fanout) = step else { panic!("{step:?}") };
-        node.submit(0, fanout.job().expect("a job"), Arc::new(|| {}));
+        let Step::Forward(pending_reply) = step else { panic!("{step:?}") };
+        node.submit(0, pending_reply.job().expect("a job"), Arc::new(|| {}));
         NEXT.set(Some((cluster.nodes.clone(), moved(&fixture::metadata(3), slot_of(key.as_bytes()), 2))));
         let mut machine = LuaVm::new(&node, 0, Outside { pause: |_| (), log: publish_next });
         while machine.run_next() {}
         let mut out = Vec::new();
-        cluster.finish(&node, *fanout, &mut out);
+        cluster.finish(&node, *pending_reply, &mut out);
         assert_eq!(String::from_utf8_lossy(&out), reply);
     }
     assert_eq!(eval(&mut Cluster::new(1).client(0, ListenerKind::Gateway), "return 1", &[]), ":1|");
@@ -217,7 +217,7 @@ fn later_request_does_not_overtake_restarted_script() {
     let other = hold(&node, "other");
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let script = "redis.call('get', ARGV[1]) return redis.call('incr', KEYS[1])";
-    let fanout = client.start(&["EVAL", script, "1", "k", "other"]);
+    let pending_reply = client.start(&["EVAL", script, "1", "k", "other"]);
     let (rest, step, _) = begin(&mut client, &["GET", "k"]);
     assert!(matches!(step, Step::Waiting), "{step:?}");
     let mut machine = machine(&node);
@@ -225,7 +225,7 @@ fn later_request_does_not_overtake_restarted_script() {
     let step = client.session.advance(&node, &rest, &mut Vec::new()).step;
     assert!(matches!(step, Step::Waiting), "the script has released its slot, but has not run: {step:?}");
     drop(other);
-    assert_eq!(client.finish(fanout), ":1|");
+    assert_eq!(client.finish(pending_reply), ":1|");
     assert_eq!(client.send(&rest), b"$1\r\n1\r\n");
 }
 
@@ -235,13 +235,13 @@ fn later_request_does_not_overtake_refused_script() {
     let node = Arc::clone(&cluster.nodes[0]);
     let key = key_of(0, 2, 0);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    let fanout = client.start(&["EVAL", "return redis.call('incr', KEYS[1])", "1", &key]);
+    let pending_reply = client.start(&["EVAL", "return redis.call('incr', KEYS[1])", "1", &key]);
     let (rest, ..) = begin(&mut client, &["GET", &key]);
     cluster.publish(&moved(&fixture::metadata(2), slot_of(key.as_bytes()), 1));
     let mut machine = machine(&node);
     while machine.run_next() {}
     let step = client.session.advance(&node, &rest, &mut Vec::new()).step;
     assert!(matches!(step, Step::Waiting), "{step:?}");
-    assert_eq!(client.finish(fanout), ":1|");
+    assert_eq!(client.finish(pending_reply), ":1|");
     assert_eq!(client.send(&rest), b"$1\r\n1\r\n");
 }

@@ -2,18 +2,18 @@
 //! gives when that feature is disabled.
 
 use super::{RequestOutcome, Session};
-use crate::command;
-use crate::gateway::{self, Fanout};
+use crate::gateway::{self, PendingReply};
 use crate::job::{EncodedRequest, Job};
 use crate::memcached::dump::Dump;
 use crate::memcached::{BAD_EXPIRY, BAD_FORMAT, RELATIVE_SECONDS_MAX, error_line, number_of, stats};
-use crate::monitoring::memcached::MemcachedCounter;
 use crate::node::Node;
-use crate::view::View;
+use dcache_commands as command;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
+use dcache_state::monitoring::memcached::MemcachedCounter;
+use dcache_state::view::View;
 use std::time::Duration;
 
 /// Maximum number of slab classes in memcached. dcache reports a single class, number 1.
@@ -152,16 +152,16 @@ impl Session {
         match gateway::flush(node, view, self.origin(row, view, begun, is_silent), &mut Vec::new()) {
             Err(why @ (WireError::NotServing | WireError::NoLease)) => RequestOutcome::NotServing(why),
             Err(error) => write_line(&error_line(&error)),
-            Ok(fanout) => {
+            Ok(pending_reply) => {
                 node.memcached.count(MemcachedCounter::FlushCommands);
                 node.delayed_flush.cancel();
-                fanout.map_or_else(|| write_line("OK\r\n"), RequestOutcome::Forward)
+                pending_reply.map_or_else(|| write_line("OK\r\n"), RequestOutcome::Forward)
             }
         }
     }
 
     /// Handles `cache_memlimit` as `CONFIG SET maxmemory`, which is committed to the cluster metadata.
-    fn limit_memory(&self, node: &Node, view: &View, mib: u64, begun: Duration, is_silent: bool) -> Fanout {
+    fn limit_memory(&self, node: &Node, view: &View, mib: u64, begun: Duration, is_silent: bool) -> PendingReply {
         let mut bytes = Vec::new();
         encode_request(&["CONFIG", "SET", "maxmemory", &format!("{mib}mb")], &mut bytes);
         let mut parser = Parser::new(Limits::default());
@@ -173,6 +173,6 @@ impl Session {
         let args = parser.args(&bytes);
         let row = command::find(args).expect("CONFIG SET is a command");
         let request = EncodedRequest::new(self.state.context, bytes.clone());
-        Fanout::script(self.origin(row, view, begun, is_silent), Job::of(node, view, request, row, args), true)
+        PendingReply::script(self.origin(row, view, begun, is_silent), Job::of(node, view, request, row, args), true)
     }
 }

@@ -13,12 +13,12 @@
 
 use super::read::{MemcachedRequest, NextInInput};
 use super::{KeyCommand, RequestOutcome, Session};
-use crate::clients::wire_format::{FrameId, HEADER_BYTES, REQUEST_MAGIC, Status};
 use crate::memcached::binary::{NO_SASL_LOGIN, Operation, split_at_byte};
 use crate::memcached::{FROM_BINARY, KEY_BYTES_MAX, TOO_LARGE, VALUE_BYTES_MAX, VERSION};
-use crate::monitoring::memcached::MemcachedCounter;
 use crate::node::Node;
-use crate::view::View;
+use dcache_state::clients::wire_format::{FrameId, HEADER_BYTES, REQUEST_MAGIC, Status};
+use dcache_state::monitoring::memcached::MemcachedCounter;
+use dcache_state::view::View;
 use std::time::Duration;
 
 /// Maximum length of a SASL message, and of any value that is buffered before login, in bytes.

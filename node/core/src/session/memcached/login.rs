@@ -8,19 +8,19 @@
 
 use super::read::MemcachedRequest;
 use super::{RequestOutcome, Session};
-use crate::access::acl_log::DenialContext;
-use crate::access::permissions::Scope;
-use crate::access::{AccessChecks, denied_text};
-use crate::command::Command;
-use crate::gateway::Fanout;
+use crate::gateway::PendingReply;
 use crate::memcached::binary::split_at_byte;
 use crate::memcached::row_of;
-use crate::monitoring::memcached::MemcachedCounter;
 use crate::node::Node;
 use crate::transaction::with_request;
-use crate::view::View;
+use dcache_commands::Command;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::value::encode_request;
+use dcache_state::access::acl_log::DenialContext;
+use dcache_state::access::permissions::Scope;
+use dcache_state::access::{AccessChecks, denied_text};
+use dcache_state::monitoring::memcached::MemcachedCounter;
+use dcache_state::view::View;
 use std::time::Duration;
 
 const NO_LOGIN: &str = "CLIENT_ERROR unauthenticated: log in with a set command whose value is the user name, a space and the \
@@ -75,7 +75,7 @@ impl Session {
             return RequestOutcome::Done;
         };
         let origin = self.origin(row_of(b"get", std::iter::empty()), view, begun, false);
-        RequestOutcome::Forward(Fanout::late(origin, reply.as_bytes().to_vec().into(), delay.duration))
+        RequestOutcome::Forward(PendingReply::late(origin, reply.as_bytes().to_vec().into(), delay.duration))
     }
 
     fn log_in_by_set(&mut self, node: &Node, view: &View, value: &[u8]) -> &'static str {

@@ -1,11 +1,11 @@
 //! Reports memcached requests in traces, the slow log and the error table, as the equivalent Redis commands.
 
 use super::Session;
-use crate::command::find;
-use crate::monitoring::stages::Stages;
 use crate::node::Node;
+use dcache_commands::find;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value::encode_request;
+use dcache_state::monitoring::stages::Stages;
 
 /// A request that completed on this node.
 pub(super) struct CompletedRequest<'r> {

@@ -1,13 +1,13 @@
 //! Tests of replies that wait for replicas. If a write is never confirmed, an error must replace exactly its reply.
 
-use crate::clients::listener_kind::ListenerKind;
-use crate::gateway::FanoutOutcome;
+use crate::gateway::ReplyOutcome;
 use crate::node::Node;
-use crate::replication::commit_wait::HeldReplies;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, id, key_of, pass};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::namespace::{Consistency, NamespaceSpec};
+use dcache_replication::commit_wait::HeldReplies;
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ fn unconfirmed(node: &Arc<Node>, lines: &[&str]) -> String {
     let (input, mut out) = (lines.join("\r\n") + "\r\n", Vec::new());
     let advance = session.advance(node, input.as_bytes(), &mut out);
     assert!(matches!(advance.step, Step::NeedInput { .. }), "{:?}", advance.step);
-    let wake: crate::clients::Wake = Arc::new(|| {});
+    let wake: dcache_state::clients::Wake = Arc::new(|| {});
     let mut held = HeldReplies::new(out, advance.commit_waits, node.replication(), &wake);
     assert!(!held.settle(node.replication()), "no replica has confirmed the write");
     held.give_up();
@@ -99,11 +99,11 @@ fn cross_node_reply_waits_only_for_own_commits() {
         );
         let (input, mut out) = (requests.join("\r\n") + "\r\n", Vec::new());
         let advance = session.advance(&node, input.as_bytes(), &mut out);
-        let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
+        let Step::Forward(pending_reply) = advance.step else { panic!("{:?}", advance.step) };
         let held: Vec<_> = advance.commit_waits.iter().map(|wait| (wait.start, wait.end)).collect();
         assert_eq!(held, [(0, out.len())], "{requests:?}: only the write is held so far");
         let replies = replies.iter().map(|reply| Ok(reply.replace('|', "\r\n").into_bytes())).collect();
-        let FanoutOutcome::Done(commit_waits, _) = fanout.finish(&node, replies, &mut Vec::new()) else {
+        let ReplyOutcome::Done(commit_waits, _) = pending_reply.finish(&node, replies, &mut Vec::new()) else {
             panic!("{requests:?}")
         };
         assert!(
@@ -125,14 +125,14 @@ fn transaction_waits_for_commits_of_all_commands() {
         Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (format!("SET {key} v|MULTI|FLUSHALL|EXEC|").replace('|', "\r\n"), Vec::new());
     let advance = session.advance(&node, input.as_bytes(), &mut out);
-    let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
+    let Step::Forward(pending_reply) = advance.step else { panic!("{:?}", advance.step) };
     let cluster = fixture::Cluster::of(vec![Arc::clone(&node), fixture::node(1, &metadata)]);
     fixture::lease(&cluster.nodes[1]);
-    fanout.job().into_iter().for_each(|job| cluster.run_job(&node, job));
-    let replies = fanout.sub_requests.iter().map(|_| Ok(b"+OK\r\n".to_vec())).collect();
-    let done = fanout.finish(&node, replies, &mut Vec::new());
+    pending_reply.job().into_iter().for_each(|job| cluster.run_job(&node, job));
+    let replies = pending_reply.sub_requests.iter().map(|_| Ok(b"+OK\r\n".to_vec())).collect();
+    let done = pending_reply.finish(&node, replies, &mut Vec::new());
     assert!(
-        matches!(&done, FanoutOutcome::Done(commit_waits, _) if !commit_waits.is_empty()),
+        matches!(&done, ReplyOutcome::Done(commit_waits, _) if !commit_waits.is_empty()),
         "the local flush has not been replicated yet: {done:?}"
     );
 }
@@ -145,13 +145,13 @@ fn wait_covers_writes_in_transactions() {
         Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (format!("MULTI|SET {key} v|EXEC|WAIT 1 1|").replace('|', "\r\n"), Vec::new());
     let advance = session.advance(&node, input.as_bytes(), &mut out);
-    let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
+    let Step::Forward(pending_reply) = advance.step else { panic!("{:?}", advance.step) };
     let mut out = Vec::new();
-    let FanoutOutcome::Again(again) = fanout.finish(&node, Vec::new(), &mut out) else {
+    let ReplyOutcome::Again(again) = pending_reply.finish(&node, Vec::new(), &mut out) else {
         panic!("expected another poll, because no replica has acknowledged the write")
     };
     pass(Duration::from_millis(2));
-    assert!(matches!(again.finish(&node, Vec::new(), &mut out), FanoutOutcome::Done(..)));
+    assert!(matches!(again.finish(&node, Vec::new(), &mut out), ReplyOutcome::Done(..)));
     assert_eq!(out, b":0\r\n");
 }
 
@@ -162,8 +162,10 @@ fn unconfirmed_memcached_replies_fail_in_their_own_protocol() {
     let cluster = fixture::Cluster::of(vec![node.clone()]);
     let unconfirmed = |input: &[u8]| {
         let (mut client, mut out) = (cluster.client(0, ListenerKind::Memcached), Vec::new());
-        let Step::Forward(fanout) = client.session.advance(&node, input, &mut out).step else { panic!("not held") };
-        let FanoutOutcome::Done(waits, requests) = fanout.finish(&node, Vec::new(), &mut out) else {
+        let Step::Forward(pending_reply) = client.session.advance(&node, input, &mut out).step else {
+            panic!("not held")
+        };
+        let ReplyOutcome::Done(waits, requests) = pending_reply.finish(&node, Vec::new(), &mut out) else {
             panic!("retried")
         };
         let mut held = HeldReplies::new(out, waits, node.replication(), &(Arc::new(|| {}) as _)).of(requests);

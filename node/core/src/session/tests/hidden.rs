@@ -3,14 +3,14 @@
 //! A hidden key is never treated as absent: a request sees it, or is refused.
 
 use super::held::primary;
-use crate::clients::listener_kind::ListenerKind;
-use crate::command;
 use crate::node::Node;
-use crate::replication::guard::StrongKeys;
 use crate::tests::fixture::{self, Cluster, key_of, pass};
+use dcache_commands as command;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{Consistency, NamespaceSpec};
 use dcache_protocol::resp::parse::{Limits, Parser};
+use dcache_replication::guard::StrongKeys;
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::time::Duration;
 
 /// Runs the checks around a `GET`.

@@ -1,12 +1,12 @@
 //! Tests of the order in which one client's requests take effect across nodes, whether they arrive one at a time or as
 //! a pipeline. `round/tests.rs` covers the rounds that run pipelines.
 
-use crate::clients::listener_kind::ListenerKind;
-use crate::gateway::{Fanout, FanoutOutcome, RefusedChannels, request_id};
+use crate::gateway::{PendingReply, RefusedChannels, ReplyOutcome, request_id};
 use crate::session::Step;
-use crate::sub_request::ForwardError;
 use crate::tests::fixture::{Caller, Cluster, id, key_of};
 use dcache_protocol::peer::DataStatus;
+use dcache_state::clients::listener_kind::ListenerKind;
+use dcache_state::sub_request::ForwardError;
 
 /// The way in which requests arrive. In neither case does the client wait for replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,26 +49,26 @@ fn with_keys(request: &str) -> String {
 }
 
 /// Feeds `lines` to the session until it stops. Returns the fan-outs in progress and the unconsumed input.
-fn in_progress(client: &mut Caller<'_>, feed: Feed, lines: &[String]) -> (Vec<Fanout>, String) {
+fn in_progress(client: &mut Caller<'_>, feed: Feed, lines: &[String]) -> (Vec<PendingReply>, String) {
     let mut unsent = lines.iter().map(|line| format!("{line}\r\n"));
     let mut input = String::new();
     if feed == Feed::Pipeline {
         input.extend(unsent.by_ref());
     }
 
-    let mut fanouts = Vec::new();
+    let mut pending_replies = Vec::new();
     loop {
         let advance = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new());
         input.drain(..advance.consumed);
         match advance.step {
-            Step::Forward(fanout) => fanouts.push(*fanout),
+            Step::Forward(pending_reply) => pending_replies.push(*pending_reply),
             Step::NeedInput { .. } => match unsent.next() {
                 Some(line) => input.push_str(&line),
-                None => return (fanouts, input),
+                None => return (pending_replies, input),
             },
             Step::Waiting => {
                 input.extend(unsent);
-                return (fanouts, input);
+                return (pending_replies, input);
             }
             other => panic!("{other:?}"),
         }
@@ -83,14 +83,14 @@ fn requests_overlap_only_if_reordering_is_unobservable() {
 
         for (feed, consumed) in [(Feed::OneByOne, one_by_one), (Feed::Pipeline, pipelined)] {
             let mut client = cluster.client(0, ListenerKind::Gateway);
-            let (fanouts, left) = in_progress(&mut client, feed, &lines);
+            let (pending_replies, left) = in_progress(&mut client, feed, &lines);
             assert_eq!(requests.len() - left.lines().count(), consumed, "{feed:?} {requests:?}");
             if consumed == 0 {
-                assert_eq!(fanouts.len(), 1, "{requests:?}: later requests wait for those forwarded together");
+                assert_eq!(pending_replies.len(), 1, "{requests:?}: later requests wait for those forwarded together");
             }
 
-            for fanout in fanouts {
-                cluster.finish(&client.node, fanout, &mut Vec::new());
+            for pending_reply in pending_replies {
+                cluster.finish(&client.node, pending_reply, &mut Vec::new());
             }
             let replies = String::from_utf8(client.send(left.as_bytes())).expect("text");
             assert!(!replies.contains("-ERR"), "{feed:?} {requests:?}: {replies}");
@@ -123,7 +123,7 @@ fn pipelined_write_does_not_overtake_a_stalled_one() {
             let lines = owners.map(|owner| format!("INCR {}", key_of(owner, 3, 0)));
             cluster.set_stopped(stalled, true);
 
-            let (fanouts, left) = in_progress(&mut client, Feed::Pipeline, &lines);
+            let (pending_replies, left) = in_progress(&mut client, Feed::Pipeline, &lines);
             while cluster.hop() {}
 
             let applied = owners.map(|owner| cluster.nodes[owner].items());
@@ -132,8 +132,8 @@ fn pipelined_write_does_not_overtake_a_stalled_one() {
 
             cluster.set_stopped(stalled, false);
             let mut replies = Vec::new();
-            for fanout in fanouts {
-                cluster.finish(&client.node, fanout, &mut replies);
+            for pending_reply in pending_replies {
+                cluster.finish(&client.node, pending_reply, &mut replies);
             }
             replies.extend(client.send(left.as_bytes()));
             assert_eq!(replies, b":1\r\n:1\r\n:1\r\n", "{owners:?}, {stalled}");
@@ -147,14 +147,16 @@ fn retried_request_is_not_overtaken() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let key = key_of(1, 2, 0);
-        let (mut fanouts, _) = in_progress(&mut client, feed, &[format!("SET {key} 1")]);
+        let (mut pending_replies, _) = in_progress(&mut client, feed, &[format!("SET {key} 1")]);
 
         // Simulate a slot that is briefly unavailable during a move.
-        let outcome = fanouts.remove(0).finish(&client.node, vec![Err(ForwardError::NotOwner)], &mut Vec::new());
-        let FanoutOutcome::Again(again) = outcome else { panic!("expected a retry") };
+        let outcome =
+            pending_replies.remove(0).finish(&client.node, vec![Err(ForwardError::NotOwner)], &mut Vec::new());
+        let ReplyOutcome::Again(again) = outcome else { panic!("expected a retry") };
 
-        let (fanouts, left) = in_progress(&mut client, feed, &[format!("APPEND {key} 2"), format!("APPEND {key} 3")]);
-        assert!(fanouts.is_empty(), "{feed:?}: {fanouts:?}");
+        let (pending_replies, left) =
+            in_progress(&mut client, feed, &[format!("APPEND {key} 2"), format!("APPEND {key} 3")]);
+        assert!(pending_replies.is_empty(), "{feed:?}: {pending_replies:?}");
 
         cluster.finish(&client.node, again, &mut Vec::new());
         client.send(left.as_bytes());
@@ -176,17 +178,24 @@ fn requests_behind_a_refused_one_run_after_it() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, listener_kind);
         let requests = requests.map(|request| request.replace('K', &key_of(1, 2, 0)));
-        let (fanouts, _) = in_progress(&mut client, feed, &requests);
+        let (pending_replies, _) = in_progress(&mut client, feed, &requests);
         // The owner refuses only the first request, as if its lease were renewed right after that.
         let mut channels = RefusedChannels::default();
-        let id = |fanout: &Fanout| request_id(fanout.client(), fanout.follows(0), 7);
-        assert!(channels.admits(id(&fanouts[0])));
-        channels.note_outcome(&cluster.nodes[1], id(&fanouts[0]), DataStatus::NotOwner, b"");
-        assert!(fanouts[1..].iter().all(|fanout| !channels.admits(id(fanout))), "{listener_kind:?}");
-        assert!(channels.admits(request_id(fanouts[0].client() + 1, true, 7)), "other clients are not affected");
+        let id = |pending_reply: &PendingReply| request_id(pending_reply.client(), pending_reply.follows(0), 7);
+        assert!(channels.admits(id(&pending_replies[0])));
+        channels.note_outcome(&cluster.nodes[1], id(&pending_replies[0]), DataStatus::NotOwner, b"");
+        assert!(
+            pending_replies[1..].iter().all(|pending_reply| !channels.admits(id(pending_reply))),
+            "{listener_kind:?}"
+        );
+        assert!(
+            channels.admits(request_id(pending_replies[0].client() + 1, true, 7)),
+            "other clients are not affected"
+        );
         let mut out = Vec::new();
-        for (index, fanout) in fanouts.into_iter().enumerate() {
-            let FanoutOutcome::Again(again) = fanout.finish(&client.node, vec![Err(ForwardError::NotOwner)], &mut out)
+        for (index, pending_reply) in pending_replies.into_iter().enumerate() {
+            let ReplyOutcome::Again(again) =
+                pending_reply.finish(&client.node, vec![Err(ForwardError::NotOwner)], &mut out)
             else {
                 panic!("expected a retry")
             };
@@ -206,14 +215,14 @@ fn refused_pipeline_is_retried_in_order() {
     let lines = ["SET ONE 1", "GET ONE", "SET ONE 2", "GET ONE"].map(with_keys);
 
     cluster.broken.borrow_mut().insert(id(1), ForwardError::NotOwner);
-    let (mut fanouts, left) = in_progress(&mut client, Feed::Pipeline, &lines);
-    assert_eq!((fanouts.len(), left.lines().count()), (1, 4), "the requests are forwarded together");
-    assert_eq!(client.finish(fanouts.remove(0)), "");
+    let (mut pending_replies, left) = in_progress(&mut client, Feed::Pipeline, &lines);
+    assert_eq!((pending_replies.len(), left.lines().count()), (1, 4), "the requests are forwarded together");
+    assert_eq!(client.finish(pending_replies.remove(0)), "");
     cluster.broken.borrow_mut().clear();
 
     // Nothing was consumed, so the session sees the same input again.
-    let (mut fanouts, left) = in_progress(&mut client, Feed::Pipeline, &lines);
-    assert_eq!((fanouts.len(), left.lines().count()), (1, 3), "the others wait for the first request");
-    assert_eq!(client.finish(fanouts.remove(0)), "+OK|");
+    let (mut pending_replies, left) = in_progress(&mut client, Feed::Pipeline, &lines);
+    assert_eq!((pending_replies.len(), left.lines().count()), (1, 3), "the others wait for the first request");
+    assert_eq!(client.finish(pending_replies.remove(0)), "+OK|");
     assert_eq!(client.send(left.as_bytes()), b"$1\r\n1\r\n+OK\r\n$1\r\n2\r\n");
 }

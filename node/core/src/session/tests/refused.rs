@@ -1,10 +1,10 @@
 //! Tests that a rejected request leaves no state behind.
 
 use super::held::primary;
-use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
 use crate::session::{PAUSE, Session, Step};
 use crate::tests::fixture::{self, Cluster, key_of, pass};
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
 //! `CLIENT CACHING` covers the whole of the next request, wherever and whenever it runs.
 
-use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use dcache_protocol::Consistency;
 use dcache_protocol::namespace::DEFAULT;
+use dcache_state::clients::listener_kind::ListenerKind::Gateway;
 
 fn tracking_client<'a>(cluster: &'a Cluster, mode: &str) -> Caller<'a> {
     let mut reader = cluster.client(0, Gateway);

@@ -2,13 +2,13 @@
 
 use super::fixture::{Cluster, key_of, pass};
 use super::held::primary;
-use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
-use crate::replication::commit_wait::HeldReplies;
 use crate::session::{Session, Step};
 use dcache_protocol::client_errors::ErrorRow;
 use dcache_protocol::peer::ServedTimes;
 use dcache_protocol::usage::{SlowLogReason, SlowRequest, StageTimes};
+use dcache_replication::commit_wait::HeldReplies;
+use dcache_state::clients::listener_kind::ListenerKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,10 +81,10 @@ fn slow_log_separates_remote_execution_from_waiting() {
     let mut request = |times: Option<ServedTimes>| {
         let mut out = Vec::new();
         let advance = client.session.advance(node, format!("GET {key}\r\n").as_bytes(), &mut out);
-        let Step::Forward(mut fanout) = advance.step else { panic!("{:?}", advance.step) };
+        let Step::Forward(mut pending_reply) = advance.step else { panic!("{:?}", advance.step) };
         pass(ms(30));
-        times.into_iter().for_each(|times| fanout.served_in(times));
-        fanout.finish(node, vec![Ok(b"$-1\r\n".to_vec())], &mut out);
+        times.into_iter().for_each(|times| pending_reply.served_in(times));
+        pending_reply.finish(node, vec![Ok(b"$-1\r\n".to_vec())], &mut out);
     };
     request(None);
     request(Some(ServedTimes { run_us: 20_000, ..ServedTimes::default() }));

@@ -1,9 +1,9 @@
 //! Tests that a transaction replies like a single server, wherever its keys are and whichever of its requests run
 //! outside the atomic part.
 
-use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use dcache_protocol::NodeState;
+use dcache_state::clients::listener_kind::ListenerKind;
 
 fn exec(client: &mut Caller<'_>, requests: &[&str]) -> String {
     assert_eq!(client.request("MULTI"), "+OK|");

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::persist::last::LastPartition;
-use dcache_core::replication::effect::{Effect, decode_with_undo, push_to_chunk};
 use dcache_protocol::{Incarnation, NodeId};
+use dcache_replication::effect::{Effect, decode_with_undo, push_to_chunk};
 use std::fs;
 
 #[test]

@@ -14,7 +14,7 @@ use crate::persist::disk::{Disk, FileWriter, ReadableFile};
 use crate::persist::file::{HEAD_BYTES_MAX, read_framed, unless_corrupt, write_framed};
 use crate::persist::seal::{SealedFrames, SecretKey};
 use bytes::{Buf, BufMut};
-use dcache_core::replication::write_log::Batch;
+use dcache_replication::write_log::Batch;
 use serde::{Deserialize, Serialize};
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::Path;

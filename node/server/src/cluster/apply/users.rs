@@ -2,10 +2,10 @@
 
 use dcache_cluster::metadata::users::{all, find};
 use dcache_cluster::metadata::{ChangeSet, Metadata};
-use dcache_core::access::permissions::check_command;
 use dcache_protocol::Role;
 use dcache_protocol::apply::DeclaredUser;
 use dcache_protocol::user::{DEFAULT_USER, RULES_BYTES_MAX, User, joined_rules};
+use dcache_state::access::permissions::check_command;
 
 /// Rules that remove all permissions. Unlike `reset`, they keep the user's passwords and tokens.
 const CLEAR: [&str; 6] = ["resetkeys", "resetchannels", "allnamespaces", "-@all", "clearselectors", "sanitize-payload"];

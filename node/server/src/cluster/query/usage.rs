@@ -1,11 +1,9 @@
 //! Cluster-wide usage queries: hot keys, large keys, misses, errors and slow requests.
 //!
-//! Like `status.rs`, this module queries all nodes concurrently. `dcache_core::monitoring::usage` merges the responses.
+//! Like `status.rs`, this module queries all nodes concurrently. `dcache_state::monitoring::usage` merges the responses.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
-use dcache_core::monitoring::usage::advice::{self, ClusterSetup};
-use dcache_core::monitoring::usage::{self, Question, errors, groups, keys, misses};
 use dcache_node_io::sys::tasks::join_all;
 use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
@@ -19,6 +17,8 @@ use dcache_protocol::usage::{
     KeySample, LIMIT_MAX, LargestKeys, ROWS_MAX, SampledKeys, SlowLogReason, SlowRequest, SlowRequests, Usage, UsageBy,
 };
 use dcache_protocol::{NodeRecord, NodeState, PartitionId};
+use dcache_state::monitoring::usage::advice::{self, ClusterSetup};
+use dcache_state::monitoring::usage::{self, Question, errors, groups, keys, misses};
 use futures_util::future::join;
 use std::sync::Arc;
 use std::time::Duration;

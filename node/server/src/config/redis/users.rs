@@ -4,9 +4,9 @@ use super::RedisConfig;
 use super::syntax::{Directive, lines_of};
 use crate::config::acl_file::{AclFile, Reader};
 use dcache_cluster::metadata::users::{UserRules, Users, all};
-use dcache_core::access::permissions::check_command;
 use dcache_node_io::error::ConfigError;
 use dcache_protocol::user::User;
+use dcache_state::access::permissions::check_command;
 use std::path::PathBuf;
 
 /// The directives that define users. They are kept so that `ACL LOAD` reads the file exactly as a start does.

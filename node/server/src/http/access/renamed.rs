@@ -1,7 +1,7 @@
 //! Extends `rename-command` to the control API: a route is refused if the Redis command that does the same is renamed.
 
 use crate::http::routes::HttpRoute;
-use dcache_core::command::Renames;
+use dcache_commands::Renames;
 
 /// The method, the start of the path, and the equivalent command of each route that has one. `*` is any method.
 const EQUIVALENTS: [(&str, &str, &str); 15] = [

@@ -153,7 +153,7 @@ impl Driver {
         Ok(())
     }
 
-    /// Checks that the replicas hold what their primaries do, by promoting them, and that no intent is left.
+    /// Checks that the replicas hold what their primaries do, by promoting them, and that no lock is left.
     pub async fn check_at_rest(&mut self) -> Checked {
         if self.world.metadata().replica_count() > 0 {
             let switchover = Incident::Switchover(self.world.random(0..self.world.layout.founders as u64) as usize);
@@ -165,9 +165,9 @@ impl Driver {
 
         let deadline = now() + Duration::from_secs(5);
         for process in self.world.nodes().filter_map(|node| self.world.process(node)) {
-            while process.core.has_intents() {
+            while process.core.has_locks() {
                 if now() > deadline {
-                    return Err(format!("at rest, node {} has intents", process.index));
+                    return Err(format!("at rest, node {} has locks", process.index));
                 }
                 sleep(MS * 50).await;
             }

@@ -11,7 +11,7 @@
 //! | `$b` | the timeout of a blocking command, in seconds. `$B` is the same in milliseconds |
 //! | `A\|B,C\|` | either `A`, or `B C`, or nothing |
 
-use dcache_core::command::{COMMANDS, lookup};
+use dcache_commands::{COMMANDS, lookup};
 use std::collections::BTreeSet;
 
 /// A group of commands that work on one type of value.

@@ -161,12 +161,12 @@ impl Incident {
     }
 }
 
-/// Waits for up to 100 ms until a node holds intents, and then for a random part of that request.
+/// Waits for up to 100 ms until a node holds locks, and then for a random part of that request.
 pub async fn until_mid_request(world: Rc<World>) {
     let deadline = now() + MS * 100;
-    let has_intents = || world.nodes().filter_map(|node| world.process(node)).any(|process| process.core.has_intents());
+    let has_locks = || world.nodes().filter_map(|node| world.process(node)).any(|process| process.core.has_locks());
 
-    while !has_intents() && now() < deadline {
+    while !has_locks() && now() < deadline {
         sleep(MS).await;
     }
     sleep(MS * world.random(0..8) as u32).await;

@@ -8,8 +8,8 @@ use super::unit::{Outcome, Unit};
 use crate::process::Process;
 use crate::world::World;
 use dcache_cluster::metadata::Metadata;
+use dcache_commands::lookup;
 use dcache_core::Node;
-use dcache_core::command::lookup;
 use dcache_protocol::NodeState;
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, parse_value};
@@ -33,7 +33,7 @@ rare_events! {
     AbortAfterTentativeWrite: Scripts ScriptTimeLimit,
     /// A primary evicted a key while it was building a replica on a node that is up.
     EvictionDuringFullSync: Replicas Eviction Moves Joins ReplicaChanges,
-    /// A partition failed over from a process that held intents.
+    /// A partition failed over from a process that held locks.
     PromotionWithOpenRound: Replicas Scripts Crashes Isolation,
     ScriptRestart: Scripts Flushes,
     /// A round restarted while several clients contended for its keys.
@@ -75,7 +75,7 @@ rare_events! {
     RestartedRound: SharedRounds Transactions,
 }
 
-/// Values in the messages of rounds. `node/core/src/commit/message.rs` has the encoding.
+/// Values in the messages of rounds. `node/replication/src/commit/message.rs` has the encoding.
 const STEP: u8 = 1;
 const FINISH: u8 = 3;
 const TENTATIVE: u8 = 1;
@@ -100,7 +100,7 @@ pub struct Probes {
     runs: BTreeMap<usize, [u64; 7]>,
 }
 
-/// The latest primary of a partition. Its intents remain readable after it has crashed.
+/// The latest primary of a partition. Its locks remain readable after it has crashed.
 struct Primary {
     core: Arc<Node>,
     term: u64,
@@ -227,7 +227,7 @@ impl Probes {
             if let Some(former) = self.primaries.insert(number, primary)
                 && former.switchovers == partition.switchovers
                 && former.core.config().id != process.record.id
-                && former.core.has_intents()
+                && former.core.has_locks()
             {
                 Rare::PromotionWithOpenRound.count(world);
             }

@@ -9,7 +9,7 @@ use super::users;
 use crate::script_threads::OUTSIDE;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::script::LuaVm;
-use dcache_core::{Clock, Config, Fanout, FanoutOutcome, ListenerKind, Node, Session, Step};
+use dcache_core::{Clock, Config, ListenerKind, Node, PendingReply, ReplyOutcome, Session, Step};
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::reply::Version;
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
@@ -276,14 +276,14 @@ impl Reference {
             match advance.step {
                 Step::NeedInput { .. } => return [written, out].concat(),
                 Step::OutputFull => written.append(&mut out),
-                Step::Forward(fanout) => self.finish(*fanout, &mut out),
+                Step::Forward(pending_reply) => self.finish(*pending_reply, &mut out),
                 step => panic!("a single server with one client does not stop with {step:?}"),
             }
         }
     }
 
-    fn finish(&mut self, fanout: Fanout, out: &mut Vec<u8>) {
-        if let Some(job) = fanout.job() {
+    fn finish(&mut self, pending_reply: PendingReply, out: &mut Vec<u8>) {
+        if let Some(job) = pending_reply.job() {
             self.core.submit(0, job, Arc::new(|| {}));
             // A script that flushes restarts once.
             for _ in 0..3 {
@@ -293,7 +293,7 @@ impl Reference {
             assert!(job.reply.is_settled(), "nothing delays a job on a single server");
         }
 
-        if let FanoutOutcome::Again(again) = fanout.finish(&self.core, Vec::new(), out) {
+        if let ReplyOutcome::Again(again) = pending_reply.finish(&self.core, Vec::new(), out) {
             self.finish(again, out);
         }
     }

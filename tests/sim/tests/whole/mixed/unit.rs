@@ -1,7 +1,7 @@
 //! Units: the requests that a single server runs atomically, and the comparison of their replies.
 
 use super::memcached;
-use dcache_core::command::{lookup, lookup_subcommand};
+use dcache_commands::{lookup, lookup_subcommand};
 use dcache_protocol::resp::value::Value;
 use std::collections::BTreeSet;
 

@@ -4,7 +4,7 @@ use super::commands::{self, FAMILIES, Family};
 use super::features::{Feature, Features};
 use super::layout::PREFIXES;
 use super::unit::{Args, Form, KeyId, Unit, args, is_read};
-use dcache_core::command::{Gateway, lookup};
+use dcache_commands::{Routing, lookup};
 use dcache_sim::random::Random;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -101,10 +101,10 @@ impl Workload {
         while commands.len() < count as usize {
             let command = self.command();
             let used = std::mem::take(&mut self.used);
-            let gateway = lookup(command[0].as_bytes()).map(|row| row.gateway);
+            let gateway = lookup(command[0].as_bytes()).map(|row| row.routing);
             let adds_keys = !commands.is_empty() && !used.is_subset(&keys);
 
-            if matches!(gateway, Some(Gateway::Single | Gateway::Split(_))) && !(keeps_keys && adds_keys) {
+            if matches!(gateway, Some(Routing::Single | Routing::Split(_))) && !(keeps_keys && adds_keys) {
                 commands.push(command);
                 keys.extend(used);
             }

@@ -6,14 +6,14 @@ use super::{Mode, NOW, Run};
 use crate::script_threads::OUTSIDE;
 use crate::volume::{DATA_DIR, Mount};
 use dcache_cluster::metadata::Metadata;
-use dcache_core::clients::Wake;
-use dcache_core::replication::commit_wait::HeldReplies;
-use dcache_core::saves::SaveSettings;
 use dcache_core::script::LuaVm;
-use dcache_core::{Clock, Config, FanoutOutcome, ListenerKind, Node, Session, Step};
+use dcache_core::{Clock, Config, ListenerKind, Node, ReplyOutcome, Session, Step};
 use dcache_node_io::persist::{Store, recover_standalone};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Consistency, Incarnation, NodeId, NodeRecord, Persist};
+use dcache_replication::commit_wait::HeldReplies;
+use dcache_state::clients::Wake;
+use dcache_state::saves::SaveSettings;
 use std::cell::{Cell, RefCell};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::{Rc, Weak};
@@ -228,11 +228,11 @@ impl Process {
         assert_eq!(advance.consumed, input.len());
 
         let mut waits = advance.commit_waits;
-        if let Step::Forward(fanout) = advance.step {
-            core.submit(0, fanout.job().expect("only scripts are deferred"), no_wake());
+        if let Step::Forward(pending_reply) = advance.step {
+            core.submit(0, pending_reply.job().expect("only scripts are deferred"), no_wake());
             while self.machine.borrow_mut().run_next() {}
 
-            let FanoutOutcome::Done(of_script, _) = fanout.finish(core, Vec::new(), &mut out) else {
+            let ReplyOutcome::Done(of_script, _) = pending_reply.finish(core, Vec::new(), &mut out) else {
                 panic!("a script has no reason to wait");
             };
             waits.extend(of_script);

@@ -11,7 +11,7 @@ use std::sync::Arc;
 fn delay_ms(cluster: &Cluster, host: &str, listener_kind: ListenerKind, input: &str) -> u128 {
     let mut client = cluster.client_of_host(host, 0, listener_kind);
     match client.session.advance(&client.node, input.replace('|', "\r\n").as_bytes(), &mut Vec::new()).step {
-        Step::Forward(fanout) => fanout.delay.as_millis(),
+        Step::Forward(pending_reply) => pending_reply.delay.as_millis(),
         _ => 0,
     }
 }

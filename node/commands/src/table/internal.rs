@@ -1,0 +1,27 @@
+//! Rows for the internal commands that nodes send each other.
+//!
+//! They are not in [`super::COMMANDS`], so clients can neither call nor list them, and they have no stats.
+
+use super::row::{docs, keys, row};
+use super::streams::STREAMS;
+use crate::{Categories, Command, Docs, Flags, KeySpec, Routing, Run};
+use dcache_keyspace::internal::{self, MISS, PEEK, PUT, REMOVE, XPROBE};
+use dcache_keyspace::stream::read;
+
+/// The group makes [`Command::reports_own_changes`] true.
+const DOCS: Docs = docs("generic", "", "", "", &[]);
+
+const READ: &[KeySpec] = &[keys(1, 0, 1, &["RO"])];
+const WRAPPED_READ: &[KeySpec] = &[keys(3, 0, 1, &["RO", "access"])];
+const WRAPPED_WRITE: &[KeySpec] = &[keys(3, 0, 1, &["OW", "update"])];
+
+pub(super) const ROWS: &[Command] = &[
+    row(PEEK, -4, Flags::READONLY, Categories::NONE, WRAPPED_READ, DOCS, Run::Keys(internal::peek)),
+    row(MISS, 3, Flags::READONLY, Categories::NONE, READ, DOCS, Run::Keys(internal::miss)),
+    row(PUT, -4, Flags::WRITE.or(Flags::DENYOOM), Categories::NONE, WRAPPED_WRITE, DOCS, Run::Keys(internal::write)),
+    row(REMOVE, 4, Flags::WRITE, Categories::NONE, WRAPPED_WRITE, DOCS, Run::Keys(internal::write)),
+    Command {
+        routing: Routing::Sequential,
+        ..row(XPROBE, -4, Flags::READONLY.or(Flags::BLOCKING), Categories::NONE, STREAMS, DOCS, Run::Keys(read::probe))
+    },
+];

@@ -1,0 +1,257 @@
+//! The encoding of the write log's records.
+//!
+//! ```text
+//!  effect       0 │ length u32 │ effect
+//!  unit effect  1 │ unit u64 │ length u32 │ effect       counts only if the log has the unit's end
+//!  end          2 │ unit u64
+//!  clock        3 │ invalidation time u64                applies to the later effects of the batch; initially 0
+//! ```
+//!
+//! A cluster member logs the following instead of effects (`member.rs`). `slots` are a partition's first and last, each a
+//! u16, and a `position` is a term and a sequence number, each a u64.
+//!
+//! ```text
+//!  entry  4 │ slots │ unit u64, or all ones │ position │ length u32 │ an effect, or a record of a round
+//!  cut    5 │ slots │ position                           the earlier entries beyond this position are void
+//!  start  6 │ slots │ save u64 │ flags u8 │ generation u64 │ position │ invalidation time u64
+//!  empty  7 │ slots │ save u64                           that save has no keys, and no file
+//!  stop   8 │ slots                                      later entries do not continue the earlier ones
+//! ```
+//!
+//! Integers are little-endian, and effects are encoded as in `effect.rs`. A unit is identified by the offset of its
+//! first record, so no later process can end it.
+
+use crate::commit::message::{put_bytes, take_bytes};
+use crate::effect::{self, Effect};
+use bytes::{Buf, BufMut};
+use dcache_cluster::replication::Position;
+use dcache_engine::Tags;
+use dcache_protocol::{Slot, SlotRange};
+
+const EFFECT: u8 = 0;
+const UNIT_EFFECT: u8 = 1;
+const END: u8 = 2;
+const CLOCK: u8 = 3;
+const ENTRY: u8 = 4;
+const CUT: u8 = 5;
+const START: u8 = 6;
+const EMPTY: u8 = 7;
+const STOP: u8 = 8;
+
+const NO_UNIT: u64 = u64::MAX;
+
+/// The flags of a start record.
+const ADOPTED: u8 = 1;
+const LOSSY: u8 = 2;
+
+/// A decoded record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Record<'a> {
+    Effect { unit: Option<u64>, effect: (Tags<'a>, Effect<'a>) },
+    End { unit: u64 },
+    Clock { logical_time: u64 },
+    Stream { slots: SlotRange, record: StreamRecord<'a> },
+}
+
+/// A record of one partition on a cluster member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StreamRecord<'a> {
+    Entry { unit: Option<u64>, position: Position, bytes: &'a [u8] },
+    Cut { after: Position },
+    Start(Start),
+    Empty { save: u64 },
+    Stop,
+}
+
+/// The saved state that a partition's later entries continue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Start {
+    /// The ID of the save, which its file repeats.
+    pub save: u64,
+    pub base: Base,
+    pub generation: u64,
+    pub position: Position,
+    pub logical_time: u64,
+    /// Whether the replica may have evicted logged keys on its own.
+    pub is_lossy: bool,
+}
+
+/// The origin of a saved state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Base {
+    /// This process has saved it.
+    Saved,
+    /// This process has recovered the partition from it.
+    Adopted,
+}
+
+#[inline]
+pub(super) fn put_effect(unit: Option<u64>, effect: (Tags<'_>, Effect<'_>), out: &mut Vec<u8>) {
+    match unit {
+        Some(unit) => {
+            out.put_u8(UNIT_EFFECT);
+            out.put_u64_le(unit);
+        }
+        None => out.put_u8(EFFECT),
+    }
+    effect::push_to_chunk(effect, out);
+}
+
+pub(super) fn put_end(unit: u64, out: &mut Vec<u8>) {
+    out.put_u8(END);
+    out.put_u64_le(unit);
+}
+
+pub(super) fn put_clock(logical_time: u64, out: &mut Vec<u8>) {
+    out.put_u8(CLOCK);
+    out.put_u64_le(logical_time);
+}
+
+/// Appends an entry up to its length, which the caller appends together with the contents.
+#[inline]
+pub(super) fn put_entry_head(slots: SlotRange, unit: Option<u64>, position: Position, out: &mut Vec<u8>) {
+    put_head(ENTRY, slots, out);
+    out.put_u64_le(unit.unwrap_or(NO_UNIT));
+    put_position(position, out);
+}
+
+#[inline]
+pub(super) fn put_entry(slots: SlotRange, unit: Option<u64>, position: Position, bytes: &[u8], out: &mut Vec<u8>) {
+    put_entry_head(slots, unit, position, out);
+    put_bytes(bytes, out);
+}
+
+pub(super) fn put_cut(slots: SlotRange, after: Position, out: &mut Vec<u8>) {
+    put_head(CUT, slots, out);
+    put_position(after, out);
+}
+
+pub(super) fn put_start(slots: SlotRange, start: Start, out: &mut Vec<u8>) {
+    let adopted = if start.base == Base::Adopted { ADOPTED } else { 0 };
+    let lossy = if start.is_lossy { LOSSY } else { 0 };
+
+    put_head(START, slots, out);
+    out.put_u64_le(start.save);
+    out.put_u8(adopted | lossy);
+    out.put_u64_le(start.generation);
+    put_position(start.position, out);
+    out.put_u64_le(start.logical_time);
+}
+
+pub(super) fn put_empty(slots: SlotRange, save: u64, out: &mut Vec<u8>) {
+    put_head(EMPTY, slots, out);
+    out.put_u64_le(save);
+}
+
+pub(super) fn put_stop(slots: SlotRange, out: &mut Vec<u8>) {
+    put_head(STOP, slots, out);
+}
+
+#[inline]
+fn put_head(kind: u8, slots: SlotRange, out: &mut Vec<u8>) {
+    out.put_u8(kind);
+    out.put_u16_le(slots.first.number());
+    out.put_u16_le(slots.last.number());
+}
+
+#[inline]
+fn put_position(position: Position, out: &mut Vec<u8>) {
+    out.put_u64_le(position.term);
+    out.put_u64_le(position.seq);
+}
+
+/// Removes the first record from `bytes`. Returns `None` if it is malformed.
+#[inline]
+pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Option<Record<'a>> {
+    let unit = match bytes.try_get_u8().ok()? {
+        EFFECT => None,
+        UNIT_EFFECT => Some(bytes.try_get_u64_le().ok()?),
+        END => return Some(Record::End { unit: bytes.try_get_u64_le().ok()? }),
+        CLOCK => return Some(Record::Clock { logical_time: bytes.try_get_u64_le().ok()? }),
+        kind => return take_stream_record(kind, bytes),
+    };
+
+    let effect = effect::decode_tagged(take_bytes(bytes)?)?;
+    Some(Record::Effect { unit, effect })
+}
+
+fn take_stream_record<'a>(kind: u8, bytes: &mut &'a [u8]) -> Option<Record<'a>> {
+    let first = Slot::new(bytes.try_get_u16_le().ok()?)?;
+    let last = Slot::new(bytes.try_get_u16_le().ok()?).filter(|last| *last >= first)?;
+
+    let record = match kind {
+        ENTRY => {
+            let unit = Some(bytes.try_get_u64_le().ok()?).filter(|unit| *unit != NO_UNIT);
+            let position = take_position(bytes)?;
+            StreamRecord::Entry { unit, position, bytes: take_bytes(bytes)? }
+        }
+        CUT => StreamRecord::Cut { after: take_position(bytes)? },
+        START => StreamRecord::Start(take_start(bytes)?),
+        EMPTY => StreamRecord::Empty { save: bytes.try_get_u64_le().ok()? },
+        STOP => StreamRecord::Stop,
+        _ => return None,
+    };
+    Some(Record::Stream { slots: SlotRange { first, last }, record })
+}
+
+fn take_start(bytes: &mut &[u8]) -> Option<Start> {
+    let save = bytes.try_get_u64_le().ok()?;
+    let flags = bytes.try_get_u8().ok()?;
+    let generation = bytes.try_get_u64_le().ok()?;
+    let position = take_position(bytes)?;
+    let logical_time = bytes.try_get_u64_le().ok()?;
+
+    let base = if flags & ADOPTED == 0 { Base::Saved } else { Base::Adopted };
+    Some(Start { save, base, generation, position, logical_time, is_lossy: flags & LOSSY != 0 })
+}
+
+fn take_position(bytes: &mut &[u8]) -> Option<Position> {
+    let term = bytes.try_get_u64_le().ok()?;
+    Some(Position { term, seq: bytes.try_get_u64_le().ok()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_round_trip_and_reject_truncation() {
+        let effect = (
+            Tags::NONE,
+            Effect::Set { database: 1, slot: 2, key: b"k", value: b"v", class: None, expires_at_ms: None },
+        );
+        let mut bytes = Vec::new();
+        put_clock(9, &mut bytes);
+        put_effect(Some(7), effect, &mut bytes);
+        put_end(7, &mut bytes);
+        put_effect(None, effect, &mut bytes);
+
+        let slots = dcache_protocol::PartitionId(1).slots(4);
+        let position = Position { term: 2, seq: 3 };
+        let start = Start { save: 4, base: Base::Adopted, generation: 5, position, logical_time: 6, is_lossy: true };
+        put_start(slots, start, &mut bytes);
+        put_empty(slots, 4, &mut bytes);
+        put_entry(slots, Some(0), position, b"entry", &mut bytes);
+        put_cut(slots, position, &mut bytes);
+        put_stop(slots, &mut bytes);
+
+        let decode = |mut bytes| std::iter::from_fn(move || take(&mut bytes)).collect::<Vec<_>>();
+        let expected = [
+            Record::Clock { logical_time: 9 },
+            Record::Effect { unit: Some(7), effect },
+            Record::End { unit: 7 },
+            Record::Effect { unit: None, effect },
+            Record::Stream { slots, record: StreamRecord::Start(start) },
+            Record::Stream { slots, record: StreamRecord::Empty { save: 4 } },
+            Record::Stream { slots, record: StreamRecord::Entry { unit: Some(0), position, bytes: b"entry" } },
+            Record::Stream { slots, record: StreamRecord::Cut { after: position } },
+            Record::Stream { slots, record: StreamRecord::Stop },
+        ];
+
+        assert_eq!(decode(&bytes[..]), expected);
+        for length in 0..bytes.len() {
+            let records = decode(&bytes[..length]);
+            assert!(records.len() < expected.len() && expected.starts_with(&records), "{length}");
+        }
+    }
+}
