@@ -1,4 +1,4 @@
-"""The workloads. An operation is one command, or a few that an application would send together."""
+"""The workloads of the `cpu` benchmarks. An operation is one command, or a few that an application would send together."""
 
 import itertools
 import random

@@ -1,4 +1,4 @@
-"""Values for compressed.py. The real ones come from packages, which are downloaded with npm and apt-get."""
+"""The values of the `compression` benchmarks. The real ones come from packages, which are downloaded with npm and apt-get."""
 
 import json
 import random
@@ -44,12 +44,34 @@ def session(rng):
     return "".join(f'{name}|s:{len(str(value))}:"{value}";' for name, value in fields.items()).encode()
 
 
-def load(directory):
-    """Returns each set as a shuffled list of key prefixes and values."""
-    download(directory)
+def generated_object(rng):
+    fields = {"id": rng.randbytes(8).hex(), **{f"property_{index}": rng.randrange(10**4) for index in range(35)}}
+    return json.dumps(fields, separators=(",", ":")).encode()
+
+
+def generated_fragment(rng):
+    links = (f'<a class="reference" href="page{rng.randrange(100)}.html">section {rng.randrange(100)}</a>' for _ in range(12))
+    return f"<p>{', '.join(links)}</p>".encode()
+
+
+def load(directory, count):
+    """Returns the key prefix and the shuffled values of each set, by title. A generated set has `count` values.
+
+    The real values are downloaded to `directory`. If it is None, generated ones replace them.
+    """
     rng = random.Random(1)
-    sets = {"json": earthquakes(directory), "html": fragments(directory), "session": [session(rng) for _ in range(20_000)]}
-    sets = {name: [(name.encode(), value) for value in rng.sample(values, len(values))] for name, values in sets.items()}
-    sets["mixed"] = [rng.choice(values) for _ in range(10_000) for values in sets.values()]
-    sets["random"] = [(b"random", rng.randbytes(700)) for _ in range(20_000)]
+    sessions = [session(rng) for _ in range(count)]
+
+    if directory:
+        download(directory)
+        sets = {"JSON": (b"json", earthquakes(directory)), "HTML": (b"html", fragments(directory))}
+    else:
+        sets = {
+            "generated JSON": (b"json", [generated_object(rng) for _ in range(count)]),
+            "generated HTML": (b"html", [generated_fragment(rng) for _ in range(count)]),
+        }
+
+    sets["sessions"] = (b"session", sessions)
+    sets = {title: (prefix, rng.sample(values, len(values))) for title, (prefix, values) in sets.items()}
+    sets["random bytes"] = (b"random", [rng.randbytes(700) for _ in range(count)])
     return sets

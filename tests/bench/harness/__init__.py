@@ -1,0 +1,1 @@
+"""The code that benchmarks share: their registry, load generators and measurements."""
