@@ -10,44 +10,26 @@ macro_rules! pages {
 
 /// The hand-written pages, as (topic, Markdown), in reading order.
 const PAGES: &[(&str, &str)] = &pages![
-    "architecture",
-    "install",
-    "kubernetes",
-    "nodes",
-    "production",
     "quickstart",
-    "cli",
-    "clients",
+    "architecture",
     "guarantees",
+    "limits",
+    "install",
+    "production",
+    "clients",
     "transactions",
-    "scripting",
     "migration",
-    "redis-conf",
-    "sentinel",
-    "import-export",
     "namespaces",
     "invalidation",
     "postgres",
-    "pages",
-    "frameworks",
-    "stampede",
-    "compression",
-    "sizing",
     "replication",
     "scaling",
     "upgrade-notes",
+    "sizing",
     "persistence",
     "backup",
-    "config",
-    "declarative",
-    "users",
     "security",
-    "tls",
-    "audit",
-    "dashboard",
     "monitoring",
-    "observability",
-    "benchmarking",
     "api",
 ];
 
@@ -57,17 +39,31 @@ const TROUBLESHOOTING: &str = "troubleshooting";
 /// Topics that are not pages of the manual.
 const REFERENCES: [&str; 7] = ["commands", "options", "exit-codes", "environment", "formats", "patterns", "glossary"];
 
-/// Other names for topics, each with the page that it refers to.
-pub const ALIASES: [(&str, &str); 9] = [
+/// Subjects that have no page of their own, each with the page that covers it. The listing omits them.
+pub const SECTIONS: [(&str, &str); 23] = [
+    ("acl", "security"),
+    ("audit", "security"),
+    ("benchmarking", "monitoring"),
+    ("cli", "quickstart"),
+    ("compression", "namespaces"),
+    ("config", "production"),
+    ("dashboard", "monitoring"),
+    ("declarative", "namespaces"),
+    ("frameworks", "invalidation"),
+    ("import-export", "migration"),
+    ("kubernetes", "install"),
+    ("nodes", "production"),
+    ("observability", "monitoring"),
+    ("pages", "postgres"),
     ("postgresql", "postgres"),
-    ("acl", "users"),
-    ("copies", "replication"),
-    ("moving", "scaling"),
-    ("disk", "persistence"),
-    ("snapshots", "backup"),
-    ("usage", "observability"),
-    ("load", "benchmarking"),
     ("redis", "migration"),
+    ("redis-conf", "migration"),
+    ("scripting", "quickstart"),
+    ("sentinel", "clients"),
+    ("snapshots", "backup"),
+    ("stampede", "invalidation"),
+    ("tls", "security"),
+    ("users", "security"),
 ];
 
 /// Returns the names of the manual's pages.
@@ -75,17 +71,22 @@ pub fn pages() -> impl Iterator<Item = &'static str> {
     PAGES.iter().map(|(name, _)| *name).chain([TROUBLESHOOTING])
 }
 
-/// Returns the names of all topics, without aliases.
+/// Returns the names of all topics, without the sections.
 pub fn names() -> impl Iterator<Item = &'static str> {
     pages().chain(REFERENCES)
 }
 
-/// Returns the topic that `name` is an alias for, or `name` itself.
+/// Returns the page that covers the section `name`, or `name` itself.
 pub fn resolve(name: &str) -> &str {
-    ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, topic)| topic)
+    SECTIONS.iter().find(|(section, _)| *section == name).map_or(name, |(_, page)| page)
 }
 
-/// Returns the Markdown source of a page, given its name or an alias.
+/// Returns `true` if `name` is a topic or a section.
+pub fn exists(name: &str) -> bool {
+    names().any(|topic| topic == resolve(name))
+}
+
+/// Returns the Markdown source of a page, given its name or that of a section.
 pub fn markdown(name: &str) -> Option<String> {
     match resolve(name) {
         TROUBLESHOOTING => Some(troubleshooting_page()),
@@ -93,13 +94,9 @@ pub fn markdown(name: &str) -> Option<String> {
     }
 }
 
-/// Returns the list of topics for the top-level help, with aliases in parentheses.
+/// Returns the list of topics for the top-level help.
 pub fn listing() -> String {
-    let entry = |name: &str| match ALIASES.iter().find(|(_, topic)| *topic == name) {
-        Some((alias, _)) => format!("{name} ({alias})"),
-        None => name.into(),
-    };
-    names().map(entry).collect::<Vec<_>>().join(", ")
+    names().collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -115,12 +112,11 @@ mod tests {
     }
 
     #[test]
-    fn released_topics_still_open() {
-        let released = "install nodes clients namespaces invalidation usage load users security copies disk snapshots \
-                        moving redis tls config commands exit-codes environment formats patterns glossary";
-        for name in released.split(' ') {
-            assert!(crate::help::topic(name).is_some() && listing().contains(name), "{name}");
+    fn sections_open_their_page() {
+        for (section, page) in SECTIONS {
+            assert!(pages().any(|name| name == page), "{page}");
+            assert!(names().all(|name| name != section), "{section} hides a topic");
+            assert_eq!(markdown(section), markdown(page));
         }
-        assert_eq!(markdown("copies"), markdown("replication"));
     }
 }
