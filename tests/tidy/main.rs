@@ -7,6 +7,7 @@
 
 mod density;
 mod layering;
+mod limits;
 mod manual;
 mod openapi;
 mod profiles;

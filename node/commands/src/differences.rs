@@ -177,8 +177,10 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "Changes apply to all nodes. The supported settings are maxmemory and maxmemory-policy (for the \
              current database's namespace), requirepass, notify-keyspace-events, acllog-max-len, \
              client-output-buffer-limit, timeout, the COMMANDLOG, SLOWLOG and LATENCY settings, and the size \
-             limits for compact collections. Tuning parameters such as hz and maxmemory-samples are remembered by the \
-             receiving node, and have no effect. For other settings, the error names the dcache command to use.",
+             limits for compact collections. A standalone node with a Redis configuration also accepts save, \
+             appendonly, appendfsync and stop-writes-on-bgsave-error, until its next start. Tuning parameters such \
+             as hz and maxmemory-samples are remembered by the receiving node, \
+             and have no effect. For other settings, the error names the dcache command to use.",
     ),
     (
         "copy",
@@ -263,8 +265,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
         "info",
         "Fields with a Redis equivalent use the Redis name, and other fields have the prefix dcache_. \
              There is an extra section for namespaces. The gateway port reports statistics for the whole \
-             cluster, and the cluster port for its own node. The server never reports loading or saving, and \
-             every node appears as a master without replicas.",
+             cluster, and the cluster port for its own node. Every node appears as a master without replicas.",
     ),
     ("lastsave", "Without a Redis configuration, returns the node's start time."),
     ("latency", OF_NODE),

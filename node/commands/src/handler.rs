@@ -3,7 +3,7 @@
 //! Almost every module reads the command table, and these handlers use almost every module. A row therefore holds a
 //! name instead of a function, and `handlers/dispatch.rs` resolves it.
 
-/// A handler in [`crate::handlers`]. Variants are named after their functions and grouped by file.
+/// A handler in `dcache-core`. Variants are named after their functions and grouped by file.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs, reason = "the rows of the command table document the commands")]
 pub enum Handler {

@@ -6,7 +6,7 @@
 //! handler (`set::joined`), and their rows pass that parameter.
 //!
 //! Handlers that only read and write keys are in [`dcache_keyspace`]. Handlers for the node, its clients and the
-//! cluster are in [`crate::handlers`]. The `route` module decides where a request runs before its handler is called.
+//! cluster are in `dcache-core`, whose `route` module decides where a request runs before its handler is called.
 
 #![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
 
@@ -510,8 +510,8 @@ impl Command {
         self.flags.has(Flags::READONLY)
     }
 
-    /// Returns whether the command is plain, and so qualifies for the fast path: its only key is the first argument, and it involves
-    /// only that key's owner.
+    /// Returns whether the command is plain, and so qualifies for the fast path: its only key is the first argument,
+    /// and it involves only that key's owner.
     #[inline]
     pub fn is_plain(&self) -> bool {
         let has_key = matches!(self.keys, [spec] if spec.is_first_argument());

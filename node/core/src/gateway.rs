@@ -1,12 +1,12 @@
-//! Request fan-out: splits a request across nodes and merges their replies into one.
+//! The gateway: splits a request across nodes and merges their replies into one.
 //!
 //! A client on the gateway port sees a single standalone server. If other nodes own some of a request's keys, a
-//! [`PendingReply`] describes what to send to each of them. The connection sends the sub-requests, collects the replies and
-//! calls [`PendingReply::finish`]. The local fragment of the request has already run by then, through the same code path as a
-//! request forwarded by a peer.
+//! [`PendingReply`] describes what to send to each of them. The connection sends the sub-requests, collects the replies
+//! and calls [`PendingReply::finish`]. The local fragment of the request has already run by then, through the same code
+//! path as a request forwarded by a peer.
 //!
-//! A request that must be atomic on several nodes is a job instead, which runs as a round ([`crate::round`]). Its fan-out
-//! has no sub-requests and only waits for that job.
+//! A request that must be atomic on several nodes is a job instead, which runs as a round ([`crate::round`]). Its
+//! pending reply has no sub-requests and only waits for that job.
 //!
 //! A slot can move between planning and the arrival of a sub-request. The receiver then reports that it is not the
 //! owner and runs nothing. The sub-request is planned again until the retry window ends: immediately if this node has a
@@ -91,8 +91,8 @@ pub struct PendingReply {
     /// A sub-request addressed to this node is a local fragment that could not be served yet. The caller must complete
     /// it with [`ForwardError::NotOwner`] after the delay. Do not remove entries: retries are planned from them.
     pub sub_requests: Vec<SubRequest>,
-    /// Whether this fan-out is a barrier: the caller must finish it before the session runs any more of the client's
-    /// requests.
+    /// Whether this pending reply is a barrier: the caller must finish it before the session runs any more of the
+    /// client's requests.
     pub barrier: bool,
     /// Delay before the sub-requests are sent.
     pub delay: Duration,
@@ -128,8 +128,8 @@ pub enum ReplyOutcome {
     /// The reply has been written. It may be sent once the listed log entries are committed, and the latency of the
     /// held requests is recorded at that point.
     Done(Vec<CommitWait>, Vec<HeldRequest>),
-    /// Another round is needed, for example because slot ownership changed. Run this fan-out in place of the finished
-    /// one.
+    /// Another round is needed, for example because slot ownership changed. Run this pending reply in place of the
+    /// finished one.
     Again(PendingReply),
     /// No node has data for the blocking command yet, so the client blocks.
     Wait(Blocked),
@@ -137,7 +137,7 @@ pub enum ReplyOutcome {
     HangUp,
 }
 
-/// Context of the client request that a fan-out serves.
+/// Context of the client request that a pending reply serves.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Origin {
     pub command: &'static Command,
@@ -244,7 +244,7 @@ enum Destination {
 }
 
 impl PendingReply {
-    /// Creates a fan-out that has no sub-requests and is not a barrier, so the session may run later requests
+    /// Creates a pending reply that has no sub-requests and is not a barrier, so the session may run later requests
     /// meanwhile.
     fn new(origin: Origin, plan: ReplyPlan) -> PendingReply {
         PendingReply {
@@ -288,7 +288,7 @@ impl PendingReply {
         self
     }
 
-    /// Stores the reply in `kept` for the session instead of sending it to the client. Also makes this fan-out a
+    /// Stores the reply in `kept` for the session instead of sending it to the client. Also makes this pending reply a
     /// barrier, so the client's later requests wait until it finishes.
     pub(crate) fn keeping(self, kept: &PartialReply) -> PendingReply {
         PendingReply { kept: Some(Arc::clone(kept)), barrier: true, ..self }
@@ -304,7 +304,7 @@ impl PendingReply {
         self.traced = Some(request);
     }
 
-    /// Makes the fan-out convert its memcached text reply to a binary response.
+    /// Makes the pending reply convert its memcached text reply to a binary response.
     pub(crate) fn respond_in_binary(&mut self, response: PendingResponse) {
         self.binary = Some(Box::new(response));
     }
@@ -394,7 +394,7 @@ impl PendingReply {
         if is_ready { Duration::ZERO } else { self.delay }
     }
 
-    /// Settles the fan-out. If the request is complete, writes its reply in the client's format and records it.
+    /// Settles the pending reply. If the request is complete, writes its reply in the client's format and records it.
     #[inline(always)]
     fn conclude(
         mut self,
@@ -416,7 +416,7 @@ impl PendingReply {
         let stats = node.stats().worker(origin.worker);
         let start = out.len();
 
-        // Settling consumes the fan-out, so first collect the data for the slow log, the tracer and the sampler.
+        // Settling consumes the pending reply, so first collect the data for the slow log, the tracer and the sampler.
         let stages = self.stages(node);
         let slow = self.slow(node, &stages);
         let args = node.tracer.is_on().then(|| self.args());
@@ -522,7 +522,7 @@ impl PendingReply {
         trying.settle(node, origin, reply, |error| completed.explain(0, error), out)
     }
 
-    /// Writes the reply, or returns the fan-out for the next attempt.
+    /// Writes the reply, or returns the pending reply for the next attempt.
     fn settle(
         self,
         node: &Node,

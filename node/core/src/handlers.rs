@@ -1,7 +1,8 @@
 //! Handlers for commands about the node, its clients and the cluster, with one file per command group.
 //!
-//! The entries of the [command table](dcache_commands::table) refer to these handlers. Every command, including keyspace
-//! commands, is executed through the `run` submodule. Handlers read and modify a client through its [`ClientState`].
+//! The entries of the [command table](dcache_commands::table) refer to these handlers. Every command, including
+//! keyspace commands, is executed through the `run` submodule. Handlers read and modify a client through its
+//! [`ClientState`].
 
 pub(crate) mod acl;
 pub(crate) mod client;

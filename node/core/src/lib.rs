@@ -13,11 +13,11 @@
 //!
 //! Shared state is synchronized as follows:
 //!
-//! - Each engine stripe has a lock, which is held for one command.
-//! - Requests on several keys take locks, which single-key commands respect.
+//! - Each engine stripe has a mutex, which is held for one command.
+//! - Requests on several keys take key locks, which single-key commands respect.
 //! - The view is immutable and is replaced as a whole.
 //! - Each counter is written by a single worker.
-//! - Client names and background work lists have their own small locks.
+//! - Client names and background work lists have their own mutexes.
 
 #![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
 

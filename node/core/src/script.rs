@@ -15,8 +15,8 @@
 //! written anything, and any script is aborted at the *time limit*. This crate never reads a clock itself: the caller
 //! passes the time to [`Scripts::sweep`] every few milliseconds.
 //!
-//! The Lua runtime is in [`machine`] and its libraries are in [`dcache_lua`]. `gateway/scripts.rs` finds scripts that only
-//! other nodes have cached.
+//! The Lua runtime is in [`machine`] and its libraries are in [`dcache_lua`]. `gateway/scripts.rs` finds scripts that
+//! only other nodes have cached.
 
 mod ahead;
 pub(crate) mod attempt;

@@ -1,8 +1,8 @@
 //! A client session: turns request bytes into reply bytes.
 //!
 //! [`Session::advance`] runs every complete request in the connection's input, in order, and appends the replies to the
-//! caller's buffer. It never blocks. A request for another node is returned as a [`PendingReply`]; the connection continues
-//! with the next request while the fan-out is in progress, and keeps the replies in order.
+//! caller's buffer. It never blocks. A request for another node is returned as a [`PendingReply`]; the connection
+//! continues with the next request while the pending reply is in progress, and keeps the replies in order.
 //!
 //! ```text
 //! bytes ─► batch: parse, resolve (command, arity) ─► route ─┬─► local:  run, reply encoded in place
@@ -131,7 +131,7 @@ pub enum Step {
     /// The output has reached [`OUTPUT_BYTES_MAX`]. Write as much as possible and call again.
     OutputFull,
     /// The last request must be forwarded. Its reply belongs after all replies so far and before all later ones. The
-    /// fan-out is boxed because it is moved many times before it finishes.
+    /// pending reply is boxed because it is moved many times before it finishes.
     Forward(Box<PendingReply>),
     /// The last request is blocked waiting for data. Its reply is ordered like a forwarded one, and no later request
     /// may run until it completes.

@@ -47,8 +47,8 @@ use unsettled::Unsettled;
 /// Maximum number of prefixes that clients can have active at once.
 pub const PREFIXES_MAX: usize = 64;
 
-/// A tag table may use 1/64 of the memory limit, but always holds at least `MIN_ENTRIES`.
-const SHARE_OF_MEMORY: u64 = 64;
+/// A tag table may have one entry of 16 bytes for this many bytes of memory, but always holds at least `MIN_ENTRIES`.
+const MEMORY_PER_ENTRY: u64 = 1 << 10;
 const MIN_ENTRIES: u64 = 1 << 16;
 
 /// Minimum time for which a record applies to entries in memory, because lagging replication may still deliver older
@@ -159,7 +159,7 @@ impl InvalidationTarget {
 
 impl Invalidations {
     pub(crate) fn new(memory_bytes: u64, stripes: usize) -> Invalidations {
-        let max_entries = (memory_bytes / SHARE_OF_MEMORY / 16).max(MIN_ENTRIES);
+        let max_entries = (memory_bytes / MEMORY_PER_ENTRY).max(MIN_ENTRIES);
         Invalidations {
             clock: AtomicU64::new(1),
             newest: AtomicU64::new(0),

@@ -9,9 +9,14 @@ use dcache_protocol::error::WireError;
 /// The smallest encoding of an element, `$0\r\n\r\n`.
 const ELEMENT_BYTES: usize = 6;
 
+/// The divisor of the node's memory that gives a reply's limit, and the bounds of that limit.
+const REPLY_DIVISOR: u64 = 2;
+const REPLY_BYTES_MIN: u64 = 16 << 20;
+const REPLY_BYTES_MAX: u64 = 512 << 20;
+
 /// Returns the size at which a reply stops growing on a node with `memory_bytes`.
 pub fn reply_bytes_max(memory_bytes: u64) -> usize {
-    (memory_bytes / 2).clamp(16 << 20, 512 << 20) as usize
+    (memory_bytes / REPLY_DIVISOR).clamp(REPLY_BYTES_MIN, REPLY_BYTES_MAX) as usize
 }
 
 /// The bytes by which a reply may still grow.

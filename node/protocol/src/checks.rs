@@ -443,6 +443,11 @@ pub const ERROR_REPLIES: &[(&str, &str)] = &[
          If it persists, run `dcache doctor`.",
     ),
     (
+        "MISCONF",
+        "The write log is failing or too far behind, or a save has failed. Nothing was written. Check the disk with \
+         `dcache doctor`; writes resume when it recovers.",
+    ),
+    (
         "TRYAGAIN",
         "The slot is changing primary. Retry, unless the message says that part of a script or transaction ran.",
     ),

@@ -330,8 +330,8 @@ pub struct NamespaceSpec {
     /// replica is promoted. Only for eventual namespaces.
     #[serde(default, skip_serializing_if = "is_default")]
     pub minority_writes: bool,
-    /// The placement of a database namespace. It applies to all keys in the database, including those that match
-    /// another namespace's prefix.
+    /// Whether the keys are sharded or kept in one partition. A pinned database includes the keys that match another
+    /// namespace's prefix.
     #[serde(default, skip_serializing_if = "is_default")]
     pub placement: Placement,
     /// The persistence mode. If `None`, it is inherited.

@@ -109,7 +109,7 @@ impl HeldReplies {
         HeldReplies { requests, ..self }
     }
 
-    /// Takes the attached requests, to pass to [`crate::Node::on_requests_completed`] once the replies are released.
+    /// Takes the attached requests, to pass to `Node::on_requests_completed` once the replies are released.
     pub fn take_requests(&mut self) -> Vec<HeldRequest> {
         std::mem::take(&mut self.requests)
     }

@@ -50,7 +50,7 @@ impl Idleness {
         let _ = self.wake.set(wake);
     }
 
-    /// Returns `true` if the node is idle, so that [`crate::Node::maintain`] can be called less often.
+    /// Returns `true` if the node is idle, so that `Node::maintain` can be called less often.
     pub fn is_idle(&self) -> bool {
         self.is_idle.load(SeqCst)
     }

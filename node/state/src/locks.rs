@@ -1,15 +1,16 @@
-//! Locks: the locks with which transactions, scripts and multi-key commands isolate their keys on one node.
+//! The locks with which transactions, scripts and multi-key commands isolate their keys on one node. They are logical
+//! locks, which a request may hold across round trips, unlike the mutexes of the engine's stripes.
 //!
-//! An [`Lock`] covers one key or a whole slot. A [`Claim`] is the set of locks that one request holds or waits for;
-//! `lock/table.rs` has the queues.
+//! A [`Lock`] covers one key or a whole slot. A [`Claim`] is the set of locks that one request holds or waits for;
+//! `locks/table.rs` has the queues.
 //!
 //! Single-key commands take no lock. Their thread *announces* the slot, checks that no lock conflicts, runs the
 //! command and withdraws the announcement. A claim is first entered in the table and then waits for the announced
 //! commands to finish, so at least one side sees the other. Without locks, this costs two stores and one load.
 //!
-//! A short request on one free slot takes a *thin* claim, which is a single word (`lock/counts.rs`) and does not lock
+//! A short request on one free slot takes a *thin* claim, which is a single word (`locks/counts.rs`) and does not use
 //! the table. It is *inflated* into an ordinary claim if another request has to wait for it, or if it needs a second slot.
-//! A request that writes to a few free slots takes one for each (`lock/thin_set.rs`).
+//! A request that writes to a few free slots takes one for each (`locks/thin_set.rs`).
 
 mod counts;
 mod table;
@@ -226,7 +227,7 @@ impl Locks {
         self.counts.may_be_used() && self.table.lock().has_claims()
     }
 
-    /// Returns whether any claim holds or awaits a lock in `slot`. Takes no lock.
+    /// Returns whether any claim holds or awaits a lock in `slot`. Takes no mutex.
     #[inline]
     pub fn are_used_in(&self, slot: u16) -> bool {
         self.counts.may_be_used() && self.counts.is_used(slot)
@@ -399,8 +400,8 @@ impl std::fmt::Debug for Claim {
 }
 
 impl Claim {
-    /// Takes a whole slot as a thin claim, which must be the claim's first lock. Returns `false` if that needs the table.
-    /// Before the slot is used, call [`Locks::await_announced`].
+    /// Takes a whole slot as a thin claim, which must be the claim's first lock. Returns `false` if that needs the
+    /// table. Before the slot is used, call [`Locks::await_announced`].
     #[inline]
     pub fn try_thin(&mut self, slot: u16) -> bool {
         debug_assert!(self.is_released(), "only an empty claim can become thin");
@@ -469,7 +470,8 @@ impl Claim {
         self.id == 0 && self.thin.is_none()
     }
 
-    /// Releases the locks in the slots for which `is_released` is true. The claim must be in the table, and not waiting.
+    /// Releases the locks in the slots for which `is_released` is true. The claim must be in the table, and not
+    /// waiting.
     pub fn release_where(&mut self, is_released: impl Fn(u16) -> bool) {
         debug_assert!(self.thin.is_none(), "a thin claim has only one slot");
 

@@ -2,7 +2,7 @@
 //!
 //! A [`View`] is built from one version of the metadata and is replaced as a whole. It answers three questions without
 //! allocating: which node owns a slot, which namespace a key belongs to, and what topology a cluster-aware client sees
-//! (encoded once per epoch, in [`crate::handlers::cluster`]). The views of two nodes with the same metadata differ only
+//! (encoded once per epoch, by the `CLUSTER` handlers). The views of two nodes with the same metadata differ only
 //! in which node is `me`.
 //!
 //! ```text

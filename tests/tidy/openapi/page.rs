@@ -51,8 +51,10 @@ fn section(api: &Value, operation: &Value) -> String {
             shown.map(|(name, _)| format!("`{name}`")).collect::<Vec<_>>().join(", ")
         };
         section += &format!("\nResponse `{kind}`: {}.", names(&response, &["apiVersion", "kind", "warnings"]));
-        if let Some(item) = response.pointer("/properties/items/items") {
-            section += &format!(" Each item has {}.", names(resolve(api, item), &[]));
+
+        let fields = response.pointer("/properties/items/items").map(|item| names(resolve(api, item), &[]));
+        if let Some(fields) = fields.filter(|fields| !fields.is_empty()) {
+            section += &format!(" Each item has {fields}.");
         }
         section.push('\n');
     }

@@ -258,7 +258,8 @@ fn of_cluster(kind: EventKind, detail: &str) -> NewEvent {
     NewEvent { node: None, detail: detail.into(), ..NewEvent::of_node(kind, "") }
 }
 
-/// Returns the event for a change of the pin rules. It has no kind of its own, which the previous release could not parse.
+/// Returns the event for a change of the pin rules. It has no kind of its own, which the previous release could not
+/// parse.
 fn pin_rules_changed(change: &PinRuleChange) -> Option<NewEvent> {
     (!change.is_empty()).then(|| of_cluster(EventKind::SettingsChanged, &change.describe()))
 }

@@ -354,7 +354,7 @@ impl BlockingAttempt {
     }
 
     /// Runs fragments until one finds data, one must be forwarded, or none remain. `commit_waits` must belong to this
-    /// request alone, because it moves into the fan-out.
+    /// request alone, because it moves into the pending reply.
     fn resume(
         mut self,
         node: &Node,
@@ -425,7 +425,7 @@ impl BlockingAttempt {
         }
     }
 
-    /// Returns the fan-out that sends the current fragment to its owner. It takes the commit waits of `out`.
+    /// Returns the pending reply that sends the current fragment to its owner. It takes the commit waits of `out`.
     fn forward(self, origin: Origin, sub_request: SubRequest, out: &mut ReplyBuffer) -> PendingReply {
         let plan = ReplyPlan::Blocking(Box::new(self));
         let commit_waits = std::mem::take(&mut out.commit_waits);
@@ -504,7 +504,7 @@ impl BlockingAttempt {
                 if node.now().saturating_sub(origin.started) >= node.failure_timeout().gateway_retry() {
                     return Err(why);
                 }
-                // An empty fan-out acts as a timer: the request is planned again when it completes.
+                // An empty pending reply acts as a timer: the request is planned again when it completes.
                 let trying = BlockingAttempt { mode: self.mode, ..BlockingAttempt::new(blocked, self.request) };
                 let plan = ReplyPlan::Blocking(Box::new(trying));
                 Ok(NextAttempt::Forward(PendingReply {

@@ -21,7 +21,7 @@ pub(crate) struct BroadcastReply {
 }
 
 impl PendingReply {
-    /// Creates a fan-out that only delays `reply`, which depends on `commit_waits`, by `delay`.
+    /// Creates a pending reply that only delays `reply`, which depends on `commit_waits`, by `delay`.
     pub(crate) fn late(origin: Origin, reply: ReplyBuffer, delay: Duration) -> PendingReply {
         let ReplyBuffer { bytes: reply, commit_waits } = reply;
         let plan = ReplyPlan::Broadcast(BroadcastReply { reply, policy: ReplyPolicy::Awaited });

@@ -80,7 +80,7 @@ impl RefusedChannels {
 }
 
 impl PendingReply {
-    /// Registers this fan-out in `order`, so that the client's later requests can check for conflicts with it.
+    /// Registers this pending reply in `order`, so that the client's later requests can check for conflicts with it.
     pub(crate) fn followed(mut self: Box<Self>, order: &Option<Arc<RequestOrder>>) -> Box<PendingReply> {
         let only_node = match &self.sub_requests[..] {
             [sub_request] => OrderedTarget::Node(sub_request.to),
@@ -131,8 +131,8 @@ impl PendingReply {
         self.is_follower || (index > 0 && matches!(self.plan, ReplyPlan::InOrder(_)))
     }
 
-    /// Makes the client's later requests wait for this fan-out. Call it as soon as a sub-request fails, because a later
-    /// request could otherwise overtake the retry on a new peer connection.
+    /// Makes the client's later requests wait for this pending reply. Call it as soon as a sub-request fails, because a
+    /// later request could otherwise overtake the retry on a new peer connection.
     pub fn hold_back_later_requests(&self) {
         if let Some(underway) = &self.underway {
             underway.leave_queue();

@@ -19,7 +19,7 @@ pub(super) struct AwaitedDisk {
 }
 
 impl PendingReply {
-    /// Creates a fan-out that polls `wait` until it has a reply.
+    /// Creates a pending reply that polls `wait` until it has a reply.
     pub(crate) fn awaiting_disk(origin: Origin, wait: DiskWait) -> PendingReply {
         AwaitedDisk { wait, delay: POLL_INTERVAL }.into_pending_reply(origin)
     }
@@ -30,7 +30,7 @@ impl AwaitedDisk {
         PendingReply { barrier: true, delay: self.delay, ..PendingReply::new(origin, ReplyPlan::Disk(Box::new(self))) }
     }
 
-    /// Writes the reply, or returns the fan-out for the next poll.
+    /// Writes the reply, or returns the pending reply for the next poll.
     pub(super) fn settle(
         self,
         node: &Node,

@@ -45,8 +45,8 @@ pub(crate) fn everywhere(
     begin(node, view, origin, gather, &args.iter().collect::<Vec<_>>(), out)
 }
 
-/// Plans memcached's `flush_all`, which replies `OK`. The fan-out is a barrier, so that later writes cannot overtake
-/// the flush.
+/// Plans memcached's `flush_all`, which replies `OK`. The pending reply is a barrier, so that later writes cannot
+/// overtake the flush.
 pub(crate) fn flush(
     node: &Node,
     view: &View,
@@ -76,7 +76,7 @@ fn begin(
     Ok(Some(pending_reply))
 }
 
-/// Builds the fan-out. `run_here` runs the local part, and returns `None` if this node cannot serve it yet.
+/// Builds the pending reply. `run_here` runs the local part, and returns `None` if this node cannot serve it yet.
 fn plan(
     view: &View,
     origin: Origin,

@@ -1,4 +1,4 @@
-//! Fan-out for memcached commands: concatenates the per-key replies in key order and appends the final line.
+//! The pending reply to a memcached command: concatenates the per-key replies in key order and appends the final line.
 
 use super::serve::dispatch;
 use super::{CompletedReply, ForwardError, Origin, PendingReply, RETRY_INTERVAL, ReplyPlan, own_request};

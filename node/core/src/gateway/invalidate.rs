@@ -6,8 +6,8 @@
 //!      └──────────────┴── the membership or a key's primary has changed
 //! ```
 //!
-//! A round sends the invalidation records to every live node until all have confirmed them. [`dcache_replication::invalidation`]
-//! explains why the steps are needed.
+//! A round sends the invalidation records to every live node until all have confirmed them.
+//! [`dcache_replication::invalidation`] explains why the steps are needed.
 
 mod keys;
 
@@ -87,7 +87,7 @@ enum Stage {
 }
 
 impl PendingReply {
-    /// Returns a timeout for the sub-requests that is shorter than the link's own, if this fan-out needs one.
+    /// Returns a timeout for the sub-requests that is shorter than the link's own, if this pending reply needs one.
     pub fn early_timeout(&self) -> Option<Duration> {
         let ReplyPlan::Invalidate(rounds) = &self.plan else { return None };
         // Only the first attempt times out early, so that a slow node can still answer a retry.
@@ -158,7 +158,7 @@ impl InvalidationRounds {
         }
     }
 
-    /// Wraps a fan-out that deletes keys, so that the rounds follow it.
+    /// Wraps a pending reply that deletes keys, so that the rounds follow it.
     fn deleting(mut self, split: PendingReply) -> PendingReply {
         self.stage = Stage::Deleting(Box::new(split.plan));
         PendingReply { plan: ReplyPlan::Invalidate(Box::new(self)), ..split }
@@ -172,8 +172,8 @@ impl InvalidationRounds {
         }
     }
 
-    /// Runs the steps that need no reply from another node. Returns the next fan-out, or `None` if the invalidation is
-    /// complete.
+    /// Runs the steps that need no reply from another node. Returns the next pending reply, or `None` if the
+    /// invalidation is complete.
     fn advance(mut self, node: &Node, view: &View, origin: Origin) -> Result<Option<PendingReply>, WireError> {
         loop {
             if let Some(split) = self.keys.as_mut().and_then(|keys| keys.delete_again(view, origin)) {
@@ -287,7 +287,8 @@ impl InvalidationRounds {
         self.queried.iter().map(sub_request).collect()
     }
 
-    /// Returns a fan-out that sends `sub_requests`, if any, after a growing delay. Fails if the deadline has passed.
+    /// Returns a pending reply that sends `sub_requests`, if any, after a growing delay. Fails if the deadline has
+    /// passed.
     fn retry(
         mut self,
         node: &Node,

@@ -1,6 +1,6 @@
 //! Holds the reply to `PUBLISH`, `SUBSCRIBE` or `CLIENT TRACKING` until other nodes have acknowledged the request.
 //!
-//! The fan-out has no sub-requests, because [`dcache_notifications::interests`] does the sending.
+//! The pending reply has no sub-requests, because [`dcache_notifications::interests`] does the sending.
 
 use super::broadcast::integer_of;
 use super::{Origin, PendingReply, ReplyPlan};
@@ -22,7 +22,7 @@ pub(super) struct AwaitedReply {
 }
 
 impl PendingReply {
-    /// Creates a fan-out that delays the local `reply` until the receipt is complete.
+    /// Creates a pending reply that delays the local `reply` until the receipt is complete.
     pub(crate) fn awaiting(origin: Origin, awaited: Awaited, reply: Vec<u8>) -> PendingReply {
         let Awaited { purpose, receipt } = awaited;
         let job = Job::signal(origin.started);

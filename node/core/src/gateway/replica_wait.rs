@@ -137,7 +137,7 @@ impl AwaitedReplicas {
         }
     }
 
-    /// Builds a fan-out that polls the primaries of the remote partitions.
+    /// Builds a pending reply that polls the primaries of the remote partitions.
     fn into_pending_reply(mut self, view: &View, origin: Origin, delay: Duration) -> PendingReply {
         let mut by_owner: BTreeMap<NodeId, Vec<PartitionId>> = BTreeMap::new();
         for number in self.partitions.keys() {
@@ -164,7 +164,7 @@ impl AwaitedReplicas {
         }
     }
 
-    /// Writes the reply, or returns the fan-out for the next poll.
+    /// Writes the reply, or returns the pending reply for the next poll.
     pub(super) fn settle(
         mut self,
         node: &Node,
@@ -244,7 +244,7 @@ impl AwaitedReplicas {
         writes.may_be_lost(view) || (self.needs_sync && writes.may_lack_script_records(view))
     }
 
-    /// Builds a fan-out that has every node sync its write log.
+    /// Builds a pending reply that has every node sync its write log.
     fn begin_sync(self, node: &Node, view: &View, origin: Origin, replicas: u64) -> PendingReply {
         let log = &node.replication().write_log;
         let offset = log.end();

@@ -33,7 +33,7 @@ use dcache_state::view::View;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Context for processing the replies to a fan-out.
+/// Context for processing the replies to a pending reply.
 pub(super) struct CompletedReply<'a> {
     pub(super) node: &'a Node,
     pub(super) view: &'a View,
@@ -167,8 +167,8 @@ impl CompletedReply<'_> {
         Ok(Some(again.into_pending_reply(merge).with_barrier(delay)))
     }
 
-    /// Converts the fan-out's only sub-request to an `EncodedRequest`, so that it can run as a job on a local script
-    /// thread.
+    /// Converts the pending reply's only sub-request to an `EncodedRequest`, so that it can run as a job on a local
+    /// script thread.
     fn script_request(&self) -> EncodedRequest {
         let bytes = self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default();
         let context = self.origin.context;

@@ -44,13 +44,13 @@ impl PendingReply {
         PendingReply { barrier, ..PendingReply::new(origin, ReplyPlan::Script(Running { job })) }
     }
 
-    /// Waits for pipelined requests. The fan-out has no reply of its own.
+    /// Waits for pipelined requests. The pending reply has no reply of its own.
     pub(crate) fn pipeline(origin: Origin, job: Arc<Job>) -> PendingReply {
         PendingReply { barrier: true, ..PendingReply::new(origin, ReplyPlan::Pipeline(job)) }
     }
 
-    /// Returns whether [`PendingReply::finish`] can be called as soon as the sub-requests complete, because no script job is
-    /// pending.
+    /// Returns whether [`PendingReply::finish`] can be called as soon as the sub-requests complete, because no script
+    /// job is pending.
     pub fn is_ready(&self) -> bool {
         self.job().is_none_or(|job| job.reply.is_settled())
     }

@@ -28,7 +28,7 @@ pub(crate) fn split(
     Ok(split.into_pending_reply(merge))
 }
 
-/// Builder for the fan-out of a split request.
+/// Builder for the pending reply of a split request.
 pub(super) struct Split {
     pub(super) origin: Origin,
     /// Whether this is a retry, so that some fragments have already been sent.

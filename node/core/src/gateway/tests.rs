@@ -52,7 +52,7 @@ fn take_down(cluster: &Cluster, number: usize) {
     cluster.publish(&metadata);
 }
 
-/// Sends a request and returns its unfinished fan-out.
+/// Sends a request and returns its unfinished pending reply.
 fn open(client: &mut Caller<'_>, args: &[&str]) -> PendingReply {
     let mut request = Vec::new();
     encode_request(args, &mut request);

@@ -1,4 +1,5 @@
-//! Latency accounting for fan-outs: breaks the time from request to reply into stages, for the slow log and tracing.
+//! Latency accounting for pending replies: breaks the time from request to reply into stages, for the slow log and
+//! tracing.
 
 use super::{Origin, PendingReply, ReplyPlan, own_request};
 use crate::job::Job;

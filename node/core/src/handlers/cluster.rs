@@ -5,9 +5,9 @@
 //! a master for some slots and a replica for others. A node that is down keeps its slots in these replies, because
 //! clients such as Jedis reject a slot table with gaps.
 //!
-//! The replies to `SLOTS`, `SHARDS` and `NODES` are encoded once per view ([`dcache_state::view::topology`]), using only the
-//! metadata. All nodes therefore return the same bytes within an epoch, apart from the `myself` flag in `NODES`. This
-//! matters because some clients compare the replies of several nodes.
+//! The replies to `SLOTS`, `SHARDS` and `NODES` are encoded once per view ([`dcache_state::view::topology`]), using
+//! only the metadata. All nodes therefore return the same bytes within an epoch, apart from the `myself` flag in
+//! `NODES`. This matters because some clients compare the replies of several nodes.
 //!
 //! Subcommands that would change the cluster return an error that names the equivalent `dcache` command. The gateway
 //! port presents a standalone server and rejects all of these commands.

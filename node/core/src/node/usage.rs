@@ -1,4 +1,5 @@
-//! This node's data for the key, miss and error reports. [`dcache_state::monitoring::usage`] merges the data of all nodes.
+//! This node's data for the key, miss and error reports. [`dcache_state::monitoring::usage`] merges the data of all
+//! nodes.
 
 use super::Node;
 use dcache_engine::{EntrySummary, KNOWN_MS, MissesAtSize};

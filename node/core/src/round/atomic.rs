@@ -1,8 +1,8 @@
 //! Atomic requests whose calls are all known in advance: `MSET`, `DEL`, `MGET`, and `EXEC` without scripts.
 //!
 //! The first attempt takes its locks on all nodes at once and never waits. After a conflict, the next one visits the
-//! nodes in order and queues for its locks on each, so it meets no further conflict. A transaction runs no call until it
-//! has all of them, or a TTL that it sets on one node could end while it waits on the next.
+//! nodes in order and queues for its locks on each, so it meets no further conflict. A transaction runs no call until
+//! it has all of them, or a TTL that it sets on one node could end while it waits on the next.
 //!
 //! A read in eventual namespaces first runs without locks. Its result stands unless a round has committed a write to
 //! one of its slots while it ran.

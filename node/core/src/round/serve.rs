@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The chains that this node has seen. LOCK: a chain is locked before the engine, the partitions and the locks.
+/// The chains that this node has seen. LOCK: a chain is locked before the engine, the partitions and the lock table.
 #[derive(Default)]
 pub(super) struct Ledger(pub RwLock<BTreeMap<ChainId, Arc<Mutex<Chain>>>>);
 

@@ -165,7 +165,8 @@ impl Execution<'_> {
         self.block_on(|_, cx| (cx.now >= until).then_some(()))
     }
 
-    /// Sends requests and waits for all replies. One for this node is refused, which has a fan-out route it again.
+    /// Sends requests and waits for all replies. One for this node is refused, which has a pending reply route it
+    /// again.
     pub(super) fn carry(
         &mut self,
         sub_requests: &[SubRequest],

@@ -68,8 +68,8 @@ impl Request<'_> {
         }
     }
 
-    /// Holds back the reply to a request that contained a login, if [`dcache_state::access::failed_logins`] requires it. The
-    /// reply starts at offset `start` of `out`, and its commit waits at index `held`.
+    /// Holds back the reply to a request that contained a login, if [`dcache_state::access::failed_logins`] requires
+    /// it. The reply starts at offset `start` of `out`, and its commit waits at index `held`.
     #[cold]
     pub(super) fn delay_login(
         &self,

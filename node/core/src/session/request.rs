@@ -202,7 +202,7 @@ impl Request<'_> {
         ControlFlow::Continue(route)
     }
 
-    /// Runs the request on this node, or returns the fan-out that will produce its reply.
+    /// Runs the request on this node, or returns the pending reply that will produce its reply.
     #[inline(always)]
     fn dispatch(
         &self,
@@ -266,7 +266,7 @@ impl Request<'_> {
         }
     }
 
-    /// Returns the fan-out that replaces the reply at `start`, if the command has left an event to wait for.
+    /// Returns the pending reply that replaces the reply at `start`, if the command has left an event to wait for.
     fn await_disk(
         &self,
         command: &'static Command,
@@ -295,7 +295,7 @@ impl Request<'_> {
         Executed::Replied { command, outcome: CommandOutcome::Failed }
     }
 
-    /// Runs a command locally, and returns a fan-out if other nodes must be contacted before the reply.
+    /// Runs a command locally, and returns a pending reply if other nodes must be contacted before the reply.
     fn run_and_broadcast(
         &self,
         command: &'static Command,

@@ -55,7 +55,7 @@ impl Session {
         Some(LocalScript { command, job })
     }
 
-    /// Consumes the current request and writes the script's reply. If there is none yet, returns the fan-out that
+    /// Consumes the current request and writes the script's reply. If there is none yet, returns the pending reply that
     /// waits for it.
     pub(super) fn finish_script(
         &self,

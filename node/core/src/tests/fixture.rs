@@ -157,7 +157,7 @@ impl Cluster {
         }
     }
 
-    /// Drives a fan-out to completion. Returns the waiter if the client ends up blocked.
+    /// Drives a pending reply to completion. Returns the waiter if the client ends up blocked.
     pub fn finish(&self, node: &Arc<Node>, mut pending_reply: PendingReply, out: &mut Vec<u8>) -> Option<Blocked> {
         for attempt in 0.. {
             pass(pending_reply.delay);

@@ -67,8 +67,8 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
 /// The commit waits that hold back a reply, and the requests that complete when it is released.
 type ReplyWait = (Vec<CommitWait>, Vec<HeldRequest>);
 
-/// Sends the sub-requests of `pending_reply` to other nodes, repeats until the fan-out is finished, and appends the reply to
-/// `out`.
+/// Sends the sub-requests of `pending_reply` to other nodes, repeats until the pending reply is finished, and appends
+/// the reply to `out`.
 async fn carry(
     worker: &Rc<Worker>,
     mut pending_reply: PendingReply,

@@ -66,7 +66,7 @@ const RETIRE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The result of one sub-request.
 type SubReply = Result<Vec<u8>, ForwardError>;
 
-/// A fan-out whose sub-requests are in flight.
+/// A pending reply whose sub-requests are in flight.
 pub struct OpenReply {
     pending_reply: Option<Box<PendingReply>>,
     replies: Vec<Option<SubReply>>,
@@ -78,12 +78,12 @@ pub struct OpenReply {
 }
 
 impl OpenReply {
-    /// Returns `true` if every sub-request has a result and the fan-out is ready to finish.
+    /// Returns `true` if every sub-request has a result and the pending reply is ready to finish.
     pub fn is_complete(&self) -> bool {
         self.missing == 0 && self.pending_reply.as_deref().is_some_and(PendingReply::is_ready)
     }
 
-    /// Returns `true` if the client's later requests must wait for this fan-out.
+    /// Returns `true` if the client's later requests must wait for this pending reply.
     pub fn is_barrier(&self) -> bool {
         self.is_barrier
     }
@@ -99,11 +99,11 @@ impl OpenReply {
         collected + self.replies.iter().flatten().flatten().map(Vec::capacity).sum::<usize>()
     }
 
-    /// Takes the fan-out, its replies in sub-request order, and the notifier of the client's task.
+    /// Takes the pending reply, its replies in sub-request order, and the notifier of the client's task.
     ///
     /// # Panics
     ///
-    /// Panics if the fan-out is incomplete or has already been taken.
+    /// Panics if the pending reply is incomplete or has already been taken.
     pub fn take(&mut self) -> (Box<PendingReply>, Vec<SubReply>, Arc<TaskNotify>) {
         let pending_reply = self.pending_reply.take().expect("a fan-out is taken only once");
         let replies = std::mem::take(&mut self.replies).into_iter();
@@ -111,9 +111,9 @@ impl OpenReply {
         (pending_reply, replies, self.notify.clone())
     }
 
-    /// Stores the fan-out after its sub-requests have been sent, and wakes the client if it is already complete.
+    /// Stores the pending reply after its sub-requests have been sent, and wakes the client if it is already complete.
     ///
-    /// A fan-out is complete immediately if it has no sub-requests, all of them failed, or its script ran on this
+    /// A pending reply is complete immediately if it has no sub-requests, all of them failed, or its script ran on this
     /// worker. No later reply would wake the client in those cases.
     fn sent(&mut self, pending_reply: Box<PendingReply>) {
         if self.replies.iter().flatten().any(Result::is_err) {
@@ -173,7 +173,7 @@ pub struct Links {
 
 impl Links {
     /// Sends all sub-requests of `pending_reply`. Those that cannot be sent fail immediately. `wake` is called when
-    /// the fan-out's job has finished.
+    /// the pending reply's job has finished.
     pub fn send(
         &self,
         pending_reply: Box<PendingReply>,
@@ -297,7 +297,7 @@ struct OpenSubRequest {
 
 /// The recipient of a sub-request's reply.
 enum Sender {
-    /// A fan-out, and the sub-request's index in it.
+    /// A pending reply, and the sub-request's index in it.
     PendingReply(Rc<RefCell<OpenReply>>, usize),
     Call(Arc<RemoteCall>),
 }

@@ -4,7 +4,8 @@
 //! loaded.
 //!
 //! ```text
-//! "dcache-marks 1\n", then records: u32 length │ u32 crc32 │ payload (`invalidation/persisted.rs` in `dcache-replication`)
+//! "dcache-marks 1\n", then records: u32 length │ u32 crc32 │ payload (`invalidation/persisted.rs` in
+//! `dcache-replication`)
 //! ```
 //!
 //! Each record is written before the invalidation is acknowledged and is synced shortly afterwards, so killing the

@@ -25,6 +25,10 @@ use std::time::{Duration, Instant};
 /// Replaces [`LARGE_BYTES`] while the buffers are crowded.
 const CROWDED_LARGE_BYTES: usize = 16 << 10;
 
+/// The bounds of the limit on one client's unread replies.
+const UNREAD_BYTES_MIN: usize = 32 << 20;
+const UNREAD_BYTES_MAX: usize = 256 << 20;
+
 /// Time for which a client may stall before it can be evicted.
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -91,7 +95,7 @@ impl Buffers {
     pub fn new(core: &Node) -> Buffers {
         let memory = Arc::clone(core.clients().memory());
         Buffers {
-            unread_bytes_max: memory.buffer_limit().clamp(32 << 20, 256 << 20),
+            unread_bytes_max: memory.buffer_limit().clamp(UNREAD_BYTES_MIN, UNREAD_BYTES_MAX),
             memory,
             turns: Default::default(),
             has_waiter: AtomicBool::new(false),

@@ -24,6 +24,15 @@ pub const EXHAUSTED: &str =
 const SMALL_CLIENT_BYTES: usize = 4 << 10;
 const SMALL_SHARED_BYTES: usize = 2 << 20;
 
+/// The divisor of the node's memory that gives the clients' total, and the minimum of that total.
+const SHARED_DIVISOR: u64 = 2;
+const SHARED_BYTES_MIN: u64 = 16 << 20;
+
+/// The divisor of the node's memory that gives the limit of all buffers, and the bounds of that limit.
+const BUFFER_DIVISOR: u64 = 8;
+const BUFFER_BYTES_MIN: u64 = 8 << 20;
+const BUFFER_BYTES_MAX: u64 = 4 << 30;
+
 /// The cache is asked to make room whenever the reserved bytes have grown by this much.
 const ROOM_STEP_BYTES: usize = 1 << 20;
 
@@ -62,8 +71,8 @@ pub struct ClientMemory {
 
 impl ClientMemory {
     pub(super) fn new(memory_bytes: u64, clients: OpenClients) -> ClientMemory {
-        let limit_max = (memory_bytes / 2).max(16 << 20) as usize;
-        let buffer_limit_max = (memory_bytes / 8).clamp(8 << 20, 4 << 30) as usize;
+        let limit_max = (memory_bytes / SHARED_DIVISOR).max(SHARED_BYTES_MIN) as usize;
+        let buffer_limit_max = (memory_bytes / BUFFER_DIVISOR).clamp(BUFFER_BYTES_MIN, BUFFER_BYTES_MAX) as usize;
 
         ClientMemory {
             limit_max,

@@ -1,4 +1,4 @@
-//! A client's subscriptions. Messages are routed to subscribers in [`dcache_notifications::pubsub`].
+//! A client's subscriptions. Messages are routed to subscribers in `dcache-notifications`.
 
 use crate::clients::memory::Charge;
 use dcache_commands::Command;

@@ -1,4 +1,4 @@
-//! The part of the locks that threads use without a lock: one word for each slot, and two flags.
+//! The part of the locks that threads use without a mutex: one word for each slot, and two flags.
 //!
 //! ```text
 //! 0                          the slot is free

@@ -2,7 +2,7 @@
 //!
 //! There are four logs: requests that ran slowly, requests that were slow only because they waited, large requests, and
 //! large replies. Each keeps its newest entries, with truncated arguments. A request is inspected only if it reaches a
-//! threshold, and the thresholds are read once per batch. Requests that are timed together ([`crate::session`]) are
+//! threshold, and the thresholds are read once per batch. Requests that are timed together by a session are
 //! each charged the average time. If the threshold is below a millisecond, each request is timed individually.
 //!
 //! One slow request can delay thousands of others. The delayed requests have their own log so that they do not push the

@@ -4,8 +4,8 @@
 //! called when the request completes. Spans never contain keys or values.
 //!
 //! A request with a parent is timed individually. It carries a [`TracedRequest`] until it completes: through the
-//! session, a fan-out, and any wait for replicas or keys. Transactions in which some commands run separately on all
-//! nodes do not get a span.
+//! session, a pending reply, and any wait for replicas or keys. Transactions in which some commands run separately on
+//! all nodes do not get a span.
 
 use crate::clients::Client;
 use crate::clients::traced::{TraceParent, TracedRequest};

@@ -1,7 +1,7 @@
 //! A process's request path: client sessions, forwarded requests, jobs and rounds. It mirrors `node/io/src/data`.
 //!
-//! Unlike a real connection, a session finishes each fan-out before it advances again. Requests between two nodes are
-//! independent of each other, so they can be reordered.
+//! Unlike a real connection, a session finishes each pending reply before it advances again. Requests between two nodes
+//! are independent of each other, so they can be reordered.
 
 use crate::net::{self, MS, now};
 use crate::process::{Process, Signal};

@@ -40,7 +40,7 @@ pub(crate) fn probe_of(request: &[u8]) -> Vec<u8> {
 }
 
 impl BlockingAttempt {
-    /// Returns the fan-out that runs the whole request as a round.
+    /// Returns the pending reply that runs the whole request as a round.
     pub(super) fn start_round(self, node: &Node, view: &View, origin: Origin) -> Result<NextAttempt, WireError> {
         debug_assert!(self.found.is_empty(), "only the round consumes entries");
 

@@ -52,7 +52,7 @@ impl NamedKeys {
         (NamedKeys { command, eventual, wait, are_replicated: false }, targets)
     }
 
-    /// Returns a fan-out that deletes the keys whose primary has changed, or `None` if there are none.
+    /// Returns a pending reply that deletes the keys whose primary has changed, or `None` if there are none.
     pub fn delete_again(&mut self, view: &View, origin: Origin) -> Option<PendingReply> {
         let mut request: Vec<&[u8]> = vec![&self.command];
         for (key, slot, term) in &mut self.eventual {

@@ -1,7 +1,7 @@
 //! Sends the sub-requests of a read to replicas, and then to their primaries if the replicas refuse or do not reply.
 //!
-//! This is a task rather than a retry of the fan-out, because a connection retries one request at a time. The reads of a
-//! pipeline would each wait for their own round trip to another zone.
+//! This is a task rather than a retry of the pending reply, because a connection retries one request at a time. The
+//! reads of a pipeline would each wait for their own round trip to another zone.
 
 use super::{Source, ZoneReader, replica};
 use crate::gateway::{PendingReply, ReplyPlan};
@@ -76,7 +76,8 @@ impl ZoneReader<'_> {
 }
 
 impl PendingReply {
-    /// Returns the memory held by the fan-out's requests and by the replies that it has collected itself, in bytes.
+    /// Returns the memory held by the pending reply's requests and by the replies that it has collected itself, in
+    /// bytes.
     #[inline]
     pub fn held_bytes(&self) -> usize {
         let forwarded: usize = self.sub_requests.iter().map(|sub_request| sub_request.request.len()).sum();

@@ -129,7 +129,7 @@ impl ScriptHost {
         };
 
         match (&result, target.route) {
-            // A fan-out counts its own command.
+            // A pending reply counts its own command.
             (Err(WireError::NotServing | WireError::NoLease), _) | (_, Route::Everywhere(_)) => {}
             (Ok(()), _) => count(CommandOutcome::Replied),
             (Err(_), _) => count(CommandOutcome::Failed),

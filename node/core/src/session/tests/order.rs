@@ -48,7 +48,7 @@ fn with_keys(request: &str) -> String {
         .replace("TWO", &key_of(2, 3, 0))
 }
 
-/// Feeds `lines` to the session until it stops. Returns the fan-outs in progress and the unconsumed input.
+/// Feeds `lines` to the session until it stops. Returns the pending replies in progress and the unconsumed input.
 fn in_progress(client: &mut Caller<'_>, feed: Feed, lines: &[String]) -> (Vec<PendingReply>, String) {
     let mut unsent = lines.iter().map(|line| format!("{line}\r\n"));
     let mut input = String::new();

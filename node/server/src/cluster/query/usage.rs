@@ -1,6 +1,7 @@
 //! Cluster-wide usage queries: hot keys, large keys, misses, errors and slow requests.
 //!
-//! Like `status.rs`, this module queries all nodes concurrently. `dcache_state::monitoring::usage` merges the responses.
+//! Like `status.rs`, this module queries all nodes concurrently. `dcache_state::monitoring::usage` merges the
+//! responses.
 
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};

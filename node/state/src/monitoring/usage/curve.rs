@@ -21,8 +21,7 @@ use std::collections::BTreeMap;
 /// Minimum number of sampled misses for a curve to be reported.
 pub const SAMPLED_MIN: u64 = dcache_engine::CURVE_MISSES_MIN;
 
-/// Standard error of a simulated change in misses, as a fraction of that change. Measured by replaying traces
-///.
+/// Standard error of a simulated change in misses, as a fraction of that change. Measured by replaying traces.
 const MODEL: f64 = 0.1;
 
 /// The current memory size, in the unit used for curve points: quarters of the current size.
