@@ -8,6 +8,7 @@
 //! not implemented are not listed.
 
 pub mod apply;
+pub mod bench;
 pub mod bundle;
 pub mod cert;
 pub mod cluster;
@@ -29,6 +30,7 @@ pub mod snapshot;
 pub mod token;
 pub mod user;
 
+use self::bench::Bench;
 use self::bundle::BundleVerb;
 use self::cert::Cert;
 use self::cluster::ClusterVerb;
@@ -49,9 +51,8 @@ use self::token::{LoginArgs, TokenVerb};
 use self::user::UserVerb;
 use clap::{Parser, Subcommand};
 use dcache_app::flags::Global;
-use dcache_bulk::args::{ExportArgs, Import};
-use dcache_bulk::bench::args::Bench;
-use dcache_bulk::source::args::SourceVerb;
+use dcache_postgres::args::SourceVerb;
+use dcache_transfer::args::{ExportArgs, Import};
 
 /// A distributed, Redis-compatible cache: run nodes, manage clusters and work with keys.
 #[derive(Debug, Parser)]

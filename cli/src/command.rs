@@ -1,6 +1,7 @@
 //! Dispatches a parsed command line to the function that implements it.
 
 mod admin;
+mod bench;
 mod cluster;
 mod data;
 mod manual;
@@ -23,7 +24,7 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::Output;
 use dcache_app::{App, is_describing, signals};
-use dcache_bulk::{bench, export, import, source};
+use dcache_transfer::{export, import};
 use observe::{advise, bundle, doctor, events, key_usage, metrics, slowlog, stats, top, trace};
 
 /// Runs the parsed command to completion and returns its exit code.
@@ -115,7 +116,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Exit> {
         Verb::Apply(args) => cluster::apply::run(app, &args).await,
         Verb::Namespace(verb) => namespace::run(app, verb).await,
         Verb::Pin(verb) => pin::run(app, verb).await,
-        Verb::Source(verb) => source::run(app, verb).await,
+        Verb::Source(verb) => dcache_postgres::run(app, verb).await,
         Verb::User(verb) => user::run(app, verb).await,
         Verb::Login(args) => token::login(app, &args).await,
         Verb::Logout => token::logout(app).await,

@@ -4,9 +4,10 @@ use crate::{root, rust_files};
 use std::collections::BTreeSet;
 
 /// The workspace crates that each crate may depend on, without the `dcache-` prefix.
-const CRATES: [(&str, &str); 17] = [
-    (".", "app bulk client node protocol tui"),
-    ("cli/bulk", "app client node protocol rdb"),
+const CRATES: [(&str, &str); 18] = [
+    (".", "app client node postgres protocol transfer tui"),
+    ("cli/transfer", "app client node protocol rdb"),
+    ("cli/postgres", "app client node protocol"),
     ("cli/app", "client node protocol"),
     ("tui", "client protocol"),
     ("node/client", "protocol"),

@@ -3,9 +3,11 @@
 use crate::auth::profile::{Profiles, Target};
 use crate::confirm::{Danger, confirm};
 use crate::error::Result;
+use crate::exit::Exit;
 use crate::flags::{Format, Global};
 use crate::output::{Output, Style, paint, show_bytes};
 use dcache_client::{Control, Exchange};
+use std::pin::Pin;
 use std::time::Duration;
 
 /// The global flags and output handle that are passed to every command.
@@ -75,6 +77,12 @@ fn trace(out: &Output, exchange: &Exchange<'_>) {
         }
     }
 }
+
+/// A running command.
+///
+/// The commands in other crates return boxed futures, because the body of an `async fn` is compiled in the crate that
+/// polls it, and the CLI crate is optimised for size.
+pub type CommandFuture<'a> = Pin<Box<dyn Future<Output = Result<Exit>> + 'a>>;
 
 /// Writes a notice to stderr if this is a dev build. Stdout is the same in every build.
 pub fn note_dev_build(out: &Output) {

@@ -42,7 +42,7 @@ pub struct GatewayClient {
 /// A request to the control API.
 ///
 /// The body of an `async fn` is compiled in each crate that polls it. Boxing keeps the HTTP client and the JSON
-/// decoders out of `dcache-bulk`, which is optimised.
+/// decoders out of `dcache-transfer`, which is optimised.
 type ControlRequest<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 impl GatewayClient {

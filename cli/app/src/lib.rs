@@ -1,6 +1,6 @@
 //! The base that every `dcache` command builds on: global flags, output, errors, credentials and connections.
 //!
-//! The commands themselves are in `cli/src` and `cli/bulk`. Nothing here depends on them.
+//! The commands themselves are in `cli/src`, `cli/transfer` and `cli/postgres`. Nothing here depends on them.
 
 #![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
 
@@ -18,4 +18,4 @@ pub mod process_title;
 pub mod signals;
 pub mod verbs;
 
-pub use app::{App, is_describing, note_dev_build};
+pub use app::{App, CommandFuture, is_describing, note_dev_build};

@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum, ValueHint};
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter};
 use dcache_app::candidates;
 use dcache_app::flags::value::{database, duration};
-use dcache_bulk::encoding::KeyEncoding;
+use dcache_transfer::encoding::KeyEncoding;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;

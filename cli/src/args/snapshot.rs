@@ -3,8 +3,8 @@
 use super::operation::WaitFlags;
 use clap::{ArgGroup, Args, Subcommand, ValueHint};
 use dcache_app::flags::value::{duration, rate};
-use dcache_bulk::args::OnConflict;
 use dcache_node::KeySource;
+use dcache_transfer::args::OnConflict;
 use std::path::PathBuf;
 use std::time::Duration;
 

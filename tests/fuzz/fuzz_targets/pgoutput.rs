@@ -5,7 +5,7 @@
 #![no_main]
 
 // The decoder's crate would bring the whole server into this build.
-#[path = "../../../cli/bulk/src/source/postgres/pgoutput.rs"]
+#[path = "../../../cli/postgres/src/postgres/pgoutput.rs"]
 mod pgoutput;
 
 use libfuzzer_sys::fuzz_target;

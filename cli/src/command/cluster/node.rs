@@ -112,7 +112,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
 fn import_dump(app: &App, redis: &RedisConfig, request: ImportRequest<'_>) -> std::result::Result<String, String> {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
-    let imported = runtime.block_on(dcache_bulk::import::import_at_startup(app, redis, request));
+    let imported = runtime.block_on(dcache_transfer::import::import_at_startup(app, redis, request));
     imported.map_err(|error| [error.message].into_iter().chain(error.why).collect::<Vec<_>>().join(": "))
 }
 

@@ -12,8 +12,8 @@ use dcache_app::exit::Exit;
 use dcache_app::flags::Format;
 use dcache_app::gateway::{BATCH, GatewayClient};
 use dcache_app::output::{Column, Table, show_bytes};
-use dcache_bulk::encoding::Encoded;
 use dcache_client::Value;
+use dcache_transfer::encoding::Encoded;
 use serde::Serialize;
 
 const FIELD: Column = Column::new("FIELD", "field name");

@@ -4,8 +4,6 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Style, Table, clean, paint, quoted};
 use dcache_app::{App, is_describing};
-use dcache_bulk::args::Import;
-use dcache_bulk::import::SourceServer;
 use dcache_client::Value;
 use dcache_node::commands::{self, differences};
 use dcache_node::config::redis::{RedisConfig, Verdict, changed_setting, classify, node_memory_for};
@@ -13,6 +11,8 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::size::format_size;
 use dcache_protocol::sort::ColdCollect;
 use dcache_protocol::{NamespaceSpec, Persist};
+use dcache_transfer::args::Import;
+use dcache_transfer::import::SourceServer;
 use serde::Serialize;
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Formats Redis replies as redis-cli does: annotated for a terminal, raw for a pipe, or as JSON.
 
 use dcache_app::output::clean;
-use dcache_bulk::encoding::Encoded;
 use dcache_client::Value;
+use dcache_transfer::encoding::Encoded;
 use serde_json::{Value as Json, json};
 
 /// Returns the lines of a reply, with quoted strings and numbered lists.

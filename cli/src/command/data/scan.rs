@@ -10,11 +10,11 @@ use dcache_app::gateway::glob_of_prefix;
 use dcache_app::gateway::{BATCH, GatewayClient};
 use dcache_app::output::{Column, Output, Table, show_bytes};
 use dcache_app::{App, is_describing};
-use dcache_bulk::encoding::Encoded;
 use dcache_client::Value;
 use dcache_protocol::PartitionId;
 use dcache_protocol::control::PartitionTable;
 use dcache_protocol::size::{format_duration_ms, format_size};
+use dcache_transfer::encoding::Encoded;
 use serde::Serialize;
 use std::os::unix::ffi::OsStrExt;
 

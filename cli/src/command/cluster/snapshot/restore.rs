@@ -6,11 +6,11 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::clean;
 use dcache_app::{App, is_describing};
-use dcache_bulk::args::OnConflict;
-use dcache_bulk::import::{self, ImportFilter, SnapshotSource};
 use dcache_node::snapshot::Opened;
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::namespace::{ClusterShape, DEFAULT, Inheritable, NamespaceDeclaration};
+use dcache_transfer::args::OnConflict;
+use dcache_transfer::import::{self, ImportFilter, SnapshotSource};
 
 pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
     if is_describing(app) {

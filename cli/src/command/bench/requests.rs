@@ -1,6 +1,6 @@
 //! The benchmark's keys and values, and the generator of encoded requests.
 
-use crate::bench::args::Workload;
+use crate::args::bench::Workload;
 use dcache_protocol::resp::value::encode_request;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};

@@ -9,7 +9,7 @@ use super::progress::Concern;
 use super::pump::invalidate_tables;
 use super::visibility::Visibility;
 use super::{Follower, slot};
-use crate::source::postgres::Lsn;
+use crate::postgres::Lsn;
 use dcache_app::error::{CliError, Result};
 use dcache_protocol::source::{CompletedReset, SourceIdentity, SourceRecord};
 use std::time::{Duration, Instant};

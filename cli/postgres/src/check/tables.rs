@@ -1,8 +1,8 @@
 //! Checks that the publication sends every change of the source's tables, with the old values that the templates need.
 
 use super::{FoundTable, Problem, Server};
-use crate::source::file::{Source, Table};
-use crate::source::postgres::{Connection, escape_literal};
+use crate::file::{Source, Table};
+use crate::postgres::{Connection, escape_literal};
 use dcache_app::error::{Result, nearest};
 use serde::Deserialize;
 

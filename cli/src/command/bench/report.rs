@@ -1,7 +1,7 @@
 //! The benchmark report: printing it as a table or JSON, saving it, and comparing it with an earlier run.
 
 use super::{BenchCounts, BenchPlan};
-use crate::bench::args::Workload;
+use crate::args::bench::Workload;
 use dcache_app::auth::profile::write_private;
 use dcache_app::error::{CliError, Result};
 use dcache_app::output::format_us;

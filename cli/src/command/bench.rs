@@ -7,7 +7,6 @@
 //! Each `worker` thread owns a subset of the clients and of the request schedule, so threads never wait for each other.
 //! The main task only collects their counts and handles Ctrl-C.
 
-pub mod args;
 mod client;
 mod cpu;
 mod fill;
@@ -18,8 +17,7 @@ mod schedule;
 mod tally;
 mod worker;
 
-use crate::CommandFuture;
-use args::{Bench, Workload};
+use crate::args::bench::{Bench, Workload};
 use cpu::CpuLoad;
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
@@ -62,11 +60,7 @@ pub struct BenchPlan {
 }
 
 /// Runs `dcache bench`.
-pub fn run<'a>(app: &'a App, args: &'a Bench) -> CommandFuture<'a> {
-    Box::pin(run_bench(app, args))
-}
-
-async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
+pub async fn run(app: &App, args: &Bench) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(report::COLUMNS, report::KIND, report::FIELDS)?;
         return Ok(Exit::Ok);

@@ -1,7 +1,7 @@
 //! Prepares the replication slot. PostgreSQL admits one connection to a slot at a time, which elects the active follower.
 
 use super::Follower;
-use crate::source::postgres::{Connection, PgError, escape_identifier, escape_literal};
+use crate::postgres::{Connection, PgError, escape_identifier, escape_literal};
 use dcache_app::error::Result;
 use dcache_client::Error;
 use dcache_protocol::control::ErrorCode;

@@ -3,8 +3,8 @@
 //! Memory is bounded whatever the size of a transaction: tags by the budget, and keys by the size of a batch.
 
 use super::budget::TagBudget;
-use crate::source::file::Table;
-use crate::source::postgres::pgoutput::{Change, Relation, Value};
+use crate::file::Table;
+use crate::postgres::pgoutput::{Change, Relation, Value};
 use dcache_protocol::names::{Filled, NameBatch, NameKind};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Instant;
@@ -216,7 +216,7 @@ fn text_at<'a>(position: usize, row: &[Value<'a>], old: Option<&[Value<'a>]>) ->
 mod tests {
     use super::super::budget::TAGS_PER_WINDOW;
     use super::*;
-    use crate::source::postgres::pgoutput::Column;
+    use crate::postgres::pgoutput::Column;
     use dcache_protocol::control::InvalidateRequest;
     use std::time::Duration;
 

@@ -1,8 +1,8 @@
 //! Checks PostgreSQL's settings, the role, the slots and the standbys.
 
 use super::Problem;
-use crate::source::file::Source;
-use crate::source::postgres::{Connection, Host, Mode, Settings, SqlState, escape_literal};
+use crate::file::Source;
+use crate::postgres::{Connection, Host, Mode, Settings, SqlState, escape_literal};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use serde::Deserialize;

@@ -6,8 +6,8 @@
 use super::Follower;
 use super::progress::{Concern, Progress};
 use super::replica::Replica;
-use crate::source::check::{Server, hash_of};
-use crate::source::postgres::{Connection, Lsn, PgError, Snapshot};
+use crate::check::{Server, hash_of};
+use crate::postgres::{Connection, Lsn, PgError, Snapshot};
 use dcache_app::error::Result;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

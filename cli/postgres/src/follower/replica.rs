@@ -5,8 +5,8 @@
 //! can then return to an earlier position.
 
 use super::one_line;
-use crate::source::check::Server;
-use crate::source::postgres::{Connection, Host, Lsn, Mode, Settings};
+use crate::check::Server;
+use crate::postgres::{Connection, Host, Lsn, Mode, Settings};
 use dcache_app::error::{CliError, Result};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

@@ -5,8 +5,8 @@
 mod local;
 mod rows;
 
-use crate::CommandFuture;
 use crate::args::{ExportArgs as Args, Server};
+use dcache_app::CommandFuture;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::gateway::GatewayClient;

@@ -28,8 +28,8 @@ pub use live::SourceServer;
 pub use requests::ImportFilter;
 pub use snapshot::SnapshotSource;
 
-use crate::CommandFuture;
 use crate::args::{Import, OnConflict};
+use dcache_app::CommandFuture;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::gateway::GatewayClient;

@@ -1,6 +1,6 @@
 //! Confirms the slot's position once the changes before it are invalidated durably.
 
-use crate::source::postgres::{Feedback, Lsn, PgError};
+use crate::postgres::{Feedback, Lsn, PgError};
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::convert::Infallible;

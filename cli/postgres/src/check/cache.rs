@@ -4,7 +4,7 @@
 //! also set tags itself, which cannot be checked, so a tag that no rule derives is only a warning.
 
 use super::Problem;
-use crate::source::file::{Source, Table};
+use crate::file::{Source, Table};
 use dcache_protocol::names::{Filled, NameKind};
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::tag_rule::TagRule;

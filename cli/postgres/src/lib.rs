@@ -9,6 +9,8 @@
 //!
 //! The follower is a process of its own, so nodes get no database password and decode no rows.
 
+#![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
+
 pub mod args;
 mod check;
 mod file;
@@ -16,9 +18,9 @@ mod follower;
 mod manage;
 mod postgres;
 
-use crate::CommandFuture;
 use args::SourceVerb;
 use dcache_app::App;
+use dcache_app::CommandFuture;
 
 /// Runs a `dcache source` command.
 pub fn run(app: &App, verb: SourceVerb) -> CommandFuture<'_> {
