@@ -199,9 +199,7 @@ template is text with {PATH}, {\"literal\"} and {range PATH}...{end}. A path
 consists of .field, ['field'], [N], [*] and [?(@.field==VALUE)], or !=. For
 example: -o jsonpath='{.items[*].name}'
 
-Some names are kept for existing scripts. In JSON, copies and backups count
-replicas, and opsASecond means opsPerSecond. --columns also accepts former
-names, such as COPIES for REPLICAS; -o help lists them.
+In JSON, copies and backups count replicas, and opsASecond means opsPerSecond.
 
 Data is written to stdout and everything else to stderr. Numbers in JSON are
 unformatted bytes, milliseconds or counts. With json and ndjson, an error is

@@ -47,7 +47,7 @@ impl Lab {
     /// Starts all nodes and forms a cluster with `replicas` replicas per partition.
     pub fn cluster(&self, path: Path, replicas: usize) -> Vec<Node> {
         let nodes = (0..self.nets.len()).map(|place| self.start(place, path)).collect();
-        formed_of(&self.home, nodes, &format!("partitions: 1024\ncopies: {replicas}\n{BOTH_CONSISTENCIES}"))
+        formed_of(&self.home, nodes, &format!("partitions: 1024\nreplicas: {replicas}\n{BOTH_CONSISTENCIES}"))
     }
 
     pub fn start(&self, place: usize, path: Path) -> Node {

@@ -197,7 +197,7 @@ fn strong_writes_survive_all_faults_together() {
     (0..NODES).for_each(|place| clock::jump(&site.lab, place, "+0"));
     let started = (0..NODES).map(|place| site.start(place, false, None)).collect();
     let spec = format!(
-        "partitions: 64\ncopies: {REPLICAS}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
+        "partitions: 64\nreplicas: {REPLICAS}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
     );
     let mut nodes = formed_of(&site.lab.home, started, &spec);
     let (mut guest, mut reported) = (Guest::default(), BTreeSet::new());

@@ -47,7 +47,7 @@ fn scaling_without_replicas_is_invisible_to_clients() {
 fn grow_and_shrink(replicas: usize) {
     let home = Home::for_failover();
     let partitions = number("DCACHE_MOVE_PARTITIONS", 128);
-    let spec = format!("copies: {replicas}\npartitions: {partitions}\n{NAMESPACES}");
+    let spec = format!("replicas: {replicas}\npartitions: {partitions}\n{NAMESPACES}");
     let memory = std::env::var("DCACHE_MOVE_MEMORY").unwrap_or("256MiB".into());
     let args = ["--memory", &memory];
     let mut nodes = formed_of(&home, started(&home, &["n1", "n2", "n3"], &args), &spec);

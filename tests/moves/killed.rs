@@ -64,7 +64,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
     let names: Vec<String> = (1..=count).map(|n| format!("n{n}")).collect();
     let (newcomer, first) = names.split_last().unwrap();
     let spec = format!(
-        "copies: {replicas}\npartitions: {PARTITIONS}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
+        "replicas: {replicas}\npartitions: {PARTITIONS}\nnamespaces:\n  - {{name: strong, match: {{prefix: \"s:\"}}, consistency: strong}}\n"
     );
     let mut nodes = formed_of(&home, first.iter().map(|name| Node::start(&home, name, &[])).collect(), &spec);
     nodes.push(Node::start(&home, newcomer, &["--join", &nodes[0].peers]));

@@ -17,7 +17,7 @@ const KEYS_PER_NAMESPACE: u64 = 40;
 fn planned_changes_fail_no_pipelined_write() {
     let home = Home::for_busy_failover();
     let started = ["n1", "n2", "n3"].map(|name| Node::start(&home, name, &[]));
-    let nodes = formed_of(&home, started.into(), &format!("copies: 1\npartitions: 8\n{NAMESPACES}"));
+    let nodes = formed_of(&home, started.into(), &format!("replicas: 1\npartitions: 8\n{NAMESPACES}"));
 
     let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
     let mut counters = BTreeMap::new();

@@ -377,7 +377,7 @@ fn queue_keys_survive_an_upgrade_and_a_restore() {
     wait_until("the level rises", || (status(&home, &nodes[0])["level"] == LEVEL).then_some(()));
     assert_eq!(nodes[0].ok(&home, &["pin", "list", "-o", "name"]).text(), "bq:*:\nbull:*:\n");
 
-    let fresh = history::formed_of(&home, vec![Node::start(&home, "fresh", &[])], "copies: 0\n");
+    let fresh = history::formed_of(&home, vec![Node::start(&home, "fresh", &[])], "replicas: 0\n");
     fresh[0].ok(&home, &["snapshot", "restore", created["snapshot"].as_str().unwrap()]);
 
     for node in [&nodes[0], &fresh[0]] {

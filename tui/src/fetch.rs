@@ -42,7 +42,7 @@ pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) 
         operations: fetch_if(wants.operations, control.operations()).await,
         usage: if wants.usage { Some(usage(&control).await) } else { None },
         advice: fetch_if(wants.advice, control.advice()).await,
-        // Older releases lack this route. The charts then start empty.
+        // If the request fails, the charts start empty.
         history: fetch_if(wants.history, control.history()).await.and_then(Result::ok),
         namespaces: fetch_if(wants.namespaces, control.namespaces()).await,
         clients: fetch_if(wants.clients, control.client_traffic(ROWS_SHOWN)).await,

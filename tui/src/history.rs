@@ -97,7 +97,7 @@ impl History {
             });
             all.push(&samples[..]);
         }
-        // A node of an older release has no history, and a total without it would be too low.
+        // A total that lacks a node's history would be too low.
         if all.len() == self.responding.len() {
             self.cluster.backfill(at, &all, cluster.limit, |sample| sample.rates.ops_per_second);
         }

@@ -244,9 +244,7 @@ impl Output {
         let mut drawn = comfy_table::Table::new();
         drawn.load_style(TableStyle::new());
         if self.headers && self.format != Format::Name {
-            let is_selected = |alias: &&str| self.columns.iter().any(|name| name.eq_ignore_ascii_case(alias));
-            let header = |column: &Column| column.alias.filter(is_selected).unwrap_or(column.name);
-            drawn.set_header(chosen.iter().map(|&index| header(&table.columns[index])));
+            drawn.set_header(chosen.iter().map(|&index| table.columns[index].name));
         }
         for row in &table.rows {
             drawn.add_row(chosen.iter().map(|&index| row[index].as_str()));
@@ -279,17 +277,14 @@ impl Output {
             return Ok(shown.map(|(index, _)| index).collect());
         }
         let find = |name: &String| {
-            let is_name = |known: &str| known.eq_ignore_ascii_case(name);
-            columns.iter().position(|column| is_name(column.name) || column.alias.is_some_and(is_name)).ok_or_else(
-                || {
-                    let known: Vec<&str> = columns.iter().map(|column| column.name).collect();
-                    let error = CliError::usage(format!("no column named {name:?}"));
-                    match nearest(name, &known).first() {
-                        Some(near) => error.hint(format!("did you mean {near}?")),
-                        None => error.hint(format!("available columns: {}", known.join(", "))),
-                    }
-                },
-            )
+            columns.iter().position(|column| column.name.eq_ignore_ascii_case(name)).ok_or_else(|| {
+                let known: Vec<&str> = columns.iter().map(|column| column.name).collect();
+                let error = CliError::usage(format!("no column named {name:?}"));
+                match nearest(name, &known).first() {
+                    Some(near) => error.hint(format!("did you mean {near}?")),
+                    None => error.hint(format!("available columns: {}", known.join(", "))),
+                }
+            })
         };
         self.columns.iter().map(find).collect()
     }
@@ -303,8 +298,7 @@ impl Output {
         }
         for column in columns {
             let wide = if column.is_wide { " (only with -o wide)" } else { "" };
-            let alias = column.alias.map(|alias| format!("; also named {alias}")).unwrap_or_default();
-            let _ = writeln!(text, "  {:width$}  {}{alias}{wide}", column.name, column.about);
+            let _ = writeln!(text, "  {:width$}  {}{wide}", column.name, column.about);
         }
         let _ = writeln!(text, "JSON, YAML: kind {kind}, with {}", fields.join(", "));
         self.data(text.as_bytes())
@@ -513,7 +507,6 @@ pub struct Column {
     pub name: &'static str,
     /// The description that `-o help` shows.
     pub about: &'static str,
-    alias: Option<&'static str>,
     is_wide: bool,
     is_number: bool,
 }
@@ -521,17 +514,12 @@ pub struct Column {
 impl Column {
     /// Creates a left-aligned column that is shown by default.
     pub const fn new(name: &'static str, about: &'static str) -> Column {
-        Column { name, about, alias: None, is_wide: false, is_number: false }
+        Column { name, about, is_wide: false, is_number: false }
     }
 
     /// Hides the column unless `-o wide` is set or `--columns` selects it.
     pub const fn wide(self) -> Column {
         Column { is_wide: true, ..self }
-    }
-
-    /// Adds a former name. A script that passes it to `--columns` also gets it as the header.
-    pub const fn alias(self, alias: &'static str) -> Column {
-        Column { alias: Some(alias), ..self }
     }
 
     /// Aligns the column to the right.

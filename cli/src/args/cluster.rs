@@ -110,7 +110,7 @@ pub struct ClusterInit {
     pub partitions: Option<u16>,
 
     /// Replicas per partition, not counting the primary: 0 to 4, limited by the number of nodes [default: 1]
-    #[arg(long, visible_alias = "copies", value_name = "N", conflicts_with = "file")]
+    #[arg(long, value_name = "N", conflicts_with = "file")]
     #[arg(value_parser = clap::value_parser!(u8).range(0..=4))]
     pub replicas: Option<u8>,
 

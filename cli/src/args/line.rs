@@ -29,9 +29,8 @@ const ALIASES: &[(&str, &str)] = &[
     ("describe user", "user show"),
 ];
 
-/// Commands whose arguments may start with a hyphen. `user can` is not listed: as released, it takes every word after
-/// the Redis command as an argument.
-const FREE_FORM: [&str; 2] = ["exec", "user set"];
+/// Commands whose arguments may start with a hyphen.
+const FREE_FORM: [&str; 3] = ["exec", "user can", "user set"];
 
 /// A normalized command line.
 pub struct CommandLine {
@@ -150,7 +149,7 @@ mod tests {
         for (typed, expected) in [
             ("-c status -q status", "-c status -q cluster status"),
             ("get status", "get status"),
-            ("user can u SET k -v", "user can u SET k -v"),
+            ("user can u INCRBY k -1 -o json", "user can -o json -- u INCRBY k -1"),
             ("exec DEL k -c staging -ojson", "exec -c staging -ojson -- DEL k"),
             ("exec ZRANGE z -inf -1 - --db 2 -- -c --", "exec --db 2 -- ZRANGE z -inf -1 - -c --"),
             ("user set u -config -quit -hset --role view -y", "user set --role view -y -- u -config -quit -hset"),

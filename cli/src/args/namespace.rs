@@ -90,26 +90,26 @@ pub struct NamespaceSet {
 
     /// Stale-while-revalidate window: serve an expired value for this long while one client gets a miss and refreshes
     /// it; `none` to disable
-    #[arg(long = "stale-while-revalidate", visible_alias = "grace", value_name = "DUR", value_parser = maybe_duration)]
+    #[arg(long = "stale-while-revalidate", value_name = "DUR", value_parser = maybe_duration)]
     pub grace: Option<Maybe>,
 
     /// With --stale-while-revalidate, the time that a client has to refresh a value before another client gets the
     /// miss; `none` for 10s
-    #[arg(long, visible_alias = "refresh-timeout", value_name = "DUR", value_parser = maybe_duration)]
+    #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub lease: Option<Maybe>,
 
     /// With --stale-while-revalidate, start refreshing a value this long before it expires; `none` to disable
-    #[arg(long = "refresh-ahead", visible_alias = "ahead", value_name = "DUR", value_parser = maybe_duration)]
+    #[arg(long = "refresh-ahead", value_name = "DUR", value_parser = maybe_duration)]
     pub ahead: Option<Maybe>,
 
     /// Stale-write protection: drop a write if its key was invalidated after the client's miss; set it to the longest
     /// time from a miss to its write; `none` to disable
-    #[arg(long = "fill-guard", visible_alias = "fills", value_name = "DUR", value_parser = maybe_duration)]
+    #[arg(long = "fill-guard", value_name = "DUR", value_parser = maybe_duration)]
     pub fills: Option<Maybe>,
 
     /// Maximum lag of the data source: a value written within this time of its invalidation lives no longer than this;
     /// `none` to disable
-    #[arg(long = "source-lag", visible_alias = "settle", value_name = "DUR", value_parser = maybe_duration)]
+    #[arg(long = "source-lag", value_name = "DUR", value_parser = maybe_duration)]
     pub settle: Option<Maybe>,
 
     /// Rule that derives a tag from a key's name, such as 'page:{id}:*=product:{id}'; may be repeated; `none` removes
@@ -124,7 +124,7 @@ pub struct NamespaceSet {
 
     /// Number of replicas, not counting the primary: 0 to disable replication, or `none` for the cluster's replica
     /// count, which is also the maximum
-    #[arg(long, alias = "copies", value_name = "N", value_parser = maybe_replicas)]
+    #[arg(long, value_name = "N", value_parser = maybe_replicas)]
     pub replicas: Option<Maybe>,
 
     /// Number of in-sync nodes, including the primary, required to accept a write; `none` for 1

@@ -156,7 +156,7 @@ pub struct NodeStart {
     pub gateway: Option<String>,
 
     /// Cluster address, for cluster-aware Redis clients [default: 127.0.0.1:7400]
-    #[arg(long, visible_alias = "cluster", env = "DCACHE_LISTEN", value_name = "HOST:PORT")]
+    #[arg(long, env = "DCACHE_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
 
     /// Control API address, which also serves /metrics [default: 127.0.0.1:7401]
@@ -257,13 +257,8 @@ pub struct NodeStart {
     pub otlp_endpoint: Option<String>,
 
     /// Time limit for writing keys to disk at shutdown; 0 skips the write [default: none]
-    #[arg(
-        long = "persist-timeout",
-        visible_alias = "persist-within",
-        env = "DCACHE_PERSIST_WITHIN",
-        value_name = "DUR"
-    )]
-    pub persist_within: Option<String>,
+    #[arg(long, env = "DCACHE_PERSIST_TIMEOUT", value_name = "DUR")]
+    pub persist_timeout: Option<String>,
 
     /// Encrypt data at rest with the key from file:PATH, env:NAME or command:LINE; repeat the flag to supply the
     /// previous key

@@ -114,7 +114,7 @@ pub struct PaceFlags {
     pub rate: Option<u64>,
 
     /// Maximum number of concurrent moves per node, 1 to 64; above 1, small moves are batched [default: 2]
-    #[arg(long = "max-concurrent-moves", visible_alias = "moves-at-once", value_name = "N")]
+    #[arg(long = "max-concurrent-moves", value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=64))]
     pub moves_at_once: Option<u16>,
 

@@ -674,7 +674,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         "user can",
         &[
             ("dcache user can orders GET orders:1", "print yes (exit code 0) or the reason for denial (6)"),
-            ("dcache user can -o json orders FLUSHALL", "print as JSON; the command follows the user name"),
+            ("dcache user can orders FLUSHALL -o json", "print as JSON"),
         ],
     ),
     (

@@ -117,6 +117,13 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
     ("set", &["keepttl", "exat", "pxat"], "use the Redis syntax: dcache exec SET KEY VALUE WORD"),
     ("import", &["--db"], "map source databases to target databases: --database FROM=TO"),
     ("namespace set", &["--ttl"], "for writes without a TTL: --default-ttl DUR; to cap all TTLs: --max-ttl DUR"),
+    ("namespace set", &["--grace"], "use --stale-while-revalidate"),
+    ("namespace set", &["--refresh-timeout"], "use --lease"),
+    ("namespace set", &["--ahead"], "use --refresh-ahead"),
+    ("namespace set", &["--fills"], "use --fill-guard"),
+    ("namespace set", &["--settle"], "use --source-lag"),
+    ("node start", &["--persist-within"], "use --persist-timeout"),
+    ("node start", &["--cluster"], "use --listen"),
     ("namespace set", &["--maxmemory", "--memory"], "--memory-max SIZE"),
     (
         "node start",
@@ -149,6 +156,8 @@ fn for_word(path: &str, word: &str) -> Option<String> {
         return Some(hint.replace("WORD", word));
     }
     match (path, word) {
+        ("cluster init" | "namespace set", "--copies") => Some("use --replicas".into()),
+        (_, "--moves-at-once") => Some("use --max-concurrent-moves".into()),
         ("node start" | "cluster init", _) => None,
         (_, "-p" | "--port" | "--host") => Some(ENDPOINT.into()),
         ("keys", _) if !word.starts_with('-') => {

@@ -106,7 +106,7 @@ pub struct StartOptions {
     /// URL of an OpenTelemetry collector.
     pub otlp_endpoint: Option<String>,
     /// Timeout for writing keys to disk at shutdown.
-    pub persist_within: Option<String>,
+    pub persist_timeout: Option<String>,
     /// Sources of the keys for encryption at rest: the current key, then any previous keys.
     pub persist_key: Vec<String>,
     /// TLS options for the client-facing listeners.
@@ -177,7 +177,7 @@ pub struct Config {
     /// The OpenTelemetry collector that receives metrics and spans, if any.
     pub otlp: Option<OtlpEndpoint>,
     /// Timeout for writing keys to disk at shutdown.
-    pub persist_within: Option<Duration>,
+    pub persist_timeout: Option<Duration>,
     /// Sources of the keys for encryption at rest: the current key, then any previous keys.
     pub persist_keys: Vec<KeySource>,
     /// TLS settings of the client-facing listeners, or `None` if TLS is disabled on all of them.
@@ -208,38 +208,26 @@ struct NodeFile {
     peers: Option<String>,
     memcached: Option<String>,
     sentinel: Option<String>,
-    #[serde(alias = "sentinelPasswordFile")]
     sentinel_password_file: Option<PathBuf>,
     socket: Option<PathBuf>,
-    #[serde(alias = "memcachedSocket")]
     memcached_socket: Option<PathBuf>,
-    #[serde(alias = "socketMode")]
     socket_mode: Option<String>,
     announce: Option<String>,
     #[serde(deserialize_with = "one_or_many")]
     join: Vec<String>,
-    #[serde(alias = "tokenFile")]
     token_file: Option<PathBuf>,
-    #[serde(alias = "clusterSecretFile")]
     cluster_secret_file: Option<PathBuf>,
-    #[serde(alias = "dataDir")]
     data_dir: Option<PathBuf>,
     workers: Option<usize>,
     insecure: bool,
-    #[serde(alias = "allowAnonymous")]
     allow_anonymous: bool,
-    #[serde(alias = "passwordFile")]
     password_file: Option<PathBuf>,
-    #[serde(alias = "debugCommands")]
     debug_commands: bool,
-    #[serde(alias = "logFormat")]
     log_format: Option<String>,
     audit: Option<String>,
-    #[serde(alias = "otlpEndpoint")]
     otlp_endpoint: Option<String>,
-    #[serde(alias = "persistWithin", alias = "persist-timeout")]
-    persist_within: Option<String>,
-    #[serde(alias = "persistKey", deserialize_with = "one_or_many")]
+    persist_timeout: Option<String>,
+    #[serde(deserialize_with = "one_or_many")]
     persist_key: Vec<String>,
     tls: TlsOptions,
 }
@@ -278,7 +266,7 @@ impl Config {
         let otlp = options.otlp_endpoint.as_ref().or(file.otlp_endpoint.as_ref());
         let otlp = otlp.map(|text| OtlpEndpoint::resolve(text, &mut warnings)).transpose()?;
 
-        let persist_within = persist_timeout(options.persist_within.as_deref().or(file.persist_within.as_deref()))?;
+        let persist_timeout = persist_timeout(options.persist_timeout.as_deref().or(file.persist_timeout.as_deref()))?;
         let persist_key = if options.persist_key.is_empty() { &file.persist_key } else { &options.persist_key };
         let persist_keys = persist_key.iter().map(|text| key_source(text)).collect::<Result<_, _>>()?;
 
@@ -314,7 +302,7 @@ impl Config {
             log,
             audit,
             otlp,
-            persist_within,
+            persist_timeout,
             persist_keys,
             tls,
             warnings,

@@ -125,7 +125,7 @@ pub async fn wait_and_stop(
     cluster: &Arc<Cluster>,
     threads: Vec<JoinHandle<()>>,
     finish_dump: Option<impl FnOnce() -> std::io::Result<()> + Send + 'static>,
-    persist_within: Option<Duration>,
+    persist_timeout: Option<Duration>,
     begun: Instant,
 ) -> (Option<ShutdownReason>, std::io::Result<()>) {
     let mut parts = cluster.shutdown_reason.subscribe();
@@ -137,7 +137,7 @@ pub async fn wait_and_stop(
         never = cluster.log_readiness(begun) => match never {},
     };
 
-    let timeout = LEAVE_TIMEOUT + persist_within.unwrap_or(SAVE_STALL_TIMEOUT) + SHUTDOWN_TIMEOUT;
+    let timeout = LEAVE_TIMEOUT + persist_timeout.unwrap_or(SAVE_STALL_TIMEOUT) + SHUTDOWN_TIMEOUT;
     match &shutdown_reason {
         Some(ShutdownReason::Restart) => systemd::restarting(timeout),
         _ => systemd::stopping(timeout),
@@ -183,7 +183,7 @@ pub async fn wait_and_stop(
         }
 
         let dumped = finish_dump.map_or(Ok(()), |finish| finish());
-        last.shared.store.write_last(&last.metadata(), persist_within.unwrap_or(UNLIMITED)).and(dumped)
+        last.shared.store.write_last(&last.metadata(), persist_timeout.unwrap_or(UNLIMITED)).and(dumped)
     });
 
     let saved = tokio::select! {

@@ -342,7 +342,7 @@ fn serve(
         &cluster,
         running,
         finish_dump,
-        config.persist_within,
+        config.persist_timeout,
         begun,
     ));
 

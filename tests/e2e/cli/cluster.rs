@@ -389,7 +389,7 @@ fn namespace_changes_apply_to_all_nodes() {
     home.ok(&["set", "sess:1", "v"]);
     assert!(home.ok(&["ttl", "sess:1"]).text().starts_with("29m"));
     let is_counted = || {
-        let listed = home.ok(&["namespace", "list", "--columns", "NAMESPACE,ITEMS", "--no-headers"]);
+        let listed = home.ok(&["namespace", "list", "--columns", "NAMESPACE,KEYS", "--no-headers"]);
         let rows: Vec<Vec<&str>> = listed.text().lines().map(|row| row.split_whitespace().collect()).collect();
         (rows == [["default", "0"], ["sess", "1"]]).then_some(())
     };

@@ -203,7 +203,7 @@ fn auth() {
 #[test]
 fn unhealthy_names_node_and_slots_until_restart() {
     let home = Home::for_failover();
-    let mut local = Local::start_with(&home, "exit-unhealthy", 3, &["--copies", "0"]);
+    let mut local = Local::start_with(&home, "exit-unhealthy", 3, &["--replicas", "0"]);
     let well = home.ok(&["cluster", "status", "--check", "-q"]);
     assert!(well.stdout.is_empty() && well.stderr.is_empty(), "{well:?}");
     send("KILL", local.nodes[1].pid);

@@ -191,7 +191,7 @@ fn plan_file_is_valid_for_one_topology() {
         "flags go after the subcommand"
     );
     assert_eq!(first.run(&home, &["rebalance", "apply", path, "--by", "memory"]).code, 2);
-    assert_eq!(first.run(&home, &["rebalance", "apply", "--moves-at-once", "65"]).code, 2);
+    assert_eq!(first.run(&home, &["rebalance", "apply", "--max-concurrent-moves", "65"]).code, 2);
 
     let dry = first.ok(&home, &["rebalance", "apply", path, "--dry-run"]);
     assert!(dry.stderr.contains("no changes made"), "{dry:?}");
@@ -246,7 +246,7 @@ fn operation_continues_without_watcher_until_cancelled() {
     let first = &nodes[0];
     fill(first, 400, 20_000);
     // These limits are low enough that the drain is in progress for the rest of the test.
-    let slow = ["--rate", "16KiB/s", "--moves-at-once", "1", "--guard-p99", "off"];
+    let slow = ["--rate", "16KiB/s", "--max-concurrent-moves", "1", "--guard-p99", "off"];
     let drain = [&["cluster", "drain", "n2", "--yes"], &slow[..]].concat();
     let begun = first.ok(&home, &[&drain[..], &["--no-wait"]].concat());
     assert_eq!(begun.text(), "0001\n");
@@ -340,7 +340,7 @@ fn watcher_survives_failure_of_its_endpoint() {
     let home = Home::for_failover();
     let mut nodes = three(&home, "");
     fill(&nodes[0], 400, 20_000);
-    let slow = ["--rate", "16KiB/s", "--moves-at-once", "1", "--guard-p99", "off", "--no-wait"];
+    let slow = ["--rate", "16KiB/s", "--max-concurrent-moves", "1", "--guard-p99", "off", "--no-wait"];
     nodes[1].ok(&home, &[&["cluster", "drain", "n2", "--yes"], &slow[..]].concat());
     let mut command = nodes[0].dcache(&home);
     command.args(["op", "watch", "--progress", "lines"]).stderr(Stdio::piped());
@@ -407,7 +407,7 @@ fn check_fails_until_dead_nodes_are_forgotten() {
 #[test]
 fn forgetting_last_holder_requires_force_and_confirm() {
     let home = Home::for_failover();
-    let mut nodes = three(&home, "copies: 0\n");
+    let mut nodes = three(&home, "replicas: 0\n");
     fill(&nodes[0], 50, 100);
     nodes.pop();
     wait_until("it is down", || (of(&status(&home, &nodes[0]), "n3").unwrap()["state"] == "down").then_some(()));

@@ -200,10 +200,12 @@ fn tables_count_keys_apart_from_replicas() {
 
     run("set single:1 hello");
     wait_until("the replica has the key", || {
-        run("stats namespaces --columns NAMESPACE,KEYS,ITEMS").ends_with("default 1 2 single 1 1").then_some(())
+        let counts = home.ok(&["stats", "namespaces", "--columns", "NAMESPACE,KEYS,WITH REPLICAS"]);
+        let counts: Vec<&str> = counts.text().split_whitespace().collect();
+        counts.join(" ").ends_with("default 1 2 single 1 1").then_some(())
     });
 
     assert_eq!(run("namespace list --columns KEYS"), "KEYS 1 1");
     assert!(run("node list").contains("PRIM REPLICAS KEYS"));
-    assert!(run("node list --columns COPIES,ITEMS").starts_with("COPIES ITEMS"));
+    assert!(run("node list --columns replicas,keys").starts_with("REPLICAS KEYS"));
 }

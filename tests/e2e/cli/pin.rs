@@ -18,7 +18,7 @@ fn rules(home: &Home, node: &Node) -> String {
 }
 
 fn one_node_cluster(home: &Home, name: &str) -> Node {
-    formed_of(home, vec![Node::start(home, name, &[])], "partitions: 16\ncopies: 0\n").remove(0)
+    formed_of(home, vec![Node::start(home, name, &[])], "partitions: 16\nreplicas: 0\n").remove(0)
 }
 
 fn queue_keys() -> impl Iterator<Item = String> {

@@ -12,7 +12,7 @@ const MISSED: &str = "$-1\r\n";
 fn stale_value_survives_failover() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
-    let set = ["namespace", "set", "pages", "--prefix", "page:", "--grace", "5m", "--lease", "1m"];
+    let set = ["namespace", "set", "pages", "--prefix", "page:", "--stale-while-revalidate", "5m", "--lease", "1m"];
     let output = nodes[0].ok(&home, &set);
     assert!(output.stderr.contains("stale-while-revalidate 5m; lease 1m"), "{output:?}");
     for node in &nodes {

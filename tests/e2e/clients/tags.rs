@@ -197,7 +197,8 @@ fn fill_guard_discards_stale_writes() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut clients = clients(&nodes);
-    nodes[0].ok(&home, &["namespace", "set", "pages", "--prefix", "page:", "--fills", "30s", "--settle", "1s"]);
+    nodes[0]
+        .ok(&home, &["namespace", "set", "pages", "--prefix", "page:", "--fill-guard", "30s", "--source-lag", "1s"]);
     wait_until("all nodes know the namespace", || {
         nodes.iter().all(|node| node.run(&home, &["namespace", "show", "pages"]).code == 0).then_some(())
     });
@@ -210,7 +211,7 @@ fn fill_guard_discards_stale_writes() {
         assert_eq!(clients[2].request(&["SET", &key, "old", "TAGS", "1", "t"]), OK);
         assert_eq!(clients[0].request(&["GET", &key]), left, "{key}");
     }
-    let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--fills", "1h"]);
+    let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--fill-guard", "1h"]);
     assert!(refused.code == 2 && refused.stderr.contains("`fill-guard` must be 100 ms to 10 minutes"), "{refused:?}");
 }
 

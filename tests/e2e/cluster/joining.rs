@@ -3,7 +3,7 @@
 use dcache_harness::history::formed_of;
 use dcache_harness::{Home, Node, send, status, wait_until};
 
-const SPEC: &str = "partitions: 16\ncopies: 1\n";
+const SPEC: &str = "partitions: 16\nreplicas: 1\n";
 
 fn join_with_token(home: &Home, name: &str, member: &Node) -> Node {
     let token = wait_until("a token is created", || {

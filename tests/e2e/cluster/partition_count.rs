@@ -107,17 +107,3 @@ fn rebalance_proposes_and_checks_the_count() {
     let file = home.path().join("cluster.yaml");
     assert!(nodes[0].ok(&home, &["cluster", "init", "-f", &file.to_string_lossy()]).stderr.contains("nothing to do"));
 }
-
-#[test]
-fn file_without_a_count_matches_the_former_default() {
-    let home = Home::new();
-    let node = Node::start(&home, "n1", &[]);
-    let spec = format!("name: old\nreplicas: 0\nnodes:\n  - peers: {}\n", node.peers);
-    let init = |text: &str| {
-        node.ok(&home, &["cluster", "init", "-f", &home.file("cluster.yaml", text).to_string_lossy(), "--yes"])
-    };
-
-    init(&format!("{spec}partitions: 1024\n"));
-
-    assert!(init(&spec).stderr.contains("nothing to do"));
-}

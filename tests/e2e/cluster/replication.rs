@@ -336,7 +336,7 @@ fn confirmed_reads_are_current_and_wait_for_replicas() {
     // The lease must outlast the pausing of two nodes. The read's timeout grows with it, so 15 s would be too slow.
     let home = Home::for_failover();
     let nodes = (1..=3).map(|n| Node::start(&home, &format!("n{n}"), &[])).collect();
-    let nodes = formed_of(&home, nodes, &format!("copies: 1\nfailure-timeout: 5s\n{BOTH_CONSISTENCIES}"));
+    let nodes = formed_of(&home, nodes, &format!("replicas: 1\nfailure-timeout: 5s\n{BOTH_CONSISTENCIES}"));
     nodes[0].ok(
         &home,
         &["namespace", "set", "sure", "--prefix", "c:", "--consistency", "strong", "--strong-read", "confirm"],

@@ -16,7 +16,7 @@ fn three(home: &Home) -> Vec<Node> {
 /// returns.
 fn three_without_replicas(home: &Home) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
-    form(home, &nodes, "copies: 0\n");
+    form(home, &nodes, "replicas: 0\n");
     nodes
 }
 

@@ -55,7 +55,7 @@ fn start(home: &Home, name: &str, args: &[&str]) -> (Node, Manager) {
 #[test]
 fn node_notifies_ready_and_stopping() {
     let home = Home::new();
-    let (mut node, manager) = start(&home, "n1", &["--persist-within", "90s"]);
+    let (mut node, manager) = start(&home, "n1", &["--persist-timeout", "90s"]);
     let lines = manager.until("READY=1");
     assert!(lines.iter().any(|line| line == "WATCHDOG=1"), "{lines:?}");
 

@@ -286,7 +286,7 @@ fn first_start_with_a_key_keeps_the_invalidations() {
 
 fn trio(home: &Home) -> Vec<Node> {
     let nodes = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
-    let spec = "partitions: 64\ncopies: 1\nnamespaces:\n  \
+    let spec = "partitions: 64\nreplicas: 1\nnamespaces:\n  \
                 - {name: default, persist: 1s}\n  \
                 - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n";
     formed_of(home, nodes, spec)
@@ -318,7 +318,7 @@ fn strong_writes_need_no_election_after_leader_stops() {
     // The survivor cannot elect a leader on its own, and its lease outlasts the test.
     let home = Home::new();
     let nodes = ["n1", "n2"].map(|name| Node::start(&home, name, &[])).into();
-    let spec = "copies: 1\nnamespaces:\n  - {name: default, persist: stop, consistency: strong}\n";
+    let spec = "replicas: 1\nnamespaces:\n  - {name: default, persist: stop, consistency: strong}\n";
     let mut nodes = formed_of(&home, nodes, spec);
 
     let status = status(&home, &nodes[0]);

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// The encryption key of the encrypted sample.
 const KEY: &str = "command:printf %064d 0";
 
-const NAMESPACES: &str = "namespaces:\n  - {name: carts, match: {prefix: \"cart:\"}, defaultTtl: 1h}\n  \
+const NAMESPACES: &str = "namespaces:\n  - {name: carts, match: {prefix: \"cart:\"}, default-ttl: 1h}\n  \
                           - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n";
 
 fn fill(address: &str, prefix: &str, keys: usize, value: &str) {
@@ -76,7 +76,7 @@ fn begin_slowly(home: &Home, node: &Node, to: &str) {
 /// partitions and a snapshot syncs a file for each.
 pub(super) fn single_node(home: &Home, flags: &[&str]) -> Node {
     let node = Node::start(home, "n1", flags);
-    match sized(Some("copies: 0\n"), None) {
+    match sized(Some("replicas: 0\n"), None) {
         Some(spec) => formed_of(home, vec![node], spec).remove(0),
         None => node,
     }
@@ -84,7 +84,7 @@ pub(super) fn single_node(home: &Home, flags: &[&str]) -> Node {
 
 fn trio(home: &Home, start: impl Fn(&str) -> Node) -> Vec<Node> {
     let nodes = ["n1", "n2", "n3"].map(start).into();
-    formed_of(home, nodes, &format!("partitions: 64\ncopies: 1\n{NAMESPACES}"))
+    formed_of(home, nodes, &format!("partitions: 64\nreplicas: 1\n{NAMESPACES}"))
 }
 
 /// Exports every key with its type, value and expiry as NDJSON lines, grouped by namespace.
@@ -116,7 +116,7 @@ fn snapshot_restores_into_a_different_topology() {
     let verified = home.ok(&["snapshot", "verify", path(&snapshot), "--deep", "-o", "json"]).json();
     assert_eq!((&verified["partitions"], &verified["damaged"]), (&64.into(), &Value::Array(Vec::new())), "{verified}");
 
-    let one = formed_of(&home, vec![Node::start(&home, "one", &[])], "partitions: 16\ncopies: 0\n").remove(0);
+    let one = formed_of(&home, vec![Node::start(&home, "one", &[])], "partitions: 16\nreplicas: 0\n").remove(0);
     let dry = one.ok(&home, &["snapshot", "restore", path(&snapshot), "--dry-run", "-o", "json"]).json();
     assert_eq!(rows(&home, &one), [("default".into(), BTreeSet::new())].into(), "a dry run changes nothing");
     let report = one.ok(&home, &["snapshot", "restore", path(&snapshot), "-o", "json"]).json();
@@ -300,7 +300,7 @@ fn failing_schedule_is_reported_until_it_succeeds() {
 #[test]
 fn hung_snapshot_blocks_neither_persistence_nor_shutdown() {
     let home = Home::new();
-    let mut node = formed_of(&home, vec![Node::start(&home, "n1", &[])], "partitions: 1\ncopies: 0\n").remove(0);
+    let mut node = formed_of(&home, vec![Node::start(&home, "n1", &[])], "partitions: 1\nreplicas: 0\n").remove(0);
     node.ok(&home, &["namespace", "set", "default", "--persist", "stop"]);
     node.ok(&home, &["set", "k", "v"]);
     // Pruning reads every manifest in the directory, and opening a FIFO blocks as a hard NFS mount would.

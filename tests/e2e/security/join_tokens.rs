@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 /// Starts a one-node cluster that accepts only encrypted peer connections.
 fn secured(home: &Home, name: &str) -> Node {
-    formed_of(home, vec![Node::start(home, name, &[])], "partitions: 32\ncopies: 0\n").remove(0)
+    formed_of(home, vec![Node::start(home, name, &[])], "partitions: 32\nreplicas: 0\n").remove(0)
 }
 
 fn token(home: &Home, node: &Node, name: &str, args: &[&str]) -> PathBuf {

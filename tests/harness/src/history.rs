@@ -331,7 +331,7 @@ pub fn cluster(home: &Home) -> Vec<Node> {
 
 /// Forms a cluster from running nodes, with `replicas` replicas per partition and a strong namespace.
 pub fn formed(home: &Home, nodes: Vec<Node>, replicas: usize) -> Vec<Node> {
-    formed_of(home, nodes, &format!("copies: {replicas}\n{BOTH_CONSISTENCIES}"))
+    formed_of(home, nodes, &format!("replicas: {replicas}\n{BOTH_CONSISTENCIES}"))
 }
 
 /// Forms a cluster from running nodes and waits until it is healthy. `spec` holds additional lines for `cluster.yaml`.

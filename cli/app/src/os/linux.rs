@@ -36,9 +36,10 @@ pub fn is_signal_ignored(signal: i32) -> bool {
 pub fn thread_times() -> (Duration, Option<Duration>) {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     let mut times = text.split_whitespace().map_while(|ns| ns.parse().ok()).map(Duration::from_nanos);
-    // Without scheduler statistics the wait is zero, because `dcache bench --compare` of 0.1.0 requires a number.
-    let (ran, waited) = times.next().zip(times.next()).unwrap_or_else(|| (super::thread_cpu_time(), Duration::ZERO));
-    (ran, Some(waited))
+    match times.next().zip(times.next()) {
+        Some((ran, waited)) => (ran, Some(waited)),
+        None => (super::thread_cpu_time(), None),
+    }
 }
 
 /// The most precise timer that the system offers. tokio's timers fire up to a millisecond late, which a benchmark would count

@@ -20,7 +20,7 @@ const COLUMNS: &[Column] = &[
     Column::new("NAME", "setting name; the same as in CONFIG SET if Redis has the setting"),
     Column::new("VALUE", "current value on all nodes; * marks a value that differs from the default"),
     Column::new("DEFAULT", "default value"),
-    Column::new("DESCRIPTION", "description").alias("ABOUT").wide(),
+    Column::new("DESCRIPTION", "description").wide(),
 ];
 
 const HISTORY: &[Column] = &[

@@ -17,8 +17,8 @@ const COLUMNS: &[Column] = &[
     Column::new("ID", "public identifier of the token"),
     Column::new("NAME", "name given to the token at creation"),
     Column::new("USER", "user that the token authenticates as"),
-    Column::new("EXPIRES", "expiry time").alias("ENDS"),
-    Column::new("CREATED", "creation time").alias("MADE").wide(),
+    Column::new("EXPIRES", "expiry time"),
+    Column::new("CREATED", "creation time").wide(),
 ];
 
 pub async fn run(app: &App, verb: Verb) -> Result<Exit> {

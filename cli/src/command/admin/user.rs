@@ -50,7 +50,7 @@ const LOG_COLUMNS: &[Column] = &[
     Column::new("NODE", "node that denied the request"),
     Column::new("USER", "user whose request was denied"),
     Column::new("REASON", "auth, command, key or channel"),
-    Column::new("OBJECT", "command, key or channel that was denied").alias("WHAT"),
+    Column::new("OBJECT", "command, key or channel that was denied"),
     Column::new("COUNT", "number of similar denials within a minute").number(),
     Column::new("CONTEXT", "toplevel, multi or lua").wide(),
     Column::new("CLIENT", "the client's line in CLIENT LIST").wide(),

@@ -21,7 +21,7 @@ pub const KIND: &str = "BenchReport";
 
 /// The columns of the report table. The last two appear only with `--compare`.
 pub const COLUMNS: &[Column] = &[
-    Column::new("METRIC", "name of the metric").alias("FIGURE"),
+    Column::new("METRIC", "name of the metric"),
     Column::new("NOW", "value in this run").number(),
     Column::new("BEFORE", "with --compare: value in the saved run").number(),
     Column::new("CHANGE", "with --compare: change since the saved run").number(),

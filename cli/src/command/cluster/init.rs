@@ -2,7 +2,6 @@
 //!
 //! With `--local`, the command is handled by `local.rs` instead.
 
-use super::spec_files::LoadedCluster;
 use super::{local, spec_files};
 use crate::args::cluster::ClusterInit;
 use dcache_app::auth::profile::{Context, Profiles, Target};
@@ -13,9 +12,7 @@ use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
-use dcache_protocol::control::{
-    ClusterSpec, ClusterSpecNode, Finding, InitOutcome, InitRequest, InitResult, partitions_default,
-};
+use dcache_protocol::control::{ClusterSpec, ClusterSpecNode, Finding, InitOutcome, InitRequest, InitResult};
 use dcache_protocol::text::counted;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -46,19 +43,15 @@ const COLUMNS: &[Column] = &[
     Column::new("ZONE", "zone of the node"),
     Column::new("ADDRESS", "address for cluster-aware Redis clients"),
     Column::new("PARTITIONS", "number of partitions that the node will serve as primary").number(),
-    Column::new("REPLICAS", "number of replicas that the node will hold").alias("COPIES").number(),
+    Column::new("REPLICAS", "number of replicas that the node will hold").number(),
 ];
 
 async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
-    let LoadedCluster { mut spec, names_partitions } = spec_files::load_cluster(path)?;
+    let mut spec = spec_files::load_cluster(path)?;
     spec.failure_timeout = args.failure_timeout.unwrap_or(spec.failure_timeout);
     let timeout = args.wait_timeout(spec.failure_timeout).max(app.global.timeout);
     let (control, target) = find_node(app, &spec, timeout).await?;
     let control = control.scale_timeout(false);
-
-    if !names_partitions {
-        spec.partitions = existing_count(&control, &spec).await.unwrap_or(spec.partitions);
-    }
 
     let request = InitRequest { spec, dry_run: true, drop_keys: args.drop_keys };
     let planned = control.init(&request).await.map_err(|error| with_hint(error.into(), &request.spec))?;
@@ -96,14 +89,6 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
     }
     remember(app, &request.spec.name, &control, &target).await?;
     Ok(Exit::Ok)
-}
-
-/// Returns the partition count of earlier releases if they formed the cluster from the same file, which names none.
-async fn existing_count(control: &Control, spec: &ClusterSpec) -> Option<u16> {
-    let spec = ClusterSpec { partitions: partitions_default(), ..spec.clone() };
-    let planned = control.init(&InitRequest { spec, dry_run: true, drop_keys: false }).await.ok()?;
-
-    (planned.outcome == InitOutcome::AlreadyFormed).then(partitions_default)
 }
 
 fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitResult) -> Result<()> {

@@ -10,7 +10,6 @@ use dcache_app::exit::Exit;
 use dcache_app::output::clean;
 use dcache_app::{App, is_describing};
 use dcache_protocol::control::ClusterStatus;
-use dcache_protocol::level::LAYOUT_CHANGES;
 use dcache_protocol::operation::{OperationKind, PlanRequest};
 
 pub async fn replicas(app: &App, args: &ClusterReplicas) -> Result<Exit> {
@@ -50,7 +49,6 @@ async fn change(
 
     let control = app.control()?;
     let status = control.cluster().await?;
-    require_level(&status, LAYOUT_CHANGES)?;
 
     let from = clean(&current(&status)?);
     let to = clean(wanted.to.as_deref().unwrap_or_default());

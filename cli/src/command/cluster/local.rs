@@ -323,7 +323,7 @@ fn control(app: &App, node: &LocalNode, timeout: Duration) -> Result<Control> {
     let control = app.control_at(&[local_address(node.ports.control)], timeout)?.scale_timeout(false);
     match secret::token_from_file(&node.data_dir.join("admin.token")) {
         Ok(token) => Ok(control.logged_in(Some(Login::Token(token)))),
-        // The file does not exist if the node runs an older release or is still starting.
+        // The file does not exist while the node is still starting.
         Err(_) => Ok(control),
     }
 }

@@ -27,7 +27,7 @@ const COLUMNS: &[Column] = &[
 
 const FILTER_COLUMNS: &[Column] = &[
     Column::new("NODE", "node name"),
-    Column::new("FILTER", "current log filter, in DCACHE_LOG syntax").alias("TAKES"),
+    Column::new("FILTER", "current log filter, in DCACHE_LOG syntax"),
     Column::new("UNTIL", "time until the startup filter is restored, or - if it is in effect"),
 ];
 

@@ -41,9 +41,7 @@ const COLUMNS: &[Column] = &[
     Column::new("CONSISTENCY", "consistency level"),
     Column::new("READS", "read mode, which sets the nodes that serve reads and their freshness guarantee").wide(),
     Column::new("REPLICAS", "number of replicas, or - for the cluster's replica count").number().wide(),
-    Column::new("KEYS", "number of keys, excluding replicas; approximate while replicas are syncing")
-        .alias("ITEMS")
-        .number(),
+    Column::new("KEYS", "number of keys, excluding replicas; approximate while replicas are syncing").number(),
     Column::new("STORED", "size of keys and values, including replicas").number().wide(),
     Column::new("MEM", "memory used on all nodes, including replicas").number(),
     Column::new("MAX", "memory limit per node").number(),
@@ -51,18 +49,13 @@ const COLUMNS: &[Column] = &[
     Column::new("TTL", "TTL for writes that do not specify one").number(),
     Column::new("MAX-TTL", "maximum TTL").number(),
     Column::new("JITTER", "maximum random reduction of a TTL").number().wide(),
-    Column::new(
-        "GRACE",
-        "stale-while-revalidate window: time that an expired value is served while one client refreshes it",
-    )
-    .number()
-    .wide(),
-    Column::new("LEASE", "time that a client has to refresh a value").number().wide(),
-    Column::new("AHEAD", "refresh-ahead time: how long before expiry a refresh starts").number().wide(),
-    Column::new("FILLS", "fill guard window: the longest time from a miss to its write").number().wide(),
-    Column::new("SETTLE", "source lag window: the maximum lag of the data source after an invalidation")
+    Column::new("STALE-WHILE-REVALIDATE", "time that an expired value is served while one client refreshes it")
         .number()
         .wide(),
+    Column::new("LEASE", "time that a client has to refresh a value").number().wide(),
+    Column::new("REFRESH-AHEAD", "time before expiry at which a refresh starts").number().wide(),
+    Column::new("FILL-GUARD", "longest time from a miss to its write").number().wide(),
+    Column::new("SOURCE-LAG", "maximum lag of the data source after an invalidation").number().wide(),
     Column::new("TAGS", "rules that derive tags from key names").wide(),
     Column::new("PERSIST", "schedule for writing keys to disk").wide(),
     Column::new("HIT", "hit ratio since the nodes started").number(),

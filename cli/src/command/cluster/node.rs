@@ -29,6 +29,12 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
         return app.out.line(&text).map(|()| Exit::Ok);
     }
 
+    if std::env::var_os("DCACHE_PERSIST_WITHIN").is_some() {
+        return Err(
+            CliError::usage("DCACHE_PERSIST_WITHIN is no longer supported").hint("rename it to DCACHE_PERSIST_TIMEOUT")
+        );
+    }
+
     let options = StartOptions {
         file: args.file,
         redis_conf: args.redis_conf,
@@ -61,7 +67,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
         log_format: args.log_format,
         audit: args.audit,
         otlp_endpoint: args.otlp_endpoint,
-        persist_within: args.persist_within,
+        persist_timeout: args.persist_timeout,
         persist_key: args.persist_key,
         tls: TlsOptions {
             cert: args.tls.tls_cert,
@@ -215,10 +221,8 @@ pub const COLUMNS: &[Column] = &[
         "up, silent (marked up but not responding) or down; also joined, draining, drained or maint; * marks the metadata leader",
     ),
     Column::new("PRIM", "number of partitions that the node serves as primary").number(),
-    Column::new("REPLICAS", "number of replicas that the node holds; in sync/total if some are not in sync")
-        .alias("COPIES")
-        .number(),
-    Column::new("KEYS", "number of keys that the node serves as primary").alias("ITEMS").number(),
+    Column::new("REPLICAS", "number of replicas that the node holds; in sync/total if some are not in sync").number(),
+    Column::new("KEYS", "number of keys that the node serves as primary").number(),
     Column::new("MEM", "memory used by cached data, and the limit").number(),
     Column::new("OPS/S", "requests per second that the node currently serves, including forwarded ones").number(),
     Column::new("HIT", "hit ratio over the last minute").number(),

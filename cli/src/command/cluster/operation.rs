@@ -43,7 +43,7 @@ const COLUMNS: &[Column] = &[
     Column::new("STARTED", "start time, by the metadata leader's clock"),
     Column::new("TOOK", "duration, or elapsed time if still in progress").number(),
     Column::new("PLAN", "id of the plan being executed").wide(),
-    Column::new("REASON", "reason why the operation failed, was cancelled or is waiting").alias("WHY").wide(),
+    Column::new("REASON", "reason why the operation failed, was cancelled or is waiting").wide(),
 ];
 
 const MOVE_COLUMNS: &[Column] = &[

@@ -18,7 +18,7 @@ use std::path::Path;
 pub const COLUMNS: &[Column] = &[
     Column::new("FROM", "node that gives up a replica or the primary role, or - if a missing replica is being added"),
     Column::new("TO", "node that receives it, or - if a surplus replica is being dropped"),
-    Column::new("PARTITIONS", "number of partitions whose data moves from FROM to TO").alias("COPIES").number(),
+    Column::new("PARTITIONS", "number of partitions whose data moves from FROM to TO").number(),
     Column::new("PRIM", "number of partitions whose primary changes from FROM to TO").number(),
     Column::new("BYTES", "bytes to transfer to the target").number(),
     Column::new(

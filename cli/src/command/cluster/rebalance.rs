@@ -53,16 +53,7 @@ fn wanted(flags: &PlanFlags) -> PlanRequest {
 }
 
 async fn make(control: &Control, flags: &PlanFlags) -> Result<Plan> {
-    let made = control.plan(&wanted(flags)).await?;
-
-    // An earlier release ignores the count.
-    if let Some(count) = flags.partitions.filter(|_| made.split_target().is_none())
-        && control.cluster().await?.partitions != count
-    {
-        return Err(CliError::new(Exit::Conflict, "this node runs a release that cannot split partitions")
-            .hint("upgrade all nodes first: dcache help scaling"));
-    }
-    Ok(made)
+    Ok(control.plan(&wanted(flags)).await?)
 }
 
 fn has_changes(plan: &Plan) -> bool {

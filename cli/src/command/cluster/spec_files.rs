@@ -1,7 +1,7 @@
 //! Parses `cluster.yaml` and namespace files.
 //!
-//! Fields are named after the flags, and the JSON API's spellings are also accepted. Sizes and durations take the same
-//! units as on the command line.
+//! Fields are named after the flags. A namespace may also use the JSON names, because `-o yaml` prints them. Sizes and
+//! durations take the same units as on the command line.
 
 use dcache_app::error::{CliError, Result};
 use dcache_protocol::address::parse_address;
@@ -29,17 +29,13 @@ struct ClusterFile {
     name: String,
     #[serde(default)]
     partitions: Option<u16>,
-    #[serde(rename = "copies", alias = "replicas", default = "default_replicas")]
+    #[serde(default = "default_replicas")]
     replicas: u8,
-    #[serde(default, alias = "rebuildAfter")]
+    #[serde(default)]
     rebuild_after: DurationMs,
-    #[serde(default, alias = "rebuildAfterMs")]
-    rebuild_after_ms: Milliseconds,
-    #[serde(default, alias = "failureTimeout")]
+    #[serde(default)]
     failure_timeout: DurationMs,
-    #[serde(default, alias = "failureTimeoutMs")]
-    failure_timeout_ms: Milliseconds,
-    #[serde(default, alias = "autoRebalance")]
+    #[serde(default)]
     auto_rebalance: bool,
     nodes: Vec<NodeItem>,
     #[serde(default)]
@@ -62,41 +58,41 @@ pub(super) struct NamespaceFile {
     evict: Option<EvictionScope>,
     #[serde(default)]
     compress: Compress,
-    #[serde(default, alias = "memoryMax", alias = "memory-max-bytes", alias = "memoryMaxBytes")]
+    #[serde(default, alias = "memoryMaxBytes")]
     memory_max: ByteSize,
-    #[serde(default, alias = "memoryMin", alias = "memory-min-bytes", alias = "memoryMinBytes")]
+    #[serde(default, alias = "memoryMinBytes")]
     memory_min: ByteSize,
-    #[serde(default, alias = "defaultTtl")]
+    #[serde(default)]
     default_ttl: DurationMs,
-    #[serde(default, alias = "defaultTtlMs")]
+    #[serde(default, rename = "defaultTtlMs")]
     default_ttl_ms: Milliseconds,
-    #[serde(default, alias = "maxTtl")]
+    #[serde(default)]
     max_ttl: DurationMs,
-    #[serde(default, alias = "maxTtlMs")]
+    #[serde(default, rename = "maxTtlMs")]
     max_ttl_ms: Milliseconds,
-    #[serde(default, alias = "ttlJitter", alias = "ttl-jitter-percent", alias = "ttlJitterPercent")]
+    #[serde(default, alias = "ttlJitterPercent")]
     ttl_jitter: Percent,
     #[serde(default)]
     tags: Option<Vec<String>>,
-    #[serde(default, alias = "stale-while-revalidate")]
-    grace: DurationMs,
-    #[serde(default, alias = "graceMs")]
+    #[serde(default)]
+    stale_while_revalidate: DurationMs,
+    #[serde(default, rename = "graceMs")]
     grace_ms: Milliseconds,
     #[serde(default)]
     lease: DurationMs,
-    #[serde(default, alias = "leaseMs")]
+    #[serde(default, rename = "leaseMs")]
     lease_ms: Milliseconds,
-    #[serde(default, alias = "refresh-ahead")]
-    ahead: DurationMs,
-    #[serde(default, alias = "aheadMs")]
+    #[serde(default)]
+    refresh_ahead: DurationMs,
+    #[serde(default, rename = "aheadMs")]
     ahead_ms: Milliseconds,
-    #[serde(default, alias = "fill-guard")]
-    fills: DurationMs,
-    #[serde(default, alias = "fillsMs")]
+    #[serde(default)]
+    fill_guard: DurationMs,
+    #[serde(default, rename = "fillsMs")]
     fills_ms: Milliseconds,
-    #[serde(default, alias = "source-lag")]
-    settle: DurationMs,
-    #[serde(default, alias = "settleMs")]
+    #[serde(default)]
+    source_lag: DurationMs,
+    #[serde(default, rename = "settleMs")]
     settle_ms: Milliseconds,
     #[serde(default)]
     consistency: Option<Consistency>,
@@ -108,9 +104,9 @@ pub(super) struct NamespaceFile {
     strong_read: StrongRead,
     #[serde(default)]
     reads: Reads,
-    #[serde(default, alias = "maxStaleness")]
+    #[serde(default)]
     max_staleness: DurationMs,
-    #[serde(default, alias = "maxStalenessMs")]
+    #[serde(default, rename = "maxStalenessMs")]
     max_staleness_ms: Milliseconds,
     #[serde(default, alias = "minorityWrites")]
     minority_writes: bool,
@@ -122,34 +118,25 @@ pub(super) struct NamespaceFile {
     inherited: Option<BTreeSet<Inheritable>>,
 }
 
-/// The contents of a `cluster.yaml`.
-#[derive(Debug)]
-pub struct LoadedCluster {
-    pub spec: ClusterSpec,
-    /// Whether the file names the partition count. Otherwise `spec` has the one recommended for its nodes.
-    pub names_partitions: bool,
-}
-
-pub fn load_cluster(path: &Path) -> Result<LoadedCluster> {
+pub fn load_cluster(path: &Path) -> Result<ClusterSpec> {
     let file: ClusterFile = dcache_node::load_yaml(path)?;
     check_header(path, &file.api_version, &file.kind, "Cluster")?;
-    let rebuild_after = either(path, "rebuild-after", file.rebuild_after, file.rebuild_after_ms)?;
-    let failure_timeout = either(path, "failure-timeout", file.failure_timeout, file.failure_timeout_ms)?
+    let failure_timeout = file
+        .failure_timeout
+        .0
         .map_or(Ok(FailureTimeout::DEFAULT), FailureTimeout::try_from)
         .map_err(|error| CliError::usage(format!("{}: {error}", path.display())))?;
 
-    let names_partitions = file.partitions.is_some();
-    let spec = ClusterSpec {
+    Ok(ClusterSpec {
         name: file.name,
         partitions: file.partitions.unwrap_or_else(|| partitions_for(file.nodes.len())),
         replicas: file.replicas,
-        rebuild_after_ms: rebuild_after.unwrap_or_else(rebuild_after_default),
+        rebuild_after_ms: file.rebuild_after.0.unwrap_or_else(rebuild_after_default),
         failure_timeout,
         auto_rebalance: file.auto_rebalance,
         nodes: file.nodes.into_iter().map(|NodeItem(node)| node).collect(),
         namespaces: file.namespaces.into_iter().map(|namespace| namespace.declaration(path)).collect::<Result<_>>()?,
-    };
-    Ok(LoadedCluster { spec, names_partitions })
+    })
 }
 
 pub fn load_namespace(path: &Path) -> Result<NamespaceDeclaration> {
@@ -186,21 +173,26 @@ impl NamespaceFile {
             compress: self.compress,
             memory_max_bytes: self.memory_max.0,
             memory_min_bytes: self.memory_min.0,
-            default_ttl_ms: either(path, "default-ttl", self.default_ttl, self.default_ttl_ms)?,
-            max_ttl_ms: either(path, "max-ttl", self.max_ttl, self.max_ttl_ms)?,
+            default_ttl_ms: either(path, ["default-ttl", "defaultTtlMs"], self.default_ttl, self.default_ttl_ms)?,
+            max_ttl_ms: either(path, ["max-ttl", "maxTtlMs"], self.max_ttl, self.max_ttl_ms)?,
             ttl_jitter_percent: self.ttl_jitter.0,
             tags: self.tags.unwrap_or_default(),
-            grace_ms: either(path, "grace", self.grace, self.grace_ms)?,
-            lease_ms: either(path, "lease", self.lease, self.lease_ms)?,
-            ahead_ms: either(path, "ahead", self.ahead, self.ahead_ms)?,
-            fills_ms: either(path, "fills", self.fills, self.fills_ms)?,
-            settle_ms: either(path, "settle", self.settle, self.settle_ms)?,
+            grace_ms: either(path, ["stale-while-revalidate", "graceMs"], self.stale_while_revalidate, self.grace_ms)?,
+            lease_ms: either(path, ["lease", "leaseMs"], self.lease, self.lease_ms)?,
+            ahead_ms: either(path, ["refresh-ahead", "aheadMs"], self.refresh_ahead, self.ahead_ms)?,
+            fills_ms: either(path, ["fill-guard", "fillsMs"], self.fill_guard, self.fills_ms)?,
+            settle_ms: either(path, ["source-lag", "settleMs"], self.source_lag, self.settle_ms)?,
             consistency: self.consistency.unwrap_or_default(),
             replicas: self.replicas,
             min_in_sync: self.min_in_sync,
             strong_read: self.strong_read,
             reads: self.reads,
-            max_staleness_ms: either(path, "max-staleness", self.max_staleness, self.max_staleness_ms)?,
+            max_staleness_ms: either(
+                path,
+                ["max-staleness", "maxStalenessMs"],
+                self.max_staleness,
+                self.max_staleness_ms,
+            )?,
             minority_writes: self.minority_writes,
             placement: self.placement,
             persist: self.persist,
@@ -210,11 +202,11 @@ impl NamespaceFile {
     }
 }
 
-/// Returns a duration in milliseconds from either the field `name` or its `-ms` form. Fails if both are set.
-fn either(path: &Path, name: &str, time: DurationMs, ms: Milliseconds) -> Result<Option<u64>> {
+/// Returns a duration in milliseconds from either the field `name` or its JSON form. Fails if both are set.
+fn either(path: &Path, [name, json_name]: [&str; 2], time: DurationMs, ms: Milliseconds) -> Result<Option<u64>> {
     match (time.0, ms.0) {
         (Some(_), Some(_)) => Err(CliError::usage(format!(
-            "{}: `{name}` and `{name}-ms` are the same setting; remove one of them",
+            "{}: `{name}` and `{json_name}` are the same setting; remove one of them",
             path.display()
         ))),
         (time, ms) => Ok(time.or(ms)),
@@ -315,13 +307,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("cluster.yaml");
         std::fs::write(&path, text).unwrap();
-        load_cluster(&path).map(|loaded| loaded.spec)
+        load_cluster(&path)
     }
 
     #[test]
     fn flag_and_api_spellings_are_equivalent() {
-        let plain = "name: c\nrebuild-after: 10 min\nauto-rebalance: true\nnodes: [a:7402, '[::1]:7402']\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memory-max: 256MiB\n    default-ttl: 1h 30m\n    max-ttl: 2w\n    ttl-jitter: 10%\n    grace: 5m\n    lease: 5s\n    ahead: 2s\n    fills: 30s\n    settle: 2s\n    max-staleness: 500ms\n    minority-writes: true\n    persist: 15m\n";
-        let api = "name: c\nrebuild-after-ms: 600000\nautoRebalance: true\nnodes:\n  - peers: a:7402\n  - peers: [::1]:7402\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memoryMaxBytes: 268435456\n    defaultTtlMs: 5400000\n    maxTtlMs: 1209600000\n    ttlJitterPercent: 10\n    graceMs: 300000\n    leaseMs: 5000\n    aheadMs: 2000\n    fillsMs: 30000\n    settleMs: 2000\n    maxStalenessMs: 500\n    minorityWrites: true\n    persist: 900s\n";
+        let plain = "name: c\nrebuild-after: 10 min\nauto-rebalance: true\nnodes: [a:7402, '[::1]:7402']\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memory-max: 256MiB\n    default-ttl: 1h 30m\n    max-ttl: 2w\n    ttl-jitter: 10%\n    stale-while-revalidate: 5m\n    lease: 5s\n    refresh-ahead: 2s\n    fill-guard: 30s\n    source-lag: 2s\n    max-staleness: 500ms\n    minority-writes: true\n    persist: 15m\n";
+        let api = "name: c\nrebuild-after: 600\nauto-rebalance: true\nnodes:\n  - peers: a:7402\n  - peers: [::1]:7402\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memoryMaxBytes: 268435456\n    defaultTtlMs: 5400000\n    maxTtlMs: 1209600000\n    ttlJitterPercent: 10\n    graceMs: 300000\n    leaseMs: 5000\n    aheadMs: 2000\n    fillsMs: 30000\n    settleMs: 2000\n    maxStalenessMs: 500\n    minorityWrites: true\n    persist: 900s\n";
         let spec = cluster(plain).unwrap();
         assert_eq!(spec, cluster(api).unwrap());
         assert_eq!((spec.rebuild_after_ms, spec.partitions, spec.replicas), (600_000, 64, 1));
@@ -345,7 +337,7 @@ mod tests {
         for (text, expected) in [
             ("name: c\nnodes: [a]\nfailure-timeout: 1s\n", "between 1500ms and 1m"),
             ("name: c\nnodes: [a]\nrebuild-after: soon\n", "invalid duration"),
-            ("name: c\nnodes: [a]\nrebuild-after: 1m\nrebuild-after-ms: 5\n", "`rebuild-after`"),
+            ("name: c\nnodes: [a]\nnamespaces: [{name: default, lease: 1m, leaseMs: 5}]\n", "`lease` and `leaseMs`"),
             ("name:\nnodes: [a]\n", "`name` is empty"),
             ("nodes: [a]\n", "`name` is missing"),
             ("name: c\nnodes: [a b]\n", "invalid character ' ' in host name"),
@@ -355,16 +347,18 @@ mod tests {
             assert!(error.message.contains(expected), "{text}: {error:?}");
         }
     }
+
     #[test]
-    fn standard_and_released_field_names_are_equivalent() {
-        let file = |[replicas, grace, ahead, fills, settle]: [&str; 5]| {
-            let namespace = format!("{{name: default, {grace}: 5m, {ahead}: 2s, {fills}: 30s, {settle}: 3s}}");
-            cluster(&format!("name: c\nnodes: [a]\n{replicas}: 2\nnamespaces: [{namespace}]\n")).unwrap()
-        };
-        let standard = file(["replicas", "stale-while-revalidate", "refresh-ahead", "fill-guard", "source-lag"]);
-        assert_eq!(standard, file(["copies", "grace", "ahead", "fills", "settle"]));
-        assert_eq!((standard.replicas, standard.namespaces[0].spec.settle_ms), (2, Some(3000)));
-        assert!(cluster("name: c\nnodes: [a]\nreplicas: 1\ncopies: 2\n").is_err());
+    fn removed_field_names_point_to_their_replacements() {
+        for (fields, replacement) in [
+            ("copies: 2", "replicas"),
+            ("autoRebalance: true", "auto-rebalance"),
+            ("namespaces: [{name: default, grace: 5m}]", "stale-while-revalidate"),
+            ("namespaces: [{name: default, defaultTtl: 5m}]", "default-ttl"),
+        ] {
+            let error = cluster(&format!("name: c\nnodes: [a]\n{fields}\n")).unwrap_err();
+            assert_eq!(error.hints, [format!("did you mean `{replacement}`?")]);
+        }
     }
 
     #[test]
@@ -382,11 +376,7 @@ mod tests {
         // The error for an unknown field lists all known fields.
         for wrong in ["nosuch: 1\n", "name: c\nnodes: [a]\nnamespaces: [{nosuch: 1}]\n"] {
             let known = cluster(wrong).unwrap_err().message;
-            let fields = known
-                .split('`')
-                .skip(3)
-                .step_by(2)
-                .filter(|name| !["-ms", "-bytes", "-percent"].iter().any(|unit| name.ends_with(unit)));
+            let fields = known.split('`').skip(3).step_by(2);
             for field in fields.filter(|name| !["apiVersion", "kind"].contains(name)) {
                 assert!(page.contains(&format!("`{field}`")), "{field} is not documented; known fields: {known}");
             }

@@ -29,16 +29,14 @@ const KINDS: &[OperationKind] = &[OperationKind::Upgrade];
 const PLAN_COLUMNS: &[Column] = &[
     Column::new("TURN", "position in the upgrade order, or - if the node already runs the target version").number(),
     Column::new("NODE", "node name"),
-    Column::new("VERSION", "current version").alias("RUNS"),
+    Column::new("VERSION", "current version"),
     Column::new("STATE", "up or down; the metadata leader is upgraded last"),
-    Column::new("PRIM", "number of partitions that the node serves as primary and will switch over")
-        .alias("SERVES")
-        .number(),
+    Column::new("PRIM", "number of partitions that the node serves as primary and will switch over").number(),
 ];
 
 const STATUS_COLUMNS: &[Column] = &[
     Column::new("NODE", "node name"),
-    Column::new("VERSION", "current version").alias("RUNS"),
+    Column::new("VERSION", "current version"),
     Column::new("STATE", "up or down"),
     Column::new("TURN", "done, now or waits; - if the node is not part of the upgrade"),
 ];

@@ -12,8 +12,8 @@ use dcache_protocol::control::{Finding, Severity};
 const COLUMNS: &[Column] = &[
     Column::new("CHECK", "stable id of the check"),
     Column::new("LEVEL", "severity"),
-    Column::new("PROBLEM", "problem that the check detects").alias("FINDS"),
-    Column::new("IMPACT", "impact of the problem").alias("WHY"),
+    Column::new("PROBLEM", "problem that the check detects"),
+    Column::new("IMPACT", "impact of the problem"),
 ];
 
 fn level(level: Severity) -> &'static str {

@@ -43,7 +43,7 @@ const GROUP_COLUMNS: &[Column] = &[
     HIT,
     OUT,
     Column::new("KEYS", "number of keys").number(),
-    Column::new("KEY+VALUE", "total size of the keys and values, without overhead").alias("MEMORY").number(),
+    Column::new("KEY+VALUE", "total size of the keys and values, without overhead").number(),
     Column::new("TTL", "median TTL of the keys that expire").number(),
 ];
 
@@ -52,7 +52,7 @@ const CLIENT_COLUMNS: &[Column] =
 
 const BIG_COLUMNS: &[Column] = &[
     Column::new("KEY", "key name"),
-    Column::new("KEY+VALUE", "size of the key and its value").alias("SIZE").number(),
+    Column::new("KEY+VALUE", "size of the key and its value").number(),
     Column::new("TYPE", "type of the value"),
     Column::new("TTL", "remaining TTL").number(),
     NAMESPACE,
@@ -62,7 +62,7 @@ const BIG_COLUMNS: &[Column] = &[
 const SAMPLE_COLUMNS: &[Column] = &[
     Column::new("NAMESPACE", "namespace name"),
     Column::new("KEYS", "estimated number of keys").number(),
-    Column::new("KEY+VALUE", "estimated total size of the keys and values, without overhead").alias("MEMORY").number(),
+    Column::new("KEY+VALUE", "estimated total size of the keys and values, without overhead").number(),
     Column::new("SIZE P50", "median size").number(),
     Column::new("SIZE P99", "99th percentile size").number(),
     Column::new("EXPIRE", "percentage of keys that have a TTL").number(),

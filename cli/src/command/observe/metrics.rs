@@ -17,7 +17,7 @@ const ALERTS: &str = include_str!("metrics/alerts.yaml");
 const COLUMNS: &[Column] = &[
     Column::new("METRIC", "metric name"),
     Column::new("TYPE", "Prometheus metric type"),
-    Column::new("DESCRIPTION", "description").alias("SAYS"),
+    Column::new("DESCRIPTION", "description"),
 ];
 
 pub async fn run(app: &App, verb: MetricsVerb) -> Result<Exit> {

@@ -23,7 +23,7 @@ const COLUMNS: &[Column] = &[
     Column::new("QUEUE", "time queued behind a script on the same slot, a slot migration or a pause").number(),
     Column::new("RUN", "execution time of the command").number(),
     Column::new("REMOTE", "round-trip time to another node").number(),
-    Column::new("REPLICAS", "time spent waiting for replicas to acknowledge").alias("COPIES").number(),
+    Column::new("REPLICAS", "time spent waiting for replicas to acknowledge").number(),
     Column::new("LAST", "node of the slowest replica"),
     Column::new("CLIENT", "client name (CLIENT SETNAME) or address"),
     Column::new("REQUEST", "command, keys, and the size of the remaining arguments"),

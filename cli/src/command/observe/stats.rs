@@ -462,7 +462,7 @@ const LINK_COLUMNS: &[Column] = &[
     Column::new("FROM", "primary node"),
     Column::new("TO", "replica node"),
     Column::new("IN SYNC", "number of in-sync replicas, which can be promoted").number(),
-    Column::new("SYNCING", "number of replicas that are still syncing").alias("BUILDING").number(),
+    Column::new("SYNCING", "number of replicas that are still syncing").number(),
     Column::new("BEHIND", "log entries that in-sync replicas have not acknowledged").number(),
     Column::new("LAG", "age of the oldest unacknowledged entry").number(),
 ];
@@ -530,7 +530,7 @@ const REPLICA_COLUMNS: &[Column] = &[
     Column::new("PARTITION", "partition number; lists up to 10, most lagging first"),
     Column::new("FROM", "primary node"),
     Column::new("TO", "replica node"),
-    Column::new("STATE", "whether the replica is in sync").alias("COPY"),
+    Column::new("STATE", "whether the replica is in sync"),
     Column::new("BEHIND", "log entries that the replica has not acknowledged").number(),
     Column::new("LAG", "age of the oldest unacknowledged entry").number(),
 ];
@@ -554,7 +554,7 @@ fn print_calls(out: &Output, calls: &[Calls]) -> Result<()> {
 const NAMESPACE_COLUMNS: &[Column] = &[
     Column::new("NAMESPACE", "namespace name"),
     Column::new("KEYS", "number of keys, excluding replicas; - with --node").number(),
-    Column::new("WITH REPLICAS", "number of keys, including replicas").alias("ITEMS").number(),
+    Column::new("WITH REPLICAS", "number of keys, including replicas").number(),
     Column::new("MEM", "memory used, including replicas").number(),
     Column::new("HITS", "number of cache hits").number(),
     Column::new("MISSES", "number of cache misses").number(),

@@ -35,7 +35,6 @@ pub struct TlsOptions {
     #[serde(deserialize_with = "one_or_many")]
     pub names: Vec<String>,
     /// Whether client certificates are `off`, `optional` or `required`.
-    #[serde(alias = "clientCertificates")]
     pub client_certificates: Option<String>,
     /// Default TLS mode for listeners that do not set their own: `off`, `optional` or `required`.
     pub mode: Option<String>,

@@ -36,6 +36,16 @@ const DECEIVING: [(char, &str, &str); 10] = [
     ('\u{ff1a}', "a full-width colon", "an ASCII colon and a space"),
 ];
 
+/// Words that are not fields, each with the field to suggest instead.
+const SYNONYMS: [(&str, &str); 6] = [
+    ("copies", "replicas"),
+    ("grace", "stale-while-revalidate"),
+    ("ahead", "refresh-ahead"),
+    ("fills", "fill-guard"),
+    ("settle", "source-lag"),
+    ("persist-within", "persist-timeout"),
+];
+
 /// Reads and parses a YAML file of at most 1 MiB. Rejects unknown fields and duplicate keys. Errors include an excerpt
 /// with a caret.
 pub fn load_yaml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
@@ -237,12 +247,13 @@ fn plain_type(name: &str) -> &str {
     }
 }
 
-/// Returns `names` without alternative spellings, which are accepted but never suggested.
+/// Returns `names` without the JSON spellings that `-o yaml` prints, which are accepted but never suggested.
 fn documented<'a>(names: &[&'a str]) -> Vec<&'a str> {
+    let has_unit = |name: &str| ["Ms", "Bytes", "Percent"].iter().any(|unit| name.ends_with(unit));
     let plain = |name: &str| name.replace(['-', '_'], "").to_lowercase();
     let mut shown: Vec<&str> = Vec::new();
     for name in names {
-        if !shown.iter().any(|other| plain(other) == plain(name)) {
+        if !has_unit(name) && !shown.iter().any(|other| plain(other) == plain(name)) {
             shown.push(name);
         }
     }
@@ -254,6 +265,10 @@ fn list(names: &[&str]) -> String {
 }
 
 fn nearest(given: &str, known: &[&str]) -> Option<String> {
+    if let Some((_, name)) = SYNONYMS.iter().find(|(synonym, name)| *synonym == given && known.contains(name)) {
+        return Some((*name).into());
+    }
+
     let known = documented(known);
     let near = known.iter().map(|name| (strsim::levenshtein(&given.to_lowercase(), &name.to_lowercase()), *name));
     near.filter(|(d, name)| *d <= 2.max(name.len() / 3)).min().map(|(_, name)| name.into())

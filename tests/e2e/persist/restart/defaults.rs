@@ -26,7 +26,7 @@ fn crash_all(home: &Home, nodes: &mut [Node]) {
 
 fn cluster(home: &Home, nodes: usize, replicas: u8) -> Vec<Node> {
     let nodes = (1..=nodes).map(|number| Node::start(home, &format!("n{number}"), &[])).collect();
-    formed_of(home, nodes, &format!("partitions: 64\ncopies: {replicas}\n"))
+    formed_of(home, nodes, &format!("partitions: 64\nreplicas: {replicas}\n"))
 }
 
 /// Changes saved keys in each way that a request can run, kills all nodes, and checks that no old value returns.

@@ -38,7 +38,7 @@ fn damaged_files_fall_back_to_other_nodes() {
 #[test]
 fn keys_of_damaged_files_are_reported_as_lost() {
     let home = Home::for_failover();
-    let spec = "partitions: 16\ncopies: 0\nnamespaces:\n  - {name: default, persist: stop}\n";
+    let spec = "partitions: 16\nreplicas: 0\nnamespaces:\n  - {name: default, persist: stop}\n";
     let mut nodes = formed_of(&home, vec![Node::start(&home, "n1", &[])], spec);
     fill(&nodes[0].gateway, "e:", VALUE);
     stop(&mut nodes[0]);
@@ -162,7 +162,7 @@ fn cluster_waits_for_its_key_service() {
     let source = format!("command:cat {}", key.display());
     let args = ["--persist-key", &source];
     let nodes = (1..=2).map(|n| Node::start(&home, &format!("n{n}"), &args)).collect();
-    let spec = "partitions: 16\ncopies: 1\nnamespaces:\n  - {name: default, persist: stop, consistency: strong}\n";
+    let spec = "partitions: 16\nreplicas: 1\nnamespaces:\n  - {name: default, persist: stop, consistency: strong}\n";
     let mut nodes = formed_of(&home, nodes, spec);
     fill(&nodes[0].gateway, "s:", VALUE);
     nodes.iter_mut().for_each(stop);

@@ -35,7 +35,8 @@ fn saved_keys(home: &Home, node: &str, prefix: &str) -> usize {
 
 fn cluster(home: &Home, nodes: usize, replicas: u8, persist: &str) -> Vec<Node> {
     let nodes = (1..=nodes).map(|number| Node::start(home, &format!("n{number}"), &[])).collect();
-    let spec = format!("partitions: 16\ncopies: {replicas}\nnamespaces:\n  - {{name: default, persist: {persist}}}\n");
+    let spec =
+        format!("partitions: 16\nreplicas: {replicas}\nnamespaces:\n  - {{name: default, persist: {persist}}}\n");
     formed_of(home, nodes, &spec)
 }
 
@@ -114,7 +115,7 @@ fn start_with_too_little_memory_loses_nothing() {
 fn joining_sets_standalone_files_aside() {
     let home = Home::new();
     saved_node(&home, &[], VALUE);
-    let others = formed_of(&home, vec![Node::start(&home, "n2", &[])], "partitions: 16\ncopies: 0\n");
+    let others = formed_of(&home, vec![Node::start(&home, "n2", &[])], "partitions: 16\nreplicas: 0\n");
 
     let mut joined = Node::start(&home, "n1", &["--join", &others[0].peers]);
     let is_kept = |file: &std::path::PathBuf| file.parent().unwrap().ends_with("kept/first");

@@ -74,7 +74,7 @@ fn crashes_of_all_nodes_lose_no_logged_key() {
 #[test]
 fn log_protects_writes_right_after_it_is_set() {
     let home = Home::for_failover();
-    let mut nodes = cluster(&home, 2, "copies: 0\n", &[]);
+    let mut nodes = cluster(&home, 2, "replicas: 0\n", &[]);
     fill(&nodes[0].gateway, "s:early", VALUE);
 
     nodes[0].ok(&home, &["namespace", "set", "s", "--prefix", "s:", "--consistency", "strong", "--persist", "log"]);
@@ -176,7 +176,7 @@ fn restart_does_not_hide_an_unlogged_script_write() {
 #[test]
 fn damaged_log_of_the_only_node_waits() {
     let home = Home::for_failover();
-    let mut nodes = cluster(&home, 1, &format!("copies: 0\n{LOGGED}"), &[]);
+    let mut nodes = cluster(&home, 1, &format!("replicas: 0\n{LOGGED}"), &[]);
     fill(&nodes[0].gateway, "e:", VALUE);
     stop(&mut nodes[0]);
     damage_log(&home, "n1");

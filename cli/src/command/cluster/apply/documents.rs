@@ -81,9 +81,7 @@ struct UserDocument {
     rules: Strings,
     role: Option<Role>,
     enabled: Option<bool>,
-    #[serde(alias = "passwordFile")]
     password_file: Option<Strings>,
-    #[serde(alias = "passwordHash")]
     password_hash: Option<Strings>,
 }
 

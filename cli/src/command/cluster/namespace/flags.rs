@@ -219,7 +219,7 @@ mod tests {
             changed(Some(&first), "s", &args(&["s", "--eviction", "s3-fifo", "--ttl-jitter", "10%"])).expect("valid");
         assert_eq!((third.eviction, third.ttl_jitter_percent), (Eviction::S3Fifo, Some(10)));
         assert_eq!(differences(Some(&first), &third), ["eviction lfu -> s3-fifo", "TTL jitter none -> 10%"]);
-        let fourth = args(&["s", "--grace", "5m", "--lease", "5s", "--ahead", "2s"]);
+        let fourth = args(&["s", "--stale-while-revalidate", "5m", "--lease", "5s", "--refresh-ahead", "2s"]);
         let fourth = changed(Some(&third), "s", &fourth).expect("valid");
         assert_eq!(
             differences(Some(&third), &fourth),
@@ -230,7 +230,10 @@ mod tests {
                 "consistency strong (inherited) -> eventual"
             ]
         );
-        assert_eq!(changed(Some(&fourth), "s", &args(&["s", "--grace", "none"])).expect("valid"), third);
+        assert_eq!(
+            changed(Some(&fourth), "s", &args(&["s", "--stale-while-revalidate", "none"])).expect("valid"),
+            third
+        );
         assert_eq!(changed(None, "s", &args(&["s"])).expect_err("no match").exit, Exit::Usage);
         assert_eq!(changed(None, DEFAULT, &args(&["default"])).expect("no match needed").matches, None);
     }
