@@ -4,18 +4,19 @@ use crate::{root, rust_files};
 use std::collections::BTreeSet;
 
 /// The workspace crates that each crate may depend on, without the `dcache-` prefix.
-const CRATES: [(&str, &str); 18] = [
-    (".", "app client node postgres protocol transfer tui"),
-    ("cli/transfer", "app client node protocol rdb"),
-    ("cli/postgres", "app client node protocol"),
-    ("cli/app", "client node protocol"),
-    ("tui", "client protocol"),
-    ("node/client", "protocol"),
-    ("node/server", "node-io node-raft core cluster protocol"),
+const CRATES: [(&str, &str); 19] = [
+    (".", "app base client node postgres protocol transfer tui"),
+    ("cli/transfer", "app base client node protocol rdb"),
+    ("cli/postgres", "app base client protocol"),
+    ("cli/app", "base client protocol"),
+    ("tui", "base client protocol"),
+    ("node/client", "base protocol"),
+    ("node/server", "node-io node-raft base core cluster protocol"),
     ("node/raft", "timers cluster protocol"),
-    ("node/io", "allocator timers core cluster rdb protocol"),
+    ("node/io", "allocator timers base core cluster rdb protocol"),
     ("node/allocator", "engine"),
     ("node/timers", ""),
+    ("node/base", "protocol"),
     ("node/core", "keyspace lua engine cluster rdb protocol"),
     ("node/lua", ""),
     ("node/keyspace", "engine rdb protocol"),
@@ -91,7 +92,7 @@ fn server_modules_import_downwards() {
 
 #[test]
 fn data_plane_modules_import_downwards() {
-    assert_eq!(upward_imports("node/io/src", "data state persist net event_loop telemetry sys error"), BTreeSet::new());
+    assert_eq!(upward_imports("node/io/src", "data state persist net event_loop telemetry sys"), BTreeSet::new());
 }
 
 #[test]

@@ -127,8 +127,8 @@ impl Recording {
 
         let mut offset = read_line(&mut file, &mut line)?;
         anyhow::ensure!(!line.starts_with(b"\x1f\x8b"), "the file is compressed: decompress it with gunzip first");
-        let text = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&line);
-        let head: RecordingHead = serde_json::from_slice(text)
+        let text = dcache_base::text::decode_lossy(&line);
+        let head: RecordingHead = serde_json::from_str(&text)
             .ok()
             .filter(|head: &RecordingHead| head.kind == KIND)
             .ok_or_else(|| anyhow::anyhow!("not a dcache top recording"))?;

@@ -86,7 +86,7 @@ pub type CommandFuture<'a> = Pin<Box<dyn Future<Output = Result<Exit>> + 'a>>;
 
 /// Writes a notice to stderr if this is a dev build. Stdout is the same in every build.
 pub fn note_dev_build(out: &Output) {
-    if let Some(notice) = dcache_node::DEV_BUILD_NOTICE {
+    if let Some(notice) = dcache_base::DEV_BUILD_NOTICE {
         out.status(&paint(Style::Yellow, notice));
     }
 }

@@ -199,7 +199,7 @@ fn cache_path(target: &Target) -> Option<PathBuf> {
     let name: String =
         target.endpoints.join("-").chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     let short: String = name.chars().take(100).collect();
-    let dir = dcache_node::xdg::cache_dir().map(|dir| dir.join("dcache")).or_else(|| state_dir().ok())?;
+    let dir = dcache_base::xdg::cache_dir().map(|dir| dir.join("dcache")).or_else(|| state_dir().ok())?;
     Some(dir.join(format!("names-{short}.json")))
 }
 

@@ -3,9 +3,8 @@
 //! This module also converts client, control API, error reply and configuration errors to that type.
 
 use crate::exit::Exit;
+use dcache_base::error::ConfigError;
 use dcache_client::{Error as ClientError, HandshakeError};
-use dcache_node::snapshot::SnapshotError;
-use dcache_node::{ConfigError, StartError};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use std::fmt::Display;
 
@@ -243,42 +242,12 @@ impl From<ConfigError> for CliError {
     }
 }
 
-impl From<StartError> for CliError {
-    fn from(error: StartError) -> CliError {
-        match error {
-            StartError::Config(error) => error.into(),
-            StartError::Refused(error) => CliError { exit: Exit::Auth, ..error.into() },
-            StartError::OlderPeer(error) => CliError { exit: Exit::Version, ..error.into() },
-            failed => CliError::failed(failed.to_string()),
-        }
-    }
-}
-
 /// Uses the outermost error as the message and the rest of the chain as the cause.
 impl From<anyhow::Error> for CliError {
     fn from(error: anyhow::Error) -> CliError {
         let causes: Vec<String> = error.chain().skip(1).map(ToString::to_string).collect();
         let failed = CliError::failed(error.to_string());
         if causes.is_empty() { failed } else { failed.why(causes.join(": ")) }
-    }
-}
-
-impl From<SnapshotError> for CliError {
-    fn from(error: SnapshotError) -> CliError {
-        let message = error.to_string();
-        match error {
-            SnapshotError::Foreign { .. } => CliError::new(Exit::NotFound, message).hint(
-                "pass the directory of a single snapshot; to list the snapshots in a directory: dcache \
-                     snapshot list DIR",
-            ),
-            SnapshotError::Newer { .. } => {
-                CliError::new(Exit::Version, message).hint("use the dcache release that wrote the snapshot")
-            }
-            SnapshotError::Key { .. } => {
-                CliError::new(Exit::Auth, message).hint("pass the snapshot's encryption key: --persist-key file:PATH")
-            }
-            SnapshotError::Damaged { .. } => CliError::new(Exit::Unhealthy, message),
-        }
     }
 }
 

@@ -7,7 +7,7 @@ pub use table_name::TableName;
 
 use super::postgres::Settings;
 use dcache_app::error::{CliError, Result};
-use dcache_node::{parse_yaml, read_config};
+use dcache_base::yaml::{parse_yaml, read_config};
 use dcache_protocol::control::ClusterStatus;
 use dcache_protocol::names::{Filled, NameKind, NameTemplate};
 use dcache_protocol::namespace::DATABASES;

@@ -1,6 +1,7 @@
 //! Client-side TLS: trusted CAs, the client certificate, and the reasons that a handshake can fail.
 
 use crate::Error;
+use dcache_base::text::read_pem;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -56,8 +57,9 @@ impl Tls {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
                 let chain = certificates(cert).map_err(failed(Some(cert)))?;
+                let pem = read_pem(key).map_err(|error| failed(Some(key))(error.to_string()))?;
                 let private =
-                    PrivateKeyDer::from_pem_file(key).map_err(|error| failed(Some(key))(error.to_string()))?;
+                    PrivateKeyDer::from_pem_slice(&pem).map_err(|error| failed(Some(key))(error.to_string()))?;
                 let fits = builder.with_client_auth_cert(chain, private);
                 fits.map_err(|error| {
                     failed(Some(cert))(match explain(&error) {
@@ -92,7 +94,8 @@ impl Tls {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let pem = read_pem(path).map_err(|error| error.to_string())?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     match found {
         Ok(found) if found.is_empty() => Err("the file contains no PEM certificate".into()),
         Ok(found) => Ok(found),

@@ -12,13 +12,11 @@
 //! event_loop  a worker's tasks, sockets and timers
 //! telemetry   the log and the audit log
 //! sys         the operating system: clocks, threads, timers, sockets
-//! error       startup errors
 //! ```
 
 #![cfg_attr(not(test), warn(clippy::needless_for_each, clippy::too_many_lines))]
 
 pub mod data;
-pub mod error;
 mod event_loop;
 pub mod net;
 pub mod persist;

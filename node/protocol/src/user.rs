@@ -517,19 +517,6 @@ pub fn hash_password(password: &[u8]) -> String {
 /// Maximum length of a password read from a file, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 4096;
 
-/// Extracts the password from the contents of a one-line file, ignoring a byte order mark and a trailing line ending.
-pub fn password_in(file: &[u8]) -> Result<&[u8], String> {
-    let line = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
-    let line = line.strip_suffix(b"\n").unwrap_or(line);
-    let line = line.strip_suffix(b"\r").unwrap_or(line);
-    match line.len() {
-        0 => Err("the file is empty".into()),
-        _ if line.contains(&b'\n') => Err("the file has more than one line".into()),
-        length if length > PASSWORD_BYTES_MAX => Err(format!("the password is longer than {PASSWORD_BYTES_MAX} bytes")),
-        _ => Ok(line),
-    }
-}
-
 /// Replaces a plaintext password rule (`>` or `<`) with the equivalent hash rule. Other rules are returned unchanged
 /// and must be UTF-8.
 pub fn hash_rule(rule: &[u8]) -> Result<String, RuleError> {
@@ -660,17 +647,6 @@ mod tests {
     fn namespace_restriction_does_not_allow_everything() {
         assert!(user("~* &* +@all").allows_everything());
         assert!(!user("~* &* +@all namespace=carts").allows_everything());
-    }
-
-    #[test]
-    fn password_file_must_have_one_line() {
-        for file in ["pass word", "pass word\n", "pass word\r\n", "\u{feff}pass word\r\n"] {
-            assert_eq!(password_in(file.as_bytes()), Ok(&b"pass word"[..]), "{file:?}");
-        }
-        assert!(password_in(&[b'x'; PASSWORD_BYTES_MAX]).is_ok());
-        for file in ["", "\n", "\u{feff}", "a\nb\n", &"x".repeat(PASSWORD_BYTES_MAX + 1)] {
-            assert!(password_in(file.as_bytes()).is_err(), "{:.20}", file);
-        }
     }
 
     #[test]

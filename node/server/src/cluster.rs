@@ -39,12 +39,12 @@ pub mod warnings;
 
 use crate::config::data_dir::{Identity, KnownMembership};
 use bootstrap::Adoption;
+use dcache_base::error::ConfigError;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::heartbeat::AddressHints;
 use dcache_cluster::metadata::users::{Users, find};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_core::PartitionStats;
-use dcache_node_io::error::ConfigError;
 use dcache_node_io::state::Shared;
 use dcache_node_io::sys::process;
 use dcache_node_io::sys::tasks;

@@ -11,7 +11,6 @@ pub mod data_dir;
 mod otlp;
 pub mod redis;
 mod tls;
-pub mod yaml;
 
 pub use check::{CheckReport, check};
 pub use otlp::OtlpEndpoint;
@@ -19,26 +18,26 @@ pub use redis::ExtraGateway;
 pub use tls::TlsOptions;
 
 use data_dir::Identity;
+use dcache_base::error::ConfigError;
+use dcache_base::paths::expand_dir;
+use dcache_base::yaml::{load_yaml, one_or_many};
+use dcache_base::{host_name, password, xdg};
 use dcache_core::ListenerKind;
-use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::TlsSettings;
 use dcache_node_io::net::tls::links::are_required;
 use dcache_node_io::persist::KeySource;
-use dcache_node_io::sys::paths::expand_dir;
-use dcache_node_io::sys::{os, xdg};
+use dcache_node_io::sys::os;
 use dcache_node_io::telemetry::filter;
 use dcache_node_io::telemetry::options::{AuditTo, LogFormat};
 use dcache_protocol::address::{parse_address, parse_host};
 use dcache_protocol::namespace::is_name;
 use dcache_protocol::size::{format_size, parse_duration_ms, parse_size};
-use dcache_protocol::user::{self, hash_password};
+use dcache_protocol::user::hash_password;
 use redis::RedisConfig;
 use serde::Deserialize;
-use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use yaml::{load_yaml, one_or_many};
 
 /// Unvalidated options from the command line. The argument parser has already merged in the environment variables.
 #[derive(Clone, Debug, Default)]
@@ -424,7 +423,7 @@ impl Network {
             options.bind.clone().or_else(|| file.bind.clone()),
             options.control.clone().or_else(|| file.control.clone()),
         ];
-        let host_names = given.into_iter().chain([announce.clone(), os::host_name()]).flatten();
+        let host_names = given.into_iter().chain([announce.clone(), host_name()]).flatten();
         let host_names = host_names.map(|name| name.split(':').next().unwrap_or_default().trim().to_owned()).collect();
 
         Ok(Network {
@@ -574,7 +573,7 @@ fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool),
 }
 
 fn default_name() -> String {
-    let text = os::host_name().or_else(|| std::env::var("HOSTNAME").ok()).unwrap_or_default();
+    let text = host_name().or_else(|| std::env::var("HOSTNAME").ok()).unwrap_or_default();
     let name: String =
         text.trim().chars().take(64).map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '-' }).collect();
     if is_name(&name) { name } else { "node".into() }
@@ -614,10 +613,6 @@ fn resolve_listen_address(flag: &str, text: &str, default: &str, is_guarded: boo
     Ok(address)
 }
 
-/// Read limit for a password file. Large enough for the longest password plus anything an editor adds, such as a
-/// newline.
-const FILE_BYTES_MAX: u64 = 2 * user::PASSWORD_BYTES_MAX as u64;
-
 /// Reads a password from a one-line file and returns its hash.
 fn password_in(path: &Path) -> Result<String, ConfigError> {
     let path = expand_dir(path.into())?;
@@ -626,10 +621,9 @@ fn password_in(path: &Path) -> Result<String, ConfigError> {
             .why(why)
             .hint("put the password on a single line in a file that the node can read: --password-file FILE")
     };
-    let mut bytes = Vec::new();
     let file = std::fs::File::open(&path).map_err(|error| wrong(error.to_string()))?;
-    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes).map_err(|error| wrong(error.to_string()))?;
-    user::password_in(&bytes).map(hash_password).map_err(wrong)
+    let password = password::read(file).map_err(wrong)?;
+    Ok(hash_password(password.as_bytes()))
 }
 
 fn key_source(text: &str) -> Result<KeySource, ConfigError> {

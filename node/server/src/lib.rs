@@ -22,30 +22,19 @@ mod shutdown;
 mod startup;
 mod stopped;
 
+use dcache_base::error::ConfigError;
+
 /// The command table, from which the CLI generates documentation.
 pub use dcache_cluster::disk_recovery::RECOVERY_DELAY;
 pub use dcache_core::command as commands;
 
-pub use config::yaml::{check_nothing_dropped, load_yaml, parse_yaml, read_config};
 pub use config::{CheckReport, Config, StartOptions, TlsOptions, check};
-pub use dcache_node_io::error::ConfigError;
 pub use dcache_node_io::persist::{KeySource, snapshot};
-pub use dcache_node_io::state::account_token;
-pub use dcache_node_io::sys::os::{holder_of, host_name};
-pub use dcache_node_io::sys::paths::expand_dir;
+pub use dcache_node_io::sys::os::holder_of;
 pub use dcache_node_io::sys::sockets::is_address_free;
-pub use dcache_node_io::sys::xdg;
 pub use http::{HttpRoute, control_routes};
 pub use startup::{Hooks, ImportRequest, KeyFilter, run};
 pub use stopped::SavedKeys;
-
-/// The notice that identifies a dev build, or `None` in a release build. It is not part of the version, which nodes
-/// compare and scripts parse.
-pub const DEV_BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
-    Some("dev build: unoptimised and slow; for real use and benchmarks, see dcache help install")
-} else {
-    None
-};
 
 /// The error with which a node's log ends if its final save has failed.
 pub const UNSAVED_KEYS: &str = "the node stopped without saving all keys";

@@ -1,7 +1,8 @@
 //! Opens the data directory of a stopped standalone node for `dcache export`, without changing it.
 
+use crate::KeySource;
 use crate::config::data_dir::Identity;
-use crate::{ConfigError, KeySource};
+use dcache_base::error::ConfigError;
 use dcache_node_io::persist::StoppedNode;
 use dcache_node_io::persist::dir::REPLACED_DIR;
 use dcache_node_io::sys::threads;

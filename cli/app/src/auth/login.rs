@@ -85,7 +85,7 @@ impl Logins {
 
     /// Loads the credentials. Returns `None` if there are none.
     pub fn find(&self) -> Result<Option<Login>> {
-        let dir = |path: &PathBuf| dcache_node::expand_dir(path.clone());
+        let dir = |path: &PathBuf| dcache_base::paths::expand_dir(path.clone());
         Ok(match &self.source {
             SecretSource::PasswordFile(_) => self.password()?,
             SecretSource::TokenFile(path) => Some(Login::Token(secret::token_from_file(&dir(path)?)?)),
@@ -104,7 +104,7 @@ impl Logins {
     /// than a password.
     pub fn password(&self) -> Result<Option<Login>> {
         let SecretSource::PasswordFile(file) = &self.source else { return Ok(None) };
-        let password = secret::from_file(&dcache_node::expand_dir(file.clone())?)?;
+        let password = secret::from_file(&dcache_base::paths::expand_dir(file.clone())?)?;
         Ok(Some(Login::Password { user: self.user.clone().unwrap_or_else(|| DEFAULT_USER.into()), password }))
     }
 

@@ -116,7 +116,7 @@ impl Target {
     /// Returns a control API client for `endpoints`, using this target's TLS settings and credentials.
     pub fn control(&self, endpoints: &[String], timeout: Duration) -> Result<Control> {
         let control = self.trust.control(endpoints, timeout)?.logged_in(self.logins.find()?);
-        Ok(control.with_endpoint_tokens(dcache_node::account_token::find))
+        Ok(control.with_endpoint_tokens(dcache_base::account_token::find))
     }
 
     /// Merges the TLS files from the flags and the environment into the target.
@@ -139,7 +139,7 @@ impl Target {
 impl Profiles {
     /// Loads the config file. A missing file is treated as having no contexts.
     pub fn load() -> Result<Profiles> {
-        let dir = dcache_node::xdg::config_dir().ok_or_else(|| {
+        let dir = dcache_base::xdg::config_dir().ok_or_else(|| {
             CliError::failed("cannot determine the config directory")
                 .why("neither XDG_CONFIG_HOME nor HOME is set")
                 .hint("set HOME")
@@ -151,7 +151,7 @@ impl Profiles {
         if !path.exists() {
             return Ok(Profiles { path, current: None, contexts: BTreeMap::new() });
         }
-        let file: ConfigFile = dcache_node::load_yaml(&path)?;
+        let file: ConfigFile = dcache_base::yaml::load_yaml(&path)?;
         for (what, given, wanted) in [("apiVersion", &file.api_version, API_VERSION), ("kind", &file.kind, "Config")] {
             if given.as_ref().is_some_and(|given| given != wanted) {
                 let shown = given.as_deref().unwrap_or_default();
@@ -272,7 +272,7 @@ pub fn check_name(name: &str) -> Result<()> {
 
 /// Returns the CLI's state directory, which holds local clusters, saved logins and crash reports.
 pub fn state_dir() -> Result<PathBuf> {
-    let dir = dcache_node::xdg::state_dir();
+    let dir = dcache_base::xdg::state_dir();
     dir.map(|dir| dir.join("dcache"))
         .ok_or_else(|| CliError::failed("cannot determine the state directory").hint("set HOME"))
 }

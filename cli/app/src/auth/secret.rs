@@ -8,8 +8,9 @@ use crate::exit::Exit;
 use crate::output::Output;
 use crossterm::event::{Event, KeyCode, KeyEventKind, KeyModifiers, read};
 use crossterm::terminal::{disable_raw_mode, enable_raw_mode};
+use dcache_base::password;
 use dcache_protocol::token;
-use dcache_protocol::user::{DEFAULT_USER, PASSWORD_BYTES_MAX, password_in};
+use dcache_protocol::user::{DEFAULT_USER, PASSWORD_BYTES_MAX};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read};
@@ -27,7 +28,7 @@ pub fn from_file(path: &Path) -> Result<String> {
             .hint("the file must contain the password on a single line")
     };
     let file = File::open(path).map_err(|error| failed(error.to_string()))?;
-    line_of(file).map_err(failed)
+    password::read(file).map_err(failed)
 }
 
 /// Reads a token from a file. Fails if the file is accessible to other users.
@@ -41,7 +42,8 @@ pub fn token_from_file(path: &Path) -> Result<String> {
         return Err(CliError::usage(format!("the token file {path} is accessible to other users"))
             .hint(format!("chmod 600 {path}")));
     }
-    token_in(line_of(file)).map_err(|why| failed(why).hint("create a token: dcache token create NAME --out FILE"))
+    token_in(password::read(file))
+        .map_err(|why| failed(why).hint("create a token: dcache token create NAME --out FILE"))
 }
 
 /// Returns `true` if only its owner can access a file, or if in addition a group of this process can read it.
@@ -86,7 +88,7 @@ pub fn token_of_command(command: &str) -> Result<String> {
     let (sender, receiver) = mpsc::channel();
     if let Some(stdout) = child.stdout.take() {
         // The thread ends when the command closes its output, or when this process exits.
-        std::thread::spawn(move || sender.send(line_of(stdout)));
+        std::thread::spawn(move || sender.send(password::read(stdout)));
     }
     let Ok(line) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
         // Ignore errors, because the command may have just exited.
@@ -143,7 +145,7 @@ fn of_stdin() -> Result<String> {
     let failed = |why: String| {
         CliError::usage("cannot read a password from stdin").why(why).hint("provide the password as a single line")
     };
-    line_of(io::stdin().lock()).map_err(failed)
+    password::read(io::stdin().lock()).map_err(failed)
 }
 
 /// Prompts twice for a new password, or reads it from stdin if stdin is not a terminal.
@@ -162,18 +164,6 @@ pub fn prompt_new_password(out: &Output, whose: &str, no_input: bool) -> Result<
         true => Ok(first),
         false => Err(CliError::usage("the passwords do not match; nothing was changed")),
     }
-}
-
-fn line_of(source: impl Read) -> std::result::Result<String, String> {
-    let mut bytes = Vec::new();
-    source.take(2 * PASSWORD_BYTES_MAX as u64).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-
-    // Windows PowerShell writes UTF-16.
-    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        bytes = dcache_node::read_config(Ok(&bytes[..]), "").map_err(|_| "it is not valid UTF-16")?.into_bytes();
-    }
-
-    String::from_utf8(password_in(&bytes)?.to_vec()).map_err(|_| "it is not valid UTF-8".into())
 }
 
 /// A guard that takes the terminal out of raw mode when dropped.
@@ -224,15 +214,6 @@ fn prompt(out: &Output, question: &str) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn password_must_be_a_single_line() {
-        assert_eq!(line_of(&b"secret\n"[..]).as_deref(), Ok("secret"));
-        assert_eq!(line_of(&b"two words\r\n"[..]).as_deref(), Ok("two words"));
-        for wrong in [&b""[..], b"\n", b"a\nb\n", &[b'x'; 5000], b"\xff"] {
-            assert!(line_of(wrong).is_err());
-        }
-    }
 
     #[test]
     fn own_group_may_read_a_token_file() {

@@ -61,7 +61,7 @@ enum Lag {
 
 impl Progress {
     pub fn new(out: Output, source: &str) -> Progress {
-        let host = dcache_node::host_name().unwrap_or_default();
+        let host = dcache_base::host_name().unwrap_or_default();
 
         Progress {
             out,

@@ -13,7 +13,7 @@ pub fn find(path: &Path, wanted: [&str; 4]) -> Result<Option<String>> {
             .hint(format!("chmod 600 {path}")));
     }
 
-    let text = dcache_node::read_config(std::fs::File::open(path), &path.display().to_string())?;
+    let text = dcache_base::yaml::read_config(std::fs::File::open(path), &path.display().to_string())?;
     Ok(text.lines().filter(|line| !line.starts_with('#')).find_map(|line| password_in(line, wanted)))
 }
 

@@ -2,6 +2,7 @@
 
 use super::PgError;
 use aws_lc_rs::digest;
+use dcache_base::text::read_pem;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -82,7 +83,8 @@ impl TlsSettings {
 
         let Some(certificate) = &self.certificate else { return Ok(builder.with_no_client_auth()) };
         let path = self.key.as_ref().ok_or_else(|| PgError::Security("sslcert requires sslkey".into()))?;
-        let key = PrivateKeyDer::from_pem_file(path).map_err(|error| unreadable(path, error))?;
+        let pem = read_pem(path).map_err(|error| unreadable(path, error))?;
+        let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|error| unreadable(path, error))?;
 
         builder.with_client_auth_cert(read_certificates(certificate)?, key).map_err(failed)
     }
@@ -105,7 +107,8 @@ pub fn channel_binding(stream: &TlsStream<TcpStream>) -> Option<Vec<u8>> {
 }
 
 fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PgError> {
-    let found = CertificateDer::pem_file_iter(path).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+    let pem = read_pem(path).map_err(|error| unreadable(path, error))?;
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
 
     match found.map_err(|error| unreadable(path, error))? {
         none if none.is_empty() => Err(unreadable(path, "it contains no PEM certificate")),

@@ -332,7 +332,7 @@ async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
     };
 
     let result = async {
-        let read: BTreeMap<String, EditedValue> = dcache_node::load_yaml(edited.path())?;
+        let read: BTreeMap<String, EditedValue> = dcache_base::yaml::load_yaml(edited.path())?;
         let known = before.items.iter().map(|setting| (setting.name.clone(), None));
         let mut values: SettingValues = known.cold_collect();
         values.extend(read.into_iter().map(|(name, value)| (name, Some(value.0))));

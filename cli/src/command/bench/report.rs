@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -190,9 +189,8 @@ impl BenchReport {
                 .why(why)
                 .hint("create a file to compare with: dcache bench --save FILE")
         };
-        let mut text = String::new();
-        let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
-        read.map_err(|error| failed(error.to_string()))?;
+        let text = File::open(path).and_then(|file| dcache_base::text::read(file, FILE_BYTES_MAX));
+        let text = text.map_err(|error| failed(error.to_string()))?;
         let envelope: Envelope<BenchReport> = serde_json::from_str(&text).map_err(|error| failed(error.to_string()))?;
         Ok(envelope.body)
     }

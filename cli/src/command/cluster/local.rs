@@ -25,8 +25,9 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::{Style, WorkProgress, paint};
 use dcache_app::signals::CliSignals;
+use dcache_base::paths::expand_dir;
 use dcache_client::{Control, Login};
-use dcache_node::{RECOVERY_DELAY, expand_dir, holder_of};
+use dcache_node::{RECOVERY_DELAY, holder_of};
 use dcache_protocol::control::{ClusterStatus, InitRequest, NodeStatus, default_replicas, partitions_for};
 use dcache_protocol::namespace::is_name;
 use dcache_protocol::text::counted;
@@ -176,7 +177,7 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
     }
     let data_dir = match &args.data_dir {
         Some(dir) => std::path::absolute(expand_dir(dir.clone())?).context("cannot resolve the data directory")?,
-        None => dcache_node::xdg::data_dir()
+        None => dcache_base::xdg::data_dir()
             .ok_or_else(|| {
                 CliError::failed("cannot determine the default data directory").hint("specify one with --data-dir DIR")
             })?

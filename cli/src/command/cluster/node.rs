@@ -11,7 +11,7 @@ use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::process_title::original_args;
 use dcache_app::{App, is_describing};
 use dcache_node::config::redis::RedisConfig;
-use dcache_node::{Config, ExitAction, Hooks, ImportRequest, StartOptions, TlsOptions};
+use dcache_node::{Config, ExitAction, Hooks, ImportRequest, StartError, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskStats, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::text::counted;
@@ -109,9 +109,18 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
 
     let redis = config.redis.clone();
     let import = Box::new(move |request: ImportRequest<'_>| import_dump(&app, &redis, request));
-    match dcache_node::run(config, Hooks { import, on_accepting: redis_server::report_ready })? {
+    match dcache_node::run(config, Hooks { import, on_accepting: redis_server::report_ready }).map_err(start_error)? {
         ExitAction::Stop => Ok(Exit::Ok),
         ExitAction::Restart => Err(CliError::failed(format!("cannot restart {}", program.display())).why(again.exec())),
+    }
+}
+
+fn start_error(error: StartError) -> CliError {
+    match error {
+        StartError::Config(error) => error.into(),
+        StartError::Refused(error) => CliError { exit: Exit::Auth, ..error.into() },
+        StartError::OlderPeer(error) => CliError { exit: Exit::Version, ..error.into() },
+        failed => CliError::failed(failed.to_string()),
     }
 }
 

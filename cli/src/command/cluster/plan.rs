@@ -12,7 +12,6 @@ use dcache_protocol::operation::{OperationKind, Pace, Plan, PlannedMove, Planned
 use dcache_protocol::size::{format_duration_ms, format_size};
 use dcache_protocol::text::{counted, counted_as};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Read;
 use std::path::Path;
 
 pub const COLUMNS: &[Column] = &[
@@ -276,13 +275,9 @@ pub fn save(app: &App, plan: &Plan, path: &Path) -> Result<()> {
 /// Reads a plan written by [`save`], or printed with `-o json` or `-o yaml`.
 pub fn load(path: &Path) -> Result<Plan> {
     let shown = path.display();
-    let unreadable = |why: String| CliError::usage(format!("cannot read {shown}")).why(why);
-    // Limit the read itself, because pipes and devices report no size.
-    let mut text = String::new();
-    let read = std::fs::File::open(path).and_then(|file| file.take(PLAN_FILE_BYTES_MAX + 1).read_to_string(&mut text));
-    if read.map_err(|error| unreadable(error.to_string()))? as u64 > PLAN_FILE_BYTES_MAX {
-        return Err(unreadable(format!("a plan can be at most {PLAN_FILE_BYTES_MAX} bytes")));
-    }
+    let text = std::fs::File::open(path).and_then(|file| dcache_base::text::read(file, PLAN_FILE_BYTES_MAX));
+    let text = text.map_err(|error| CliError::usage(format!("cannot read {shown}")).why(error))?;
+
     parse(&text).map_err(|why| {
         CliError::usage(format!("{shown} is not a valid plan"))
             .why(why)
@@ -291,7 +286,7 @@ pub fn load(path: &Path) -> Result<Plan> {
 }
 
 fn parse(text: &str) -> std::result::Result<Plan, String> {
-    dcache_node::check_nothing_dropped(text)?;
+    dcache_base::yaml::check_nothing_dropped(text)?;
 
     // Allow only as many YAML nodes as the largest plan needs. Plans do not use aliases.
     let options = serde_yaml::options! { budget: serde_yaml::budget! { max_nodes: 1_000_000, max_events: 2_000_000 } };

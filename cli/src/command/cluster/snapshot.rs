@@ -13,7 +13,7 @@ use dcache_app::flags::Format;
 use dcache_app::output::{Column, Style, Table, WorkProgress, clean, paint};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
-use dcache_node::snapshot::{LoadedSnapshot, Opened, list};
+use dcache_node::snapshot::{LoadedSnapshot, Opened, SnapshotError, list};
 use dcache_protocol::settings::{SNAPSHOT_SCHEDULE, SettingsRequest};
 use dcache_protocol::size::{format_duration_ms, format_size};
 use dcache_protocol::snapshot::{Schedule, SnapshotRequest};
@@ -161,9 +161,26 @@ fn missing_files(snapshot: &Opened) -> usize {
 
 /// Opens the snapshot in `dir` and loads the encryption keys for its files.
 fn open(dir: &Path, keys: &[dcache_node::KeySource]) -> Result<Opened> {
-    let mut snapshot = Opened::read(dir)?;
-    snapshot.unlock(keys)?;
+    let mut snapshot = Opened::read(dir).map_err(snapshot_error)?;
+    snapshot.unlock(keys).map_err(snapshot_error)?;
     Ok(snapshot)
+}
+
+fn snapshot_error(error: SnapshotError) -> CliError {
+    let message = error.to_string();
+    match error {
+        SnapshotError::Foreign { .. } => CliError::new(Exit::NotFound, message).hint(
+            "pass the directory of a single snapshot; to list the snapshots in a directory: dcache \
+                     snapshot list DIR",
+        ),
+        SnapshotError::Newer { .. } => {
+            CliError::new(Exit::Version, message).hint("use the dcache release that wrote the snapshot")
+        }
+        SnapshotError::Key { .. } => {
+            CliError::new(Exit::Auth, message).hint("pass the snapshot's encryption key: --persist-key file:PATH")
+        }
+        SnapshotError::Damaged { .. } => CliError::new(Exit::Unhealthy, message),
+    }
 }
 
 fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {

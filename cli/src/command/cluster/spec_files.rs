@@ -119,7 +119,7 @@ pub(super) struct NamespaceFile {
 }
 
 pub fn load_cluster(path: &Path) -> Result<ClusterSpec> {
-    let file: ClusterFile = dcache_node::load_yaml(path)?;
+    let file: ClusterFile = dcache_base::yaml::load_yaml(path)?;
     check_header(path, &file.api_version, &file.kind, "Cluster")?;
     let failure_timeout = file
         .failure_timeout
@@ -140,7 +140,7 @@ pub fn load_cluster(path: &Path) -> Result<ClusterSpec> {
 }
 
 pub fn load_namespace(path: &Path) -> Result<NamespaceDeclaration> {
-    let file: NamespaceFile = dcache_node::load_yaml(path)?;
+    let file: NamespaceFile = dcache_base::yaml::load_yaml(path)?;
     check_header(path, &file.api_version, &file.kind, "Namespace")?;
     file.declaration(path)
 }

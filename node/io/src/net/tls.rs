@@ -26,7 +26,7 @@ pub mod trust;
 
 pub use files::{common_name, explain_handshake_error, is_good_for};
 
-use crate::error::ConfigError;
+use dcache_base::error::ConfigError;
 use dcache_core::ListenerKind;
 use dcache_protocol::control::Job;
 use dcache_protocol::text::counted;

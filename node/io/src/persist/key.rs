@@ -61,8 +61,7 @@ impl KeySource {
                 if metadata.mode() & forbidden != 0 {
                     return Err(format!("{} is accessible to other users; run chmod 600 {0}", path.display()));
                 }
-                let mut text = String::new();
-                file.take(TEXT_BYTES_MAX).read_to_string(&mut text).map_err(failed)?;
+                let text = dcache_base::text::read(file, TEXT_BYTES_MAX).map_err(failed)?;
                 (path.display().to_string(), text)
             }
             KeySource::Environment(name) => {

@@ -7,12 +7,11 @@
 //! which is the earliest that another program can listen on the address.
 
 use super::admin_token::AdminToken;
-use crate::error::ConfigError;
-use crate::sys::xdg;
-use std::fs::{self, DirBuilder};
-use std::net::{Ipv4Addr, SocketAddr};
+use dcache_base::account_token::dir;
+use dcache_base::error::ConfigError;
+use std::fs::DirBuilder;
+use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
 
 /// Generates and saves the token of the node whose control API port listens on `address`.
 pub fn create(address: SocketAddr) -> Result<AdminToken, ConfigError> {
@@ -21,25 +20,4 @@ pub fn create(address: SocketAddr) -> Result<AdminToken, ConfigError> {
     created.map_err(|error| ConfigError::failed(format!("cannot create {}: {error}", dir.display())))?;
 
     AdminToken::make_at(dir.join(format!("{address}.token")))
-}
-
-/// Returns the token of the node that this account runs at `endpoint`, a `HOST:PORT`, if there is one.
-pub fn find(endpoint: &str) -> Option<String> {
-    let dir = dir()?;
-    let read = |address: SocketAddr| fs::read_to_string(dir.join(format!("{address}.token"))).ok();
-
-    let token = match endpoint.strip_prefix("localhost:") {
-        Some(port) => read((Ipv4Addr::LOCALHOST, port.parse().ok()?).into()),
-        None => match endpoint.parse().ok()? {
-            SocketAddr::V4(address) if address.ip().is_loopback() => {
-                read(address.into()).or_else(|| read((Ipv4Addr::UNSPECIFIED, address.port()).into()))
-            }
-            address => read(address),
-        },
-    };
-    Some(token?.trim().to_owned())
-}
-
-fn dir() -> Option<PathBuf> {
-    Some(xdg::state_dir()?.join("dcache/ports"))
 }

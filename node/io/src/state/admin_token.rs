@@ -3,7 +3,7 @@
 //! The token is stored in the data directory. It authenticates as `admin` on this node's control API port, from the
 //! local machine only. Anyone who can read the file could already read and modify all of the node's data.
 
-use crate::error::ConfigError;
+use dcache_base::error::ConfigError;
 use dcache_protocol::token::{RANDOM_BYTES, is_hash_of, text_of};
 use dcache_protocol::user::hash_password;
 use std::fs::{self, File};

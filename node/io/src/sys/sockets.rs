@@ -1,7 +1,7 @@
 //! Binds listeners and sets socket options: `TCP_NODELAY`, keepalive, and a timeout for unacknowledged data.
 
-use crate::error::ConfigError;
 use crate::sys::os;
+use dcache_base::error::ConfigError;
 use dcache_protocol::FailureTimeout;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};

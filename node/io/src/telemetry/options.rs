@@ -1,6 +1,6 @@
 //! Options for the log format and the audit log destination.
 
-use crate::error::ConfigError;
+use dcache_base::error::ConfigError;
 use serde::Deserialize;
 
 /// The format of log lines.

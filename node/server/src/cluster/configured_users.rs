@@ -13,9 +13,9 @@
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::config::data_dir::{AppliedUsers, Identity, IdentityFile};
+use dcache_base::error::ConfigError;
 use dcache_cluster::metadata::users::{UserRules, Users, changed, find};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
-use dcache_node_io::error::ConfigError;
 use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::Epoch;
 use dcache_protocol::user::{DEFAULT_USER, User, any_command, hash_password};

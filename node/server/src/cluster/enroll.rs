@@ -16,10 +16,10 @@
 use crate::cluster::Cluster;
 use crate::cluster::join_failures::JoinFailures;
 use crate::cluster::rpc::{CONTROL_FRAME_BYTES_MAX, Call, Response, read_frame, write_frame};
+use dcache_base::error::ConfigError;
 use dcache_cluster::metadata::join_tokens::JoinTokenChange;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_node_io::data::dial;
-use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::token::Enrollment;
 use dcache_node_io::net::tls::token::{JoinSecret, hash_of};
 use dcache_node_io::net::tls::trust::newcomer;

@@ -17,8 +17,8 @@ use crate::cluster::rpc::{
 };
 use crate::cluster::{Cluster, ShutdownReason};
 use crate::config::data_dir::IdentityFile;
+use dcache_base::error::ConfigError;
 use dcache_node_io::data::dial;
-use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::links::{LinkTls, temporary_tls};
 use dcache_node_io::net::tls::token::Enrollment;
 use dcache_node_io::sys::tasks::join_all;

@@ -41,7 +41,7 @@ pub struct AclFile {
 
 /// Parses `text`, the contents of the file `path`. An error includes the line number.
 pub fn parse(path: &str, text: &str) -> Result<AclFile, (usize, String)> {
-    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
     let numbered = text.lines().map(str::trim_ascii).zip(1..);
     let lines: Vec<(&str, usize)> = numbered.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).collect();
 
@@ -204,8 +204,8 @@ mod tests {
         assert_eq!(file.users["ana"][..2], ["reset", "on"]);
         assert_eq!(file.skipped, 1);
         assert!(!format!("{file:?}").contains("secret"), "{file:?}");
-        let saved = format!("\u{feff}{}", text.replace('\n', "\r\n").replace("user ana", "USER ana"));
-        assert_eq!(parse("-", &saved).expect("a file with a BOM and CRLF line endings").users, file.users);
+        let saved = text.replace('\n', "\r\n").replace("user ana", "USER ana");
+        assert_eq!(parse("-", &saved).expect("a file with CRLF line endings").users, file.users);
         assert_eq!(rules_of("-", "user app on alldbs +get (~a alldbs)", "app"), "reset on +get (~a)");
     }
 

@@ -1,6 +1,6 @@
 //! Checks of the listen addresses against each other and against the advertised host.
 
-use dcache_node_io::error::ConfigError;
+use dcache_base::error::ConfigError;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 /// Fails if two of `listeners`, each given with its flag, cannot be bound at the same time.

@@ -3,13 +3,13 @@
 
 use super::data_dir::Identity;
 use super::{Config, StartOptions};
-use dcache_node_io::error::ConfigError;
+use dcache_base::error::ConfigError;
+use dcache_base::paths::check_writable;
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::net::tls::links::LinkTls;
 use dcache_node_io::net::tls::secret::ClusterSecret;
 use dcache_node_io::net::tls::token::JoinSecret;
 use dcache_node_io::persist::KeySource;
-use dcache_node_io::sys::paths::check_writable;
 use std::path::{Path, PathBuf};
 
 /// The files and subdirectories of the data directory that a start opens, besides those that the check parses.

@@ -8,9 +8,9 @@ mod replace;
 
 pub(crate) use replace::{replace_file, reserve_space};
 
+use dcache_base::error::ConfigError;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::metadata::users::Users;
-use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::level::level_first;
 use dcache_protocol::{

@@ -1,7 +1,7 @@
 //! OTLP export settings: the URL of an OpenTelemetry collector, the headers that it requires, and the resource
 //! attributes that identify this node.
 
-use dcache_node_io::error::ConfigError;
+use dcache_base::error::ConfigError;
 use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;

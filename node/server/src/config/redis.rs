@@ -21,12 +21,12 @@ pub use users::{UserSources, check_command_names};
 
 use super::StartOptions;
 use super::data_dir::Identity;
+use dcache_base::error::ConfigError;
+use dcache_base::paths::expand_dir;
 use dcache_core::command::Renames;
 use dcache_core::saves::Shutdown;
 use dcache_core::settings::{bytes_of, check_directive};
 use dcache_core::tuning;
-use dcache_node_io::error::ConfigError;
-use dcache_node_io::sys::paths::expand_dir;
 use dcache_protocol::Persist;
 use dcache_protocol::sort::ColdCollect;
 use std::collections::BTreeMap;

@@ -3,10 +3,10 @@
 //!
 //! The files themselves are read by `net/tls/files.rs` in `node/io`.
 
-use crate::config::yaml::one_or_many;
-use dcache_node_io::error::ConfigError;
+use dcache_base::error::ConfigError;
+use dcache_base::paths::expand_dir;
+use dcache_base::yaml::one_or_many;
 use dcache_node_io::net::tls::TlsSettings;
-use dcache_node_io::sys::paths::expand_dir;
 use dcache_protocol::address::parse_host;
 use dcache_protocol::tls::{ListenerModes, TlsMode};
 use serde::Deserialize;
@@ -161,7 +161,7 @@ fn host(name: &str) -> Result<String, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::yaml::parse_yaml;
+    use dcache_base::yaml::parse_yaml;
 
     fn resolve(flags: &TlsOptions, yaml: &str) -> Result<Option<TlsSettings>, ConfigError> {
         super::resolve(flags, parse_yaml(yaml, "node.yaml")?, true, &mut Vec::new())

@@ -5,7 +5,9 @@ use axum::body::{Bytes, HttpBody};
 use axum::extract::{FromRequest, Request};
 use axum::middleware::Next;
 use axum::response::Response;
+use dcache_base::text;
 use dcache_protocol::control::ErrorCode;
+use std::borrow::Cow;
 use std::time::Duration;
 use tokio::sync::Semaphore;
 
@@ -28,10 +30,6 @@ const RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// One permit for each byte of the large bodies that are being received or handled.
 static IN_FLIGHT: Semaphore = Semaphore::const_new(BYTES_MAX);
 
-/// The byte-order mark that some editors and shells write at the start of a UTF-8 file.
-const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
-const UTF16_BOMS: [&[u8]; 2] = [b"\xFF\xFE", b"\xFE\xFF"];
-
 /// Middleware that delays a request with a large body while other large bodies are in memory.
 pub async fn admit(request: Request, next: Next) -> Response {
     let bytes = request.body().size_hint().upper().map_or(BYTES_MAX, |bytes| bytes.min(BYTES_MAX as u64) as usize);
@@ -40,15 +38,17 @@ pub async fn admit(request: Request, next: Next) -> Response {
     next.run(request).await
 }
 
-/// Receives the body of `request`, without its UTF-8 byte-order mark.
+/// Receives the body of `request`, and decodes it to UTF-8.
 pub async fn receive(request: Request) -> Result<Bytes, Failure> {
     let received = tokio::time::timeout(RECEIVE_TIMEOUT, Bytes::from_request(request, &())).await;
     let received = received.map_err(|_| Failure::new(ErrorCode::Timeout, "the request body is incomplete".into()))?;
     let body = received.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
-    if UTF16_BOMS.iter().any(|mark| body.starts_with(mark)) {
-        return Err(Failure::invalid("the request body is UTF-16, but must be UTF-8".into()));
+
+    match text::decode(&body) {
+        Ok(Cow::Borrowed(text)) => Ok(body.slice_ref(text.as_bytes())),
+        Ok(Cow::Owned(text)) => Ok(text.into()),
+        Err(error) => Err(Failure::invalid(format!("cannot decode the request body: {error}"))),
     }
-    Ok(if body.starts_with(UTF8_BOM) { body.slice(UTF8_BOM.len()..) } else { body })
 }
 
 /// Returns an upper bound of the number of values in `json`, without parsing it.

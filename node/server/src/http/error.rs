@@ -82,7 +82,7 @@ impl IntoResponse for Failure {
     }
 }
 
-/// A wrapper around axum's JSON extractor that returns dcache's error body, accepts a UTF-8 byte-order mark, and
+/// A wrapper around axum's JSON extractor that returns dcache's error body, accepts a byte order mark, and
 /// rejects a body with more than `VALUES_MAX` values.
 pub struct Json<T, const VALUES_MAX: usize = { body::VALUES_MAX }>(pub T);
 

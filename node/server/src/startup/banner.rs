@@ -51,7 +51,7 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, bound: &Bound
     for line in banner.lines() {
         tracing::info!("{line}");
     }
-    if let Some(notice) = crate::DEV_BUILD_NOTICE {
+    if let Some(notice) = dcache_base::DEV_BUILD_NOTICE {
         tracing::info!("{notice}");
     }
 

@@ -1,9 +1,9 @@
 //! Binds a node's ports and Unix sockets. This comes first, so that a conflict fails the start early.
 
 use crate::config::{Config, ExtraGateway};
+use dcache_base::error::ConfigError;
 use dcache_core::ListenerKind;
 use dcache_node_io::data::accept::ClientListener;
-use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::mode_of;
 use dcache_node_io::sys::process::InheritedUmask;
 use dcache_node_io::sys::sockets;

@@ -82,10 +82,5 @@ fn read(args: &UserImport, shown: &str) -> Result<String> {
         "-" => Box::new(std::io::stdin().lock()),
         _ => Box::new(std::fs::File::open(&args.file).map_err(failed)?),
     };
-    let mut text = String::new();
-    source.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(failed)?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(CliError::usage(format!("{shown} is larger than {FILE_BYTES_MAX} bytes")));
-    }
-    Ok(text)
+    dcache_base::text::read(source, FILE_BYTES_MAX).map_err(failed)
 }

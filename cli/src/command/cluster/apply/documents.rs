@@ -5,7 +5,7 @@
 use crate::command::cluster::spec_files::NamespaceFile;
 use dcache_app::auth::secret;
 use dcache_app::error::{CliError, Result};
-use dcache_node::{parse_yaml, read_config};
+use dcache_base::yaml::{parse_yaml, read_config};
 use dcache_protocol::Role;
 use dcache_protocol::apply::{ApplyRequest, DeclaredUser};
 use dcache_protocol::control::API_VERSION;

@@ -24,7 +24,7 @@ pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
     }
 
     // Check for missing files before changing anything in the cluster.
-    snapshot.expect_files()?;
+    snapshot.expect_files().map_err(super::snapshot_error)?;
     if !args.dry_run {
         app.confirm_if_protected(&format!("Restore {}? {}", args.dir.display(), args.on_conflict.consequence()))?;
     }

@@ -127,10 +127,11 @@ fn names_in(dir: &Path) -> Result<Vec<String>> {
 
 fn listed_in(manifest: &Path) -> Result<Vec<PathBuf>> {
     let name = manifest.display().to_string();
-    let mut text = String::new();
-    let read = gzip::open(manifest, 0).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
+    let mut bytes = Vec::new();
+    let read = gzip::open(manifest, 0).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut bytes));
     let length = read.map_err(|error| unreadable(&name, &error))?;
 
+    let text = dcache_base::text::decode(&bytes).map_err(|error| unreadable(&name, &std::io::Error::other(error)))?;
     let files = parse_manifest(&text).filter(|_| (length as u64) < MANIFEST_BYTES_MAX);
     let files = files.ok_or_else(|| CliError::usage(format!("{name} is not the manifest of an append-only file")))?;
     Ok(files.into_iter().map(|file| stored(manifest.with_file_name(file))).collect())

@@ -2,8 +2,8 @@
 //!
 //! Errors name the file at fault and, where possible, suggest a fix.
 
-use crate::error::ConfigError;
 use crate::net::tls::TlsSettings;
+use dcache_base::error::ConfigError;
 use dcache_protocol::encoding::to_hex;
 use dcache_protocol::tls::{Certificate, TlsMode};
 use rustls::client::verify_server_name;
@@ -131,7 +131,7 @@ fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
             path,
             format!("the file is larger than {FILE_BYTES_MAX} bytes, so it cannot be a certificate or key"),
         )),
-        Ok(_) => Ok(bytes),
+        Ok(_) => Ok(dcache_base::text::decode_lossy(&bytes).into_owned().into_bytes()),
     }
 }
 

@@ -11,9 +11,9 @@
 use super::authority::{CertificatePair, ClusterKey, certify, fingerprint, fingerprint_of, node_of};
 use super::handover::{Receiver, SealedKey};
 use super::trust::LinkVerifier;
-use crate::error::ConfigError;
 use crate::net::tls::token::Enrollment;
 use crate::sys::process;
+use dcache_base::error::ConfigError;
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::tls::{LinkStats, TlsMode};
 use dcache_protocol::{Addresses, NodeId};

@@ -8,9 +8,9 @@
 
 use super::links::Proof;
 use super::trust::LinkVerifier;
-use crate::error::ConfigError;
-use crate::sys::paths::check_writable;
-use crate::sys::xdg;
+use dcache_base::error::ConfigError;
+use dcache_base::paths::check_writable;
+use dcache_base::xdg;
 use dcache_protocol::encoding::to_hex;
 use rand::RngCore;
 use rcgen::{CertificateParams, KeyPair, PKCS_ED25519, PublicKeyData};

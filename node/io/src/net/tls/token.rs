@@ -5,8 +5,8 @@
 
 use super::authority::ClusterKey;
 use super::authority::fingerprint;
-use crate::error::ConfigError;
-use crate::sys::paths::expand_dir;
+use dcache_base::error::ConfigError;
+use dcache_base::paths::expand_dir;
 use dcache_cluster::metadata::authority::Authority;
 use dcache_protocol::encoding::to_hex;
 use dcache_protocol::{Addresses, NodeId};
@@ -14,7 +14,6 @@ use rand::RngCore;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::PathBuf;
 
 const KIND: &str = "dcj1";
@@ -67,9 +66,8 @@ impl JoinSecret {
                 .why(why)
                 .hint("create one on a cluster node: dcache cluster token create > FILE")
         };
-        let mut text = String::new();
         let file = std::fs::File::open(&path).map_err(|error| wrong(error.to_string()))?;
-        file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(|error| wrong(error.to_string()))?;
+        let text = dcache_base::text::read(file, FILE_BYTES_MAX).map_err(|error| wrong(error.to_string()))?;
         JoinSecret::parse(&text).map_err(wrong)
     }
 }

@@ -61,11 +61,6 @@ pub fn open_files_ceiling() -> Option<u64> {
     rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum
 }
 
-/// Returns the host name, if known.
-pub fn host_name() -> Option<String> {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").ok()
-}
-
 /// Disables transparent huge pages for this process. The kernel would back a single used page with 2 MiB, and resident
 /// memory would exceed what the node accounts for.
 pub fn decline_huge_pages() {

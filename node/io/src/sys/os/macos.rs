@@ -11,7 +11,7 @@ use std::os::fd::AsRawFd as _;
 use std::os::unix::net::SocketAddr as UnixAddr;
 use std::time::Duration;
 
-pub use super::posix::{cpu_time, host_name, memory_bytes, open_files, would_shadow_listener};
+pub use super::posix::{cpu_time, memory_bytes, open_files, would_shadow_listener};
 
 /// From `<netinet/tcp.h>`: the seconds after which TCP stops retransmitting and drops the connection.
 const TCP_RXT_CONNDROPTIME: libc::c_int = 0x80;

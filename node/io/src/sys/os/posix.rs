@@ -3,7 +3,6 @@
 #![allow(unsafe_code)]
 
 use socket2::{Domain, Socket, Type};
-use std::ffi::CStr;
 use std::io;
 use std::mem::MaybeUninit;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};
@@ -38,16 +37,6 @@ pub fn open_files() -> Option<u64> {
     std::fs::read_dir("/dev/fd").ok().map(|files| files.count().saturating_sub(1) as u64)
 }
 
-/// Returns the host name, if known.
-pub fn host_name() -> Option<String> {
-    let mut name = [0u8; 256];
-    // SAFETY: `name` is writable for the length that is passed.
-    if unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len()) } != 0 {
-        return None;
-    }
-    Some(CStr::from_bytes_until_nul(&name).ok()?.to_string_lossy().into_owned())
-}
-
 /// Returns whether another listener already accepts connections to `address`.
 ///
 /// On BSD systems `SO_REUSEADDR` lets a socket bind `127.0.0.1:6379` while another process listens on `0.0.0.0:6379`, and the
@@ -71,11 +60,6 @@ mod tests {
     use crate::sys::os as native;
     use std::net::TcpListener;
     use std::time::Instant;
-
-    #[test]
-    fn host_name_matches_native() {
-        assert_eq!(host_name().expect("a host name"), native::host_name().expect("a host name").trim());
-    }
 
     #[test]
     fn physical_memory_is_at_least_the_usable_memory() {

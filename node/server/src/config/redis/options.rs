@@ -3,9 +3,9 @@
 use super::{RECORD_FILE, RedisConfig, Verdict, node_memory_for};
 use crate::config::data_dir::Identity;
 use crate::config::{StartOptions, bind_address};
+use dcache_base::error::ConfigError;
+use dcache_base::paths::check_writable;
 use dcache_core::maxmemory::UNLIMITED_PERCENT;
-use dcache_node_io::error::ConfigError;
-use dcache_node_io::sys::paths::check_writable;
 use dcache_node_io::sys::{os, process, sockets};
 use dcache_protocol::Persist;
 use std::fs::DirEntry;

@@ -3,7 +3,8 @@
 //! Errors never quote a value, because it may be a password.
 
 use crate::config::acl_file::unquoted;
-use dcache_node_io::error::ConfigError;
+use dcache_base::error::ConfigError;
+use dcache_base::text::decode_lossy;
 use dcache_protocol::glob::{self, Case};
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -81,13 +82,13 @@ impl Reader {
             self.main_file = std::path::absolute(path).ok();
         }
 
-        let bytes = contents_of(path)?;
-        self.bytes += bytes.len();
+        let text = contents_of(path)?;
+        self.bytes += text.len();
         if self.bytes > TOTAL_BYTES_MAX {
             return Err(unreadable(path, "the configuration and its includes are larger than 16 MiB in total"));
         }
 
-        split_lines(path, &bytes)?.iter().try_for_each(|(line, place)| self.add(parse_line(line, place)?, depth))
+        split_lines(path, &text)?.iter().try_for_each(|(line, place)| self.add(parse_line(line, place)?, depth))
     }
 
     fn add(&mut self, directive: Directive, depth: usize) -> Result<(), ConfigError> {
@@ -119,22 +120,25 @@ fn unreadable(path: &Path, why: &str) -> ConfigError {
     ConfigError::usage(format!("cannot read {}", path.display())).why(why)
 }
 
-fn contents_of(path: &Path) -> Result<Vec<u8>, ConfigError> {
+fn contents_of(path: &Path) -> Result<String, ConfigError> {
     let failed = |why: &str| unreadable(path, why);
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     if read.map_err(|error| failed(&error.to_string()))? as u64 > FILE_BYTES_MAX {
         return Err(failed("the file is larger than 4 MiB"));
     }
-    if bytes.contains(&0) {
-        return Err(failed("the file is binary or UTF-16; save it as UTF-8"));
+
+    // Comments may be in any encoding.
+    let text = decode_lossy(&bytes);
+    if text.contains('\0') {
+        return Err(failed("the file is binary, or UTF-16 without a byte order mark; save it as UTF-8"));
     }
-    Ok(bytes)
+    Ok(text.into_owned())
 }
 
-fn split_lines(path: &Path, bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
-    // Comments may be in any encoding.
-    let text = String::from_utf8_lossy(bytes).replace("\r\n", "\n");
+fn split_lines(path: &Path, text: &str) -> Result<Vec<(String, String)>, ConfigError> {
+    let text = text.replace("\r\n", "\n");
+    // Files that were concatenated can have a byte order mark on any line.
     let lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches('\u{feff}').trim_ascii()).zip(1..);
     let with_place = |(line, number): (&str, u32)| match line.contains(char::REPLACEMENT_CHARACTER) {
         true => Err(unreadable(path, &format!("line {number} is not valid UTF-8"))),

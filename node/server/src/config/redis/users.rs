@@ -3,9 +3,9 @@
 use super::RedisConfig;
 use super::syntax::{Directive, lines_of};
 use crate::config::acl_file::{AclFile, Reader};
+use dcache_base::error::ConfigError;
 use dcache_cluster::metadata::users::{UserRules, Users, all};
 use dcache_core::access::permissions::check_command;
-use dcache_node_io::error::ConfigError;
 use dcache_protocol::user::User;
 use std::path::PathBuf;
 

@@ -17,7 +17,7 @@ use super::Record;
 use crate::config::Config;
 use crate::config::redis::RedisConfig;
 use anyhow::Context as _;
-use dcache_node_io::error::ConfigError;
+use dcache_base::error::ConfigError;
 use dcache_node_io::persist::dir::{KEPT_DIR, REPLACED_DIR, STORE_DIR, is_void_dir};
 use dcache_node_io::persist::stored_chain;
 use serde::{Deserialize, Serialize};

@@ -1,13 +1,14 @@
 //! Reads dcache's YAML files, tolerating the ways in which editors and shells save them.
 //!
-//! Byte-order marks and UTF-16 are supported. Invalid or ambiguous input is rejected with an error that uses the file's
-//! own terms and points at the line with a caret.
+//! Invalid or ambiguous input is rejected with an error that uses the file's own terms and points at the line with a
+//! caret.
 
 mod dropped;
 
 pub use dropped::check_nothing_dropped;
 
-use dcache_node_io::error::ConfigError;
+use crate::error::ConfigError;
+use crate::text;
 use serde::Deserializer;
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
 use serde_yaml::Error;
@@ -55,45 +56,10 @@ pub fn load_yaml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
 
 /// Reads and decodes at most 1 MiB from `source`, which is the result of opening `file`.
 pub fn read_config(source: std::io::Result<impl Read>, file: &str) -> Result<String, ConfigError> {
-    let unreadable = |why: String| ConfigError::usage(format!("cannot read {file}")).why(why);
-    let access = |error: std::io::Error| unreadable(error.to_string()).hint("check the path and its permissions");
-    // Limit the read itself, because pipes and devices report no size.
-    let mut bytes = Vec::new();
-    source.and_then(|source| source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)).map_err(access)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(unreadable(format!("a configuration file is limited to {FILE_BYTES_MAX} bytes")));
-    }
-    decode(&bytes).map_err(|why| unreadable(why).hint("save it as UTF-8"))
-}
+    let unreadable = |error: std::io::Error| ConfigError::usage(format!("cannot read {file}")).why(error.to_string());
+    let source = source.map_err(|error| unreadable(error).hint("check the path and its permissions"))?;
 
-/// Decodes UTF-8, or UTF-16 as written by `>` in Windows PowerShell.
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let units = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        let is_whole = rest.len().is_multiple_of(2);
-        String::from_utf16(&units)
-            .ok()
-            .filter(|_| is_whole)
-            .ok_or_else(|| "the file is truncated or invalid UTF-16".to_string())
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => units(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => units(rest, u16::from_be_bytes),
-        // Detect UTF-16 without a byte-order mark. A valid file starts with an ASCII character.
-        [1..=0x7f, 0, ..] => units(bytes, u16::from_le_bytes),
-        [0, 1..=0x7f, ..] => units(bytes, u16::from_be_bytes),
-        _ => {
-            let text = std::str::from_utf8(bytes).map_err(|error| {
-                let (good, bad) = bytes.split_at(error.valid_up_to());
-                let line = good.iter().filter(|byte| **byte == b'\n').count() + 1;
-                format!(
-                    "line {line} contains byte 0x{:02X}, which is not valid UTF-8",
-                    bad.first().copied().unwrap_or_default()
-                )
-            })?;
-            Ok(text.trim_start_matches('\u{feff}').into())
-        }
-    }
+    text::read(source, FILE_BYTES_MAX).map_err(unreadable)
 }
 
 /// Parses one YAML document. `file` is its name in error messages.
@@ -171,7 +137,15 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
     };
     let subject = || field().unwrap_or_else(|| "a value".into());
 
+    if let Some(name) = line_of(line).and_then(field_with_final_colon) {
+        return (
+            format!("`{name}` ends with a colon, which YAML reads as the start of a mapping; quote the value"),
+            None,
+        );
+    }
+
     let message = match error {
+        _ if text.trim().is_empty() => "the file is empty".into(),
         Error::NullIntoString { .. } => format!("{} is empty", subject()),
         Error::DuplicateMappingKey { key: Some(key), .. } => match first_line_of(key, line, text) {
             Some(first) => format!("duplicate key `{key}` on lines {first} and {line}"),
@@ -205,6 +179,18 @@ fn describe_error(error: &Error, text: &str) -> (String, Option<String>) {
         Some((at, name, meant)) => (format!("line {at} has {name}; replace it with {meant} ({message})"), None),
         None => (message, None),
     }
+}
+
+/// Returns the field on `line` whose unquoted value ends with a colon, as in `prefix: session:`.
+fn field_with_final_colon(line: &str) -> Option<&str> {
+    let code = line.split(" #").next()?;
+
+    code.split(['{', '}', ',']).find_map(|entry| {
+        let (name, value) = entry.split_once(": ")?;
+        let value = value.trim();
+        let is_unquoted = !value.starts_with(['"', '\'']);
+        (is_unquoted && value.ends_with(':')).then(|| name.trim_start_matches([' ', '-']))
+    })
 }
 
 /// Finds the first lookalike character or indenting tab outside comments and quotes. Returns its line number, its name
@@ -275,7 +261,7 @@ fn nearest(given: &str, known: &[&str]) -> Option<String> {
 }
 
 /// Deserializes a list of strings that may also be written as one string: `join: a:7402` or `join: [a:7402, b:7402]`.
-pub(crate) fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+pub fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
     struct OneOrMany;
 
     impl<'de> Visitor<'de> for OneOrMany {
@@ -334,24 +320,14 @@ mod tests {
     }
 
     #[test]
-    fn decodes_utf8_and_utf16_with_optional_bom() {
-        let text = "name: ä1\njoin: [::1]:7402\n";
-        let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-        let (little, big) = (wide(u16::to_le_bytes), wide(u16::to_be_bytes));
-        let saved = [
-            text.as_bytes().to_vec(),
-            [b"\xef\xbb\xbf", text.as_bytes()].concat(),
-            [b"\xff\xfe", &little[..]].concat(),
-            [b"\xfe\xff", &big[..]].concat(),
-            little,
-            big,
-        ];
-        for bytes in saved {
-            assert_eq!(decode(&bytes).as_deref(), Ok(text));
+    fn unquoted_value_with_a_final_colon_is_explained() {
+        for field in ["name: session:", "name: session:  # keys", "join:\n  - name: a:b:"] {
+            let message = refusal(&format!("weight: 1\n{field}\n")).message;
+            assert!(message.contains("`name` ends with a colon") && message.contains("quote"), "{field}: {message}");
         }
-        let latin = decode(b"zone: a\nname: \xe4\n");
-        assert!(latin.is_err_and(|why| why.contains("line 2") && why.contains("0xE4")));
-        assert!(decode(b"\xff\xfen").is_err());
+
+        assert!(refusal("{name: session:, weight: 1}").message.contains("`name` ends with a colon"));
+        assert_eq!(read("name: 'session:'").expect("quoted").name, "session:");
     }
 
     #[test]
